@@ -152,6 +152,8 @@ def log_stored_users(
     broker: Broker, accounts: Collection[Account], stored: set[str], data: str | None
 ) -> None:
     """Log the users that were loaded from the data directory but are no longer configured."""
+    if data is None:
+        return
     unconfigured = sorted(stored - {account.name for account in accounts})
     without_password = [name for name in unconfigured if broker.users.get(name).password is None]
     with_password = [name for name in unconfigured if name not in without_password]

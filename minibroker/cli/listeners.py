@@ -5,13 +5,13 @@ from __future__ import annotations
 import errno
 import logging
 import ssl
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..broker.broker import Broker
 from ..common.userfiles import check_readable
-from ..management import serve, serve_metrics
+from ..management import HostedApp, serve, serve_metrics
 from ..server import Server
 from ..server.settings import LISTEN, OPTIONS, OptionError, server_settings_of
 from ..server.tls import ServerContext, TLSPolicy, reload_context, server_context
@@ -31,8 +31,13 @@ class Listeners:
 
     def __init__(self, values: Mapping[str, Any]) -> None:
         self.configs = _listener_configs(values)
-        self._mqtt = values["mqtt"]
-        self._mqtt_configs = [{**DEFAULTS, **table} for table in values["mqtt-listen"]]
+        # `--mqtt` shares the TLS options of the AMQP port. RabbitMQ's plain listeners do not.
+        is_plain = {"mqtt", "tls-cert"} <= values["from-rabbitmq"]
+        shared = DEFAULTS if is_plain else self.configs[0]
+        self._mqtt_configs = [
+            *({**shared, "host": host, "port": port} for host, port in values["mqtt"]),
+            *({**DEFAULTS, **table} for table in values["mqtt-listen"]),
+        ]
         self._contexts: list[tuple[ServerContext, Mapping[str, Any]]] = []
 
     async def open(self, server: Server) -> None:
@@ -40,25 +45,25 @@ class Listeners:
         if one fails.
         """
         for config in self.configs:
-            tls, host, port = self._context(config), config["host"], config["port"]
+            tls, host, port = self.context(config), config["host"], config["port"]
             if config["unix"] is not None:
                 await _listen(server.listen_unix(config["unix"]), config["unix"], "path")
             else:
                 alternative = "--port, or 0 for any free port"
                 await _listen(server.listen(host, port, tls=tls), f"{host}:{port}", alternative)
-            if config is self.configs[0] and self._mqtt is not None:
-                host, port = self._mqtt
-                alternative = "--mqtt, or 0 for any free port"
-                await _listen(
-                    server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", alternative
-                )
-        for config in self._mqtt_configs:
-            tls, host, port = self._context(config), config["host"], config["port"]
-            await _listen(server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", "port")
+        await self.open_mqtt(server)
 
-    def _context(self, config: Mapping[str, Any]) -> ssl.SSLContext | None:
+    async def open_mqtt(self, server: Server) -> None:
+        """Open the MQTT listeners. Raises `OptionError`."""
+        for config in self._mqtt_configs:
+            tls, host, port = self.context(config), config["host"], config["port"]
+            alternative = "--mqtt, or 0 for any free port"
+            await _listen(server.listen_mqtt(host, port, tls=tls), f"{host}:{port}", alternative)
+
+    def context(self, config: Mapping[str, Any]) -> ssl.SSLContext | None:
+        """Return a listener's TLS context, which `reload` will update. Raises `OptionError`."""
         if config["tls-cert"] is None:
-            for name in ("tls-key", "tls-ca", "tls-depth", "tls-ciphers"):
+            for name in ("tls-key", "tls-password", "tls-ca", "tls-depth", "tls-ciphers"):
                 if config[name] is not None:
                     raise OptionError(f"--{name} requires --tls-cert")
             return None
@@ -67,7 +72,9 @@ class Listeners:
                 if config[name] is not None:
                     check_readable(config[name], f"{name}:")
             policy = TLSPolicy(config["tls-versions"], config["tls-ciphers"], config["tls-depth"])
-            context = server_context(*_tls_arguments(config), policy=policy)
+            context = server_context(
+                *_tls_arguments(config), policy=policy, password=config["tls-password"]
+            )
         except OSError as error:
             raise OptionError(error.strerror) from None
         except ValueError as error:
@@ -122,7 +129,10 @@ async def _listen(listening: Awaitable[None], address: str, alternative: str) ->
 
 
 def open_http(
-    broker: Broker, values: Mapping[str, Any], control: Control | None
+    broker: Broker,
+    values: Mapping[str, Any],
+    control: Control | None,
+    listeners: Listeners | None = None,
 ) -> dict[str, str | None]:
     """Start the HTTP API and the metrics endpoint.
 
@@ -133,9 +143,11 @@ def open_http(
         broker: The broker to serve.
         values: The collected options.
         control: Handles the web UI's clock and fault requests for a test broker.
+        listeners: The listeners whose `reload` also reloads the HTTPS certificates.
 
     Returns:
-        The URL for "management" and for "metrics"; `None` for an endpoint that is not running.
+        The URL for "management" and for "metrics"; `None` for an endpoint that is not running. For
+        an endpoint with both HTTP and HTTPS, it is the HTTP URL.
 
     Raises:
         OptionError: An explicitly configured endpoint cannot be started.
@@ -143,23 +155,39 @@ def open_http(
     urls: dict[str, str | None] = dict.fromkeys(HTTP_PORT_OFFSETS)
     if values["no-management"]:
         return urls
-    api = partial(serve, control=control, prefix=values["management-prefix"] or "")
-    for name, start in (("management", api), ("metrics", serve_metrics)):
-        if values[name] is False:
-            continue
-        offset_port = values["port"] + HTTP_PORT_OFFSETS[name]
-        default_port = offset_port if values["port"] and offset_port <= MAX_PORT else 0
-        host, port = values[name] or (values["host"], default_port)
-        try:
-            urls[name] = start(broker, host, port, settings=server_settings_of(values)).url
-        except (ImportError, OSError) as error:
-            reason = error.strerror if isinstance(error, OSError) else error
-            message = f"--{name} {host}:{port}: {reason}"
-            if values[name] is not None:
-                raise OptionError(message) from None
-            logger.info(
-                "%s endpoint not started: %s",
-                name,
-                error if isinstance(error, ImportError) else message,
-            )
+    settings, prefix = server_settings_of(values), values["management-prefix"] or ""
+    services: dict[str, Callable[..., HostedApp]] = {
+        "management": partial(serve, broker, control=control, prefix=prefix, settings=settings),
+        "metrics": partial(
+            serve_metrics, broker, per_object=values["metrics-per-object"], settings=settings
+        ),
+    }
+    for name, start in services.items():
+        if values[name] is not False:
+            offset_port = values["port"] + HTTP_PORT_OFFSETS[name]
+            default_port = offset_port if values["port"] and offset_port <= MAX_PORT else 0
+            address = values[name] or (values["host"], default_port)
+            urls[name] = _start_http(name, start, address, is_required=values[name] is not None)
+        if (table := values[f"{name}-tls"]) is not None:
+            tls = (listeners or Listeners(values)).context({**DEFAULTS, **table})
+            address = table["host"], table["port"]
+            url = _start_http(name, partial(start, tls=tls), address, is_required=True)
+            logger.info("%s over TLS on %s", name, url)
+            urls[name] = urls[name] or url
     return urls
+
+
+def _start_http(
+    name: str, start: Callable[[str, int], HostedApp], address: tuple[str, int], is_required: bool
+) -> str | None:
+    host, port = address
+    try:
+        return start(host, port).url
+    except (ImportError, OSError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
+        message = f"--{name} {host}:{port}: {reason}"
+        if is_required:
+            raise OptionError(message) from None
+        shown = error if isinstance(error, ImportError) else message
+        logger.info("%s endpoint not started: %s", name, shown)
+        return None

@@ -17,6 +17,7 @@ from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
 from .rabbitmq_conf import SHARED_KEYS, Configuration, read_configuration
 
 PREFIX = "MINIBROKER_"
+MQTT_PORT = 1883
 TABLES = {"listen": LISTEN, "users": USER}
 """The arrays of tables that the configuration file may contain, with their valid keys."""
 KNOWN = {option.name: option for option in OPTIONS}
@@ -36,9 +37,10 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
 
     Returns:
         The value of every option by name, the file's "listen" and "users" tables, and "notes", a
-        list of warnings to log. A RabbitMQ configuration adds "mqtt-listen", its MQTT listeners
-        with TLS, and "default-user". An option that is not set has its default, or its test default
-        with `--test`.
+        list of warnings to log. An option that is not set has its default, or its test default with
+        `--test`. A RabbitMQ configuration adds "default-user", "password-hashing", the TLS
+        listeners "mqtt-listen", "management-tls" and "metrics-tls", and "from-rabbitmq", the names
+        of the options whose values it set.
 
     Raises:
         OptionError: A key or value is invalid, the file cannot be read, or it has a restriction
@@ -54,10 +56,6 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         ]
         for name in TABLES
     }
-    tables["mqtt-listen"] = [
-        _table(each, "listen", str(config))
-        for each in rabbitmq_config.settings.get("mqtt-listen", ())
-    ]
     for key in content:
         if key not in KNOWN:
             hint = did_you_mean(key, KNOWN) or "; see `minibroker serve --help`"
@@ -81,9 +79,49 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         defaults |= {
             each.name: each.test_default for each in OPTIONS if each.test_default is not None
         }
-    values = defaults | values | tables
+    from_rabbitmq = {name for name, at in rabbitmq_config.locations.items() if raw[name][1] == at}
+    values = defaults | values | tables | {"from-rabbitmq": from_rabbitmq}
+    values |= _rabbitmq_listeners(rabbitmq_config, values, str(config))
     rabbitmq_config.check(values)
-    return values | {"default-user": rabbitmq_config.default_user, "notes": rabbitmq_config.notes}
+    return values | {
+        "default-user": rabbitmq_config.default_user,
+        "password-hashing": rabbitmq_config.hashing,
+        "notes": rabbitmq_config.notes + _file_notes(rabbitmq_config, values),
+    }
+
+
+def _rabbitmq_listeners(
+    config: Configuration, values: Mapping[str, Any], path: str
+) -> dict[str, Any]:
+    """Return the listeners of a RabbitMQ configuration that have no option or depend on one."""
+    tables = config.settings.get("mqtt-listen", ())
+    found: dict[str, Any] = {"mqtt-listen": [_table(each, "listen", path) for each in tables]}
+    for name in ("management", "metrics"):
+        table = config.settings.get(f"{name}-tls")
+        is_off = values[name] is False and name not in values["from-rabbitmq"]
+        found[f"{name}-tls"] = None if table is None or is_off else _table(table, "listen", path)
+    if config.enables_mqtt and not values["mqtt"]:
+        found["mqtt"] = [(values["host"], MQTT_PORT if values["port"] else 0)]
+        found["from-rabbitmq"] = {*values["from-rabbitmq"], "mqtt"}
+    return found
+
+
+def _file_notes(config: Configuration, values: Mapping[str, Any]) -> list[str]:
+    """Return warnings about the replaced paths and the unused files in RabbitMQ's directory."""
+    if (directory := config.directory) is None:
+        return []
+    tables = values, values["management-tls"], values["metrics-tls"]
+    paths = [
+        table[name]
+        for table in (*tables, *values["listen"], *values["mqtt-listen"])
+        for name in table or ()
+        if name in KNOWN and KNOWN[name].metavar in {"FILE", "DIR", "PATH"} and table[name]
+    ]
+    notes = list(dict.fromkeys(directory.notes))
+    if unused := directory.unused(paths):
+        hint = "" if directory.is_complete else f"; --config {directory.path} reads the directory"
+        notes.append(f"{directory.path}: files that are not used: {', '.join(unused)}{hint}")
+    return notes
 
 
 def _read(
@@ -104,17 +142,19 @@ def _read(
 def _own_content(config: str) -> dict[str, Any] | None:
     """Return the content of MiniBroker's TOML file, or `None` for a RabbitMQ configuration.
 
-    A directory is always RabbitMQ's. So is a `.conf` file, unless it is TOML with a key that only
-    MiniBroker has.
+    A directory is always RabbitMQ's. So is a `.config` file, unless it is TOML, and a `.conf` file,
+    unless it is TOML with a key that only MiniBroker has.
     """
     if Path(expand_home(config)).is_dir():
         return None
-    if not config.lower().endswith(".conf"):
+    if not config.lower().endswith((".conf", ".config")):
         return _toml(config)
     try:
         content = _toml(config)
     except OptionError:
         return None
+    if config.lower().endswith(".config"):
+        return content
     keys = [key for key, value in content.items() if not isinstance(value, dict)]
     return None if MINIBROKER_ONLY_KEYS.isdisjoint(keys) else content
 

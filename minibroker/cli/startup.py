@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ..broker.broker import Broker
-from .accounts import accounts_of, add_default_user, apply_accounts, log_stored_users
+from .accounts import Account, accounts_of, add_default_user, apply_accounts, log_stored_users
 
 DEFINITIONS_HASH = "minibroker_definitions_hash"
 """The global parameter that identifies the last import, for `--skip-unchanged-definitions`."""
@@ -24,19 +24,27 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
     if default_user is not None:
         users.implicit_guest, users.guest_returns = default_user.is_implicit, False
         earlier_users.discard(default_user.name)
+    users.hashing = values["password-hashing"]
     broker.model.default_queue_type = values["default-queue-type"]
-    for name in values["vhost"]:
-        broker.add_vhost(name)
+    accounts = accounts_of(values)
+    is_new = not users.by_name and set(broker.vhosts) == {"/"}
+    # As on RabbitMQ, configured definitions replace the default virtual host.
+    if is_new or not {"vhost", "definitions"} <= values["from-rabbitmq"]:
+        for name in values["vhost"]:
+            broker.add_vhost(name)
+    defined_vhosts: set[str] = set()
     if values["definitions"] is not None:
-        earlier_users -= _import(
+        defined_users, defined_vhosts = _import(
             broker, values["definitions"], values["skip-unchanged-definitions"]
         )
+        earlier_users -= defined_users
+    if is_new and not values["test"]:
+        _delete_default_vhosts(broker, values, defined_vhosts, accounts)
     # Apply the limits even if none are set: the data directory holds those of the previous run.
     limits = broker.model.limits
     queues, connections = values["max-queues"], values["max-connections"]
     if (queues, connections) != (limits.queues, limits.connections):
         broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)
-    accounts = accounts_of(values)
     add_default_user(broker, values)
     apply_accounts(broker, accounts)
     log_stored_users(broker, accounts, earlier_users, values["data"])
@@ -47,13 +55,31 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
         )
 
 
-def _import(broker: Broker, path: str, skip_unchanged: bool) -> set[str]:
-    """Import the definitions, and return the names of the users that they account for."""
+def _delete_default_vhosts(
+    broker: Broker, values: Mapping[str, Any], defined: set[str], accounts: list[Account]
+) -> None:
+    """Delete the default virtual hosts that RabbitMQ would not create, unless they are in use."""
+    has_default = "vhost" in values["from-rabbitmq"]
+    if "definitions" in values["from-rabbitmq"] and defined:
+        unwanted = {"/", *values["vhost"]} if has_default else {"/"} - set(values["vhost"])
+    else:
+        unwanted = {"/"} - set(values["vhost"]) if has_default else set()
+    permitted = {vhost for account in accounts for vhost in account.permissions or ()}
+    permitted.update(*(user.permissions for user in broker.users.by_name.values()))
+    for name in sorted(unwanted - defined - permitted):
+        vhost = broker.vhosts[name]
+        has_exchanges = any(each and not each.startswith("amq.") for each in vhost.exchanges)
+        if not (vhost.queues or has_exchanges or vhost.policies):
+            broker.delete_vhost(name)
+
+
+def _import(broker: Broker, path: str, skip_unchanged: bool) -> tuple[set[str], set[str]]:
+    """Import the definitions, and return the users and virtual hosts that they account for."""
     digest = _hash_of(Path(path)) if skip_unchanged else None
     previous = broker.parameters("", vhost=None).get(("", DEFINITIONS_HASH))
     if digest is not None and digest == previous:
         logger.info("the definitions in %s have not changed, so they are not imported", path)
-        return set(broker.users.by_name)
+        return set(broker.users.by_name), set(broker.vhosts)
     # This import adds a few milliseconds to startup, so it is done only when needed.
     from .definitions import import_files  # noqa: PLC0415 -- see above
 

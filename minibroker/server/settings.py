@@ -311,7 +311,7 @@ OPTIONS = (
     Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one", 5672),
     Option("unix", _path, "PATH", "also listen on this Unix socket"),
     Option("mqtt", _address, "[HOST:]PORT", "also listen for MQTT clients, usually on port 1883; "
-           "uses TLS if --tls-cert is given"),
+           "repeatable; uses TLS if --tls-cert is given", repeatable=True),
     Option("data", _path, "DIR", "data directory for durable queues and persistent messages; "
            "without it, everything is held in memory"),
     Option("fsync", _fsync, "WHEN", "with --data: when to sync to disk, which determines what a "
@@ -331,6 +331,8 @@ OPTIONS = (
            "API, such as /rabbitmq"),
     Option("metrics", _address_or_none, "[HOST:]PORT", "address of the Prometheus metrics "
            "endpoint, or none; by default the same host, at --port plus 10020"),
+    Option("metrics-per-object", _boolean, "YES", "report each queue, channel and connection "
+           "separately at /metrics, as /metrics/per-object does", default=False, flag=True),
     Option("no-management", _boolean, "YES", "disable the web UI, the HTTP API and the metrics",
            default=False, flag=True),
     Option("user", _user, "NAME:PASSWORD", "create a user with full permissions; repeatable. "
@@ -368,6 +370,8 @@ OPTIONS = (
            "in memory, or off", "60%"),
     Option("tls-cert", _path, "FILE", "enable TLS with this certificate"),
     Option("tls-key", _path, "FILE", "private key, if it is not in the certificate file"),
+    Option("tls-password", parse_password, "PASSWORD", "password of an encrypted private key",
+           secret=True),
     Option("tls-ca", _path, "FILE", "request client certificates and verify them against this CA"),
     Option("tls-verify", _one_of("required", "optional"), "HOW", "with --tls-ca: whether a client "
            "certificate is required or optional", "required"),
@@ -411,7 +415,7 @@ PROFILE_SETTINGS = ("consumer_timeout", "max_message_size")
 """The options that override a value of the profile."""
 LISTEN = (
     "host", "port", "unix", "tls-cert", "tls-key", "tls-ca", "tls-verify", "tls-depth",
-    "tls-versions", "tls-ciphers",
+    "tls-versions", "tls-ciphers", "tls-password",
 )  # fmt: skip
 """The keys of a `[[listen]]` table, which adds a listener."""
 USER = ("name", "password", "tags", "permissions")

@@ -47,6 +47,7 @@ class ServerContext(ssl.SSLContext):
     """The path of the certificate file that this context was loaded from."""
     policy = TLSPolicy()
     """The restrictions on connections, which a reload keeps."""
+    _password: str | None = None
     _within_depth: set[bytes | None]
     """The client certificates whose chain has been checked against `policy.depth`."""
 
@@ -95,17 +96,20 @@ def server_context(
     required: bool = True,
     *,
     policy: TLSPolicy | None = None,
+    password: str | None = None,
 ) -> ServerContext:
     """Create a server-side SSL context that requires TLS 1.2 or newer and logs failed handshakes.
 
     Args:
         certificate: Path of the PEM file with the server certificate and any intermediate
             certificates.
-        key: Path of the unencrypted private key. `None` reads it from the certificate file.
+        key: Path of the private key. `None` reads it from the certificate file.
         authority: Path of the CA certificates used to verify clients. With `None`, clients are not
             asked for a certificate.
         required: Whether to reject clients without a certificate. Applies only with `authority`.
         policy: Further restrictions on TLS versions, cipher suites and certificate chains.
+        password: The password of the private key, if it is encrypted. The server never prompts for
+            one. `reload_context` uses the same password.
 
     Returns:
         A context to pass as `tls` to `Broker.listen` or `Server.listen`.
@@ -120,11 +124,14 @@ def server_context(
     try:
         chain = check_readable(certificate, "certificate")
         key = None if key is None else check_readable(key, "key")
-        context.load_cert_chain(chain, key, password=_no_password)
+        context.load_cert_chain(chain, key, password=password or _no_password)
     except (OSError, ssl.SSLError) as error:
         where = certificate if key is None else f"{certificate} and {key}"
-        raise ValueError(f"cannot load a certificate and its key from {where}: {error}") from None
-    context.certificate = certificate
+        hint = "; check the key's password" if password and "PEM lib" in str(error) else ""
+        raise ValueError(
+            f"cannot load a certificate and its key from {where}: {error}{hint}"
+        ) from None
+    context.certificate, context._password = certificate, password
     if authority is not None:
         try:
             context.load_verify_locations(check_readable(authority, "authority"))
@@ -163,7 +170,7 @@ def reload_context(
         context: The context to update, as returned by `server_context`.
         certificate: Path of the PEM file with the server certificate and any intermediate
             certificates.
-        key: Path of the unencrypted private key. `None` reads it from the certificate file.
+        key: Path of the private key. `None` reads it from the certificate file.
         authority: Path of the CA certificates used to verify clients. With `None`, clients are not
             asked for a certificate.
         required: Whether to reject clients without a certificate. Applies only with `authority`.
@@ -171,7 +178,9 @@ def reload_context(
     Raises:
         ValueError: A file is unreadable or has invalid contents. The context is then unchanged.
     """
-    context.newest = server_context(certificate, key, authority, required, policy=context.policy)
+    context.newest = server_context(
+        certificate, key, authority, required, policy=context.policy, password=context._password
+    )
 
 
 class _Handshake(ssl.SSLObject):
@@ -208,5 +217,5 @@ class _Handshake(ssl.SSLObject):
 
 def _no_password() -> str:
     raise ssl.SSLError(
-        "the key is encrypted; decrypt it first, because the server cannot prompt for a password"
+        "the key is encrypted; set its password (--tls-password), or decrypt it first"
     )

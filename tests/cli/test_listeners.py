@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import json
 import signal
 import socket
 import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -21,8 +23,10 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     import trustme
+    from cryptography.hazmat.primitives import serialization
 else:
     trustme = pytest.importorskip("trustme")
+    serialization = pytest.importorskip("cryptography.hazmat.primitives.serialization")
 
 
 def places(**values: Any) -> list[tuple[str | None, int | None, str | None, str | None]]:
@@ -113,6 +117,60 @@ def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
         assert "could not reload users" in served.line("could not reload")
         with Client(served.port, user="bob", password="b", tls=trusting(authority)) as still:
             assert isinstance(still.opened, spec.ConnectionOpenOk)
+
+
+def encrypted_key(certificate, password):
+    key = serialization.load_pem_private_key(certificate.private_key_pem.bytes(), None)
+    encryption = serialization.BestAvailableEncryption(password)
+    return key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, encryption
+    )
+
+
+def served_serial(url, authority):
+    with (
+        socket.create_connection(("127.0.0.1", urlsplit(url).port), timeout=100) as plain,
+        trusting(authority).wrap_socket(plain, server_hostname="localhost") as secure,
+    ):
+        return secure.getpeercert()["serialNumber"]
+
+
+def write_certificate(authority, folder):
+    certificate = authority.issue_cert("localhost")
+    certificate.cert_chain_pems[0].write_to_path(folder / "cert.pem")
+    (folder / "key.pem").write_bytes(encrypted_key(certificate, "sésame".encode()))
+
+
+@pytest.mark.parametrize("password", [[], ["--tls-password", "hunter2"]])
+def test_a_missing_or_wrong_key_password_is_an_error(authority, tmp_path, password):
+    write_certificate(authority, tmp_path)
+    files = "--tls-cert", str(tmp_path / "cert.pem"), "--tls-key", str(tmp_path / "key.pem")
+    said = refused(*files, *password)
+    assert "password" in said.rpartition("key.pem")[2]
+    assert "hunter2" not in said
+
+
+@requires("SIGHUP")
+def test_a_rabbitmq_configuration_opens_and_reloads_each_listener(authority, tmp_path):
+    pytest.importorskip("uvicorn")
+    write_certificate(authority, tmp_path)
+    (tmp_path / "rabbitmq.config").write_text(
+        """[{rabbit, [{tcp_listeners, []}, {ssl_listeners, [{"127.0.0.1", 0}]}, {ssl_options,
+          [{certfile, "/missing/cert.pem"}, {keyfile, "/missing/key.pem"}, {password, "sésame"}]}]},
+        {rabbitmq_mqtt, [{tcp_listeners, [{"127.0.0.1", 0}, {"127.0.0.1", 0}]},
+                         {ssl_listeners, [{"127.0.0.1", 0}]}]},
+        {rabbitmq_management, [{listener, [{ip, "127.0.0.1"}, {port, 0}, {ssl, true}]}]}].""",
+        encoding="utf-8",
+    )
+    with Served("--config", str(tmp_path), "--ready-file", str(tmp_path / "ready")) as served:
+        ready = json.loads((tmp_path / "ready").read_text())
+        assert [urlsplit(url).scheme for url in ready["mqtt_urls"]] == ["mqtt", "mqtt", "mqtts"]
+        urls = ready["url"], ready["mqtt_urls"][2], ready["management"]
+        (before,) = {served_serial(url, authority) for url in urls}
+        write_certificate(authority, tmp_path)
+        served.process.send_signal(signal.SIGHUP)
+        served.line("reloaded users")
+        assert before not in {served_serial(url, authority) for url in urls}
 
 
 def serial_of(client: Client) -> str:

@@ -64,29 +64,24 @@ def test_common_keys_are_translated_to_settings(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("lines", "place", "notes"),
+    ("lines", "addresses"),
     [
-        (["default = 1883"], ("*", 1883), 0),
-        (["1 = 10.0.0.5:1884"], ("10.0.0.5", 1884), 0),
-        (["1 = 127.0.0.1:1883", "2 = ::1:1883"], ("127.0.0.1", 1883), 1),
-        (["1 = [::1]:1883"], ("::1", 1883), 0),
+        (["default = 1883"], [("*", 1883)]),
+        (["1 = 10.0.0.5:1884"], [("10.0.0.5", 1884)]),
+        (["1 = 127.0.0.1:1883", "2 = ::1:1883"], [("127.0.0.1", 1883), ("::1", 1883)]),
+        (["1 = [::1]:1883"], [("::1", 1883)]),
     ],
 )
-def test_the_mqtt_listener_uses_the_plugins_address(
-    tmp_path: Path, lines: list[str], place: tuple[str, int], notes: int
-) -> None:
+def test_each_mqtt_listener_has_its_address(tmp_path, lines, addresses):
     values = read(tmp_path, "\n".join(f"mqtt.listeners.tcp.{line}" for line in lines))
-    assert (values["mqtt"], len(values["notes"])) == (place, notes)
+    assert (values["mqtt"], values["notes"]) == (addresses, [])
 
 
 def test_unsupported_keys_are_reported_with_their_line(tmp_path: Path) -> None:
-    (tmp_path / "advanced.config").touch()
     values = read(tmp_path, "\n\ncluster_formation.peer_discovery_backend = dns\n")
     assert values["notes"] == [
         f"{tmp_path}/rabbitmq.conf, line 3: cluster_formation.peer_discovery_backend is not "
         "supported and has no effect",
-        f"{tmp_path}/advanced.config is ignored: move its settings to rabbitmq.conf, "
-        "which supports most of them",
     ]
 
 

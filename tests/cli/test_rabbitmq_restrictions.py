@@ -91,7 +91,15 @@ def test_an_ordinary_configuration_starts(read):
         ("prometheus.tcp.listener = none", {"metrics": False}),
         ("prometheus.tcp.listener = 127.0.0.1:9", {"metrics": ("127.0.0.1", 9)}),
         ("web_mqtt.tcp.listener = none", {"web-mqtt": False}),
-        ("mqtt.listeners.tcp = none\nmqtt.listeners.tcp.1 = 1883", {"mqtt": None}),
+        ("mqtt.exchange = sensors", {"mqtt-exchange": "sensors"}),
+        ("password_hashing_module = rabbit_password_hashing_md5", {"password-hashing": "md5"}),
+        (VERIFIED + "management.listener.ssl = true\nmanagement.listener.port = 7",
+         {"management": False,
+          "management-tls": {"host": "*", "port": 7, "tls-cert": "server.pem"}}),
+        ("prometheus.ssl.certfile = a\nprometheus.ssl.versions.1 = tlsv1.3",
+         {"metrics": None,
+          "metrics-tls": {"host": "*", "port": 15691, "tls-cert": "a", "tls-versions": ("1.3",)}}),
+        ("mqtt.listeners.tcp = none\nmqtt.listeners.tcp.1 = 1883", {"mqtt": []}),
         (TLS + "listeners.tcp.1 = 5672", {"port": 5671, "listen": []}),
         ("listeners.ssl = none\nlisteners.ssl.1 = 5671", {"listen": []}),
         (TLS + "mqtt.listeners.ssl.1 = 8883",
@@ -137,6 +145,9 @@ def test_a_restriction_is_honoured(read, text, expected):
         "management.disable_basic_auth = true",
         "management.ssl.port = 15671",
         "management.listener.port = 15671\nmanagement.listener.ssl = true",
+        "management.ssl.certfile = a\nmanagement.ssl.verify = verify_peer",
+        "management.ssl.certfile = a\nmanagement.ssl.crl_check = true",
+        TLS + "ssl_options.password = encrypted:hunter2",
         "prometheus.authentication.enabled = true",
         "mqtt.ssl_cert_client_id_from = distinguished_name",
         "mqtt.allow_anonymous = no",
@@ -165,7 +176,7 @@ def test_a_restriction_that_cannot_be_honoured_stops_the_start(read, text):
     [
         ("management.disable_basic_auth = true", {"management": "none"}),
         ("management.ssl.port = 15671", {"no_management": "yes"}),
-        ("management.ssl.port = 15671\nmanagement.tcp.port = 15672", {}),
+        ("management.ssl.port = 15671", {"management": "none"}),
         ("prometheus.authentication.enabled = true", {"metrics": "none"}),
         ("web_mqtt.tcp.ip = 10.0.0.1", {"host": "*", "web_mqtt": "no"}),
         ("web_mqtt.tcp.ip = 10.0.0.1", {"host": "10.0.0.1"}),
@@ -219,23 +230,49 @@ def test_a_service_whose_plugin_is_not_enabled_is_off(read, plugins, disabled):
 
 
 @pytest.mark.parametrize(
-    ("name", "content", "named"),
+    ("plugins", "text", "given", "expected"),
     [
-        ("advanced.config", "[{rabbit, [{auth_backends, [ldap]}]}].", "auth_backends"),
-        ("advanced.config", '[{rabbit, [{a, "%"}, {loopback_users, [<<"a">>]}]}].', "loopback"),
-        ("rabbitmq.config", "[{rabbitmq_mqtt, [{ 'allow_anonymous' , false}]}].", "anonymous"),
-        ("enabled_plugins", "[rabbitmq_trust_store].", "rabbitmq_trust_store"),
+        ("rabbitmq_mqtt", "", {}, [("localhost", 1883)]),
+        ("rabbitmq_web_mqtt", "listeners.tcp.1 = 5673", {}, [("*", 1883)]),
+        ("rabbitmq_mqtt", "", {"port": "0"}, [("localhost", 0)]),
+        ("rabbitmq_mqtt", "", {"mqtt": ["7"]}, [("127.0.0.1", 7)]),
+        ("rabbitmq_mqtt", "mqtt.listeners.tcp.1 = 7", {}, [("*", 7)]),
+        ("rabbitmq_mqtt", "mqtt.listeners.tcp = none", {}, []),
+        ("", TLS + "mqtt.listeners.tcp.1 = 7\nmqtt.listeners.ssl.1 = 8", {}, []),
     ],
 )
-def test_a_restriction_in_an_erlang_file_stops_the_start(read, name, content, named):
-    with pytest.raises(OptionError, match=f"{name}: .*{named}"):
-        read(files={name: content})
+def test_the_mqtt_plugin_decides_whether_mqtt_listens(read, plugins, text, given, expected):
+    values = read(text, files={"enabled_plugins": f"[{plugins}]."}, **given)
+    assert (values["mqtt"], values["mqtt-listen"]) == (expected, [])
 
 
-def test_an_erlang_file_without_restrictions_causes_a_warning(read):
-    content = "% {auth_backends, []}\n[{rabbit, [{loopback_users, []}, {consumer_timeout, 5}]}]."
-    (note,) = read(files={"advanced.config": content})["notes"]
-    assert "advanced.config is ignored" in note
+def test_a_restriction_of_a_disabled_plugin_applies_if_an_option_enables_the_service(read):
+    values = read("mqtt.allow_anonymous = false", files={"enabled_plugins": "[]."}, mqtt=["7"])
+    assert values["mqtt-anonymous-user"] == ""
+
+
+def test_certificate_logins_require_their_plugin(read):
+    text, environment = "auth_mechanisms.1 = EXTERNAL\n", {"RABBITMQ_ENABLED_PLUGINS": "other"}
+    values = read(text + "auth_mechanisms.2 = PLAIN", environment)
+    assert values["auth-mechanisms"] == ("PLAIN",)
+    with pytest.raises(OptionError, match="auth_mechanisms.1: .* add rabbitmq_auth_mechanism_ssl"):
+        read(text, environment)
+    environment = {"RABBITMQ_ENABLED_PLUGINS": "other,rabbitmq_auth_mechanism_ssl"}
+    assert read(text, environment)["auth-mechanisms"] == ("EXTERNAL",)
+
+
+def test_the_keys_of_a_disabled_plugin_are_reported(read):
+    text = "management.load_definitions = a.json\ntrust_store.directory = b\nmanagement.ssl.port=1"
+    values = read(text, files={"enabled_plugins": "[rabbitmq_auth_backend_ldap]."})
+    assert (values["definitions"], values["management-tls"]) == (None, None)
+    notes = "\n".join(values["notes"])
+    assert notes.count("has no effect, because its plugin is not in") == 2
+    assert "plugins not supported: rabbitmq_auth_backend_ldap" in notes
+
+
+def test_the_trust_store_plugin_stops_the_start(read):
+    with pytest.raises(OptionError, match="enabled_plugins: .*rabbitmq_trust_store"):
+        read(files={"enabled_plugins": "[rabbitmq_trust_store]."})
 
 
 @pytest.mark.parametrize(
@@ -243,7 +280,8 @@ def test_an_erlang_file_without_restrictions_causes_a_warning(read):
     [
         ("RABBITMQ_DEFAULT_PASS_FILE", "/run/secrets/password"),
         ("RABBITMQ_SSL_VERIFY", "verify_peer"),
-        ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "+S 2 -rabbit auth_mechanisms ['EXTERNAL']"),
+        ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "+S 2 -rabbit proxy_protocol true"),
+        ("RABBITMQ_SERVER_START_ARGS", "-config /etc/more"),
     ],
 )
 def test_a_variable_that_cannot_be_honoured_stops_the_start(read, name, value):

@@ -11,6 +11,7 @@ import pytest
 from minibroker import Broker, ManualClock
 from minibroker.cli.options import OptionError, collect
 from minibroker.cli.startup import prepare
+from minibroker.management.definitions import import_definitions
 from minibroker.wire.amqp import spec
 
 from .served import Client, Served
@@ -57,6 +58,14 @@ def test_the_default_user_is_not_changed_at_a_restart(start):
         assert broker.users.verify("app", b"second")
         user = broker.users.get("app")
         assert (user.tags, user.permissions["/"].write) == (set(), "")
+
+
+@pytest.mark.parametrize("algorithm", ["sha256", "sha512", "md5"])
+def test_the_default_user_logs_in_with_each_hashing_module(start, algorithm):
+    for _ in range(2):
+        with start(f"{APP}password_hashing_module = rabbit_password_hashing_{algorithm}") as broker:
+            assert broker.users.verify("app", b"first")
+            assert broker.users.hashing == algorithm
 
 
 def test_a_deleted_default_user_stays_deleted(start):
@@ -145,6 +154,42 @@ def test_the_default_user_has_permissions_in_the_configured_vhosts(start, lines,
     with start(APP + lines, **given) as broker:
         permissions = broker.users.get("app").permissions
         assert {vhost: each.write for vhost, each in permissions.items()} == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "defined", "given", "expected"),
+    [
+        ("default_vhost = shop", None, {}, {"shop"}),
+        ("default_vhost = /", None, {}, {"/"}),
+        ("default_vhost = shop", None, {"vhost": ["own"]}, {"/", "own"}),
+        ("default_vhost = shop", None, {"test": "yes"}, {"/", "shop"}),
+        ("", {"vhosts": [{"name": "a"}]}, {}, {"a"}),
+        ("", {"vhosts": [{"name": "a"}]}, {"vhost": ["own"]}, {"a", "own"}),
+        ("default_vhost = shop", {"vhosts": [{"name": "a"}, {"name": "/"}]}, {}, {"/", "a"}),
+        ("", {"queues": []}, {}, {"/"}),
+        ("", RESTRICTED | {"vhosts": [{"name": "a"}]}, {}, {"/", "a"}),
+    ],
+)
+def test_the_default_vhosts_exist_only_if_rabbitmq_would_create_them(
+    start, definitions, text, defined, given, expected
+):
+    if defined is not None:
+        text += f"\nload_definitions = {definitions(defined)}"
+    for _ in range(2):
+        with start(text, **given) as broker:
+            assert set(broker.vhosts) == expected
+
+
+def test_a_stored_root_vhost_that_is_in_use_is_not_deleted(start):
+    with start() as broker:
+        import_definitions(broker, {"queues": [{"name": "jobs", "vhost": "/", "durable": True}]})
+    with start("default_vhost = shop") as broker:
+        assert set(broker.vhosts) == {"/", "shop"}
+
+
+def test_the_definitions_option_keeps_the_root_vhost(start, definitions):
+    with start("", definitions=definitions({"vhosts": [{"name": "a"}]})) as broker:
+        assert set(broker.vhosts) == {"/", "a"}
 
 
 @pytest.mark.parametrize("key", ["default_pass", "anonymous_login_pass"])

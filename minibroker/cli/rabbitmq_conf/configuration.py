@@ -8,6 +8,7 @@ from typing import Any, TypeAlias
 
 from ...server.settings import NO_TIMEOUT, OptionError
 from ..accounts import DefaultUser
+from .directory import Directory
 from .syntax import Entry
 
 EQUIVALENT_SETTINGS = {
@@ -25,8 +26,10 @@ EQUIVALENT_SETTINGS = {
     "management.path_prefix": "management-prefix",
     "max_message_size": "max-message-size",
     "mqtt.default_user": "mqtt-anonymous-user",
+    "mqtt.exchange": "mqtt-exchange",
     "mqtt.ssl_cert_login": "mqtt-cert-login",
     "mqtt.vhost": "mqtt-vhost",
+    "prometheus.return_per_object_metrics": "metrics-per-object",
     "vm_memory_high_watermark.absolute": "memory-limit",
 }
 """RabbitMQ keys that map directly to a MiniBroker setting."""
@@ -64,8 +67,9 @@ class Configuration:
     Each key is removed as it is translated, so the keys that remain are the unsupported ones.
     """
 
-    def __init__(self, entries: Mapping[str, Entry]) -> None:
+    def __init__(self, entries: Mapping[str, Entry], directory: Directory | None) -> None:
         self.entries = entries
+        self.directory = directory
         self.remaining = {key: entry.value for key, entry in entries.items()}
         self.settings: dict[str, Any] = {}
         """The settings, in the structure of MiniBroker's TOML file."""
@@ -73,9 +77,13 @@ class Configuration:
         """The file, line and key that each setting came from, for error messages."""
         self.default_user: DefaultUser | None = None
         """The user for an empty broker, or `None` if no RabbitMQ configuration is in use."""
+        self.hashing: str | None = None
+        """The algorithm of password hashes that name none, or `None` to accept any."""
+        self.enables_mqtt = False
+        """Whether the MQTT plugin is enabled and has no keys for its plain listeners."""
         self.notes: list[str] = []
         """Warnings to log."""
-        self._unenforceable: list[tuple[str, Remedy]] = []
+        self._deferred: list[tuple[OptionError, Callable[[Values], bool]]] = []
 
     def take(self, key: str) -> str | None:
         """Consume a key and return its value, or `None` if it is not set."""
@@ -83,7 +91,13 @@ class Configuration:
 
     def take_choice(self, key: str, default: str, *others: str) -> str:
         """Consume a key that has one of a few values. Raises `OptionError` for another value."""
-        value = self.remaining.pop(key, default).lower()
+        value = self.choice(key, default, *others)
+        self.take(key)
+        return value
+
+    def choice(self, key: str, default: str, *others: str) -> str:
+        """Return the value of a key, which must be one of a few, without consuming the key."""
+        value = self.remaining.get(key, default).lower()
         if value != default and value not in others:
             raise self.error(key, f"{value!r}: expected {' or '.join([*others, default])}")
         return value
@@ -117,29 +131,42 @@ class Configuration:
         """Return an error that names a key and its location."""
         return OptionError(f"{self.entries[key].location}: {text}")
 
-    def ignore(self, key: str) -> None:
+    def ignore(self, key: str, reason: str = "is not supported and has no effect") -> None:
         """Consume a key, and warn that it has no effect."""
         self.take(key)
-        self.notes.append(f"{self.entries[key].location} is not supported and has no effect")
+        self.notes.append(f"{self.entries[key].location} {reason}")
 
     def reject(self, key: str, remedy: Remedy) -> None:
         """Consume a key with a restriction that MiniBroker cannot enforce, for `check`."""
         self.take(key)
-        self._unenforceable.append((key, remedy))
+        text = f"MiniBroker cannot enforce this restriction; {remedy.advice}"
+        self.defer(self.error(key, text), remedy.is_needed)
+
+    def defer(self, error: OptionError, applies: Callable[[Values], bool]) -> None:
+        """Record an error that `check` raises only if it applies to the final options."""
+        self._deferred.append((error, applies))
 
     def check(self, values: Values) -> None:
         """Raise `OptionError` if a broker with these options would ignore a restriction."""
-        for key, remedy in self._unenforceable:
-            if remedy.is_needed(values):
-                raise self.error(
-                    key, f"MiniBroker cannot enforce this restriction; {remedy.advice}"
-                )
+        for error, applies in self._deferred:
+            if applies(values):
+                raise error
 
 
 def translate_general(config: Configuration) -> None:
     """Translate the keys that do not depend on other keys."""
+    if config.remaining.get("consumer_timeout") in {"undefined", "infinity"}:
+        config.remaining["consumer_timeout"] = str(int(NO_TIMEOUT * 1000))
+    paths = {
+        key: config.remaining[key]
+        for key, name in EQUIVALENT_SETTINGS.items()
+        if name == "definitions" and key in config.remaining
+    }
     for key, name in EQUIVALENT_SETTINGS.items():
         config.translate(key, name)
+    for key, path in paths.items():
+        if path != config.settings["definitions"]:
+            config.ignore(key, "has no effect, because another key names the definitions")
     for key in ("vm_memory_high_watermark", "vm_memory_high_watermark.relative"):
         config.translate(key, "memory-limit", _percentage)
     for key in ("log.level", "log.default.level", "log.console.level"):

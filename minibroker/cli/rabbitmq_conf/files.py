@@ -11,6 +11,8 @@ from pathlib import Path
 
 from ...common.userfiles import read_text
 from ...server.settings import OptionError
+from . import erlang
+from .directory import Directory
 from .syntax import Entry, parse, substitute
 
 VARIABLES = {
@@ -25,24 +27,15 @@ REMOVED_VARIABLES = re.compile(
 )
 """Variables that restricted access in old RabbitMQ images. Current images do not start with one."""
 ERLANG_ARGUMENTS = (
-    "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "RABBITMQ_SERVER_ERL_ARGS", "RABBITMQ_SERVER_START_ARGS",
+    "RABBITMQ_SERVER_ERL_ARGS", "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", "RABBITMQ_SERVER_START_ARGS",
 )  # fmt: skip
-ERLANG_RESTRICTION = re.compile(
-    r"auth_(backends|mechanisms)|anonymous|loopback|default_(user|pass|perm)|definitions|listener"
-    r"|^(ssl|tcp)_(options|config)|ssl_cert|credential_validator|proxy_protocol|connection_max"
-    r"|max_connections|default_limits|basic_auth|^authentication|restrictions|^rabbitmq_trust_store"
-)
-"""Matches the names of the Erlang application settings that can restrict access."""
-_ERLANG_SETTING = re.compile(
-    r"""%.*+ | "(?:[^"\\]++|\\.)*+"? | \{\s*+loopback_users\s*+,\s*+\[\s*+\]
-    | \{\s*+'?(\w++)'?\s*+,""",
-    re.VERBOSE,
-)
-"""Captures the name in `{name, Value}`. Skips comments, strings and empty `loopback_users`."""
-_ERLANG_ARGUMENT = re.compile(r"(?<!\S)-rabbit\w*+\s++(?!loopback_users\s++\[\])(\w++)")
+"""The variables that make up the Erlang command line, in its order. The last value wins."""
+FILE_VARIABLES = ("RABBITMQ_CONFIG_FILE", "RABBITMQ_CONFIG_FILES", "RABBITMQ_ADVANCED_CONFIG_FILE")
+_PATH_KEY = re.compile(r"(load_definitions|local\.path|certfile|keyfile)$")
 _ASSIGNMENT = re.compile(
-    r"""^[ \t]*+(?:export[ \t]++)?(?:RABBITMQ_)?(\w++)=(?:"([^"\n]*+)"|'([^'\n]*+)'|(\S*+))""",
-    re.MULTILINE,
+    r"""^[ \t]*+(?:export[ \t]++)?(?:RABBITMQ_)?(\w++)=
+    (?: "((?:[^"\\]++|\\.)*+)" | '([^']*+)' | (\S*+) )""",
+    re.MULTILINE | re.VERBOSE | re.DOTALL,
 )
 """A line of `rabbitmq-env.conf`, which is a shell script."""
 
@@ -55,9 +48,10 @@ class Sources:
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     """The non-empty `RABBITMQ_*` variables. Without a configuration file, there are none."""
     plugins: Entry | None = None
-    """The enabled plugins, separated by spaces, or `None` if the configuration has no list."""
+    """The text that lists the enabled plugins, or `None` if the configuration has no list."""
     notes: list[str] = field(default_factory=list)
-    """Warnings about files that are not read."""
+    """Warnings about settings that have no key."""
+    directory: Directory | None = None
 
 
 def read_sources(path: str | None, environment: Mapping[str, str]) -> Sources:
@@ -69,6 +63,15 @@ def read_sources(path: str | None, environment: Mapping[str, str]) -> Sources:
     """
     sources = Sources() if path is None else _read_files(Path(path), environment)
     variables = {**sources.variables, **{key: each for key, each in environment.items() if each}}
+    sources.plugins = _plugins(sources.directory, variables)
+    for name in ERLANG_ARGUMENTS:
+        settings, flags = erlang.read_arguments(variables.get(name, ""), name)
+        _overlay(sources, settings, name, flags)
+    if sources.directory is None:
+        unread = [name for name in FILE_VARIABLES if name in variables]
+        sources.notes += [f"{name} has no effect without --config DIRECTORY" for name in unread]
+    else:
+        _locate_paths(sources.entries, sources.directory)
     for name in variables:
         # Without a configuration file, the TLS variables probably belong to a client.
         if REMOVED_VARIABLES.fullmatch(name) and (path is not None or name.endswith("_FILE")):
@@ -88,32 +91,57 @@ def read_sources(path: str | None, environment: Mapping[str, str]) -> Sources:
 
 
 def _read_files(path: Path, environment: Mapping[str, str]) -> Sources:
-    folder = path if path.is_dir() else path.parent
-    variables = _variables(folder, environment)
-    sources = Sources(variables=variables, plugins=_plugins(folder, variables))
-    main = variables.get("RABBITMQ_CONFIG_FILE", str(folder / "rabbitmq"))
-    main = main.removesuffix(".conf").removesuffix(".config")
-    erlang = [Path(variables.get("RABBITMQ_ADVANCED_CONFIG_FILE", folder / "advanced.config"))]
-    if path.is_dir():
-        erlang.append(Path(f"{main}.config"))
-        is_required = "RABBITMQ_CONFIG_FILE" in variables and not erlang[-1].exists()
-        files = [Path(f"{main}.conf")] if is_required or os.path.lexists(f"{main}.conf") else []
-        files += _additional(folder, variables)
+    directory = Directory(path)
+    variables = _variables(directory, environment)
+    sources = Sources(variables=variables, directory=directory)
+    main = _main_file(directory, variables) if directory.is_complete else path
+    files = _additional(directory, variables) if directory.is_complete else []
+    if main is not None and main.suffix.lower() == ".config":
+        advanced = main  # as in RabbitMQ, it replaces both `rabbitmq.conf` and `advanced.config`
     else:
-        files = [path]
-        if (folder / "conf.d").is_dir():
-            sources.notes.append(f"{folder / 'conf.d'} is ignored; --config {folder} reads it")
-    for file in files:
-        sources.entries |= parse(_read(file), str(file))
-    substitute(sources.entries, environment)
-    for file in filter(os.path.lexists, erlang):
-        _check_erlang(str(file), _ERLANG_SETTING.findall(_read(file)))
-        sources.notes.append(
-            f"{file} is ignored: move its settings to rabbitmq.conf, which supports most of them"
+        advanced = _file(
+            directory, variables.get("RABBITMQ_ADVANCED_CONFIG_FILE"), "advanced.config"
         )
-    for name in ERLANG_ARGUMENTS:
-        _check_erlang(name, _ERLANG_ARGUMENT.findall(variables.get(name, "")))
+        files = files if main is None else [main, *files]
+    for file in files:
+        sources.entries |= parse(_read(directory.use(file)), str(file))
+    substitute(sources.entries, environment)
+    if advanced is main or os.path.lexists(advanced):
+        settings = erlang.read_file(_read(directory.use(advanced)), str(advanced))
+        _overlay(sources, settings, str(advanced), [])
     return sources
+
+
+def _main_file(directory: Directory, variables: Mapping[str, str]) -> Path | None:
+    """Return `rabbitmq.config`, or else `rabbitmq.conf`, or the file that a variable names."""
+    name = variables.get("RABBITMQ_CONFIG_FILE")
+    if name is not None and name.endswith((".conf", ".config")):
+        return directory.locate(name)
+    classic, current = (
+        _file(directory, name and name + suffix, f"rabbitmq{suffix}")
+        for suffix in (".config", ".conf")
+    )
+    if os.path.lexists(classic):
+        return classic
+    return current if name is not None or os.path.lexists(current) else None
+
+
+def _file(directory: Directory, name: str | None, default: str) -> Path:
+    return directory.locate(name) if name else directory.path / default
+
+
+def _overlay(
+    sources: Sources, settings: list[erlang.Setting], source: str, ignored: list[str]
+) -> None:
+    if names := dict.fromkeys(ignored + erlang.overlay(sources.entries, settings, source)):
+        sources.notes.append(f"{source}: not supported and without effect: {', '.join(names)}")
+
+
+def _locate_paths(entries: Mapping[str, Entry], directory: Directory) -> None:
+    for key, entry in entries.items():
+        if _PATH_KEY.search(key) and entry.value.startswith("/"):
+            found = directory.locate(entry.value)
+            entry.value = entry.value if found == Path(entry.value) else str(found)
 
 
 def _read(file: Path) -> str:
@@ -123,43 +151,43 @@ def _read(file: Path) -> str:
         raise OptionError(f"{file}: {error}") from None
 
 
-def _variables(folder: Path, environment: Mapping[str, str]) -> dict[str, str]:
+def _variables(directory: Directory, environment: Mapping[str, str]) -> dict[str, str]:
     """Return the `RABBITMQ_*` variables of `rabbitmq-env.conf`, overridden by the environment."""
-    file = Path(environment.get("RABBITMQ_CONF_ENV_FILE") or folder / "rabbitmq-env.conf")
-    lines = _ASSIGNMENT.findall(_read(file)) if os.path.lexists(file) else []
+    file = _file(directory, environment.get("RABBITMQ_CONF_ENV_FILE"), "rabbitmq-env.conf")
+    lines = _ASSIGNMENT.findall(_read(directory.use(file))) if os.path.lexists(file) else []
     found = [
-        *((f"RABBITMQ_{name}", "".join(value)) for name, *value in lines),
-        *environment.items(),
+        (f"RABBITMQ_{name}", re.sub(r'\\(["\\$`])|\\\n', r"\1", double_quoted) + "".join(other))
+        for name, double_quoted, *other in lines
     ]
+    found += environment.items()
     return {name: value for name, value in found if value and name.startswith("RABBITMQ_")}
 
 
-def _additional(folder: Path, variables: Mapping[str, str]) -> list[Path]:
+def _additional(directory: Directory, variables: Mapping[str, str]) -> list[Path]:
     pattern = variables.get("RABBITMQ_CONFIG_FILES")
     if pattern is None:
         # `glob` would skip a directory that cannot be read.
-        found = (folder / "conf.d").iterdir() if os.path.lexists(folder / "conf.d") else ()
+        folder = directory.path / "conf.d"
+        found = list(folder.iterdir()) if os.path.lexists(folder) else []
+        if not found:
+            directory.use(folder)
         return sorted(file for file in found if file.name.endswith(".conf"))
-    if Path(pattern).is_dir():
-        return sorted(filter(Path.is_file, Path(pattern).iterdir()))
-    return sorted(map(Path, glob.glob(pattern)))  # noqa: PTH207 -- the pattern is absolute
+    path = directory.locate(pattern)
+    if path.is_dir():
+        return sorted(filter(Path.is_file, path.iterdir()))
+    if not os.path.lexists(path):
+        path = directory.locate(path.parent.as_posix()) / path.name
+    return sorted(map(Path, glob.glob(str(path))))  # noqa: PTH207 -- the pattern is absolute
 
 
-def _plugins(folder: Path, variables: Mapping[str, str]) -> Entry | None:
+def _plugins(directory: Directory | None, variables: Mapping[str, str]) -> Entry | None:
     location = "RABBITMQ_ENABLED_PLUGINS"
     text = variables.get(location)
     if text is None:
-        location = variables.get("RABBITMQ_ENABLED_PLUGINS_FILE", str(folder / "enabled_plugins"))
-        if not os.path.lexists(location):
+        name = variables.get("RABBITMQ_ENABLED_PLUGINS_FILE", "")
+        if directory is not None:
+            name = str(directory.use(_file(directory, name, "enabled_plugins")))
+        if not os.path.lexists(name):
             return None
-        text = re.sub(r"%.*", "", _read(Path(location)))
-    return None if text == "ALL" else Entry(" ".join(re.findall(r"\w+", text)), location)
-
-
-def _check_erlang(source: str, names: list[str]) -> None:
-    """Raise `OptionError` if one of these Erlang settings can restrict access."""
-    if name := next(filter(ERLANG_RESTRICTION.search, names), None):
-        raise OptionError(
-            f"{source}: {name} can restrict access, but MiniBroker does not read Erlang terms; "
-            "move the setting to rabbitmq.conf"
-        )
+        location, text = name, _read(Path(name))
+    return None if text == "ALL" else Entry(text, location)

@@ -1,4 +1,4 @@
-"""Translates the keys for listeners, TLS and the HTTP ports, and the list of enabled plugins.
+"""Translates the keys for listeners, TLS and the HTTP ports.
 
 Source: RabbitMQ documentation, "Networking", "TLS Support" and "Management Plugin".
 """
@@ -6,14 +6,15 @@ Source: RabbitMQ documentation, "Networking", "TLS Support" and "Management Plug
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from functools import partial
 from typing import TypeAlias
 
 from ...server.settings import LOOPBACK_HOSTS, OptionError
 from .configuration import Configuration, Remedy, Values
-from .files import Sources
-from .logins import disable_certificate_logins
-from .unsupported import WITHOUT_MANAGEMENT, WITHOUT_WEB_MQTT
+from .logins import check_password, disable_certificate_logins
+from .plugins import Plugins
+from .unsupported import TLS_PREFIX, WITHOUT_WEB_MQTT
 
 ALL_INTERFACES = {"*", "0.0.0.0", "::"}
 TLS_VERSIONS = {"tlsv1.2": "1.2", "tlsv1.3": "1.3"}
@@ -21,34 +22,39 @@ TLS_1_3_CIPHERS = {
     "TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256",
 }  # fmt: skip
 """OpenSSL's cipher suites for TLS 1.3. Python cannot disable some of them and keep the others."""
-PLUGINS = {
-    "management": r"management\b|rabbitmq_(top|tracing)\b",
-    "metrics": r"prometheus\b",
-    "web-mqtt": r"rabbitmq_web_mqtt",
-}
-"""For each HTTP service, a pattern for the plugins that provide it or depend on it."""
+TLS_KEYS = re.compile(
+    rf"{TLS_PREFIX}\.(verify|fail_if_no_peer_cert|(cert|key|cacert)file|depth|password"
+    r"|(versions|ciphers)\..+)"
+)
+"""The TLS options that `_tls` translates."""
 
 Table: TypeAlias = dict[str, str]
 """The keys and values of a `[[listen]]` table."""
 
 
-def translate(config: Configuration, sources: Sources) -> None:
+def translate(config: Configuration, plugins: Plugins, variables: Mapping[str, str]) -> None:
     """Translate the addresses and TLS settings of all services."""
     plain, secure = (_take_listeners(config, f"listeners.{kind}") for kind in ("tcp", "ssl"))
     mqtt, mqtts = (_take_listeners(config, f"mqtt.listeners.{kind}") for kind in ("tcp", "ssl"))
-    tls = _tls(config, [*secure, *mqtts])
-    _amqp(config, plain, {key: table | tls for key, table in secure.items()}, sources)
-    for key, table in mqtt.items():
-        if "mqtt" in config.settings:
-            config.ignore(key)
-        else:
-            config.set(key, "mqtt", _address(table))
+    _verification(config, "ssl_options")  # invalid values are errors even without a listener
+    tls = _tls(config, "ssl_options", next(iter(secure | mqtts))) if secure or mqtts else {}
+    if "tls-ca" in tls:
+        disable_certificate_logins(config, "ssl_options.verify")
+    _amqp(config, plain, {key: table | tls for key, table in secure.items()}, variables)
+    if mqtt:
+        config.set(next(iter(mqtt)), "mqtt", [_address(table) for table in mqtt.values()])
+    elif "mqtt.listeners.tcp" not in config.entries:
+        config.enables_mqtt = plugins.enable("mqtt")
     if mqtts:
         config.settings["mqtt-listen"] = [table | tls for table in mqtts.values()]
     _management(config)
     _metrics(config)
-    _web_mqtt(config, sources, {table["host"] for table in (plain | mqtt).values()})
-    _plugins(config, sources)
+    _web_mqtt(config, plugins, {table["host"] for table in (plain | mqtt).values()})
+    _disable_without_plugin(config, plugins)
+    if not tls:
+        config.take_all("ssl_options.")
+    for key in filter(TLS_KEYS.fullmatch, config.keys("")):
+        config.take(key)
 
 
 def _take_listeners(config: Configuration, name: str) -> dict[str, Table]:
@@ -70,7 +76,10 @@ def _address(table: Table) -> str:
 
 
 def _amqp(
-    config: Configuration, plain: dict[str, Table], secure: dict[str, Table], sources: Sources
+    config: Configuration,
+    plain: dict[str, Table],
+    secure: dict[str, Table],
+    variables: Mapping[str, str],
 ) -> None:
     """Map the first listener to the host and port options, and the rest to `[[listen]]`."""
     listeners = list((plain | secure).items())
@@ -89,7 +98,7 @@ def _amqp(
             ("host", "RABBITMQ_NODE_IP_ADDRESS"),
             ("port", "RABBITMQ_NODE_PORT"),
         ):
-            if value := sources.variables.get(variable, ""):
+            if value := variables.get(variable, ""):
                 config.settings[name] = "*" if value == "auto" else value
                 config.locations[name] = variable
     if listeners:
@@ -99,34 +108,42 @@ def _amqp(
 # -- TLS
 
 
-def _tls(config: Configuration, listeners: list[str]) -> Table:
-    """Consume the `ssl_options.*` keys, and return the options for these TLS listeners."""
-    verify, required = "ssl_options.verify", "ssl_options.fail_if_no_peer_cert"
-    verifies = config.take_choice(verify, "verify_none", "verify_peer") == "verify_peer"
-    requires = config.take_flag(required, default=verifies)  # the default since Erlang 26
-    if not listeners:
-        config.take_all("ssl_options.")
-        return {}
-    certificate, key, authority, depth = (
-        config.take(f"ssl_options.{name}")
-        for name in ("certfile", "keyfile", "cacertfile", "depth")
+def _verification(config: Configuration, prefix: str) -> tuple[bool, bool]:
+    """Return whether client certificates are verified, and whether they are required."""
+    verifies = config.choice(f"{prefix}.verify", "verify_none", "verify_peer") == "verify_peer"
+    # Since Erlang 26, `verify_peer` requires a certificate by default.
+    choices = ("true", "false") if verifies else ("false", "true")
+    return verifies, config.choice(f"{prefix}.fail_if_no_peer_cert", *choices) == "true"
+
+
+def _tls(config: Configuration, prefix: str, listener: str) -> Table:
+    """Return the options for the TLS listener of a key. Listeners can share the `PREFIX.*` keys."""
+    verifies, requires = _verification(config, prefix)
+    certificate, key, authority, depth, password = (
+        config.remaining.get(f"{prefix}.{name}")
+        for name in ("certfile", "keyfile", "cacertfile", "depth", "password")
     )
     if certificate is None:
-        raise config.error(listeners[0], "ssl_options.certfile is missing")
+        raise config.error(listener, f"{prefix}.certfile is missing")
     if requires and not verifies:
-        raise config.error(required, f"this requires {verify} = verify_peer")
-    found = {"tls-cert": certificate, "tls-key": key, **_versions_and_ciphers(config)}
+        text = f"this requires {prefix}.verify = verify_peer"
+        raise config.error(f"{prefix}.fail_if_no_peer_cert", text)
+    found = {"tls-cert": certificate, "tls-key": key, **_versions_and_ciphers(config, prefix)}
+    if password:
+        found["tls-password"] = check_password(config, f"{prefix}.password")
     if verifies:
         if authority is None:
-            raise config.error(verify, "ssl_options.cacertfile is missing")
+            raise config.error(f"{prefix}.verify", f"{prefix}.cacertfile is missing")
         how = "required" if requires else "optional"
         found |= {"tls-ca": authority, "tls-verify": how, "tls-depth": depth}
-        disable_certificate_logins(config, verify)
     return {name: value for name, value in found.items() if value is not None}
 
 
-def _versions_and_ciphers(config: Configuration) -> Table:
-    listed, ciphers = (config.take_all(f"ssl_options.{name}.") for name in ("versions", "ciphers"))
+def _versions_and_ciphers(config: Configuration, prefix: str) -> Table:
+    listed, ciphers = (
+        {key: config.remaining[key] for key in config.keys(f"{prefix}.{name}.")}
+        for name in ("versions", "ciphers")
+    )
     versions = {TLS_VERSIONS.get(name, "") for name in listed.values() or TLS_VERSIONS} - {""}
     if not versions:
         raise config.error(next(iter(listed)), "MiniBroker supports only tlsv1.2 and tlsv1.3")
@@ -150,32 +167,53 @@ def _versions_and_ciphers(config: Configuration) -> Table:
 # -- HTTP
 
 
-def _take_address(config: Configuration, prefix: str, name: str, default_port: str) -> None:
-    """Combine a plugin's IP and port into one setting. RabbitMQ defaults to all interfaces."""
+def _take_address(config: Configuration, prefix: str, default_port: str) -> Table:
+    """Consume a plugin's IP and port. RabbitMQ defaults to all interfaces."""
+    host = config.remaining.pop(f"{prefix}.ip", "*")
+    return {"host": host, "port": config.remaining.pop(f"{prefix}.port", default_port)}
+
+
+def _http(config: Configuration, prefix: str, name: str, default_port: str) -> None:
     key = f"{prefix}.port" if f"{prefix}.port" in config.remaining else f"{prefix}.ip"
     if key in config.remaining:
-        host = config.remaining.pop(f"{prefix}.ip", "*")
-        port = config.remaining.pop(f"{prefix}.port", default_port)
-        config.set(key, name, _address({"host": host, "port": port}))
+        config.set(key, name, _address(_take_address(config, prefix, default_port)))
+
+
+def _https(config: Configuration, name: str, address: Table, prefix: str, key: str) -> None:
+    """Add an HTTPS listener for `key`, with the TLS options in `PREFIX.*`."""
+    setting = f"{name}-tls"
+    config.settings[setting] = address
+    try:
+        tls = _tls(config, prefix, key)
+    except OptionError as error:
+        config.defer(error, lambda values: bool(values[setting]) and not values["no-management"])
+        tls = {}
+    if prefix == "ssl_options":  # RabbitMQ then requests no client certificate
+        tls = {each: tls[each] for each in tls.keys() - {"tls-ca", "tls-verify", "tls-depth"}}
+    config.settings[setting] |= tls
 
 
 def _management(config: Configuration) -> None:
-    """Translate the plain HTTP listener. RabbitMQ has none if only HTTPS is configured."""
-    https = config.keys("management.ssl.")
-    has_http = bool(config.keys("management.tcp."))
-    if config.take_flag("management.listener.ssl"):
-        config.take_all("management.listener.")
-        https.append("management.listener.ssl")
+    """Translate the HTTP and HTTPS listeners. With only HTTPS keys, RabbitMQ has no plain one."""
+    old = "management.listener"
+    has_http, has_old = bool(config.keys("management.tcp.")), bool(config.keys(f"{old}."))
+    https = next(iter(config.keys("management.ssl.")), None)
+    if not config.take_flag(f"{old}.ssl"):
+        has_http |= has_old
+        _http(config, old, "management", "15672")
+    elif https is None:
+        https = f"{old}.ssl"
+        prefix = f"{old}.ssl_opts" if config.keys(f"{old}.ssl_opts.") else "ssl_options"
+        _https(config, "management", _take_address(config, old, "15671"), prefix, https)
     else:
-        has_http |= bool(config.keys("management.listener."))
-        _take_address(config, "management.listener", "management", "15672")
-    _take_address(config, "management.tcp", "management", "15672")
-    for key in https:
-        if has_http:
-            config.ignore(key)
-        else:
-            advice = f"it has no HTTPS. Set management.tcp.ip for HTTP, {WITHOUT_MANAGEMENT.advice}"
-            config.reject(key, Remedy(advice, WITHOUT_MANAGEMENT.is_needed))
+        for key in config.keys(f"{old}."):
+            config.ignore(key, f"has no effect, because {https} is set")
+    _http(config, "management.tcp", "management", "15672")
+    if config.keys("management.ssl.") and https is not None:
+        address = _take_address(config, "management.ssl", "15671")
+        _https(config, "management", address, "management.ssl", https)
+    if https is not None and not has_http:
+        config.set(https, "management", "none")
 
 
 def _metrics(config: Configuration) -> None:
@@ -186,13 +224,15 @@ def _metrics(config: Configuration) -> None:
         )
         for each in config.keys("prometheus.tcp."):
             config.ignore(each)
-    _take_address(config, "prometheus.tcp", "metrics", "15692")
+    _http(config, "prometheus.tcp", "metrics", "15692")
+    for key in config.keys("prometheus.ssl.")[:1]:
+        address = _take_address(config, "prometheus.ssl", "15691")
+        _https(config, "metrics", address, "prometheus.ssl", key)
 
 
-def _web_mqtt(config: Configuration, sources: Sources, plain_hosts: set[str]) -> None:
+def _web_mqtt(config: Configuration, plugins: Plugins, plain_hosts: set[str]) -> None:
     """Ensure that MQTT over WebSocket, on the management port, bypasses no restriction."""
-    plugins = "" if sources.plugins is None else sources.plugins.value
-    is_wanted = config.keys("web_mqtt.") or re.search(PLUGINS["web-mqtt"], plugins)
+    is_wanted = config.keys("web_mqtt.") or plugins.enable("web-mqtt")
     for key in ("web_mqtt.tcp.ip", "web_mqtt.tcp.listener"):
         value = config.take(key)
         if value == "none":
@@ -200,6 +240,9 @@ def _web_mqtt(config: Configuration, sources: Sources, plain_hosts: set[str]) ->
         elif value is not None:
             host = value if key.endswith(".ip") else _table(config, key, value)["host"]
             config.reject(key, Remedy(WITHOUT_WEB_MQTT.advice, partial(_is_exposed_beyond, host)))
+    if plugins.enable("web-mqtt"):
+        text = "rabbitmq_web_mqtt has no port of its own; it uses /ws on the management port"
+        config.notes.append(f"{plugins.location}: {text}")
     if not is_wanted and (key := _restriction_that_web_mqtt_bypasses(config, plain_hosts)):
         config.set(key, "web-mqtt", "no")
         location = config.entries[key].location
@@ -207,16 +250,23 @@ def _web_mqtt(config: Configuration, sources: Sources, plain_hosts: set[str]) ->
 
 
 def _is_exposed_beyond(host: str, values: Values) -> bool:
-    own = (values["management"] or [values["host"]])[0]
-    allowed = host in ALL_INTERFACES or own in {host, *LOOPBACK_HOSTS}
+    own = (
+        set() if values["management"] is False else {(values["management"] or [values["host"]])[0]}
+    )
+    if values["management-tls"] is not None:
+        own.add(values["management-tls"]["host"])
+    allowed = host in ALL_INTERFACES or own <= {host, *LOOPBACK_HOSTS}
     return WITHOUT_WEB_MQTT.is_needed(values) and not allowed
 
 
 def _restriction_that_web_mqtt_bypasses(config: Configuration, plain_hosts: set[str]) -> str:
     """Return a key that requires TLS, certificates or certain addresses for messaging, if any."""
     listeners = "listeners.tcp", "mqtt.listeners.tcp"
-    management = config.settings.get("management", "").rpartition(":")[0].strip("[]")
-    reaches_further = management not in {"", *LOOPBACK_HOSTS, *plain_hosts}
+    management = {
+        config.settings.get("management", "").rpartition(":")[0].strip("[]"),
+        config.settings.get("management-tls", {}).get("host", ""),
+    }
+    reaches_further = not management <= {"", *LOOPBACK_HOSTS, *plain_hosts}
     has_passwords = "PLAIN" in config.settings.get("auth-mechanisms", "PLAIN")  # or AMQPLAIN
     for key in config.entries:
         if key in listeners or (key.startswith("auth_mechanisms.") and not has_passwords):
@@ -226,19 +276,12 @@ def _restriction_that_web_mqtt_bypasses(config: Configuration, plain_hosts: set[
     return ""
 
 
-def _plugins(config: Configuration, sources: Sources) -> None:
-    """Disable each HTTP service whose plugin is not enabled."""
-    if sources.plugins is None:
-        return
-    if "rabbitmq_trust_store" in sources.plugins.value:
-        raise OptionError(
-            f"{sources.plugins.location}: MiniBroker cannot enforce the restriction of "
-            "rabbitmq_trust_store; remove the plugin to trust ssl_options.cacertfile alone"
-        )
-    for name, pattern in PLUGINS.items():
-        if not re.search(pattern, sources.plugins.value):
-            config.settings[name] = "no" if name == "web-mqtt" else "none"
-            config.locations[name] = sources.plugins.location
-            if name != "web-mqtt":
-                location = sources.plugins.location
-                config.notes.append(f"{location} has no plugin for the {name} port, so it is off")
+def _disable_without_plugin(config: Configuration, plugins: Plugins) -> None:
+    for name in filter(plugins.disable, ("management", "metrics", "web-mqtt")):
+        config.settings[name] = "no" if name == "web-mqtt" else "none"
+        config.settings.pop(f"{name}-tls", None)
+        config.locations[name] = plugins.location
+        if name != "web-mqtt":
+            config.notes.append(
+                f"{plugins.location} has no plugin for the {name} port, so it is off"
+            )

@@ -23,6 +23,7 @@ def translate(config: Configuration, has_files: bool) -> None:
     _default_user(config, has_files)
     config.translate("loopback_users", "loopback-users")
     _loopback_users(config)
+    _hashing(config, has_files)
     _anonymous(config)
     _mechanisms(config)
     _certificate_name(config)
@@ -31,9 +32,12 @@ def translate(config: Configuration, has_files: bool) -> None:
 
 
 def _take_password(config: Configuration, key: str) -> str | None:
-    password = config.take(key)
-    if password is None:
-        return None
+    return None if config.take(key) is None else check_password(config, key)
+
+
+def check_password(config: Configuration, key: str) -> str:
+    """Return a key's password. Raises `OptionError` if it is empty, incomplete or encrypted."""
+    password = config.entries[key].value
     if config.entries[key].cut_off:
         raise config.error(key, "a # cuts the password off; put the password in single quotes")
     if not password:
@@ -41,7 +45,9 @@ def _take_password(config: Configuration, key: str) -> str | None:
             key, "the password is empty; set one, in single quotes if it contains a #"
         )
     if password.startswith("encrypted:"):
-        raise config.error(key, "encrypted values are not supported; use $(VARIABLE) instead")
+        raise config.error(
+            key, "encrypted values are not supported; use $(VARIABLE) in rabbitmq.conf"
+        )
     try:
         return parse_password(password)
     except ValueError as error:
@@ -60,7 +66,7 @@ def _default_user(config: Configuration, has_files: bool) -> None:
     name, password = config.take("default_user"), _take_password(config, "default_pass")
     tags, permissions = _take_flags(config, "default_user_tags."), _default_permissions(config)
     is_configured = name is not None or bool(password or tags or permissions)
-    if not is_configured and not has_files:
+    if not is_configured and not has_files and "definitions" not in config.settings:
         return
     try:
         name = GUEST if name is None else parse_name(name)
@@ -95,6 +101,13 @@ def _loopback_users(config: Configuration) -> None:
         flags = {GUEST: True} | _take_flags(config, "loopback_users.")
         names = [name for name, is_set in flags.items() if is_set]
         config.set(key, "loopback-users", ",".join(names) or "none")
+
+
+def _hashing(config: Configuration, has_files: bool) -> None:
+    key = "password_hashing_module"
+    if has_files or key in config.entries or "definitions" in config.settings:
+        modules = (f"rabbit_password_hashing_{name}" for name in ("sha256", "sha512", "md5"))
+        config.hashing = config.take_choice(key, *modules).rpartition("_")[2]
 
 
 def _anonymous(config: Configuration) -> None:

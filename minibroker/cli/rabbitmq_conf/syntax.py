@@ -31,6 +31,8 @@ class Entry:
     """The file, line and key, for error messages."""
     cut_off: bool = False
     """Whether a `#` directly follows an unquoted value, of which it may have been a part."""
+    is_term: bool = False
+    """Whether the entry was translated from an Erlang term."""
 
 
 def parse(text: str, file: str) -> dict[str, Entry]:

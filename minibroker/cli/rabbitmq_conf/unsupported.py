@@ -8,18 +8,19 @@ nothing. `tests/interop/test_rabbitmq_conf.py` checks these tables against Rabbi
 from __future__ import annotations
 
 import re
+from functools import partial
 
 from ...common.advice import closest_match
 from ...server.settings import OPTIONS
 from .configuration import Configuration, Remedy, Values
 
 
-def _has_management(values: Values) -> bool:
-    return not values["no-management"] and values["management"] is not False
+def _has_http(name: str, values: Values) -> bool:
+    is_on = values[name] is not False or values[f"{name}-tls"] is not None
+    return is_on and not values["no-management"]
 
 
-def _has_metrics(values: Values) -> bool:
-    return not values["no-management"] and values["metrics"] is not False
+_has_management, _has_metrics = partial(_has_http, "management"), partial(_has_http, "metrics")
 
 
 def _has_web_mqtt(values: Values) -> bool:
@@ -45,6 +46,8 @@ RESTRICTIONS: tuple[tuple[str, str, Remedy], ...] = (
     (r"definitions\.https\.url", NEVER, USE_DEFINITIONS),
     (r"proxy_protocol", "false", REMOVE),  # clients of a local proxy would count as local
     (r"ssl_options\.crl_check", "false", REMOVE),
+    (r"management\.(ssl|listener\.ssl_opts)\.crl_check", "false", WITHOUT_MANAGEMENT),
+    (r"prometheus\.ssl\.crl_check", "false", WITHOUT_METRICS),
     (r"trust_store\..+", NEVER, REMOVE),
     (r"amqp1_0\.default_user", "guest", Remedy("use anonymous_login_user instead")),
     (r"channel_max_per_node|consumer_max_per_channel|vhost_max", "infinity", REMOVE),
@@ -55,7 +58,6 @@ RESTRICTIONS: tuple[tuple[str, str, Remedy], ...] = (
     (r"management\.restrictions\.operator_policy_changes\.disabled", "false", WITHOUT_MANAGEMENT),
     (r"management\.login_session_timeout", NEVER, WITHOUT_MANAGEMENT),
     (r"prometheus\.authentication\.enabled", "false", WITHOUT_METRICS),
-    (r"mqtt\.exchange", r"amq\.topic", WITHOUT_MQTT),  # topic permissions name the exchange
     (r"mqtt\.proxy_protocol", "false", WITHOUT_MQTT),
     (r"mqtt\.ssl_cert_client_id_from", NEVER, WITHOUT_MQTT),
     (r"web_mqtt\.max_connections", "infinity", WITHOUT_WEB_MQTT),
@@ -67,7 +69,11 @@ FIXED_LIMITS = {"session_max_per_connection": 64, "link_max_per_session": 256}
 ALWAYS_IN_EFFECT = {"log.console"}
 """Keys that are ignored without a warning, because MiniBroker always behaves that way."""
 
-_HTTP_TUNING = r"(compress|(idle|inactivity|request|shutdown)_timeout|max_keepalive)"
+_HTTP_TUNING = (
+    r"(compress|(idle|inactivity|request|shutdown)_timeout|max_keepalive|cowboy_opts\..+)"
+)
+TLS_PREFIX = r"(ssl_options|(management|prometheus)\.ssl|management\.listener\.ssl_opts)"
+"""A pattern for the sections that contain TLS options."""
 HARMLESS = (
     # The cluster and the Erlang runtime
     r"(cluster_(formation|partition_handling|tags)|node_tags|distribution|erlang|raft|aws)(\..+)?",
@@ -80,7 +86,7 @@ HARMLESS = (
     r"total_memory_available_override_value|disk_free_limit\..+|vhost_restart_strategy",
     r"message_store_shutdown_timeout|queue_index_embed_msgs_below|collect_statistics(_interval)?",
     r"(classic_queue|quorum_queue|default_policies|deprecated_features|message_interceptors)\..+",
-    r"(log|management_agent)\..+|password_hashing_module",
+    r"(log|management_agent)\..+",
     # Plugins that MiniBroker does not have, and keys that need one of the restrictions above
     r"(stomp|web_stomp|stream|shovel|federation|tracing|event_exchange|amqp1_0)\..+",
     r"auth_(ldap|http|oauth2|cache)\..+|credential_validator\.(min_length|regexp)",
@@ -88,21 +94,21 @@ HARMLESS = (
     # Sockets, sizes and timeouts
     r"(mqtt\.|web_mqtt\.)?num_acceptors\..+|(mqtt\.)?tcp_listen_options(\..+)?",
     r"reverse_dns_lookups|initial_frame_max|ssl_handshake_timeout|ssl_allow_poodle_attack",
-    r"ssl_options(\.(cert|key\.\w+|cacerts\..+|password|psk_identity|dh|dhfile|log_\w+))?",
-    r"ssl_options\.(honor_\w+_order|client_renegotiation|secure_renegotiate|reuse_sessions)",
-    r"ssl_options\.bypass_pem_cache",
+    rf"{TLS_PREFIX}(\.(cert|key\.\w+|cacerts\..+|psk_identity|dh|dhfile|log_\w+))?",
+    rf"{TLS_PREFIX}\.(honor_\w+_order|client_renegotiation|secure_renegotiate|reuse_sessions)",
+    rf"{TLS_PREFIX}\.(bypass_pem_cache|backlog|hibernate_after|ssl_cert_login_from)",
     # MQTT
     r"mqtt\.(disconnect_on_unauthorized|subscription_ttl|max_session_expiry_interval_seconds)",
     r"mqtt\.(prefetch|sparkplug|retained_message_store\w*|login_timeout|durable_queue_type)",
     r"mqtt\.(mailbox_soft_limit|max_packet_size_\w+|topic_alias_maximum|message_interceptors\..+)",
     r"web_mqtt\.(tcp\.(port|backlog)|ws_path|(ssl|cowboy_opts|ws_opts)\..+|use_file_handle_cache)",
-    # HTTP. RabbitMQ serves metrics without TLS as well, unless `prometheus.tcp.listener` is none.
-    rf"(management\.(tcp|listener\.server)|prometheus\.tcp)\.{_HTTP_TUNING}",
-    r"management\.(listener\.ssl_opts(\..+)?|http_log_dir|http\.max_body_size|delegate_count)",
+    # HTTP
+    rf"(management\.(tcp|ssl|listener(\.server)?)|prometheus\.(tcp|ssl))\.{_HTTP_TUNING}",
+    r"management\.(http_log_dir|http\.max_body_size|delegate_count)",
     r"management\.((cors|csp|hsts|headers|sample_retention_policies)\..+|oauth_.+|rates_mode)",
     r"management\.(db_cache_multiplier|disable_stats|enable_queue_totals)",
     r"management\.restrictions\.quorum_queue_replica_operations\.disabled",
-    r"prometheus\.(ssl\..+|path|return_per_object_metrics|filter_aggregated_queue_metrics_pattern)",
+    r"prometheus\.(path|filter_aggregated_queue_metrics_pattern)",
 )
 """Patterns for the keys that can be ignored without giving any client more access."""
 ACCESS_SECTIONS = (
@@ -112,6 +118,17 @@ ACCESS_SECTIONS = (
     "prometheus", "ssl_cert_login_from", "ssl_options", "web_mqtt",
 )  # fmt: skip
 """An unknown key whose first part resembles one of these is probably a misspelled restriction."""
+RESTRICTING_TERMS = re.compile(
+    rf"{TLS_PREFIX}\.|ssl\.protocol_version|(http_dispatch\.)?auth_(backends|mechanisms)|anonymous_"
+    r"|loopback_users|default_(user|pass|permissions|vhost)|(mqtt\.)?listeners|credential_validator"
+    r"|(management\.)?(load_)?definitions|mqtt\.(default_|allow_anonymous|vhost|exchange)"
+    r"|(management|prometheus)\.(tcp|listener)\.(port|term)|.*max_connections"
+)
+"""An unknown key from an Erlang term stops the start if it starts with one of these.
+
+Many Erlang settings have no key in `rabbitmq.conf`, and RabbitMQ ignores a misspelled one, so the
+other unknown settings restrict nothing.
+"""
 MAX_UNKNOWN_KEYS = 100
 """Maximum number of unknown keys, each of which costs a search for similar names."""
 
@@ -144,7 +161,11 @@ def _known(config: Configuration, key: str, value: str) -> bool:
         elif float(value) > FIXED_LIMITS[key]:
             config.ignore(key)
     elif key not in ALWAYS_IN_EFFECT:
-        if not any(re.fullmatch(pattern, key) for pattern in HARMLESS):
+        is_harmless = re.fullmatch("|".join(HARMLESS), key)
+        if not is_harmless and not config.entries[key].is_term:
             return False
-        config.ignore(key)
+        if not is_harmless and RESTRICTING_TERMS.match(key):
+            config.reject(key, REMOVE)
+        else:
+            config.ignore(key)
     return True

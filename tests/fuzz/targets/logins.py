@@ -9,6 +9,7 @@ from minibroker import Broker, ManualClock
 from minibroker.cli.accounts import accounts_of
 from minibroker.cli.listeners import Listeners
 from minibroker.cli.options import collect
+from minibroker.cli.rabbitmq_conf.terms import parse_file
 from minibroker.errors import CommandInvalid
 from minibroker.server.login import Authenticator
 from minibroker.server.sasl import LoginRefused, Peer
@@ -51,13 +52,30 @@ TOML_TOKENS = [b"[", b"]", b"{", b"a.", b'"', b"9", b"0x", b"inf", b"\\u0000", b
 ENVIRONMENT = [
     b"MINIBROKER_USER=a:b,c,d:e\nMINIBROKER_VHOST=a,b\nMINIBROKER_MQTT=[::1]:1\n"
     b"MINIBROKER_MEMORY_LIMIT=5%\nMINIBROKER_DATA=~a\nMINIBROKER_ANONYMOUS_PASSWORD=a\n"
-    b"RABBITMQ_DEFAULT_USER=a\nRABBITMQ_DEFAULT_PASS=b\nRABBITMQ_DEFAULT_VHOST=c"
+    b"RABBITMQ_DEFAULT_USER=a\nRABBITMQ_DEFAULT_PASS=b\nRABBITMQ_DEFAULT_VHOST=c\n"
+    b"RABBITMQ_SERVER_START_ARGS=+S 2 -rabbit log [{console,[{level,info}]}] heartbeat 5 -a b"
 ]
 COMPANIONS = [
     b'% a comment\n[{rabbit, [{loopback_users, []}, {a, "b\\""}]}].\0[rabbitmq_management].\0'
     b"export NODE_PORT=\"1\"\nSERVER_START_ARGS='-rabbit heartbeat 5'\n"
 ]
 """The contents of `advanced.config`, `enabled_plugins` and `rabbitmq-env.conf`."""
+TERMS = [
+    b"""% a comment\n[{a, 'b\\'c', "d\\x{41}\\101\\n" "e", <<"f"/utf8, 65>>, <<>>, -1.5e3, 1_0,
+    16#ff, #{g => [h@i]}, fun j:k/2, {}}].""",
+]
+ERLANG = [
+    b"""[{rabbit, [{tcp_listeners, [1, {"::1", 2}, {{127,0,0,1}, 3}]}, {ssl_listeners, [4]},
+    {ssl_options, [{certfile, "/c"}, {versions, ['tlsv1.2']}, {password, "p"}]},
+    {loopback_users, [<<"a">>]}, {default_permissions, [<<"a">>, <<>>, <<".*">>]},
+    {auth_backends, [{ldap, [internal]}, internal]}, {default_user_tags, [a]},
+    {vm_memory_high_watermark, {absolute, "1GB"}}, {consumer_timeout, undefined}]},
+    {rabbitmq_management, [{listener, [{ssl, true}, {ip, {0,0,0,0,0,0,0,1}}]}]}, {kernel, []}].""",
+]
+TERM_TOKENS = [
+    *b"[ ] { } << >> #{ => , . ' \\ % [] {a,b}, {a,[ none 9 99# {encrypted,a} /utf8".split(),
+    b'"', b"\n", b"\\x{d800}", b"\\0",
+]  # fmt: skip
 SASL = [
     b"PLAIN \0ann\0secret",
     b"AMQPLAIN " + encode_table({"LOGIN": "ann", "PASSWORD": "secret", "a": [{"b": 1.5}]})[4:],
@@ -91,6 +109,10 @@ def read_companions(data):
     read_files(dict(zip(names, parts, strict=False)))
 
 
+def read_terms(data):
+    parse_file(data.decode(errors="replace"))
+
+
 def read_environment(data):
     lines = data.replace(b"\0", b"").decode(errors="surrogateescape").split("\n")
     environment = dict(line.partition("=")[::2] for line in lines)
@@ -118,6 +140,15 @@ ERRORS = (OptionError,)
 TARGETS = [
     Target(
         "rabbitmq_conf", partial(read_file, "rabbitmq.conf"), lambda: CONF, ERRORS, CONF_TOKENS, 200
+    ),
+    Target("erlang_terms", read_terms, lambda: TERMS, (ValueError,), TERM_TOKENS),
+    Target(
+        "erlang_config",
+        partial(read_file, "rabbitmq.config"),
+        lambda: ERLANG,
+        ERRORS,
+        TERM_TOKENS,
+        200,
     ),
     Target("toml", partial(read_file, "broker.toml"), lambda: TOML, ERRORS, TOML_TOKENS, 200),
     Target(

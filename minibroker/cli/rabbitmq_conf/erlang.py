@@ -1,0 +1,230 @@
+"""Translates the settings of Erlang applications to the keys of `rabbitmq.conf`.
+
+`{rabbit, [{ssl_options, [{verify, verify_peer}]}]}` becomes `ssl_options.verify = verify_peer`. The
+other modules then give a key its meaning, whichever form it came in.
+
+Source: RabbitMQ documentation, "Configuration"; the schema files of RabbitMQ 3.13 and 4.2.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from typing import TypeAlias
+
+from ...model.users import GUEST
+from ...server.settings import OptionError
+from .syntax import Entry
+from .terms import Term, parse_file, parse_term
+
+Setting: TypeAlias = tuple[str, str, Term]
+"""An application, the name of one of its settings, and the value."""
+
+PREFIXES = {
+    "rabbit": "",
+    "rabbitmq_amqp1_0": "amqp1_0.",
+    "rabbitmq_management": "management.",
+    "rabbitmq_mqtt": "mqtt.",
+    "rabbitmq_prometheus": "prometheus.",
+    "rabbitmq_trust_store": "trust_store.",
+    "rabbitmq_web_dispatch": "http_dispatch.",
+    "rabbitmq_web_mqtt": "web_mqtt.",
+    "ssl": "ssl.",
+}
+"""The applications that can affect MiniBroker's services, and the prefix of their keys."""
+RENAMED = {
+    **{f"{part}{kind}_listeners": f"{part}listeners.{kind}"
+       for part in ("", "mqtt.") for kind in ("tcp", "ssl")},
+    **{f"{part}.{kind}_config": f"{part}.{kind}"
+       for part in ("management", "prometheus", "web_mqtt") for kind in ("tcp", "ssl")},
+    **{f"{kind}_queues_enabled": f"queue_types.{kind}.enabled"
+       for kind in ("classic", "quorum", "stream")},
+    "definitions.hashing_algorithm": "definitions.hashing.algorithm",
+    "definitions.local_path": "definitions.local.path",
+    "definitions.ssl_options": "definitions.tls",
+    "definitions.url": "definitions.https.url",
+    "local_random_exchange_enabled": "exchange_types.local_random.enabled",
+    "log.console.enabled": "log.console",
+    "management.ssl.ssl_opts": "management.ssl",
+    "prometheus.ssl.ssl_opts": "prometheus.ssl",
+}  # fmt: skip
+"""The settings whose key in `rabbitmq.conf` has a different name."""
+MAX_KEY_LENGTH = 255
+_MISPLACED = re.compile(
+    r"listeners|tcp|ssl|management|mqtt|prometheus|web_mqtt|http_dispatch|rabbitmq_\w+|[^.]*\..*"
+)
+"""Names that RabbitMQ ignores in an Erlang term, although they resemble a key or a plugin."""
+_UNSET = re.compile(
+    r"(management\.)?load_definitions|management\.path_prefix|default_queue_type"
+    r"|default_(users|limits)|definitions|management\.(tcp|listener)|\w+\.ssl|.+_opts"
+)
+"""The keys for which `none`, `undefined` and an empty list mean that they are not set."""
+
+
+def read_file(text: str, file: str) -> list[Setting]:
+    """Return the settings in `advanced.config` or `rabbitmq.config`. Raises `OptionError`."""
+    try:
+        applications = _pairs(parse_file(text), "expected [{APPLICATION, [{NAME, VALUE}]}].")
+        return [
+            (application, name, value)
+            for application, settings in applications
+            for name, value in _pairs(settings, f"{application!r}: expected [{{NAME, VALUE}}]")
+        ]
+    except ValueError as error:
+        raise OptionError(f"{file}: {error}") from None
+
+
+def _pairs(term: Term, error: str) -> Iterator[tuple[str, Term]]:
+    for item in term if isinstance(term, list) else [None]:
+        match item:
+            case tuple([str(name), value]):
+                yield name, value
+            case _:
+                raise ValueError(error)
+
+
+def read_arguments(text: str, variable: str) -> tuple[list[Setting], list[str]]:
+    """Return the `-APPLICATION NAME VALUE` settings of an Erlang command line, and its other flags.
+
+    Raises:
+        OptionError: A value is invalid, or a flag loads settings from another file.
+    """
+    settings, flags = [], []
+    for flag, *words in map(str.split, re.split(r"(?<!\S)(?=[-+][a-zA-Z])", text)[1:]):
+        if flag in {"-config", "-args_file"}:
+            raise OptionError(f"{variable}: {flag} is not supported; use advanced.config instead")
+        if flag[0] == "+" or flag[1:] not in PREFIXES:
+            flags.append(flag)
+            continue
+        if len(words) % 2:
+            raise OptionError(f"{variable}: {flag}: expected NAME VALUE, without spaces in VALUE")
+        try:
+            # Within one flag, the first value of a name wins.
+            pairs = reversed(list(zip(words[::2], words[1::2], strict=True)))
+            settings += [(flag[1:], name, parse_term(value)) for name, value in pairs]
+        except ValueError as error:
+            reason = str(error).removeprefix("line 1: ")
+            raise OptionError(
+                f"{variable}: {flag}: {reason}; a path needs double quotes, as in Erlang"
+            ) from None
+    return settings, flags
+
+
+def overlay(entries: dict[str, Entry], settings: Iterable[Setting], source: str) -> list[str]:
+    """Apply settings on top of `entries`, and return the names of those that have no key.
+
+    As in RabbitMQ, a setting is replaced as a whole: `{ssl_options, [...]}` removes all
+    `ssl_options.*` keys.
+
+    Raises:
+        OptionError: A value has the wrong form.
+    """
+    found: dict[str, tuple[str, Term]] = {}
+    ignored = []
+    for application, name, value in settings:
+        if application not in PREFIXES:
+            ignored.append(application)
+        elif _MISPLACED.fullmatch(name):
+            ignored.append(f"{application}.{name}")
+        else:
+            key = PREFIXES[application] + name
+            found[RENAMED.get(key, key)] = f"{source}: {application}.{name}", value
+    for key in list(entries):
+        parts = key.split(".", 3)
+        if any(".".join(parts[:length]) in found for length in (1, 2, 3)):
+            del entries[key]
+    for key, (location, value) in found.items():
+        entries.update(_entries(key, value, location))
+    return ignored
+
+
+def _entries(key: str, term: Term, location: str) -> Iterator[tuple[str, Entry]]:
+    """Yield the keys for a term: one for each value in it."""
+    if len(key) > MAX_KEY_LENGTH:
+        raise OptionError(f"{location[:MAX_KEY_LENGTH]}: the name is too long")
+    if term in ([], "none", "undefined") and _UNSET.fullmatch(key):
+        return
+    try:
+        values = _special_form(key, term)
+    except ValueError as error:
+        raise OptionError(f"{location}: {error}") from None
+    if values is None and isinstance(term, str):
+        values = {"": term}
+    if values is not None:
+        for suffix, value in values.items():
+            yield key + suffix, Entry(value, location, is_term=True)
+        return
+    for item in (term or [()]) if isinstance(term, list) else [term]:
+        match item:
+            case tuple([str(name), content]):
+                inner = f"{key}.{name}"
+                yield from _entries(RENAMED.get(inner, inner), content, f"{location}.{name}")
+            case _:  # no key has such a value, so `unsupported` classifies it
+                yield f"{key}.term", Entry("", location, is_term=True)
+
+
+def _special_form(key: str, term: Term) -> dict[str, str] | None:
+    """Return the values by key suffix if `rabbitmq.conf` arranges this setting differently."""
+    name = key.rpartition(".")[2]
+    match term:
+        case list() if key.removeprefix("mqtt.") in {"listeners.tcp", "listeners.ssl"}:
+            return _numbered(map(_listener, term)) or {"": "none"}
+        case list() if key in {"auth_backends", "http_dispatch.auth_backends"}:
+            return _backends(term or ["none"])
+        case list() if key == "auth_mechanisms" or name in {"versions", "ciphers"}:
+            return _numbered(_names(term or ["none"]))
+        case list() if key in {"loopback_users", "default_user_tags"}:
+            default = GUEST if key == "loopback_users" else "administrator"
+            return {f".{default}": "false"} | {f".{each}": "true" for each in _names(term)}
+        case [str(configure), str(write), str(read)] if key == "default_permissions":
+            return {".configure": configure, ".write": write, ".read": read}
+        case [] if key in {"prometheus.tcp", "web_mqtt.tcp"}:
+            return {".listener": "none"}
+        case ("encrypted", _) if "pass" in name:
+            return {"": "encrypted:"}
+        case "undefined" if key == "mqtt.default_user":
+            return {"": "none"}
+        case _ if name == "ip":
+            return {"": _host(term)}
+    return None
+
+
+def _numbered(values: Iterable[str]) -> dict[str, str]:
+    return {f".{number}": value for number, value in enumerate(values, 1)}
+
+
+def _names(terms: Iterable[Term]) -> Iterator[str]:
+    for term in terms:
+        if not isinstance(term, str):
+            raise ValueError("expected a list of names")
+        yield term
+
+
+def _listener(term: Term) -> str:
+    match term:
+        case str(port):
+            return port
+        case (host, str(port)) | (host, str(port), _):
+            return f"[{_host(host)}]:{port}"
+    raise ValueError('expected a list of PORT or {"IP", PORT}')
+
+
+def _host(term: Term) -> str:
+    if isinstance(term, str):
+        return "*" if term in {"auto", "any"} else term
+    numbers = [each for each in term if isinstance(each, str) and re.fullmatch("[0-9]{1,5}", each)]
+    if len(numbers) != len(term) or len(term) not in {4, 8}:
+        raise ValueError('expected an IP address, such as "127.0.0.1" or {127,0,0,1}')
+    return ".".join(numbers) if len(term) == 4 else ":".join(f"{int(n):x}" for n in numbers)
+
+
+def _backends(chain: list[Term]) -> dict[str, str]:
+    """Translate each `Module`, `{Module, Module}` or `{Module, [Module]}` of a chain."""
+    values: dict[str, str] = {}
+    for number, backend in enumerate(chain, 1):
+        parts: list[Term] = []
+        for part in backend if isinstance(backend, tuple) else [backend]:
+            parts += part if isinstance(part, list) else [part]
+        for suffix, name in _numbered(_names(parts or ["none"])).items():
+            values[f".{number}{suffix}"] = name
+    return values

@@ -1,0 +1,84 @@
+"""Applies the list of enabled plugins: a service whose plugin is not in the list is off.
+
+Source: RabbitMQ documentation, "Plugins".
+"""
+
+from __future__ import annotations
+
+import re
+
+from ...server.settings import OptionError
+from .configuration import Configuration
+from .syntax import Entry
+
+PROVIDERS = {
+    "management": r"\w*management|rabbitmq_(top|tracing)",
+    "metrics": r"\w*prometheus",
+    "mqtt": r"rabbitmq_(web_)?mqtt\w*",
+    "web-mqtt": r"rabbitmq_web_mqtt\w*",
+    "EXTERNAL": r"rabbitmq_auth_mechanism_ssl",
+    "trust-store": r"rabbitmq_trust_store",
+}
+"""For each service, a pattern for the plugins that provide it or depend on it."""
+_HTTP_SUPPORT = ("rabbitmq_management_agent", "rabbitmq_web_dispatch")
+SUPPORTED: dict[str, tuple[str, ...]] = {
+    "rabbitmq_management": _HTTP_SUPPORT,
+    "rabbitmq_prometheus": _HTTP_SUPPORT,
+    "rabbitmq_mqtt": (),
+    "rabbitmq_web_mqtt": ("rabbitmq_mqtt",),
+    **dict.fromkeys(_HTTP_SUPPORT, ()),
+    "rabbitmq_amqp1_0": (),
+    "rabbitmq_auth_mechanism_ssl": (),
+    "rabbitmq_consistent_hash_exchange": (),
+    "rabbitmq_delayed_message_exchange": (),
+}
+"""The plugins whose features MiniBroker has, each with the plugins that it depends on."""
+
+
+def plugin_names(text: str) -> list[str]:
+    """Return the names in an `enabled_plugins` file or in `RABBITMQ_ENABLED_PLUGINS`."""
+    return re.findall(r"\w+", re.sub(r"%.*", "", text))
+
+
+class Plugins:
+    """The enabled plugins. Without a list, no service is enabled or disabled explicitly."""
+
+    def __init__(self, listed: Entry | None) -> None:
+        self._is_listed = listed is not None
+        self.names = [] if listed is None else plugin_names(listed.value)
+        self.location = "" if listed is None else listed.location
+
+    def enable(self, service: str) -> bool:
+        """Return whether the list has a plugin for a service in `PROVIDERS`."""
+        return any(map(re.compile(PROVIDERS[service]).fullmatch, self.names))
+
+    def disable(self, service: str) -> bool:
+        """Return whether there is a list, and it has no plugin for a service in `PROVIDERS`."""
+        return self._is_listed and not self.enable(service)
+
+
+def translate(config: Configuration, plugins: Plugins) -> None:
+    """Remove the keys that would apply without their plugin, and report unsupported plugins.
+
+    The other keys of a disabled plugin remain, because an option can still enable its service.
+    """
+    if plugins.enable("trust-store"):
+        raise OptionError(
+            f"{plugins.location}: MiniBroker cannot enforce the restriction of "
+            "rabbitmq_trust_store; remove the plugin to trust ssl_options.cacertfile alone"
+        )
+    mechanisms = config.keys("auth_mechanisms.")
+    external = [key for key in mechanisms if config.remaining[key] == "EXTERNAL"]
+    if external and external == mechanisms and plugins.disable("EXTERNAL"):
+        text = f"no client could log in; add {PROVIDERS['EXTERNAL']} to {plugins.location}"
+        raise config.error(external[0], text)
+    for service, keys in (
+        ("EXTERNAL", external),
+        ("management", config.keys("management.load_definitions")),
+        ("mqtt", config.keys("mqtt.listeners.")),
+        ("trust-store", config.keys("trust_store.")),
+    ):
+        for key in keys if plugins.disable(service) else ():
+            config.ignore(key, f"has no effect, because its plugin is not in {plugins.location}")
+    if missing := [name for name in dict.fromkeys(plugins.names) if name not in SUPPORTED]:
+        config.notes.append(f"{plugins.location}: plugins not supported: {', '.join(missing)}")
