@@ -129,7 +129,8 @@ class ManagedNode:
             if given.get(each.key) is not None
         }
         options |= {"config": given.get("config"), "port": str(values["port"])}
-        if "mqtt" not in values["from-rabbitmq"]:
+        # As an option, a plain MQTT listener of a RabbitMQ configuration would get AMQP's TLS.
+        if not {"mqtt", "tls-cert"} <= values["from-rabbitmq"]:
             options["mqtt"] = [f"[{host}]:{port}" for host, port in values["mqtt"]]
         for name, offset in (HTTP_PORT_OFFSETS | {"control": 0}).items():
             if values[name] and values[name][1] != values["port"] + offset:

@@ -65,5 +65,6 @@ def test_an_unusable_directory_stops_the_start(tmp_path):
 )
 def test_the_log_shows_the_web_ui_and_only_the_default_login(options, is_shown):
     with Served(*options) as served:
-        assert "http://127.0.0.1:" in served.line("web UI")
-        assert ("default login: guest/guest" in served.end()[1]) == is_shown
+        _, log = served.end()
+    assert "management http://127.0.0.1:" in log
+    assert ("default login: guest/guest" in log) == is_shown

@@ -96,7 +96,8 @@ def test_several_nodes_run_at_once_and_exit_with_the_parent(tools, parent, tmp_p
 
 
 def test_a_running_node_is_used_and_comes_back_with_its_options(tools, parent):
-    served = tools.serve("--parent-pid", str(parent.pid), "--user", "app:secret", "--mqtt", "0")
+    served = tools.serve("--parent-pid", str(parent.pid), "--user", "app:secret")
+    tools.ok("plugins enable rabbitmq_mqtt")
     before = tools.ports()
     assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
     with child(path_of(tools, "rabbitmq-server")) as server:
