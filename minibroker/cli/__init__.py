@@ -14,7 +14,7 @@ from importlib import import_module
 from io import TextIOWrapper
 from typing import Any, NoReturn
 
-from ..common.advice import did_you_mean
+from ..common.advice import did_you_mean, list_choices
 from ..common.safe_text import safe_message
 from ..version import __version__
 from . import remote
@@ -24,6 +24,7 @@ __all__ = ["Parser", "main", "make_parser"]
 
 COMMANDS = {
     "serve": "run a broker server for any RabbitMQ client (AMQP 0-9-1)",
+    "run": "run a command, such as a test suite, while a broker is running",
     "page": "serve the web UI for a data directory, or a remote MiniBroker or RabbitMQ",
     "tour": "run a guided demo with real messages (no server needed)",
     "log": "check, dump or repair a broker's data directory",
@@ -34,6 +35,17 @@ COMMANDS = {
     "definitions": "export or import users, policies and topology in RabbitMQ's format",
 }
 """The help line of each local command, by the name of the module that implements it."""
+GROUPS = {
+    "run a broker": ("serve", "run", "page", "tour"),
+    "inspect a broker": (
+        "status", "queues", "exchanges", "bindings", "connections", "channels", "consumers",
+        "vhosts", "users", "permissions", "policies",
+    ),
+    "work with messages": ("peek", "get", "publish", "move", "copy", "requeue", "purge"),
+    "manage a broker": ("declare", "delete", "close", "definitions", "log"),
+    "other tools": ("bridge", "record", "replay", "differential", "completion"),
+}  # fmt: skip
+"""The sections of `minibroker --help`."""
 EXIT_STATUS_HELP = """exit status:
   0  success, including a server that was stopped by a signal
   1  failure: a forced stop (second signal), an unexpected tour result, a corrupt
@@ -41,6 +53,8 @@ EXIT_STATUS_HELP = """exit status:
      requests or messages
   2  usage error, an unusable port or directory, an unreachable broker, or a log
      that cannot be opened (missing, in use, or written by a newer version)
+
+`minibroker COMMAND --help` describes a command.
 """
 
 
@@ -79,10 +93,25 @@ class Parser(argparse.ArgumentParser):
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
-            self.error(
-                f"unknown command {value!r}{did_you_mean(value, action.choices)}; see --help"
-            )
+            names = [each.dest for each in action._choices_actions]  # without hidden commands
+            kind = str(action.metavar or "command").lower()
+            self.error(f"unknown {kind} {value!r}{list_choices(value, names)}")
         super()._check_value(action, value)
+
+
+class _GroupingFormatter(argparse.RawDescriptionHelpFormatter):
+    """Lists the commands in the sections of `GROUPS`."""
+
+    def add_argument(self, action: argparse.Action) -> None:
+        """Add an argument to the help, or a section for each group of commands."""
+        if not isinstance(action, argparse._SubParsersAction):
+            super().add_argument(action)
+            return
+        commands = {each.dest: each for each in action._choices_actions}
+        for title, names in GROUPS.items():
+            self.start_section(title)
+            self.add_arguments([commands[name] for name in names])
+            self.end_section()
 
 
 def count(text: str) -> int:
@@ -121,7 +150,7 @@ def make_parser() -> Parser:
         prog="minibroker",
         description="A RabbitMQ-compatible message broker that runs in a single process.",
         epilog=EXIT_STATUS_HELP,
-        formatter_class=argparse.RawDescriptionHelpFormatter,
+        formatter_class=_GroupingFormatter,
     )
     parser.add_argument("--version", action="version", version=f"minibroker {__version__}")
     parser.set_defaults(run=None)

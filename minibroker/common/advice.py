@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 SIMILARITY_CUTOFF = 0.75
 """The minimum similarity, from 0 to 1, for a name to be suggested."""
@@ -49,6 +49,11 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return "; did you mean …?" to append to an error about `name`, or "" if no name is close."""
     found = closest_match(name, known)
     return "" if found is None else f"; did you mean {found!r}?"
+
+
+def list_choices(name: str, known: Collection[str]) -> str:
+    """Return the valid names, and the closest one, to append to an error about `name`."""
+    return f" (choose from {', '.join(known)}){did_you_mean(name, known)}"
 
 
 def _normalize(name: str) -> str:

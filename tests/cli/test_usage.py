@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from io import BytesIO, TextIOWrapper
+from itertools import chain
 
 import pytest
 
 import minibroker
 from minibroker import Broker
-from minibroker.cli import main
+from minibroker.cli import COMMANDS, main
 from minibroker.cli.remote import COMMANDS as REMOTE
 
 
@@ -23,10 +25,10 @@ def test_without_a_command_the_help_is_printed(capsys: pytest.CaptureFixture[str
     ("arguments", "word"),
     [
         (["--fast"], "--fast"),
-        (["journey"], "unknown command 'journey'; see --help"),
-        (["serv"], "unknown command 'serv'; did you mean 'serve'?; see --help"),
-        (["log", "chek", "."], "unknown command 'chek'; did you mean 'check'?; see --help"),
-        (["declare", "qeue", "q"], "unknown command 'qeue'; did you mean 'queue'?"),
+        (["journey"], "unknown command 'journey' (choose from serve, run, page, "),
+        (["serv"], "close, completion); did you mean 'serve'?\n"),
+        (["log", "chek", "."], "'chek' (choose from check, dump, repair); did you mean 'check'?"),
+        (["declare", "qeue", "q"], "unknown type 'qeue' (choose from queue, exchange, vhost, "),
         (
             ["bridge", "--qeue=q"],
             "bridge: error: unknown option --qeue; did you mean '--queue'?",
@@ -82,39 +84,36 @@ def test_help_and_version_exit_with_0(
     assert [word for word in words if word not in out] == []
 
 
+def test_the_help_lists_each_command_once_under_a_heading(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "200")
+    main([])
+    groups = re.findall(r"^  (\w.*):\n((?:    .*\n)+)", capsys.readouterr().out, re.MULTILINE)
+    listed = {title: [line.split()[0] for line in lines.splitlines()] for title, lines in groups}
+    assert listed["run a broker"] == ["serve", "run", "page", "tour"]
+    assert sorted(chain(*listed.values())) == sorted([*COMMANDS, *REMOTE])
+
+
 @pytest.mark.parametrize(
-    ("arguments", "commands"),
+    ("words", "choices"),
     [
-        (
-            ["--help"],
-            [
-                "serve",
-                "page",
-                "tour",
-                "log",
-                "differential",
-                "bridge",
-                "record",
-                "replay",
-                "definitions",
-                *REMOTE,
-            ],
-        ),
-        (["log", "--help"], ["check", "dump", "repair"]),
+        (["declare", "queue", "q", "--type=quorom"], "classic, quorum, stream); did you mean"),
+        (["declare", "exchange", "x", "--type=broadcast"], "(choose from direct, fanout, topic, "),
+        (["publish", "q", "body", "--property=colour=red"], "(choose from content_type, "),
     ],
 )
-def test_each_command_has_a_line_of_the_help(
-    arguments: list[str],
-    commands: list[str],
-    capsys: pytest.CaptureFixture[str],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setenv("COLUMNS", "80")
-    with pytest.raises(SystemExit):
-        main(arguments)
-    lines = capsys.readouterr().out.split("  COMMAND\n")[1].split("\n\n")[0].splitlines()
-    # argparse puts the help of a long name into the line below it.
-    assert [line.split()[0] for line in lines if line[4] != " "] == commands
+def test_a_wrong_value_lists_the_valid_ones(words, choices, tmp_path, capsys):
+    Broker(data=tmp_path).close()
+    assert main([*words, f"--url={tmp_path.as_uri()}"]) != 0
+    assert choices in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["queues", "status", "page"])
+def test_without_the_management_extra_a_command_says_how_to_install_it(
+    command, nobody, capsys, monkeypatch
+):
+    monkeypatch.setitem(sys.modules, "starlette", None)
+    assert main([command, f"--url=http://{nobody}"]) == 2
+    assert "pip install 'minibroker[management]'" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "ascii"])

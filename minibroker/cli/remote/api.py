@@ -167,7 +167,22 @@ class Api:
                 "usually 15672"
             ) from None
         except OSError as error:
-            raise Unreachable(f"cannot reach {self.address}: {error.strerror or error}") from None
+            hint = self._installation_hint() if isinstance(error, ConnectionRefusedError) else ""
+            raise Unreachable(
+                f"cannot reach {self.address}: {error.strerror or error}{hint}"
+            ) from None
+
+    def _installation_hint(self) -> str:
+        """Return a hint if a local `minibroker serve` would be running without its HTTP API."""
+        # This import adds 0.1 s, so it is done only after an error.
+        from ...management.hosted_app import ensure_installed  # noqa: PLC0415 -- see above
+
+        try:
+            if self.address.rpartition(":")[0] in {"localhost", "127.0.0.1", "[::1]"}:
+                ensure_installed()
+        except ImportError as error:
+            return f"; in `minibroker serve`, {error}"
+        return ""
 
     def _parse_response(self, names: tuple[str, ...], status: int, response_body: bytes) -> Any:
         try:

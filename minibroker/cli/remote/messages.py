@@ -9,7 +9,7 @@ from argparse import Namespace
 from collections.abc import Iterable
 from typing import Any
 
-from ...common.advice import did_you_mean
+from ...common.advice import list_choices
 from ...common.safe_text import printable
 from ...wire.properties import FIELDS
 from . import rabbitmq
@@ -129,7 +129,7 @@ def run_publish(api: Api, options: Namespace) -> int:
     properties.setdefault("delivery_mode", 1 if options.transient else 2)
     for name, text in string_pairs(options.property).items():
         if name not in FIELDS:  # the API would silently ignore it
-            raise ValueError(f"unknown property {name!r}{did_you_mean(name, FIELDS)}")
+            raise ValueError(f"unknown property {name!r}{list_choices(name, FIELDS)}")
         if name in INTEGER_PROPERTIES and not isinstance(properties[name], int):
             raise ValueError(f"property {name} must be an integer")
         if name not in {"headers", *INTEGER_PROPERTIES} and not isinstance(properties[name], str):

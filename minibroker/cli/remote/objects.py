@@ -10,8 +10,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from ...common.advice import list_choices
 from ...common.safe_text import printable
-from .api import VHOST_SCOPED, Api, NotFound
+from .api import VHOST_SCOPED, Api, NotFound, RequestRejected
 
 
 def string_pairs(items: list[str] | None) -> dict[str, str]:
@@ -110,8 +111,24 @@ def run_declare(api: Api, options: Namespace) -> None:
         return
     # A PUT on an existing virtual host would reset its description and default queue type.
     if options.object != "vhost" or all(it["name"] != options.name for it in api.get("vhosts")):
-        api.request("PUT", *_path(options), body=OBJECTS[options.object].body(options))
+        try:
+            api.request("PUT", *_path(options), body=OBJECTS[options.object].body(options))
+        except RequestRejected as error:
+            raise RequestRejected(f"{error}{_type_choices(options, str(error))}") from None
     print(f"declared {options.object} {printable(options.name)}")
+
+
+def _type_choices(options: Namespace, reason: str) -> str:
+    """Return the valid values of `--type` if the broker rejected the given one, or else "".
+
+    The parser cannot check the value, because RabbitMQ's plugins add types.
+    """
+    from ...model import arguments, exchanges  # noqa: PLC0415 -- only needed after an error
+
+    given = getattr(options, "type", None)
+    known = arguments.KINDS if options.object == "queue" else exchanges.TYPES
+    is_wrong = given and given not in known and f"type '{given}'" in reason
+    return list_choices(options.type, known) if is_wrong else ""
 
 
 def run_delete(api: Api, options: Namespace) -> None:
