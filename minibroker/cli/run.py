@@ -1,0 +1,159 @@
+"""`minibroker run`: runs a command, such as a test suite, while a broker is running."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+from collections.abc import Mapping
+from functools import partial
+from typing import Any
+from urllib.parse import quote, urlsplit
+
+from ..common.safe_text import safe_message
+from ..management.hosted_app import ensure_installed
+from ..model.users import GUEST
+from ..server.settings import OPTIONS, OptionError
+from . import serve
+from .accounts import accounts_of
+from .listeners import HTTP_PORT_OFFSETS
+from .options import collect
+from .remote.api import URL_VARIABLE
+from .run_command import SIGNAL_STATUS, run_command
+from .server_process import ServerProcess, StartupError
+
+CANNOT_START, NOT_EXECUTABLE, NOT_FOUND = 2, 126, 127
+"""Exit statuses. The last two are the shell's."""
+CRASH_LOG_LINES = 20
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments of `minibroker run`: the options of `serve`, then the command."""
+    parser.usage = "%(prog)s [OPTION ...] -- COMMAND [ARGUMENT ...]"
+    parser.description = (
+        "Start a broker, run a command, and stop the broker. Example: minibroker run -- npm test. "
+        "The command finds the broker on the standard ports, or through the environment variables "
+        "AMQP_URL, RABBITMQ_HOST and RABBITMQ_PORT. Stand-ins for rabbitmqctl and the other "
+        "RabbitMQ tools are on its PATH."
+    )
+    parser.epilog = (
+        "The options are those of `minibroker serve`. After startup, the broker's log is shown "
+        "only with --log-level. Exit status: that of the command, or 2 if the broker cannot start."
+    )
+    serve.add_options(parser, without=("ready-file", "parent-pid", "ctl-dir"))
+    parser.add_argument(
+        "words", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments"
+    )
+    parser.set_defaults(run=partial(_run, parser))
+
+
+def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
+    command = options.words[1:] if options.words[:1] == ["--"] else options.words
+    if not command:
+        parser.error("a command is required, as in: minibroker run -- pytest")
+    # Until the command starts, SIGTERM must unwind the stack as SIGINT does.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(SIGNAL_STATUS + number))
+    try:
+        return _run_with_broker(vars(options), command)
+    except OptionError as error:
+        _report(str(error))
+    except StartupError as error:
+        print(str(error) or "minibroker run: the broker did not start", file=sys.stderr)
+    except KeyboardInterrupt:
+        return SIGNAL_STATUS + signal.SIGINT
+    return CANNOT_START
+
+
+def _run_with_broker(given: Mapping[str, Any], command: list[str]) -> int:
+    values = collect(given, os.environ)
+    is_quiet = not (given["log_level"] or os.environ.get("MINIBROKER_LOG_LEVEL"))
+    options = _serve_options({**given, "log_level": "warning"} if is_quiet else given)
+    with ServerProcess(options, os.environ, capture_log=is_quiet) as server:
+        ready = server.wait_until_ready()
+        print(server.log(), end="", file=sys.stderr, flush=True)
+        _check_http(values, ready)
+        environment = server.with_tools({**os.environ, **_variables(values, ready)})
+        try:
+            status = run_command(command, environment)
+        except FileNotFoundError:
+            _report(f"{command[0]}: command not found")
+            return NOT_FOUND
+        except OSError as error:
+            _report(f"{command[0]}: {error.strerror or error}")
+            return NOT_EXECUTABLE
+        if server.process.poll():  # `rabbitmqctl stop` exits with 0
+            _report(f"the broker exited early, with status {server.process.returncode}")
+            print(*server.log().splitlines(True)[-CRASH_LOG_LINES:], sep="", file=sys.stderr)
+        return status
+
+
+def _report(text: str) -> None:
+    print(f"minibroker run: {safe_message(text)}", file=sys.stderr, flush=True)
+
+
+def _serve_options(given: Mapping[str, Any]) -> list[str]:
+    """Convert the parsed options back into arguments for `minibroker serve`."""
+    words = [f"--config={given['config']}"] if given["config"] else []
+    for option in OPTIONS:
+        value = given.get(option.key)
+        if value is not None:
+            values = value if isinstance(value, list) else [value]
+            words += [f"--{option.name}" + ("" if option.flag else f"={each}") for each in values]
+    return words
+
+
+def _check_http(values: Mapping[str, Any], ready: Mapping[str, Any]) -> None:
+    """Raise `OptionError` if an HTTP endpoint's default port is in use.
+
+    `serve` continues without the endpoint, but the command would then reach the other program.
+    """
+    for name, offset in HTTP_PORT_OFFSETS.items():
+        if values["no-management"] or values[name] is not None or ready[name] is not None:
+            continue
+        try:
+            ensure_installed()
+        except ImportError as error:
+            _report(f"running without the HTTP API, because {error}")
+            return
+        raise OptionError(
+            f"cannot listen on {values['host']}:{values['port'] + offset} (another program is "
+            f"listening there; choose another --{name}, 0 for any free port, or none)"
+        )
+
+
+def _variables(values: Mapping[str, Any], ready: Mapping[str, Any]) -> dict[str, str]:
+    """Return the environment variables that describe the running broker."""
+    user, password, vhost = _login(values)
+    credentials = f"://{quote(user, safe='')}:{quote(password, safe='')}@"
+    amqp = urlsplit(ready["url"])
+    # A URL without a path is the only form that all clients read as the virtual host `/`.
+    path = "" if vhost == "/" else f"/{quote(vhost, safe='')}"
+    url = ready["url"].replace("://", credentials, 1) + path
+    found = {
+        "AMQP_URL": url,
+        "RABBITMQ_URL": url,
+        "RABBITMQ_HOST": amqp.hostname,
+        "RABBITMQ_PORT": amqp.port,
+        "MINIBROKER_TEST_CONTROL_URL": ready["control"],
+    }
+    if ready["management"] is not None:
+        found["RABBITMQ_MANAGEMENT_URL"] = ready["management"]
+        found[URL_VARIABLE] = ready["management"].replace("://", credentials, 1)
+    for name in ("management", "metrics", "mqtt"):
+        if ready[name] is not None:
+            found[f"RABBITMQ_{name.upper()}_PORT"] = urlsplit(ready[name]).port
+    return {name: str(value) for name, value in found.items() if value is not None}
+
+
+def _login(values: Mapping[str, Any]) -> tuple[str, str, str]:
+    """Return the user, password and virtual host for the exported URLs."""
+    default = values["default-user"]
+    if default is not None and not default.is_implicit:
+        return default.name, default.password, default.vhost
+    vhost = "/" if default is None else default.vhost
+    for account in accounts_of(values):
+        if account.password is not None:
+            permitted = list(account.permissions or [vhost])
+            return account.name, account.password, vhost if vhost in permitted else permitted[0]
+    return GUEST, GUEST, vhost

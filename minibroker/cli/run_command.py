@@ -1,0 +1,131 @@
+"""Runs the command of `minibroker run` as if the shell had started it directly.
+
+The command shares this process's terminal and process group, so job control needs no help. The
+terminal sends Ctrl+C to both processes; only the signals that are sent to this process alone are
+forwarded. A second SIGINT would abort a test suite's cleanup.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+LEFTOVER_TIMEOUT = 5.0
+"""Seconds between SIGTERM and SIGKILL for the processes that the command left running."""
+POLL_INTERVAL = 0.01
+SIGNAL_STATUS = 128
+"""A shell reports this plus the signal's number for a process that a signal terminated."""
+_PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
+_SI_KERNEL = 0x80
+
+
+def run_command(command: Sequence[str], environment: Mapping[str, str]) -> int:
+    """Run a command to its end, and return its exit status as a shell reports it.
+
+    The forwarded signals stay blocked afterwards, so that they cannot interrupt the caller's
+    cleanup.
+
+    Raises:
+        OSError: The command cannot be started.
+    """
+    status = _run(command, environment)
+    return status if status >= 0 else SIGNAL_STATUS - status
+
+
+if sys.platform == "win32":  # pragma: no cover -- Windows
+
+    def _run(command: Sequence[str], environment: Mapping[str, str]) -> int:
+        # Windows would neither search the new PATH nor find `npm.cmd` for `npm`.
+        program = shutil.which(command[0], path=environment["PATH"])
+        if program is None:
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
+        for number in (signal.SIGINT, signal.SIGBREAK):
+            signal.signal(number, lambda *_: None)  # the console also sends it to the command
+        return subprocess.call([program, *command[1:]], env=environment)
+
+else:
+    FORWARDED = {
+        signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2
+    }  # fmt: skip
+
+    def _run(command: Sequence[str], environment: Mapping[str, str]) -> int:
+        # A signal that is ignored, as with nohup, stays ignored.
+        awaited = {each for each in FORWARDED if signal.getsignal(each) is not signal.SIG_IGN}
+        awaited.add(signal.SIGCHLD)
+        signal.signal(signal.SIGCHLD, lambda *_: None)  # macOS discards it without a handler
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+        unrelated = set(_children())  # the broker, or the `tee` of a shell's `> >(tee log)`
+        _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+        def prepare() -> None:
+            _prctl(_PR_SET_PDEATHSIG, signal.SIGTERM)
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+        # The command inherits this process's inherited descriptors, such as make's jobserver.
+        child = subprocess.Popen(command, env=environment, close_fds=False, preexec_fn=prepare)  # noqa: PLW1509 -- this process has one thread
+        while child.poll() is None:
+            number, is_from_terminal = _next_signal(awaited)
+            if number == signal.SIGCHLD:
+                _reap_orphans({child.pid, *unrelated})
+            elif not is_from_terminal:
+                child.send_signal(number)
+        _stop_leftovers(unrelated)
+        return child.returncode
+
+    def _next_signal(awaited: set[signal.Signals]) -> tuple[int, bool]:
+        """Wait for a signal. Return it, and whether the command has received it from a key."""
+        keys = {signal.SIGINT, signal.SIGQUIT}
+        if sys.platform == "linux":
+            info = signal.sigwaitinfo(awaited)
+            return info.si_signo, info.si_signo in keys and info.si_code == _SI_KERNEL
+        number = signal.sigwait(awaited)  # this does not report the sender
+        with suppress(OSError), Path("/dev/tty").open("rb", buffering=0) as terminal:
+            return number, number in keys and os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+        return number, False
+
+    def _prctl(option: int, value: int) -> None:
+        if sys.platform == "linux":
+            with suppress(ImportError):  # some Python builds lack ctypes
+                import ctypes  # noqa: PLC0415 -- see above
+
+                ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
+
+    def _reap_orphans(others: set[int]) -> None:
+        """Collect the exit status of adopted processes, so that they do not remain as zombies."""
+        for pid in _children().keys() - others:
+            os.waitpid(pid, os.WNOHANG)
+
+    def _stop_leftovers(unrelated: set[int]) -> None:
+        """Stop the command's background processes, which Linux has made children of this process.
+
+        A daemon that has started its own session, such as tmux or ssh-agent, keeps running.
+        """
+        deadline, session = time.monotonic() + LEFTOVER_TIMEOUT, os.getsid(0)
+        signalled: set[int] = set()
+        while left := {pid for pid, each in _children().items() if each == session} - unrelated:
+            is_late = time.monotonic() > deadline
+            for pid in left if is_late else left - signalled:
+                try:
+                    os.kill(pid, signal.SIGKILL if is_late else signal.SIGTERM)
+                except PermissionError:  # started with sudo
+                    unrelated = {*unrelated, pid}
+            signalled |= left
+            time.sleep(POLL_INTERVAL)
+            _reap_orphans(unrelated)
+
+    def _children() -> dict[int, int]:
+        """Return the session ID of each child process by its PID. Empty except on Linux."""
+        pid = os.getpid()
+        try:
+            listed = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+            return {int(each): os.getsid(int(each)) for each in listed}
+        except OSError:
+            return {}

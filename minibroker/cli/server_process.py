@@ -1,0 +1,106 @@
+"""`minibroker serve` as a child process, for `minibroker run` and the container class."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Self
+
+from .rabbitmq_tools import install
+
+POLL_INTERVAL = 0.005
+"""Seconds between checks for the ready file."""
+STOP_TIMEOUT = 30.0
+"""Seconds that the server gets to shut down before it is killed."""
+_CREATE_NEW_PROCESS_GROUP = 0x200
+
+
+class StartupError(RuntimeError):
+    """The broker exited before it accepted connections. The message is its log."""
+
+
+class ServerProcess:
+    """A broker process, with a private directory for the stand-ins of RabbitMQ's tools.
+
+    The process does not receive the terminal's signals, so that a test suite can still clean up
+    after Ctrl+C. It exits on `close`, and at the latest when this process exits.
+    """
+
+    def __init__(
+        self, options: Sequence[str], environment: Mapping[str, str], *, capture_log: bool = True
+    ) -> None:
+        """Start `minibroker serve` with these options, without waiting for it.
+
+        Unless `capture_log` is set, the broker logs to this process's standard error.
+        """
+        self._directory = Path(tempfile.mkdtemp(prefix="minibroker-"))
+        self._ready_file = self._directory / "ready.json"
+        self._log_file = self._directory / "broker.log"
+        self.tools = self._directory / "bin"
+        """The directory that contains `rabbitmqctl` and the other stand-ins."""
+        # -P: a module in the project's directory must not shadow one that the broker imports.
+        command = [
+            sys.executable, "-P", "-m", "minibroker", "serve", *options,
+            f"--ready-file={self._ready_file}", f"--ctl-dir={self.tools}",
+            f"--parent-pid={os.getpid()}",
+        ]  # fmt: skip
+        try:
+            self.tools.mkdir()
+            install(self.tools, os.getpid())
+            with self._log_file.open("ab") as log:
+                self.process = subprocess.Popen(
+                    command,
+                    env=environment,
+                    stdin=subprocess.DEVNULL,
+                    stdout=subprocess.DEVNULL,
+                    stderr=log if capture_log else None,
+                    start_new_session=True,
+                    creationflags=_CREATE_NEW_PROCESS_GROUP if os.name == "nt" else 0,
+                )
+        except BaseException:
+            shutil.rmtree(self._directory, ignore_errors=True)
+            raise
+
+    def wait_until_ready(self) -> dict[str, Any]:
+        """Return the content of the broker's ready file. Raises `StartupError`."""
+        while True:
+            # Windows denies access to the file while it is being renamed.
+            with suppress(FileNotFoundError, PermissionError):
+                ready: dict[str, Any] = json.loads(self._ready_file.read_bytes())
+                return ready
+            with suppress(subprocess.TimeoutExpired):
+                self.process.wait(POLL_INTERVAL)
+                raise StartupError(self.log().strip())
+
+    def log(self) -> str:
+        """Return the log that has been captured so far."""
+        return self._log_file.read_text(errors="replace")
+
+    def with_tools(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return a copy of `environment` in which the stand-ins are first on the `PATH`."""
+        path = os.pathsep.join([str(self.tools), environment.get("PATH") or os.defpath])
+        return {**environment, "PATH": path}
+
+    def close(self) -> None:
+        """Stop the broker, wait until it has exited, and remove the directory."""
+        try:
+            self.process.terminate()
+            with suppress(subprocess.TimeoutExpired):
+                self.process.wait(STOP_TIMEOUT)
+        finally:
+            self.process.kill()
+            self.process.wait()
+            shutil.rmtree(self._directory, ignore_errors=True)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,315 @@
+"""`minibroker run`: the command's environment, exit status, signals and terminal."""
+
+from __future__ import annotations
+
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from minibroker.cli import main
+
+from ..platforms import WINDOWS
+from .served import environment
+
+pytestmark = pytest.mark.integration
+posix = pytest.mark.skipif(WINDOWS, reason="uses POSIX signals and terminals")
+linux = pytest.mark.skipif(sys.platform != "linux", reason="uses Linux's process control")
+
+TIMEOUT = 100
+RUN = [sys.executable, "-m", "minibroker", "run", "--port=0"]
+PRINT_ENVIRONMENT = "import json, os; print(json.dumps(dict(os.environ)), flush=True)\n"
+CONNECT = """
+import os, pika
+with pika.Connection(pika.URLParameters(os.environ["AMQP_URL"])) as connection:
+    connection.channel().queue_declare("orders", durable=True)
+"""
+REPORT_SIGNALS = """
+import signal, sys
+awaited = {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1}
+signal.pthread_sigmask(signal.SIG_BLOCK, awaited)
+print("waiting", flush=True)
+while (number := signal.sigwait(awaited)) != signal.SIGTERM:
+    print(signal.Signals(number).name, flush=True)
+"""
+
+
+def python(program):
+    return ["--", sys.executable, "-c", program]
+
+
+def run(*words, command=RUN, variables=None, **options):
+    return subprocess.run(
+        [*command, *words],
+        env=environment(**(variables or {})),
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT,
+        check=False,
+        **options,
+    )
+
+
+@contextmanager
+def started(program, *options):
+    with subprocess.Popen(
+        [*RUN, *options, *python(program)],
+        env=environment(),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+        # The test runner may have been started in the background, with these signals ignored.
+        preexec_fn=restore_signals,  # noqa: PLW1509
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def restore_signals():
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+        signal.signal(number, signal.SIG_DFL)
+
+
+def broker_pid(variables):
+    tools = Path(variables["PATH"].split(os.pathsep)[0])
+    return json.loads((tools.parent / "ready.json").read_text())["pid"]
+
+
+def exists(pid):
+    return Path(f"/proc/{pid}").exists()
+
+
+def test_the_command_gets_a_broker_and_its_status_and_streams_pass_through():
+    program = CONNECT + "import sys; print(input()); print('oops', file=sys.stderr); sys.exit(7)"
+    done = run(*python(program), input="hello\n")
+    assert (done.returncode, done.stdout, done.stderr) == (7, "hello\n", "oops\n")
+
+
+def test_the_environment_describes_every_listener_and_replaces_inherited_values():
+    done = run("--mqtt=0", *python(PRINT_ENVIRONMENT), variables={"AMQP_URL": "amqp://old"})
+    found = json.loads(done.stdout)
+    port, http = found["RABBITMQ_PORT"], found["RABBITMQ_MANAGEMENT_PORT"]
+    assert found["RABBITMQ_HOST"] == "127.0.0.1"
+    assert found["AMQP_URL"] == found["RABBITMQ_URL"] == f"amqp://guest:guest@127.0.0.1:{port}"
+    assert found["RABBITMQ_MANAGEMENT_URL"] == f"http://127.0.0.1:{http}"
+    assert found["MINIBROKER_URL"] == f"http://guest:guest@127.0.0.1:{http}"
+    ports = {port, http, found["RABBITMQ_MQTT_PORT"], found["RABBITMQ_METRICS_PORT"]}
+    assert len(ports - {"0"}) == 4
+
+
+@pytest.mark.parametrize(
+    ("options", "variables", "login", "path"),
+    [
+        (["--user=a b:p@ss/#"], {}, "a%20b:p%40ss%2F%23", ""),
+        (
+            [],
+            {
+                "RABBITMQ_DEFAULT_USER": "shop",
+                "RABBITMQ_DEFAULT_PASS": "secret",
+                "RABBITMQ_DEFAULT_VHOST": "/eu",
+            },
+            "shop:secret",
+            "/%2Feu",
+        ),
+    ],
+)
+def test_the_url_has_the_configured_login(options, variables, login, path):
+    done = run(*options, *python(CONNECT + PRINT_ENVIRONMENT), variables=variables)
+    url = urlsplit(json.loads(done.stdout)["AMQP_URL"])
+    assert (url.netloc.rpartition("@")[0], url.path) == (login, path)
+
+
+@posix
+def test_a_setup_script_can_use_rabbitmqctl_and_the_minibroker_commands():
+    script = (
+        'rabbitmqctl -q add_vhost shop && "$0" -m minibroker declare queue orders >/dev/null '
+        "&& rabbitmqctl -s list_queues name messages"
+    )
+    done = run("sh", "-c", script, sys.executable)  # `--` is optional
+    assert (done.returncode, done.stdout, done.stderr) == (0, "orders\t0\n", "")
+
+
+def test_the_arguments_of_the_command_are_not_read_as_options():
+    words = ["--port", "--", "--help", "a b", ""]
+    done = run(*python("import sys; print(sys.argv[1:])"), *words)
+    assert done.stdout == f"{words}\n"
+
+
+def test_a_module_in_the_project_does_not_replace_one_of_the_broker(tmp_path):
+    (tmp_path / "msgpack.py").write_text("raise SystemExit('imported')")
+    command = [sys.executable, "-P", *RUN[1:]]  # as the installed script runs
+    assert run(*python("pass"), command=command, cwd=tmp_path).returncode == 0
+
+
+def test_startup_warnings_are_shown_and_later_lines_only_with_a_log_level():
+    rejected = CONNECT.replace("durable=True", "passive=True")
+    quiet = run(*python(rejected), variables={"MINIBROKER_PROT": "1"}).stderr
+    assert "did you mean MINIBROKER_PORT" in quiet
+    assert "channel closed" not in quiet
+    assert "channel closed" in run("--log-level=warning", *python(rejected)).stderr
+
+
+@pytest.mark.parametrize(
+    ("offset", "option"), [(0, "--port"), (10_000, "--management"), (10_020, "--metrics")]
+)
+def test_a_port_in_use_is_an_error_and_the_command_does_not_run(offset, option):
+    with reserved_ports() as (base, sockets):
+        sockets[offset].listen()
+        done = run(f"--port={base}", "--host=127.0.0.1", *python("print('ran')"))
+    assert (done.returncode, done.stdout) == (2, "")
+    assert f"cannot listen on 127.0.0.1:{base + offset}" in done.stderr
+    assert f"choose another {option}" in done.stderr
+
+
+@contextmanager
+def reserved_ports():
+    """Yield an AMQP port and sockets that hold it and its HTTP ports, without blocking a server."""
+    if sys.platform != "linux":
+        pytest.skip("only Linux lets a server bind a port that is reserved in this way")
+    while True:
+        with socket.socket() as amqp, socket.socket() as http, socket.socket() as metrics:
+            sockets = {0: amqp, 10_000: http, 10_020: metrics}
+            base = 0
+            try:
+                for offset, each in sockets.items():
+                    each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    each.bind(("127.0.0.1", base + offset))
+                    base = amqp.getsockname()[1]
+            except (OSError, OverflowError):
+                continue
+            yield base, sockets
+            return
+
+
+@pytest.mark.parametrize(
+    ("words", "status", "text"),
+    [
+        (["--", "no-such-program"], 127, "no-such-program: command not found"),
+        pytest.param(["--", __file__], 126, "Permission denied", marks=posix),
+        (["--profile=x", "--", "true"], 2, "expected one of rabbitmq-3.10"),
+        (["--definitions=absent.json", "--", "true"], 2, "absent.json"),
+    ],
+)
+def test_a_failure_to_start_is_one_line(words, status, text):
+    done = run(*words)
+    assert done.returncode == status
+    assert text in done.stderr
+    assert done.stderr.count("\n") == 1
+
+
+@pytest.mark.parametrize("words", [[], ["--"], ["--port", "0"]])
+def test_a_command_is_required(words, capsys):
+    with pytest.raises(SystemExit):
+        main(["run", *words])
+    assert "a command is required" in capsys.readouterr().err
+
+
+def test_without_the_management_extra_the_command_runs_after_a_hint(tmp_path):
+    (tmp_path / "sitecustomize.py").write_text("import sys; sys.modules['starlette'] = None")
+    path = os.pathsep.join([str(tmp_path), environment()["PYTHONPATH"]])
+    done = run(*python(CONNECT), variables={"PYTHONPATH": path})
+    assert done.returncode == 0
+    assert "pip install 'minibroker[management]'" in done.stderr
+
+
+@posix
+def test_signals_are_forwarded_and_the_broker_still_serves_the_cleanup():
+    with started(REPORT_SIGNALS + CONNECT + "sys.exit(5)") as process:
+        assert process.stdout.readline() == "waiting\n"
+        for number in (signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1):
+            process.send_signal(number)
+            assert process.stdout.readline() == f"{number.name}\n"
+        process.terminate()
+        assert process.wait(TIMEOUT) == 5
+
+
+@posix
+def test_a_command_that_a_signal_terminates_gives_the_status_of_a_shell():
+    assert run(*python("import os; os.kill(os.getpid(), 9)")).returncode == 137
+
+
+@posix
+def test_the_command_owns_the_terminal_and_gets_ctrl_c_once():
+    import fcntl  # noqa: PLC0415
+    import termios  # noqa: PLC0415
+
+    def attach():
+        restore_signals()
+        fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+
+    program = "print(input().upper(), flush=True)" + REPORT_SIGNALS + CONNECT
+    keyboard, terminal = os.openpty()
+    with subprocess.Popen(
+        [*RUN, *python(program)],
+        env=environment(),
+        stdin=terminal,
+        stdout=subprocess.PIPE,
+        text=True,
+        start_new_session=True,
+        preexec_fn=attach,  # noqa: PLW1509
+    ) as process:
+        try:
+            os.write(keyboard, b"typed\n")
+            assert [process.stdout.readline() for _ in range(2)] == ["TYPED\n", "waiting\n"]
+            # While `run` is stopped, a forwarded SIGINT cannot merge with the terminal's own.
+            process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+            os.write(keyboard, b"\x03")
+            assert process.stdout.readline() == "SIGINT\n"
+            process.send_signal(signal.SIGCONT)
+            process.terminate()
+            assert (process.stdout.read(), process.wait(TIMEOUT)) == ("", 0)
+        finally:
+            process.kill()
+            os.close(keyboard)
+            os.close(terminal)
+
+
+@linux
+def test_the_broker_the_background_processes_and_the_temporary_files_are_gone_afterwards():
+    program = (
+        PRINT_ENVIRONMENT
+        + "import subprocess; script = 'sleep 1000 & echo $! $$; wait'\n"
+        + "subprocess.Popen(['sh', '-c', script]); input()"
+    )
+    with started(program) as process:
+        variables = json.loads(process.stdout.readline())
+        pids = [broker_pid(variables), *map(int, process.stdout.readline().split())]
+        assert all(map(exists, pids))
+        process.stdin.write("\n")
+        process.stdin.flush()
+        assert process.wait(TIMEOUT) == 0
+    assert not any(map(exists, pids))
+    assert not Path(variables["PATH"].split(os.pathsep)[0]).parent.exists()
+
+
+@linux
+def test_killing_the_runner_stops_the_command_and_the_broker(tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    with started(REPORT_SIGNALS, "--log-level=info") as process:
+        assert process.stdout.readline() == "waiting\n"
+        process.kill()
+        # Both processes hold the pipes open until they exit.
+        assert "has exited: stopping" in process.communicate(timeout=TIMEOUT)[1]
+
+
+@linux
+def test_a_broker_that_dies_is_reported_and_the_status_is_still_the_commands():
+    with started(PRINT_ENVIRONMENT + "input()") as process:
+        broker = os.pidfd_open(broker_pid(json.loads(process.stdout.readline())))
+        with os.fdopen(broker, "rb", buffering=0) as handle:
+            signal.pidfd_send_signal(broker, signal.SIGKILL)
+            select.select([handle], [], [], TIMEOUT)
+        errors = process.communicate("\n", timeout=TIMEOUT)[1]
+    assert (process.returncode, "the broker exited early, with status -9" in errors) == (0, True)
