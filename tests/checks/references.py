@@ -299,7 +299,8 @@ API = {
     "docs/api/bridge.md": Contents("Bridge API", ("minibroker_client.bridge",)),
     "docs/api/testing.md": Contents(
         "Test kit API",
-        ("minibroker.testing", "minibroker.testing.celery", "minibroker.recording"),
+        ("minibroker.testing", "minibroker.testing.celery", "minibroker.testcontainers",
+         "minibroker.recording"),
         ("minibroker.testing.kit_vhost:VHostInspector", "minibroker.testing.kit_vhost:Questions",
          "minibroker.testing.faults:Faults", "minibroker.testing.faults:Fault"),
     ),

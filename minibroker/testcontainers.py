@@ -1,0 +1,341 @@
+"""A replacement for Testcontainers' `RabbitMqContainer` that needs no Docker."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
+from urllib.parse import urlsplit
+
+from .cli.server_process import ServerProcess
+from .management.hosted_app import ensure_installed
+from .model.profile import DEFAULT, PROFILES
+
+if TYPE_CHECKING:
+    import pika
+
+__all__ = ["ExecResult", "RabbitMqContainer"]
+
+HOST = "127.0.0.1"
+CONFIG_DIRECTORY = PurePosixPath("/etc/rabbitmq")
+DATA_DIRECTORY = PurePosixPath("/var/lib/rabbitmq")
+STANDARD_PORTS = {
+    "amqp": 5672, "amqps": 5671, "mqtt": 1883, "mqtts": 8883, "http": 15672, "https": 15671,
+}  # fmt: skip
+"""RabbitMQ's port for each URL scheme."""
+METRICS_PORT = 15692
+TOOLS = ("rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins")
+
+
+class ExecResult(NamedTuple):
+    """The result of `RabbitMqContainer.exec`."""
+
+    exit_code: int
+    """The command's exit status."""
+    output: bytes
+    """Standard output and standard error, combined."""
+
+
+class RabbitMqContainer:
+    """A broker process with the interface of Testcontainers' `RabbitMqContainer`.
+
+    The broker runs on real time and listens on free loopback ports. Use the object as a context
+    manager, or call `start` and `stop`.
+
+    Args:
+        image: The tag selects the closest profile: `rabbitmq:3.12` behaves like RabbitMQ 3.13.
+        port: The AMQP port in the container. The default is `RABBITMQ_NODE_PORT`, or 5672.
+        username: The default is `RABBITMQ_DEFAULT_USER`, or `guest`.
+        password: The default is `RABBITMQ_DEFAULT_PASS`, or `guest`.
+        vhost: The default is `RABBITMQ_DEFAULT_VHOST`, or `/`.
+        env: Environment variables, as for `with_env`.
+        volumes: The arguments for `with_volume_mapping`, one tuple for each volume.
+        **kwargs: Docker options, which have no effect.
+    """
+
+    def __init__(  # noqa: PLR0913 -- Testcontainers' signature
+        self,
+        image: str = "rabbitmq:latest",
+        port: int | None = None,
+        username: str | None = None,
+        password: str | None = None,
+        vhost: str | None = None,
+        *,
+        env: Mapping[str, str] | None = None,
+        volumes: Iterable[Sequence[str]] | None = None,
+        **kwargs: Any,
+    ) -> None:
+        self.image = image
+        """The image name."""
+        self.port = port or int(os.environ.get("RABBITMQ_NODE_PORT", STANDARD_PORTS["amqp"]))
+        """The AMQP port in the container. Pass it to `get_exposed_port`."""
+        self.username = username or os.environ.get("RABBITMQ_DEFAULT_USER", "guest")
+        """The name of the default user."""
+        self.password = password or os.environ.get("RABBITMQ_DEFAULT_PASS", "guest")
+        """The password of the default user."""
+        self.vhost = vhost or os.environ.get("RABBITMQ_DEFAULT_VHOST", "/")
+        """The default virtual host."""
+        self.env = {
+            **(env or {}),
+            "RABBITMQ_DEFAULT_USER": self.username,
+            "RABBITMQ_DEFAULT_PASS": self.password,
+            "RABBITMQ_DEFAULT_VHOST": self.vhost,
+        }
+        """The broker's environment variables."""
+        self._bound_ports: dict[int, int] = {}
+        self._files: dict[PurePosixPath, bytes | Path] = {}
+        self._data: Path | None = None
+        self._strategy: Any = None
+        self._running: _Running | None = None
+        for volume in volumes or ():
+            self.with_volume_mapping(*volume)
+
+    # -- Configuration
+
+    def with_env(self, key: str, value: object) -> Self:
+        """Set an environment variable, such as `RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS`."""
+        self.env[key] = str(value)
+        return self
+
+    def with_envs(self, **variables: object) -> Self:
+        """Set several environment variables."""
+        self.env |= {key: str(value) for key, value in variables.items()}
+        return self
+
+    def with_exposed_ports(self, *ports: int | str) -> Self:
+        """Do nothing: the ports of all listeners are exposed."""
+        return self
+
+    def with_bind_ports(self, container: int | str, host: int | str | None = None) -> Self:
+        """Use a fixed host port for AMQP, MQTT, the HTTP API or the metrics."""
+        self._bound_ports[_port_number(container)] = _port_number(host or 0)
+        return self
+
+    def with_volume_mapping(
+        self, host: str | os.PathLike[str], container: str, mode: str = "ro"
+    ) -> Self:
+        """Provide a file or directory, such as `/etc/rabbitmq/rabbitmq.conf`.
+
+        The broker reads a copy that is made at `start`. A volume at `/var/lib/rabbitmq` is not
+        copied: it stores the durable data.
+        """
+        if PurePosixPath(container).is_relative_to(DATA_DIRECTORY):
+            self._data = Path(host, "minibroker")
+            return self
+        return self.with_copy_into_container(Path(host), container)
+
+    def with_copy_into_container(
+        self, transferable: bytes | Path, destination_in_container: str, mode: int = 0o644
+    ) -> Self:
+        """Provide a file or directory, or a file with the given content."""
+        self._files[PurePosixPath(destination_in_container)] = transferable
+        return self
+
+    def with_name(self, name: str) -> Self:
+        """Do nothing: there is no container to name."""
+        return self
+
+    def with_kwargs(self, **kwargs: Any) -> Self:
+        """Do nothing: Docker options have no effect."""
+        return self
+
+    def waiting_for(self, strategy: Any) -> Self:
+        """Make `start` also wait for one of Testcontainers' wait strategies."""
+        self._strategy = strategy
+        return self
+
+    # -- Lifecycle
+
+    def start(self) -> Self:
+        """Start a new broker, and return once it accepts connections.
+
+        Raises:
+            RuntimeError: The broker cannot start. The message gives the reason.
+            OSError: A mapped file cannot be read.
+        """
+        self.stop()
+        with ExitStack() as stack:
+            config = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minibroker-")))
+            self._write_files(config)
+            server = stack.enter_context(ServerProcess(self._options(config), self._environment()))
+            ports = self._host_ports(server.wait_until_ready())
+            self._running = _Running(server, config, ports, stack.pop_all())
+        try:
+            if self._strategy is not None:
+                self._strategy.wait_until_ready(self)
+        except BaseException:
+            self.stop()
+            raise
+        return self
+
+    def stop(self, force: bool = True, delete_volume: bool = True) -> None:
+        """Stop the broker if it is running. The arguments have no effect."""
+        running, self._running = self._running, None
+        if running is not None:
+            running.resources.close()
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+    @property
+    def status(self) -> str:
+        """The state in Docker's terms: "not_started", "running" or "exited"."""
+        if self._running is None:
+            return "not_started"
+        return "running" if self._running.server.process.poll() is None else "exited"
+
+    def reload(self) -> None:
+        """Do nothing: `status` is always up to date."""
+
+    def get_wrapped_container(self) -> Self:
+        """Return this object, which has the `status` and `reload` that wait strategies use."""
+        return self
+
+    # -- The running broker
+
+    def get_container_host_ip(self) -> str:
+        """Return the IP address at which clients reach the broker."""
+        return HOST
+
+    def get_exposed_port(self, port: int | str) -> int:
+        """Return the host port for a container port, such as 5672 or 15672.
+
+        Raises:
+            ConnectionError: The broker has no listener for this port.
+            ImportError: The port requires the `management` extra.
+        """
+        number, ports = _port_number(port), self._started().ports
+        if number not in ports:
+            if number in {STANDARD_PORTS["http"], METRICS_PORT}:
+                ensure_installed()
+            known = ", ".join(map(str, sorted(ports)))
+            raise ConnectionError(f"the broker has no port {number}; its ports are {known}")
+        return ports[number]
+
+    def get_connection_params(self) -> pika.ConnectionParameters:
+        """Return pika's parameters for a connection as the default user. Requires pika."""
+        import pika  # noqa: PLC0415 -- not a dependency
+
+        return pika.ConnectionParameters(
+            host=HOST,
+            port=self.get_exposed_port(self.port),
+            virtual_host=self.vhost,
+            credentials=pika.PlainCredentials(self.username, self.password),
+        )
+
+    def get_logs(self) -> tuple[bytes, bytes]:
+        """Return the broker's log and empty bytes, as standard output and standard error."""
+        return self._started().server.log().encode(), b""
+
+    def exec(self, command: str | Sequence[str]) -> ExecResult:
+        """Run `rabbitmqctl`, `rabbitmq-diagnostics` or `rabbitmq-plugins`.
+
+        Raises:
+            ValueError: The command is another program, which would run outside any container.
+        """
+        running = self._started()
+        name, *arguments = shlex.split(command) if isinstance(command, str) else command
+        name = PurePosixPath(name).name
+        tool = shutil.which(name, path=running.server.tools) if name in TOOLS else None
+        if tool is None:
+            raise ValueError(
+                f"cannot run {name!r}, because there is no container; the available commands are "
+                f"{', '.join(TOOLS)}"
+            )
+        done = subprocess.run(
+            [tool, *(self._host_argument(running.config, each) for each in arguments)],
+            env=self._environment(),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            check=False,
+        )
+        return ExecResult(done.returncode, done.stdout)
+
+    def _started(self) -> _Running:
+        if self._running is None:
+            raise RuntimeError("the container is not running; call start() first")
+        return self._running
+
+    def _environment(self) -> dict[str, str]:
+        """Return `env`, with the host's variables except for those that configure a broker."""
+        settings = ("RABBITMQ_", "MINIBROKER_")
+        inherited = {key: each for key, each in os.environ.items() if not key.startswith(settings)}
+        return inherited | self.env
+
+    def _write_files(self, config: Path) -> None:
+        for path, source in sorted(self._files.items()):  # directories before the files in them
+            target = _host_path(config, path)
+            target.parent.mkdir(parents=True, exist_ok=True)
+            if isinstance(source, Path) and source.is_dir():
+                shutil.copytree(source, target, dirs_exist_ok=True, copy_function=shutil.copyfile)
+            else:
+                target.write_bytes(source.read_bytes() if isinstance(source, Path) else source)
+
+    def _host_argument(self, config: Path, argument: str) -> str:
+        path = PurePosixPath(argument)
+        is_file = path.is_absolute() and _host_path(config, path).is_file()
+        return str(_host_path(config, path)) if is_file else argument
+
+    def _options(self, config: Path) -> list[str]:
+        ports = {"port": self.port, "mqtt": STANDARD_PORTS["mqtt"]}
+        with suppress(ImportError):
+            ensure_installed()
+            ports |= {"management": STANDARD_PORTS["http"], "metrics": METRICS_PORT}
+        return [
+            f"--config={config}",
+            f"--profile={_profile_for(self.image)}",
+            f"--host={HOST}",
+            *(f"--{name}={self._bound_ports.get(port, 0)}" for name, port in ports.items()),
+            *([] if self._data is None else [f"--data={self._data}"]),
+        ]
+
+    def _host_ports(self, ready: Mapping[str, Any]) -> dict[int, int]:
+        """Return the host port for each container port, from the broker's ready file."""
+        ports: dict[int, int] = {}
+        for url in filter(None, [*ready["urls"], *ready["mqtt_urls"], ready["management"]]):
+            parts = urlsplit(url)
+            if parts.port is not None:
+                ports.setdefault(STANDARD_PORTS[parts.scheme], parts.port)
+        for port, url in ((self.port, ready["url"]), (METRICS_PORT, ready["metrics"])):
+            if url is not None:
+                ports[port] = urlsplit(url).port or 0
+        return ports
+
+
+class _Running(NamedTuple):
+    server: ServerProcess
+    config: Path
+    ports: dict[int, int]
+    resources: ExitStack
+
+
+def _port_number(port: int | str) -> int:
+    return int(str(port).removesuffix("/tcp"))
+
+
+def _host_path(config: Path, path: PurePosixPath) -> Path:
+    """Return the path in the configuration directory to which `serve` maps a container path."""
+    base = CONFIG_DIRECTORY if path.is_relative_to(CONFIG_DIRECTORY) else path.anchor
+    return config / path.relative_to(base)
+
+
+def _profile_for(image: str) -> str:
+    """Return the oldest profile of the tag's major version that is at least as new as the tag."""
+    tag = re.search(r":(\d+)(?:\.(\d+))?[^/:]*(?:@.*)?$", image)
+    names = [name for name in PROFILES if tag and name.startswith(f"rabbitmq-{tag[1]}.")]
+    if tag is None or not names:
+        return DEFAULT
+    if tag[2] is None:
+        return DEFAULT if DEFAULT in names else names[-1]
+    return next((each for each in names if int(each.partition(".")[2]) >= int(tag[2])), names[-1])
