@@ -20,7 +20,7 @@ from .lint import describe
 from .matching import require_list
 from .patches.addresses import patch_sockets, redirected
 from .patches.program_time import share_clock
-from .plugin_fixtures import SHARED
+from .plugin_state import SHARED
 from .snapshots import Snapshot
 
 Topology: TypeAlias = "Callable[[TestBroker], object]"

@@ -16,7 +16,8 @@ from typing import Any
 import pytest
 
 from . import plugin_fixtures
-from .plugin_fixtures import HAS_PASSED, IS_SUPPORTED, REAL, SHARED
+from .plugin_fixtures import REAL
+from .plugin_state import HAS_PASSED, IS_SUPPORTED, SHARED
 
 FIXTURES = ("broker", "broker_vhost")
 """The fixtures whose activity is added to the report of a failed test."""
@@ -213,6 +214,6 @@ def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Generator[None, A
     report = outcome.get_result()
     item.stash[HAS_PASSED] = report.passed
     for name in FIXTURES if report.failed else ():
-        fixture = getattr(item, "funcargs", {}).get(name)
+        fixture: Any = getattr(item, "funcargs", {}).get(name, object())
         if isinstance(fixture, assertions.Assertions) and (text := fixture._summary()):
             report.sections.append((f"{name} activity", text))

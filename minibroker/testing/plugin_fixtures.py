@@ -10,24 +10,18 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from .plugin_state import HAS_PASSED, IS_SUPPORTED
+
 if TYPE_CHECKING:
     from minibroker_client import Connection
 
     from ..clock import ManualClock
     from .consumers import Consumers
-    from .fixtures import SharedBroker
     from .kit_broker import TestBroker
     from .kit_vhost import TestVHost
     from .real import RealBroker, RealClock
 
 REAL = "--minibroker-real"
-IS_SUPPORTED = hasattr(pytest, "StashKey")
-"""Whether this is pytest 7.0 or later."""
-_new_key: Any = getattr(pytest, "StashKey", object)
-HAS_PASSED: pytest.StashKey[bool] = _new_key()
-"""Stores whether a test passed, for the checks that run during teardown."""
-SHARED: pytest.StashKey[SharedBroker] = _new_key()
-"""Stores the session-wide broker, once a fixture or an option has required it."""
 
 
 def _fixture_module(config: pytest.Config) -> Any:

@@ -1,0 +1,21 @@
+"""The keys under which the plugin and its fixtures store their state in pytest's stashes.
+
+Every pytest run imports this module, so the rules in `plugin` apply here, too.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+if TYPE_CHECKING:
+    from .fixtures import SharedBroker
+
+IS_SUPPORTED = hasattr(pytest, "StashKey")
+"""Whether this is pytest 7.0 or later."""
+_new_key: Any = getattr(pytest, "StashKey", object)
+HAS_PASSED: pytest.StashKey[bool] = _new_key()
+"""Stores whether a test passed, for the checks that run during teardown."""
+SHARED: pytest.StashKey[SharedBroker] = _new_key()
+"""Stores the session-wide broker, once a fixture or an option has required it."""
