@@ -117,9 +117,9 @@ def test_mounted_files_are_found_at_their_container_paths(tmp_path):
     (tmp_path / "definitions.json").write_text(json.dumps(DEFINITIONS))
     more = {"queues": [{**DEFINITIONS["queues"][0], "name": "invoices"}]}
     container = (
-        RabbitMqContainer(volumes=[(str(tmp_path), "/opt/shop", "ro")])
+        RabbitMqContainer(volumes=[(str(tmp_path), "/config/shop", "ro")])
         .with_copy_into_container(
-            b"load_definitions = /opt/shop/definitions.json\nlisteners.tcp.default = 5672\n",
+            b"load_definitions = /config/shop/definitions.json\nlisteners.tcp.default = 5672\n",
             "/etc/rabbitmq/conf.d/20-shop.conf",
         )
         .with_copy_into_container(json.dumps(more).encode(), "/etc/rabbitmq/more.json")

@@ -68,7 +68,7 @@ def started(program, *options):
         stderr=subprocess.PIPE,
         text=True,
         # The test runner may have been started in the background, with these signals ignored.
-        preexec_fn=restore_signals,  # noqa: PLW1509
+        preexec_fn=restore_signals,  # noqa: PLW1509 -- it takes no lock
     ) as process:
         try:
             yield process
@@ -241,8 +241,8 @@ def test_a_command_that_a_signal_terminates_gives_the_status_of_a_shell():
 
 @posix
 def test_the_command_owns_the_terminal_and_gets_ctrl_c_once():
-    import fcntl  # noqa: PLC0415
-    import termios  # noqa: PLC0415
+    import fcntl  # noqa: PLC0415 -- not on Windows
+    import termios  # noqa: PLC0415 -- not on Windows
 
     def attach():
         restore_signals()
@@ -257,7 +257,7 @@ def test_the_command_owns_the_terminal_and_gets_ctrl_c_once():
         stdout=subprocess.PIPE,
         text=True,
         start_new_session=True,
-        preexec_fn=attach,  # noqa: PLW1509
+        preexec_fn=attach,  # noqa: PLW1509 -- it takes no lock
     ) as process:
         try:
             os.write(keyboard, b"typed\n")

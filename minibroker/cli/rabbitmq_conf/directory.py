@@ -25,7 +25,7 @@ class Directory:
     def locate(self, name: str) -> Path:
         """Return the file for a path, which may be one inside RabbitMQ's container.
 
-        A missing `/opt/a/b.json` is searched for as `opt/a/b.json`, `a/b.json` and `b.json` in this
+        A missing `/a/b/c.json` is searched for as `a/b/c.json`, `b/c.json` and `c.json` in this
         directory. For a path in `/etc/rabbitmq`, the part below that directory is tried first.
         """
         parts = PurePosixPath(name).parts[1:]
