@@ -523,7 +523,7 @@ def test_collection_does_not_import_the_broker(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "--collect-only", "-q"]
     done = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
     lazily = ["minibroker.common", "minibroker.common.lazy_imports"]
-    plugin = ["minibroker.testing.plugin", "minibroker.testing.plugin_fixtures"]
+    plugin = [f"minibroker.testing.plugin{each}" for each in ("", "_fixtures", "_state")]
     loaded = ["minibroker", *lazily, "minibroker.testing", *plugin]
     assert str(loaded) in done.stdout.decode()
 
