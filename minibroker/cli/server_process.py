@@ -45,15 +45,17 @@ class ServerProcess:
         self._log_file = self._directory / "broker.log"
         self.tools = self._directory / "bin"
         """The directory that contains `rabbitmqctl` and the other stand-ins."""
+        # Process 1 cannot be watched. When it exits, its container ends with all processes in it.
+        parent = None if os.getpid() == 1 else os.getpid()
         # -P: a module in the project's directory must not shadow one that the broker imports.
         command = [
             sys.executable, "-P", "-m", "minibroker", "serve", *options,
             f"--ready-file={self._ready_file}", f"--ctl-dir={self.tools}",
-            f"--parent-pid={os.getpid()}",
+            *([] if parent is None else [f"--parent-pid={parent}"]),
         ]  # fmt: skip
         try:
             self.tools.mkdir()
-            install(self.tools, os.getpid())
+            install(self.tools, parent)
             with self._log_file.open("ab") as log:
                 self.process = subprocess.Popen(
                     command,

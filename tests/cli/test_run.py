@@ -152,6 +152,13 @@ def test_a_module_in_the_project_does_not_replace_one_of_the_broker(tmp_path):
     assert run(*python("pass"), command=command, cwd=tmp_path).returncode == 0
 
 
+@posix
+def test_it_can_be_the_first_process_of_a_container():
+    program = "import os, sys, minibroker.cli as cli; os.getpid = lambda: 1; sys.exit(cli.main())"
+    done = run(*python(CONNECT), command=[sys.executable, "-c", program, *RUN[3:]])
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_startup_warnings_are_shown_and_later_lines_only_with_a_log_level():
     rejected = CONNECT.replace("durable=True", "passive=True")
     quiet = run(*python(rejected), variables={"MINIBROKER_PROT": "1"}).stderr
