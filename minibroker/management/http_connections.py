@@ -91,7 +91,7 @@ class HttpConnections:
         self,
         new_protocol: Callable[[dict[str, Any]], asyncio.Protocol],
         timeout: float,
-        tls: ssl.SSLContext | None,
+        tls: ssl.SSLContext | None = None,
     ) -> None:
         self.tls = tls
         self.new_protocol = new_protocol

@@ -26,7 +26,7 @@ class HttpServer(uvicorn.Server):
 
     connections: HttpConnections
 
-    def __init__(self, app: ASGIApp, timeout: float, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, app: ASGIApp, timeout: float, tls: ssl.SSLContext | None = None) -> None:
         config = uvicorn.Config(
             supervised(app),
             lifespan="off",
