@@ -99,7 +99,7 @@ def test_containers_are_separate_and_ignore_the_settings_of_the_host(monkeypatch
     monkeypatch.setenv("MINIBROKER_DEFINITIONS", "absent.json")
     shop = RabbitMqContainer("rabbitmq:3.13", 5673, "shop", "secret", "eu")
     with shop, RabbitMqContainer() as other:
-        with pika.Connection(shop.get_connection_params()) as connection:
+        with pika.BlockingConnection(shop.get_connection_params()) as connection:
             connection.channel().queue_declare("orders")
         api = Api(f"http://shop:secret@127.0.0.1:{shop.get_exposed_port('15672/tcp')}")
         assert api.get("overview")["rabbitmq_version"].startswith("3.13")
@@ -134,7 +134,7 @@ def test_mounted_files_are_found_at_their_container_paths(tmp_path):
 def test_only_a_data_volume_survives_a_restart(tmp_path):
     kept = RabbitMqContainer().with_volume_mapping(tmp_path, "/var/lib/rabbitmq", "rw")
     for container, expected in ((kept, ["orders"]), (RabbitMqContainer(), [])):
-        with container, pika.Connection(container.get_connection_params()) as connection:
+        with container, pika.BlockingConnection(container.get_connection_params()) as connection:
             connection.channel().queue_declare("orders", durable=True)
         with container:
             assert queues(container) == expected

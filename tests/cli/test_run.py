@@ -149,7 +149,9 @@ def test_the_arguments_of_the_command_are_not_read_as_options():
 def test_a_module_in_the_project_does_not_replace_one_of_the_broker(tmp_path):
     (tmp_path / "msgpack.py").write_text("raise SystemExit('imported')")
     command = [sys.executable, "-P", *RUN[1:]]  # as the installed script runs
-    assert run(*python("pass"), command=command, cwd=tmp_path).returncode == 0
+    path = environment()["PYTHONPATH"].rstrip(os.pathsep)  # an empty entry is the current directory
+    done = run(*python("pass"), command=command, cwd=tmp_path, variables={"PYTHONPATH": path})
+    assert done.returncode == 0
 
 
 @posix
