@@ -11,11 +11,13 @@ import subprocess
 import sys
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import pytest
 
 from minibroker.cli import main
+from minibroker.cli.server_process import ServerProcess
 
 from ..platforms import WINDOWS
 from .served import environment
@@ -154,11 +156,11 @@ def test_a_module_in_the_project_does_not_replace_one_of_the_broker(tmp_path):
     assert done.returncode == 0
 
 
-@posix
-def test_it_can_be_the_first_process_of_a_container():
-    program = "import os, sys, minibroker.cli as cli; os.getpid = lambda: 1; sys.exit(cli.main())"
-    done = run(*python(CONNECT), command=[sys.executable, "-c", program, *RUN[3:]])
-    assert (done.returncode, done.stderr) == (0, "")
+def test_the_first_process_of_a_container_can_start_a_broker():
+    with patch("os.getpid", return_value=1):
+        server = ServerProcess(["--port=0"], environment())
+    with server:
+        assert server.wait_until_ready()["url"].startswith("amqp://")
 
 
 def test_startup_warnings_are_shown_and_later_lines_only_with_a_log_level():
