@@ -11,7 +11,7 @@ from minibroker.model.access import Permissions, TopicPermissions
 from minibroker.model.exchanges import Binding
 from minibroker.model.limits import Limits
 from minibroker.model.policy import Policy
-from minibroker.model.users import User
+from minibroker.model.users import Tags, User
 from minibroker.storage.journal import journal_records, kinds
 from minibroker.storage.journal.journal_records import JournalRecord, decode_values
 from minibroker.storage.journal.state import QueueState, RequeuedEntry, State, StoreState, apply
@@ -209,7 +209,7 @@ def test_bindings_to_queues_and_exchanges_are_added_and_removed(channel: Channel
 
 
 def test_latest_users_permissions_policies_and_limits_win() -> None:
-    user = User("u", frozenset({"b", "a"}), max_connections=3)
+    user = User("u", Tags(["b", "a"]), max_connections=3)
     user.permissions["/"] = Permissions("c", "w", "r")
     user.topics["/"] = [TopicPermissions("x", "tw", "tr")]
     policy = Policy("p", "^q", {"max-length": 5}, 7, "queues")
@@ -224,7 +224,7 @@ def test_latest_users_permissions_policies_and_limits_win() -> None:
         journal_records.make_record(kinds.POLICY_REMOVED, "/", "p", True),
         journal_records.make_record(kinds.POLICY_REMOVED, "/", "unknown", True),
     )
-    assert state.users == {"u": ["u", ["a", "b"], 3]}
+    assert state.users == {"u": ["u", ["b", "a"], 3]}
     assert state.permissions == {("u", "/"): ["u", "/", ["c", "w", "r"], [["x", "tw", "tr"]]]}
     assert list(state.policies) == [("/", "p", False)]
     definition = encode_table({"max-length": 5})
