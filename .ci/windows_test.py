@@ -37,7 +37,7 @@ WINDOWS_LIBRARIES = "colorama", "tzdata"
 WINE_CONSTRAINTS = ("cryptography<42",)
 """Later versions require a system library that Wine 8 lacks. Tests use it to make certificates."""
 PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider"
-# The watchdog in tests/hanging.py does not work on Windows.
+# The watchdog in tests/support/hanging.py does not work on Windows.
 WATCHDOG = "-o", "faulthandler_timeout=300", "-o", "faulthandler_exit_on_timeout=true"
 DISABLED = (
     "mscoree",  # offers to download Mono

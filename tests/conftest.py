@@ -29,11 +29,11 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from . import load_balancing
 from .external.servers import SERVERS
-from .hanging import Watch
 from .interop.needed import missing
 from .interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer, rabbitmq_command
+from .support import load_balancing
+from .support.hanging import Watch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator

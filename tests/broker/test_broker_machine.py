@@ -23,7 +23,7 @@ from hypothesis.stateful import (
 from minibroker import Properties
 from minibroker.model.profile import PROFILES
 
-from ..hanging import may_take_long
+from ..support.hanging import may_take_long
 from .model import BindingModel, ChannelModel, ExchangeModel, Msg, Reader, Refused
 from .model_pair import ChannelPair, Pair
 from .model_strategies import (

@@ -11,7 +11,7 @@ import pytest
 from minibroker import Properties
 from minibroker.model.queues import Entry
 
-from ..counting import calls, stop_periodic_compaction
+from ..support.counting import calls, stop_periodic_compaction
 
 if TYPE_CHECKING:
     from collections.abc import Callable

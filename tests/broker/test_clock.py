@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from minibroker.clock import SUSPEND_AWARE_CLOCK, ManualClock, SystemClock, parse_duration
 from minibroker.model.timers import Timers
 
-from ..timers import run_due
+from ..support.timers import run_due
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -16,7 +16,7 @@ import pytest
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import BrokerElsewhere, LogLocked
 
-from ..forking import FORKS, in_a_child
+from ..support.forking import FORKS, in_a_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

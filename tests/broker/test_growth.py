@@ -4,7 +4,7 @@ import pytest
 
 from minibroker import Properties
 
-from ..counting import lines
+from ..support.counting import lines
 
 QUORUM = {"x-queue-type": "quorum"}
 

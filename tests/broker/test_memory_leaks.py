@@ -8,7 +8,7 @@ import pytest
 from minibroker import Properties
 from minibroker.errors import AMQPError
 
-from ..reachable import left_behind
+from ..support.reachable import left_behind
 
 QUORUM = {"x-queue-type": "quorum"}
 STREAM = {"x-queue-type": "stream"}

@@ -14,7 +14,7 @@ from minibroker import Broker, ManualClock
 from minibroker.errors import PreconditionFailed
 from minibroker.kombu import reset, use
 
-from ..counting import calls, stop_periodic_compaction
+from ..support.counting import calls, stop_periodic_compaction
 
 CONFIRMS = {"confirm_publish": True}
 PATIENCE = 20

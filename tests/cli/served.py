@@ -22,7 +22,7 @@ from minibroker.wire.amqp import decode_method, spec
 from minibroker.wire.amqp.constants import METHOD
 from minibroker.wire.amqp.frames import method_frame
 
-from ..platforms import WINDOWS
+from ..support.platforms import WINDOWS
 
 if TYPE_CHECKING:
     import ssl

@@ -16,7 +16,7 @@ from minibroker.cli.listeners import Listeners
 from minibroker.cli.options import OptionError, collect
 from minibroker.wire.amqp import spec
 
-from ..platforms import requires
+from ..support.platforms import requires
 from .served import Client, Served, code_of, refused
 
 if TYPE_CHECKING:

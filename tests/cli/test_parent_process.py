@@ -15,7 +15,7 @@ import pytest
 from minibroker.cli.options import OptionError, collect
 from minibroker.cli.processes import Parent
 
-from ..platforms import requires
+from ..support.platforms import requires
 from .served import PATIENCE, Served, environment, refused
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from minibroker.cli.options import OptionError
 from minibroker.cli.processes import ReadyFile
 from minibroker_client import Connection
 
-from ..platforms import requires
+from ..support.platforms import requires
 from .served import Served, refused
 
 PAGE = Path(__file__).parents[2] / "docs" / "serve.md"

@@ -19,7 +19,7 @@ import pytest
 from minibroker.cli import main
 from minibroker.cli.server_process import ServerProcess
 
-from ..platforms import WINDOWS
+from ..support.platforms import WINDOWS
 from .served import environment
 
 pytestmark = pytest.mark.integration

@@ -14,7 +14,7 @@ import pytest
 from minibroker import Broker
 from minibroker.wire.amqp import spec
 
-from ..platforms import WINDOWS, address_in_use, requires
+from ..support.platforms import WINDOWS, address_in_use, requires
 from .served import Client, Served, code_of, refused
 
 WAITING_START = """

@@ -16,7 +16,7 @@ from minibroker.cli.kit import DataDirectoryMarker
 from minibroker.cli.options import OptionError
 from minibroker.wire.amqp import spec
 
-from ..platforms import address_in_use, requires
+from ..support.platforms import address_in_use, requires
 from ..testing.control.http_client import Caller
 from .served import Client, Served, environment, refused
 

@@ -4,7 +4,7 @@ import pytest
 
 from minibroker_client import Connection, Queue
 
-from ..counting import calls
+from ..support.counting import calls
 
 
 @pytest.mark.parametrize(("confirm", "budget"), [(False, 13), (True, 24)])

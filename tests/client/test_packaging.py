@@ -14,7 +14,7 @@ import pytest
 import minibroker_client.__pyinstaller as hooks
 from minibroker_client import transport
 
-from ..hanging import may_take_long
+from ..support.hanging import may_take_long
 
 PROJECT = Path(__file__).parents[2]
 PROGRAM = """

@@ -22,7 +22,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from ..counting import calls
+from ..support.counting import calls
 
 if TYPE_CHECKING:
     from minibroker import ManualClock

@@ -9,7 +9,7 @@ import pytest
 from minibroker_client import Exchange, Queue
 from minibroker_client.exceptions import NotFound
 
-from ..counting import calls
+from ..support.counting import calls
 
 if TYPE_CHECKING:
     from minibroker_client import Channel, Connection

@@ -23,7 +23,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.transport import event_sources, wakeups
 
-from ..forking import FORKS, in_a_child
+from ..support.forking import FORKS, in_a_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -17,7 +17,7 @@ from minibroker.common.pattern_syntax import MAX_DEPTH
 from minibroker.common.patterns import compile_pattern, compile_stored_pattern
 
 from ..fuzz.cost import cost_of
-from ..pattern_cases import DIFFERENT, INVALID, SAME
+from ..support.pattern_cases import DIFFERENT, INVALID, SAME
 
 SLOW, SLOW_NAME = r"^(a|aa)+\1\d$", "a" * 200 + "b1"
 

@@ -10,7 +10,7 @@ from minibroker.server.amqp.publishing import decode_header_properties
 from minibroker.testing import TestBroker
 from minibroker.wire.amqp import encode_properties
 
-from ..reachable import references
+from ..support.reachable import references
 
 MIB = 1 << 20
 

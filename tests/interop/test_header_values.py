@@ -10,9 +10,9 @@ from minibroker import Properties
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from ..header_values import VALUES, matching
 from ..server.pair import publishing
 from ..server.socket_client import Caller
+from ..support.header_values import VALUES, matching
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,7 +14,7 @@ import pytest
 import minibroker.kombu
 from minibroker.kombu.shared_names import SIZE, SharedNames
 
-from ..forking import FORKS, in_a_child
+from ..support.forking import FORKS, in_a_child
 
 kombu: Any = import_module("kombu")
 

@@ -18,7 +18,7 @@ import pytest
 from minibroker import Broker, shared
 from minibroker.errors import LogLocked
 
-from ..forking import FORKS, in_a_child
+from ..support.forking import FORKS, in_a_child
 
 kombu: Any = import_module("kombu")
 exceptions: Any = import_module("amqp.exceptions")

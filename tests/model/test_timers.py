@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from minibroker.model.timers import RETRY_DELAY, Timer, Timers
 
-from ..timers import run_due
+from ..support.timers import run_due
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,7 +13,7 @@ from minibroker.model.connection import Connection
 from minibroker.model.locks import NullLock
 from minibroker.model.vhost import VHost
 
-from ..timers import run_due
+from ..support.timers import run_due
 
 
 def test_the_model_runs_without_a_lock_and_with_a_number_as_time() -> None:

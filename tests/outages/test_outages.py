@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from ..external.servers import SERVERS
-from ..hanging import may_take_long
+from ..support.hanging import may_take_long
 from .run import OUTAGES, Counts, Plan, run
 
 pytestmark = pytest.mark.integration

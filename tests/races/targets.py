@@ -14,7 +14,7 @@ from minibroker import Broker
 from minibroker_client import Connection
 
 from ..client.remote.places import server_of
-from ..proxy import Proxy
+from ..support.proxy import Proxy
 
 BROKERS = ["memory", "log", "amqp", "minibroker"]
 SYSTEMS = ["redis", "nats"]

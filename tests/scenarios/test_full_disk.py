@@ -12,7 +12,7 @@ from minibroker import Broker, Properties
 from minibroker.errors import PublisherBlocked
 from minibroker.events import Confirmed
 
-from ..platforms import requires
+from ..support.platforms import requires
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,7 +14,7 @@ from minibroker.server.sasl import Peer
 from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.frames import content_frames, method_frame
 
-from ..counting import calls
+from ..support.counting import calls
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord

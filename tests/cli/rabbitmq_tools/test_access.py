@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.shared import connecting, handshake
 
-from ...platforms import requires
+from ...support.platforms import requires
 from ..served import Served, refused
 
 

@@ -15,7 +15,7 @@ from minibroker.cli.rabbitmq_tools.client import NodeClient
 from minibroker.cli.rabbitmq_tools.errors import NodeDown
 from minibroker.cli.rabbitmq_tools.nodes import NodeDirectory
 
-from ...platforms import WINDOWS, requires
+from ...support.platforms import WINDOWS, requires
 from ..served import Client
 
 pytestmark = pytest.mark.integration

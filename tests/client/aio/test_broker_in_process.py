@@ -19,7 +19,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from ...counting import calls
+from ...support.counting import calls
 
 
 def test_messages_from_other_threads_wake_the_loop(real_broker: Broker) -> None:

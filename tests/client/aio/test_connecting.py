@@ -13,7 +13,7 @@ from minibroker_client.exceptions import (
     NotAllowed,
 )
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from .running import within
 
 

@@ -19,7 +19,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from .running import within
 
 QUICK = {"interval_start": 0, "interval_step": 0.05, "interval_max": 0.1}

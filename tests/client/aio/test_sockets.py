@@ -25,7 +25,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.lifecycle.steps import resolve
 from minibroker_client.protocol.shell import PendingAnswer
 
-from ...proxy import Proxy, answering
+from ...support.proxy import Proxy, answering
 from ..transport.test_aborting import Stopping
 from .running import within
 

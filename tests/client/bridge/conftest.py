@@ -14,7 +14,7 @@ from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import BridgeLink
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 
 SECONDS = 100.0
 MakeLink = Callable[..., BridgeLink]

@@ -19,7 +19,7 @@ from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS_HEADER
 from minibroker_client.transport.memory import MemoryChannel
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from .conftest import MakeLink, Side, until
 
 NUMBERS = [b"%d" % number for number in range(300)]

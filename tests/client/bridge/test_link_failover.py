@@ -9,7 +9,7 @@ import pytest
 
 from minibroker_client.bridge.forwarding import Forwarder
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from .conftest import until
 from .test_forwarding import running
 

@@ -22,7 +22,7 @@ from minibroker_client.bridge.ends import TargetEnd
 from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import OutgoingMessage
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from .conftest import MakeLink, Side, until
 from .test_forwarding import NUMBERS, running
 

@@ -11,7 +11,7 @@ from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
 from minibroker_client.bridge.loops import with_opposites
 
-from ...counting import calls
+from ...support.counting import calls
 from .conftest import MakeLink, Side, until
 
 

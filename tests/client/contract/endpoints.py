@@ -17,7 +17,7 @@ from minibroker_client.aio.shells import directory as directory_shell
 from minibroker_client.exceptions import NotFound, ResourceLocked
 from minibroker_client.transport import dialling, get_transport, register
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from ..remote.places import HOWTO_KIND, KINDS, howto_driver, server_of, url_of
 from ..transport import released
 

@@ -16,7 +16,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from .clients import TIMEOUT, acking, poll
 
 ALL = [b"0", b"1", b"2", b"3", b"4"]

@@ -42,7 +42,7 @@ from minibroker_client.lifecycle.connection import ConnectionState
 from minibroker_client.lifecycle.steps import TRANSPORT_ERRORS, resolve, run
 from minibroker_client.transport.memory import MemoryChannel
 
-from ...hanging import may_take_long
+from ...support.hanging import may_take_long
 from ..protocol.pair import PROTOCOLS
 from .clients import AsyncioClient, BlockingClient
 

@@ -16,7 +16,7 @@ from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.lifecycle.publishes import PublishTracker
 from minibroker_client.transport.base import Returned
 
-from ...counting import lines
+from ...support.counting import lines
 
 
 def properties(message_id=None, **headers):

@@ -24,7 +24,7 @@ from minibroker_client.lifecycle.recovery import restore_topology
 from minibroker_client.lifecycle.steps import run
 from minibroker_client.lifecycle.topology import Topology
 
-from ...counting import calls
+from ...support.counting import calls
 
 
 def filled() -> Topology:

@@ -23,7 +23,7 @@ from minibroker_client import exceptions
 from minibroker_client.remote.remote_connection import TOPOLOGY_REFRESH_INTERVAL
 from minibroker_client.remote.topology import entity_key
 
-from ...counting import calls
+from ...support.counting import calls
 from .fake import FEATURES
 
 if TYPE_CHECKING:

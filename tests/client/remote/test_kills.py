@@ -20,7 +20,7 @@ import pytest
 
 from ...cli.served import environment
 from ...external.servers import SERVERS
-from ...hanging import may_take_long
+from ...support.hanging import may_take_long
 from .chain import PREFETCH
 from .places import KINDS, url_of
 

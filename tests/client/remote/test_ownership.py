@@ -13,7 +13,7 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare, QueuePurge
 from minibroker_client import exceptions
 
-from ...forking import FORKS, in_a_child
+from ...support.forking import FORKS, in_a_child
 from ..transport.side import SECONDS, Side
 from .places import HOWTO_KIND, KINDS, SHORT, server_of
 

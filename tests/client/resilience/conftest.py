@@ -8,7 +8,7 @@ import pytest
 from minibroker import Broker
 
 from ...interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -11,7 +11,7 @@ from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import MessageReturned, RecoverableConnectionError
 from minibroker_client.protocol.amqp_client import AMQPChannel
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from ..bridge.conftest import until
 from .test_outbox import SECONDS, bodies, declare
 

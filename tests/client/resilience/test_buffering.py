@@ -13,7 +13,7 @@ from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.exceptions import BufferFull, MessageNacked, MessageReturned, NotFound
 from minibroker_client.resilience.buffering.buffer import BLOCKED_TIMEOUT
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -12,7 +12,7 @@ from minibroker_client import Connection, Queue
 if TYPE_CHECKING:
     from minibroker_client import Message
 
-    from ...proxy import Proxy
+    from ...support.proxy import Proxy
 
 SECONDS = 100.0
 JOBS = Queue("jobs")

@@ -22,7 +22,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.pools import producers, reset
 
-from ...proxy import answering
+from ...support.proxy import answering
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
     from minibroker.server import HostedServer
 
-    from ...proxy import Proxy
+    from ...support.proxy import Proxy
 
 SECONDS = 100.0
 SECRET = "s3cret"

@@ -31,8 +31,8 @@ from minibroker_client.resilience.buffering.sender import Sender
 from minibroker_client.resilience.buffering.spool import DECLARATIONS
 from minibroker_client.transport.memory import MemoryChannel
 
-from ...counting import calls
-from ...forking import FORKS, in_a_child
+from ...support.counting import calls
+from ...support.forking import FORKS, in_a_child
 from ..bridge.conftest import until
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
     from minibroker_client import Producer
 
-    from ...proxy import Proxy
+    from ...support.proxy import Proxy
 
 SECONDS = 100.0
 QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
 
     from ...interop.servers import AmqpServer
-    from ...proxy import Proxy
+    from ...support.proxy import Proxy
 
 SECONDS = 100.0
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
     from minibroker_client import Channel, Message
 
-    from ...proxy import Proxy
+    from ...support.proxy import Proxy
 
 SECONDS = 100.0
 

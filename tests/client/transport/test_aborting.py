@@ -18,7 +18,7 @@ from minibroker_client import Connection
 from minibroker_client.exceptions import ConnectionLost, RecoverableConnectionError
 from minibroker_client.transport import socket_connection
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -14,7 +14,7 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, Queue, aio, exceptions
 
-from ...forking import FORKS, in_a_child
+from ...support.forking import FORKS, in_a_child
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -23,7 +23,7 @@ from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.exceptions import PublisherBlocked
 from minibroker_client.transport import socket_connection
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from ..bridge.conftest import Side, until
 
 SHORT, LONG = 0.05, 20

@@ -20,7 +20,7 @@ from minibroker.wire.amqp1.records import MessageProperties
 from minibroker.wire.amqp1.sections import Sections
 from minibroker.wire.amqp1.values import Described, Symbol, decode, encode
 
-from ...pattern_cases import SAME
+from ...support.pattern_cases import SAME
 from ..target import Target
 
 NAMES = ["", "jobs42", "größe.a\n", "a" * 30 + "b1"]

@@ -15,7 +15,7 @@ import pytest
 
 from minibroker.cli import main
 
-from ...hanging import may_take_long
+from ...support.hanging import may_take_long
 from ..servers import INSTALLED, VERSION, AmqpServer, RabbitMQServer
 from .test_programs import recorded_on
 

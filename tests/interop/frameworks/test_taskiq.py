@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from ..needed import needed_module
 from .programs import Workers
 from .workers import until

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from ..processes import ServerProcess
 from ..servers import AmqpServer
 

@@ -7,7 +7,7 @@ from urllib.parse import quote
 import pika
 import pytest
 
-from ...pattern_cases import DIFFERENT, INVALID, SAME
+from ...support.pattern_cases import DIFFERENT, INVALID, SAME
 
 USER, VHOST = "a.b+", "patterns"
 

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from ...external.servers import MongoServer, MotoServer, RedisServer
-from ...hanging import may_take_long
+from ...support.hanging import may_take_long
 from ..suites.runner import run_tests, source_of
 from .catalogue import AMQP, OTHERS, VERSION, Run
 

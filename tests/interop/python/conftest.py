@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ...proxy import Proxy
+from ...support.proxy import Proxy
 from ..servers import AmqpServer
 from .clients.base import Connection, ConnectionLost
 

@@ -10,7 +10,7 @@ from ..needed import needed_module
 from .clients.base import TIMEOUT
 
 if TYPE_CHECKING:
-    from ...proxy import Proxy
+    from ...support.proxy import Proxy
     from ..servers import AmqpServer
 
 aio_pika = needed_module("aio_pika")

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ...proxy import Proxy
+    from ...support.proxy import Proxy
     from ..servers import AmqpServer
     from .conftest import Connect
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ...hanging import may_take_long
+from ...support.hanging import may_take_long
 from .catalogue import SUITES, Suite
 from .packages import PACKAGES
 

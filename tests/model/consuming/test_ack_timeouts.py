@@ -14,7 +14,7 @@ from minibroker.model.ack_timeouts import CHECKS_PER_TIMEOUT, AckTimeouts, ack_t
 from minibroker.model.queues import Entry
 from minibroker.model.timers import Timers
 
-from ...timers import run_due
+from ...support.timers import run_due
 
 if TYPE_CHECKING:
     from collections.abc import Callable

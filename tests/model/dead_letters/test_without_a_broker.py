@@ -20,7 +20,7 @@ from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import PLAIN, Properties
 from minibroker.wire.typed_values import Long, RawLongString
 
-from ...header_values import VALUES
+from ...support.header_values import VALUES
 
 if TYPE_CHECKING:
     from minibroker.wire.fields import FieldValue

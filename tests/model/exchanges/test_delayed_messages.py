@@ -15,7 +15,7 @@ from minibroker.model.message import Death, ExtendedMessage, Message
 from minibroker.model.queues import Entry
 from minibroker.wire.properties import Properties
 
-from ...timers import run_due
+from ...support.timers import run_due
 
 if TYPE_CHECKING:
     from collections.abc import Callable

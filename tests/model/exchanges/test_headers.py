@@ -16,7 +16,7 @@ from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.typed_values import RawLongString
 
 from ...fuzz.cost import cost_of
-from ...header_values import VALUES, matching
+from ...support.header_values import VALUES, matching
 
 if TYPE_CHECKING:
     from collections.abc import Callable

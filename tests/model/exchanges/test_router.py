@@ -25,7 +25,7 @@ from minibroker.model.routing import HELD, ROUTE_CACHE_SIZE, Router
 from minibroker.model.vhost import VHost
 from minibroker.wire.properties import PLAIN, Properties
 
-from ...timers import run_due
+from ...support.timers import run_due
 
 
 class Place:

@@ -14,7 +14,7 @@ from minibroker.model.queues.offsets import CACHED_PAGES, COMPACT_THRESHOLD, Off
 from minibroker.model.queues.paged import IN_MEMORY_BYTES, IN_MEMORY_ENTRIES, PAGE_ENTRIES, Page
 
 from ...broker.restarts import Restarts
-from ...counting import calls
+from ...support.counting import calls
 
 if TYPE_CHECKING:
     from minibroker import Broker

@@ -12,7 +12,7 @@ from minibroker.server.heartbeats import Heartbeats
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 
-from ...timers import run_due
+from ...support.timers import run_due
 from ..pair import Client
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from minibroker.wire.amqp1.sections import APPLICATION, DATA, section
 from minibroker.wire.amqp1.values import Described, Symbol, UnsignedLong, encode
 from minibroker.wire.typed_values import UnsignedInt
 
-from ...counting import calls
+from ...support.counting import calls
 from .amqp1_pair import Client, condition
 
 FIELDS = st.one_of(

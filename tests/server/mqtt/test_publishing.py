@@ -15,7 +15,7 @@ from minibroker.wire import mqtt
 from minibroker.wire.fields import type_name
 from minibroker.wire.mqtt import MQTT5, Reason
 
-from ...counting import calls
+from ...support.counting import calls
 from .mqtt_pair import Device
 
 if TYPE_CHECKING:

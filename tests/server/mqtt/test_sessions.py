@@ -12,7 +12,7 @@ from minibroker import Broker
 from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MQTT5, Reason
 
-from ...counting import calls
+from ...support.counting import calls
 from .mqtt_pair import Device
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from minibroker.storage.journal.checkpoint import is_checkpoint
 
 from ...broker.described import described
 from ...broker.restarts import PERSISTENT, Restarts
-from ...platforms import requires
+from ...support.platforms import requires
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,7 +13,7 @@ import pytest
 from minibroker.errors import LogLocked
 from minibroker.storage.segments.lock import LOCK_FILE, DirectoryLock
 
-from ...platforms import resource_limit
+from ...support.platforms import resource_limit
 
 HOLDER = """
 import sys

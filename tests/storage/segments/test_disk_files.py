@@ -12,7 +12,7 @@ from faulty import FaultyFiles
 from minibroker.storage.segments.filesystem import DiskFileSystem, copy_file
 from minibroker.storage.segments.windows import disk_file_system
 
-from ...platforms import resource_limit
+from ...support.platforms import resource_limit
 
 if TYPE_CHECKING:
     from pathlib import Path

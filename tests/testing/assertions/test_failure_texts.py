@@ -12,7 +12,7 @@ from minibroker.testing.assertions import describe_criteria, missing_queue_messa
 from minibroker.testing.formatting import numbered_lines
 from minibroker.testing.matching import ANYTHING, difference
 
-from ...counting import calls
+from ...support.counting import calls
 
 JSON = Properties(content_type="application/json")
 NEEDS = "content_type='application/json', or expect bytes"

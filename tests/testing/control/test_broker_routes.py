@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.testing.control import routes
 
-from ...counting import calls
+from ...support.counting import calls
 from .http_client import Caller
 
 if TYPE_CHECKING:

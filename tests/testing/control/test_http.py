@@ -14,7 +14,7 @@ import pytest
 
 from minibroker.testing.control import Endpoint, HttpError
 
-from ...platforms import address_in_use
+from ...support.platforms import address_in_use
 from .http_client import Caller
 
 if TYPE_CHECKING:

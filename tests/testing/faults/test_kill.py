@@ -22,7 +22,7 @@ from minibroker.testing.faults import Faults
 from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from minibroker_client import Connection as Client
 
-from ...platforms import address_in_use, requires
+from ...support.platforms import address_in_use, requires
 from .outboxes import bodies
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)

@@ -9,7 +9,7 @@ import pytest
 
 from minibroker.wire.properties import Properties
 
-from ...counting import calls
+from ...support.counting import calls
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel

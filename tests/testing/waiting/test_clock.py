@@ -20,8 +20,8 @@ from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
 from minibroker.testing.waiting import clock_waits, deadline
 
-from ...counting import calls
-from ...platforms import requires
+from ...support.counting import calls
+from ...support.platforms import requires
 
 
 def back(queue: str) -> dict[str, str]:

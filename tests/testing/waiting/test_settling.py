@@ -13,7 +13,7 @@ import pytest
 from minibroker.testing import NotSettled, TestBroker
 from minibroker.testing.waiting import settling
 
-from ...counting import calls
+from ...support.counting import calls
 
 
 def test_idle_broker_is_settled() -> None:

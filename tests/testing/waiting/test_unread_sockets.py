@@ -17,7 +17,7 @@ from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
 from minibroker.testing.waiting.unread_bytes import has_unread, wait_until_read
 
-from ...platforms import requires
+from ...support.platforms import requires
 
 Publish = Callable[[bytes], None]
 

@@ -13,7 +13,7 @@ import redis
 from minibroker_client.remote.driver import DriverError, Leased
 from minibroker_client.remote.redis.acks import AckConnection, AckTarget
 
-from ....forking import FORKS, in_a_child
+from ....support.forking import FORKS, in_a_child
 from ..drivers import bodies, declare, outgoing, put
 from .conftest import empty, end_leases, key, lease, limited_user
 

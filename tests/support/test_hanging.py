@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PROGRAM = """
 import faulthandler, threading
-from tests.hanging import Watch, may_take_long
+from tests.support.hanging import Watch, may_take_long
 
 faulthandler.enable()
 Watch.current = Watch(patience=1)

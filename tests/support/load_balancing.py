@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 
-TESTS = Path(__file__).parent
+TESTS = Path(__file__).parents[1]
 LONG = {
     TESTS / "outages" / "test_outages.py",
     TESTS / "client" / "remote" / "test_kills.py",
