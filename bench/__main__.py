@@ -9,9 +9,9 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from .ratio import table
-from .version_child import CASES
-from .versions import compare
+from .harness.compare_commits import compare
+from .harness.compare_commits_child import CASES
+from .harness.race import table
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 def _benchmarks() -> Iterator[tuple[str, str]]:
     """Yield the module and name of each benchmark, as the `words` argument matches them."""
-    for path in sorted(Path(__file__).parent.glob("bench_*.py")):
+    for path in sorted(Path(__file__).parent.rglob("bench_*.py"), key=lambda path: path.name):
         for found in re.finditer(
             r"^def bench_(\w+)", path.read_text(encoding="utf-8"), re.MULTILINE
         ):

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Protocol
 
 import pytest
 
-from .amqp_brokers import Brokers
-from .clients import Client, Library
-from .ratio import Race, Result, table
+from .harness.race import Race, Result, table
+from .peers.libraries.in_memory_clients import Client, Library
+from .peers.servers.amqp_brokers import Brokers
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

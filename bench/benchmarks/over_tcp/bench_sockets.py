@@ -1,0 +1,273 @@
+"""Compares the client over TCP (native protocol and AMQP) with the clients of other brokers.
+
+"End to end" means that the publisher, the consumer and the broker are separate processes that share
+this machine's two cores, so the CPU cost of each one counts.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+import minibroker_client
+
+from ...harness.race import Contender, Race, Result, Spread, Target, at_least, at_most
+from ...peers.libraries.amqp_clients import Ours, Pika, WindowedPika
+from ...peers.libraries.process_pair import ProcessPair
+from ...peers.libraries.round_trip import RoundTrips
+from ...peers.servers.amqp_brokers import Brokers, cpu_time, resident_bytes
+from ...peers.servers.other_servers import OtherServer, SocketRelay
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from pytest_benchmark.fixture import BenchmarkFixture
+
+    from ...conftest import RunRace, Sized
+
+    Report = Callable[[list[Result]], None]
+
+OURS = 20_000
+THEIRS = 2000
+LARGE = 100
+MIB = 1 << 20
+TRIPS = 1000
+IDLE = 2000
+ROUNDS = 7
+
+
+@pytest.fixture
+def closing() -> Iterator[ExitStack]:
+    with ExitStack() as stack:
+        yield stack
+
+
+def native(brokers: Brokers) -> str:
+    """Return MiniBroker's native-protocol URL."""
+    url: str = brokers.minibroker().url
+    return url.replace("amqp://", "minibroker://", 1)
+
+
+def pipeline_contender(
+    closing: ExitStack, name: str, library: str, url: str, number: int
+) -> Contender:
+    """Return an end-to-end contender for one client library."""
+    made = ProcessPair(library, url)
+    closing.callback(made.close)
+    return Contender(name, lambda: made.transfer(number), number)
+
+
+@dataclass(frozen=True, slots=True)
+class EndToEndCase:
+    """An end-to-end comparison: our client on MiniBroker, and its peer."""
+
+    case: str
+    scheme: str
+    ours: str
+    """The library name in `process_pair_child`."""
+    name: str
+    theirs: str
+    target: Target | None
+
+
+END_TO_END_CASES = [
+    EndToEndCase("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika", at_least(10)),
+    EndToEndCase(
+        "minibroker://, confirm window",
+        "minibroker",
+        "window",
+        "pika on RabbitMQ",
+        "pika",
+        at_least(10),
+    ),
+    EndToEndCase("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika", at_least(3)),
+    EndToEndCase(
+        "minibroker://, requests",
+        "minibroker",
+        "requests",
+        "pika on RabbitMQ",
+        "pika-requests",
+        None,
+    ),
+    EndToEndCase(
+        "amqp://, requests", "amqp", "requests", "pika on RabbitMQ", "pika-requests", None
+    ),
+    EndToEndCase("minibroker://", "minibroker", "ours", "Kombu on RabbitMQ", "kombu", at_least(10)),
+    EndToEndCase("minibroker://", "minibroker", "ours", "redis-py streams", "redis", at_least(1.5)),
+    EndToEndCase("minibroker://", "minibroker", "ours", "nats-py JetStream", "nats", at_least(3)),
+]
+
+
+@pytest.mark.parametrize(
+    "way", END_TO_END_CASES, ids=lambda way: f"{way.scheme}-{way.ours}-{way.theirs}"
+)
+def bench_end_to_end(
+    brokers: Brokers,
+    closing: ExitStack,
+    run_race: RunRace,
+    sized: Sized,
+    tmp_path: Path,
+    way: EndToEndCase,
+) -> None:
+    if way.theirs in {"redis", "nats"}:
+        url = closing.enter_context(OtherServer(way.theirs, tmp_path)).url
+        number = sized(OURS)
+    else:
+        url, number = brokers.rabbitmq().url, sized(THEIRS)
+    own = native(brokers) if way.scheme == "minibroker" else brokers.minibroker().url
+    ours = pipeline_contender(closing, way.case, way.ours, own, sized(OURS))
+    theirs = pipeline_contender(closing, way.name, way.theirs, url, number)
+    run_race(Race(f"{way.case}, end to end, acks", ours, (theirs, way.target)), ROUNDS)
+
+
+def bench_whose_time(
+    brokers: Brokers, closing: ExitStack, report: Report, sized: Sized,
+    benchmark: BenchmarkFixture,
+) -> None:  # fmt: skip
+    """Measure each process's CPU time per message, end to end over `minibroker://`."""
+    number = sized(10 * OURS)
+    made = ProcessPair("ours", native(brokers))
+    closing.callback(made.close)
+    processes = {**made.processes, "broker": brokers.minibroker().pid}
+    before = {name: cpu_time(pid) for name, pid in processes.items()}
+    benchmark.pedantic(made.transfer, (number,), rounds=1)
+    report([
+        Result(f"CPU us per message, {name}, {part}",
+                Spread.of([(seconds - before[name][part]) / number * 1e6]))
+        for name, pid in processes.items()
+        for part, seconds in cpu_time(pid).items()
+    ])  # fmt: skip
+
+
+def bench_end_to_end_asyncio(
+    brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized
+) -> None:
+    ours = pipeline_contender(closing, "native", "aio", native(brokers), sized(OURS // 3))
+    theirs = pipeline_contender(
+        closing, "aio-pika", "aio-pika", brokers.rabbitmq().url, sized(THEIRS // 3)
+    )
+    run_race(Race("asyncio native, confirms and acks", ours, (theirs, at_least(5))), ROUNDS)
+
+
+def bench_large_bodies(
+    brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized
+) -> None:
+    number = sized(LARGE)
+    made = ProcessPair("ours", native(brokers))
+    closing.callback(made.close)
+    pump = SocketRelay()
+    closing.callback(pump.close)
+    ours = Contender("native", lambda: made.transfer(number, MIB), number)
+    theirs = Contender("socket relay", lambda: pump.transfer(number, MIB), number)
+    run_race(Race("1 MiB bodies, end to end", ours, (theirs, at_least(0.7))), ROUNDS)
+
+
+# -- amqp:// in one process, on RabbitMQ
+
+
+def bench_publish(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
+    number, url = sized(10_000), brokers.rabbitmq().url
+    _race_filling(closing, run_race, number, Ours(url), Pika(url), "publish", at_least(1.5))
+
+
+def bench_confirms(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
+    number, url = sized(10_000), brokers.rabbitmq().url
+    ours, theirs = Ours(url, window=100), WindowedPika(url)
+    case = "confirms, 100 outstanding"
+    _race_filling(closing, run_race, number, ours, theirs, case, at_least(1.2))
+
+
+def _race_filling(  # noqa: PLR0913 -- shared by several races
+    closing: ExitStack, run_race: RunRace, number: int, ours: Any, theirs: Any, case: str,
+    target: Target,
+) -> None:  # fmt: skip
+    for each in (ours, theirs):
+        closing.callback(each.close)
+    contenders = [
+        Contender(name, lambda each=each: each.fill(number), number, prepare=each.purge)  # type: ignore[misc]  # a lambda's default
+        for name, each in (("amqp://", ours), ("pika", theirs))
+    ]
+    race = Race(f"amqp:// on RabbitMQ, {case}", contenders[0], (contenders[1], target))
+    run_race(race, ROUNDS)
+
+
+def bench_consume(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
+    number, url = sized(10_000), brokers.rabbitmq().url
+    contenders = []
+    for name, each in (("amqp://", Ours(url)), ("pika", Pika(url))):
+        closing.callback(each.close)
+
+        def prepare(each: Ours | Pika = each) -> None:
+            each.purge()
+            each.fill(number)
+
+        contenders.append(
+            Contender(name, lambda each=each: each.empty(number), number, prepare=prepare)  # type: ignore[misc]  # a lambda's default
+        )
+    case = "amqp:// on RabbitMQ, consume and ack, prefetch 100"
+    run_race(Race(case, contenders[0], (contenders[1], at_least(1.5))), ROUNDS)
+
+
+# -- Latency and memory
+
+
+def bench_round_trip(
+    brokers: Brokers, closing: ExitStack, report: Report, sized: Sized,
+    benchmark: BenchmarkFixture,
+) -> None:  # fmt: skip
+    number = sized(TRIPS)
+    sides = {
+        "native": RoundTrips("ours", native(brokers)),
+        "amqp:// on RabbitMQ": RoundTrips("ours", brokers.rabbitmq().url),
+        "pika": RoundTrips("pika", brokers.rabbitmq().url),
+    }
+    for side in sides.values():
+        closing.callback(side.close)
+        side.times(number // 10)
+    medians: dict[str, list[float]] = {name: [] for name in sides}
+
+    def rounds() -> None:
+        for _ in range(ROUNDS if benchmark.enabled else 1):
+            for name, side in sides.items():
+                medians[name].append(median(side.times(number)))
+
+    benchmark.pedantic(rounds, rounds=1)  # type: ignore[no-untyped-call]  # untyped
+    findings = []
+    for name in ("native", "amqp:// on RabbitMQ"):
+        ratios = [a / b for a, b in zip(medians[name], medians["pika"], strict=True)]
+        findings.append(
+            Result(
+                f"round trip, {name}, median", Spread.of(ratios), at_most(1), "pika on RabbitMQ",
+                median(medians[name]), median(medians["pika"]),
+            )
+        )  # fmt: skip
+    report(findings)
+
+
+def bench_idle_connections(
+    closing: ExitStack, report: Report, sized: Sized, benchmark: BenchmarkFixture, tmp_path: Path
+) -> None:
+    number = sized(IDLE)
+    # Use a new broker: one that was busy reuses freed memory and would grow a third less.
+    brokers = Brokers(tmp_path, tmp_path)
+    closing.callback(brokers.close)
+    server = brokers.minibroker()
+    url = native(brokers)
+    made: list[Any] = []
+
+    def connect() -> None:
+        for _ in range(number):
+            connection = minibroker_client.Connection(url)
+            closing.callback(connection.close)
+            connection.default_channel.declare_queue("idle")
+            made.append(connection)
+
+    before = resident_bytes(server.pid)
+    benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
+    each = (resident_bytes(server.pid) - before) / number
+    report([Result("bytes per idle native connection", Spread.of([each]), at_most(30 << 10))])

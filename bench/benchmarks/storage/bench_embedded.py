@@ -1,0 +1,159 @@
+"""Compares `SimpleQueue` on `file://` with SQLite queues and with raw writes, in one process.
+
+Each contender puts, gets and acks a body of 100 bytes, one message at a time. Without fsync, the
+benchmark measures the CPU time of the process, including MiniBroker's commit thread. With fsync, it
+measures wall time, and a put returns once the message is on disk. The SQLite queues then also sync
+the ack, which MiniBroker passes to the operating system and syncs with the next put.
+"""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import time
+from contextlib import ExitStack, closing
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from huey.storage import SqliteStorage
+
+from minibroker.storage.segments import frame
+from minibroker_client import Connection
+
+from ...harness.race import Contender, Race, at_least
+from ...peers.libraries.sqlite_queues import BODY, Peer
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from pathlib import Path
+
+    from ...conftest import RunRace, Sized
+
+MESSAGES = 3000
+SYNCED_MESSAGES = 200
+PREALLOCATED = 1 << 20
+
+
+class CpuContender(Contender):
+    """A contender whose turns are measured in CPU time."""
+
+    def turn(self, clock: Callable[[], float] = time.process_time) -> None:
+        """Run the work once and record the CPU time per unit."""
+        super().turn(clock)
+
+
+class SyncingPeer(Peer):
+    """A peer that either syncs each change or never syncs."""
+
+    def __init__(self, below: Path, fsync: bool) -> None:
+        super().__init__(below)
+        self.fsync = fsync
+
+
+class Huey(SyncingPeer):
+    """huey's `SqliteStorage`, which has no acks: a dequeued item is deleted immediately."""
+
+    name = "huey"
+    takes = "enqueue, dequeue"
+
+    def _open(self, directory: str) -> Any:
+        return SqliteStorage("q", filename=f"{directory}/huey.db", fsync=self.fsync)
+
+    def put(self, number: int) -> None:
+        """Put `number` messages."""
+        for _ in range(number):
+            self._queue.enqueue(BODY)
+
+    def put_take_settle(self, number: int) -> None:
+        """Enqueue and dequeue a message, `number` times."""
+        put, take = self._queue.enqueue, self._queue.dequeue
+        for _ in range(number):
+            put(BODY)
+            take()
+
+
+class BareSQLite(SyncingPeer):
+    """One SQLite table in WAL mode, with one statement per operation and no library."""
+
+    name = "SQLite"
+    takes = "insert, select, delete"
+
+    def _open(self, directory: str) -> Any:
+        database = sqlite3.connect(f"{directory}/queue.db", isolation_level=None)
+        database.execute("PRAGMA journal_mode = WAL")
+        database.execute(f"PRAGMA synchronous = {'FULL' if self.fsync else 'OFF'}")
+        database.execute("CREATE TABLE queue (id INTEGER PRIMARY KEY, body BLOB)")
+        return database
+
+    def put(self, number: int) -> None:
+        """Put `number` messages."""
+        for _ in range(number):
+            self._queue.execute("INSERT INTO queue (body) VALUES (?)", (BODY,))
+
+    def put_take_settle(self, number: int) -> None:
+        """Insert, select and delete a row, `number` times."""
+        execute = self._queue.execute
+        for _ in range(number):
+            execute("INSERT INTO queue (body) VALUES (?)", (BODY,))
+            row = execute("SELECT id, body FROM queue ORDER BY id LIMIT 1").fetchone()
+            execute("DELETE FROM queue WHERE id = ?", (row[0],))
+
+
+class FramedWrite(SyncingPeer):
+    """The lower bound: one checksummed frame per message, written to a preallocated file."""
+
+    name = "pwrite"
+    takes = "one frame"
+
+    def _open(self, directory: str) -> Any:
+        descriptor = os.open(f"{directory}/frames", os.O_CREAT | os.O_WRONLY, 0o600)
+        os.posix_fallocate(descriptor, 0, PREALLOCATED)
+        return descriptor
+
+    def _close(self) -> None:
+        os.close(self._queue)
+
+    def put(self, number: int) -> None:
+        """Write `number` frames."""
+        descriptor, position = self._queue, 0
+        for _ in range(number):
+            position += os.pwrite(descriptor, frame.encode(position, 0, BODY), position)
+            if self.fsync:
+                os.fdatasync(descriptor)
+
+    def put_take_settle(self, number: int) -> None:
+        """Write `number` frames. There is nothing to get or ack."""
+        self.put(number)
+
+
+@pytest.mark.parametrize("fsync", [False, True], ids=["no fsync", "fsync"])
+def bench_embedded_one_process(
+    run_race: RunRace, sized: Sized, directory: Path, fsync: bool
+) -> None:
+    number = sized(SYNCED_MESSAGES if fsync else MESSAGES)
+    timed = Contender if fsync else CpuContender
+    options = {"fsync": "always" if fsync else "never", "confirm_publish": fsync}
+    with ExitStack() as stack:
+        connection = Connection(f"file://{directory}/log", transport_options=options)
+        queue = stack.enter_context(connection).SimpleQueue("q")
+
+        def run() -> None:
+            put, get = queue.put, queue.get
+            for _ in range(number):
+                put(BODY)
+                get().ack()
+
+        def contender(kind: type[SyncingPeer]) -> Contender:
+            peer = stack.enter_context(closing(kind(directory, fsync)))
+            name = f"{peer.name}, {peer.takes}"
+            return timed(name, lambda: peer.put_take_settle(number), number, peer.renew)
+
+        run_race(
+            Race(
+                f"file://, put, get, ack, {'fsync' if fsync else 'no fsync, CPU'}",
+                timed("minibroker", run, number),
+                (contender(Huey), at_least(3) if fsync else None),
+                (contender(BareSQLite), None if fsync else at_least(1)),
+                (contender(FramedWrite), None),
+            )
+        )

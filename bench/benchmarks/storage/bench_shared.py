@@ -1,0 +1,104 @@
+"""Measures a shared data directory: throughput against SQLite queues, latency and start-up time."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from itertools import count
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from minibroker import shared
+from minibroker_client import Connection
+
+from ...conftest import repeat
+from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from pytest_benchmark.fixture import BenchmarkFixture
+
+    from ...conftest import RunRace, Sized
+
+CHILD = Path(__file__).with_name("shared_child.py")
+PROCESSES = 4
+MESSAGES_PER_PROCESS = 300
+IDLE_TIME = 0.005
+"""Seconds between the puts whose latency is measured, so that both receivers are asleep."""
+
+
+@pytest.fixture
+def start(directory: Path) -> Iterator[Callable[[str, str], subprocess.Popen[str]]]:
+    """Yield a function that starts a child process, which exits after the benchmark."""
+    with ExitStack() as stack:
+        stack.callback(lambda: shared.take_over(directory).release())
+        yield lambda library, role: stack.enter_context(
+            subprocess.Popen(
+                [sys.executable, CHILD, library, role, directory],
+                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1,
+            )
+        )  # fmt: skip
+
+
+@pytest.mark.parametrize("ours", ["MiniBroker", "MiniBrokerConsumer"])
+def bench_producers_and_consumers(
+    run_race: RunRace, sized: Sized, start: Callable[[str, str], subprocess.Popen[str]], ours: str
+) -> None:
+    number, processes = sized(MESSAGES_PER_PROCESS), sized(PROCESSES)
+
+    def contender(library: str) -> Contender:
+        children = [start(library, role) for role in ["produce", "consume"] * processes]
+
+        def run() -> None:
+            for child in children:
+                print(number, file=child.stdin)
+            for child in children:
+                assert child.stdout.readline() == "done\n"
+
+        return Contender(library.lower(), run, number * processes)
+
+    api = "SimpleQueue" if ours == "MiniBroker" else "Consumer"
+    peers = [(contender(library), at_least(2)) for library in ("Huey", "LiteQueue")]
+    run_race(Race(f"4 producers, 4 consumers, fsync, {api}", contender(ours), *peers), rounds=9)
+
+
+def bench_latency(
+    benchmark: BenchmarkFixture,
+    report: Callable[[list[Result]], None],
+    start: Callable[[str, str], subprocess.Popen[str]],
+    directory: Path,
+) -> None:
+    rounds, delays = 500 if benchmark.enabled else 1, []
+    child = start("MiniBroker", "measure_latency")
+    with Connection(f"file://{directory}?shared=true", connect_timeout=60) as connection:
+        queue = connection.SimpleQueue("q")
+
+        def put() -> None:
+            queue.put(time.monotonic())
+            delays.append(float(child.stdout.readline()) * 1000)
+
+        print(rounds + 1, file=child.stdin)
+        put()  # waits for the child to start
+        repeat(benchmark, put, lambda: time.sleep(IDLE_TIME), rounds)
+    report([Result("put to callback in another process, ms", Spread.of(delays[1:]), at_most(2))])
+
+
+def bench_first_connection(
+    benchmark: BenchmarkFixture, report: Callable[[list[Result]], None], directory: Path
+) -> None:
+    seconds, numbers = [], count()
+
+    def connect() -> None:
+        path = directory / str(next(numbers))
+        began = time.perf_counter()
+        with Connection(f"file://{path}?shared=true", connect_timeout=60).connect():
+            seconds.append(time.perf_counter() - began)
+        shared.stop_if_idle(path)
+
+    repeat(benchmark, connect, lambda: None, 9)
+    report([Result("first connection, starting the broker, s", Spread.of(seconds), at_most(0.5))])

@@ -1,0 +1,185 @@
+"""Runs workloads on one version of MiniBroker in a separate process; see `compare_commits`.
+
+    python compare_commits_child.py
+
+For each input line "CASE N", it runs that case with N messages and prints "done". PYTHONPATH
+selects the version, so this script must use only APIs that every release has.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from itertools import count
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from minibroker_client import Connection, Queue
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    Work: TypeAlias = Callable[[int], object]
+
+BODY = b"x" * 100
+TASK = {"id": 12345, "task": "orders.send", "args": [1, 2, 3], "to": "a" * 9}
+REQUEST: dict[str, Any] = {
+    "headers": {"id": "0b4c", "task": "orders.send", "retries": 0},
+    "correlation_id": "0b4c",
+    "reply_to": "answers",
+}
+PREFETCH = 1000
+_numbers = count(1)
+
+
+def new_queue(durable: bool = False) -> Queue:
+    """Return a queue with a unique name."""
+    return Queue(f"bench-{next(_numbers)}", durable=durable)
+
+
+def one_by_one(connection: Any, body: Any, durable: bool = False, **publish_options: Any) -> Work:
+    """Return a workload that publishes one message at a time and acks it in a callback."""
+    queue = new_queue(durable)
+    publish, drain = connection.Producer(routing_key=queue.name).publish, connection.drain_events
+    consumer = connection.Consumer(queue, callbacks=[lambda _, message: message.ack()])
+    consumer.consume()
+
+    def work(number: int) -> None:
+        for _ in range(number):
+            publish(body, **publish_options)
+            drain(timeout=10)
+
+    return work
+
+
+def getting(connection: Any) -> Work:
+    """Return a workload that publishes a message, gets it from its queue and acks it."""
+    queue = new_queue()(connection.channel())
+    queue.declare()
+    publish = connection.Producer(routing_key=queue.name).publish
+
+    def work(number: int) -> None:
+        for _ in range(number):
+            publish(BODY)
+            message = queue.get()
+            assert message is not None
+            message.ack()
+
+    return work
+
+
+def publishing(connection: Any) -> Work:
+    """Return a workload that publishes messages and waits until the broker has them all."""
+    queue = new_queue()(connection.channel())
+    queue.declare()
+    publish = connection.Producer(routing_key=queue.name).publish
+
+    def work(number: int) -> None:
+        for _ in range(number):
+            publish(BODY, delivery_mode=1)
+        connection.wait_for_confirms()
+        queue.queue_declare(passive=True)
+        queue.purge()
+
+    return work
+
+
+def consuming(connection: Any) -> Work:
+    """Return a workload that fills a queue with windowed confirms, then consumes and acks it."""
+    queue = new_queue()(connection.channel())
+    queue.declare()
+    got = 0
+
+    def take(_: Any, message: Any) -> None:
+        nonlocal got
+        message.ack()
+        got += 1
+
+    fill = connection.clone(transport_options={"confirm_publish": True, "confirm_window": 1000})
+    publish = fill.Producer(routing_key=queue.name).publish
+    consumer = connection.Consumer(queue, callbacks=[take])
+    consumer.qos(prefetch_count=PREFETCH)
+    consumer.consume()
+
+    def work(number: int) -> None:
+        nonlocal got
+        got = 0
+        for _ in range(number):
+            publish(BODY, delivery_mode=1)
+        fill.wait_for_confirms()
+        while got < number:
+            connection.drain_events(timeout=10)
+
+    return work
+
+
+def simple(connection: Any) -> Work:
+    """Return a workload that calls `SimpleQueue.put`, `get` and `ack`."""
+    queue = connection.SimpleQueue(new_queue())
+
+    def work(number: int) -> None:
+        for _ in range(number):
+            queue.put(TASK)
+            queue.get(timeout=10).ack()
+
+    return work
+
+
+CONFIRMS = {"confirm_publish": True}
+WINDOW = {**CONFIRMS, "confirm_window": 100}
+CASES: dict[str, tuple[str, dict[str, Any], Callable[[Any], Work]]] = {
+    "memory, bytes": ("memory://", {}, lambda c: one_by_one(c, BODY)),
+    "memory, text": (
+        "memory://",
+        {},
+        lambda c: one_by_one(c, BODY, content_type="text/plain", content_encoding="utf-8"),
+    ),
+    "memory, headers": ("memory://", {}, lambda c: one_by_one(c, BODY, **REQUEST)),
+    "memory, get": ("memory://", {}, getting),
+    "memory, json": ("memory://", {}, lambda c: one_by_one(c, TASK)),
+    "memory, SimpleQueue": ("memory://", {}, simple),
+    "file, durable, fsync off": (
+        "file://",
+        {"fsync": "never"},
+        lambda c: one_by_one(c, BODY, True),
+    ),
+    "minibroker, publish": ("minibroker://", {}, publishing),
+    "minibroker, confirms in a window": ("minibroker://", WINDOW, publishing),
+    "minibroker, publish, consume, ack": ("minibroker://", {}, consuming),
+    "minibroker, SimpleQueue": ("minibroker://", {}, simple),
+    "amqp, publish": ("amqp://", {}, publishing),
+    "amqp, each confirmed": ("amqp://", CONFIRMS, publishing),
+    "amqp, confirms in a window": ("amqp://", WINDOW, publishing),
+    "amqp, publish, consume, ack": ("amqp://", {}, consuming),
+    "amqp, SimpleQueue": ("amqp://", {}, simple),
+}
+"""The cases by name: URL scheme, transport options and workload factory."""
+
+
+def main() -> None:
+    """Run the commands from standard input; see the module docstring."""
+    with ExitStack() as stack:
+        served = subprocess.Popen(
+            [sys.executable, "-m", "minibroker", "serve", "--port", "0"],
+            stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True,
+        )  # fmt: skip
+        stack.callback(served.wait)
+        stack.callback(served.terminate)
+        assert served.stdout is not None
+        where = served.stdout.readline().split("://", 1)[1].split()[0]
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
+        ready: dict[str, Work] = {}
+        for line in sys.stdin:
+            name, number = line.rsplit(" ", 1)
+            if name not in ready:
+                url, options, make = CASES[name]
+                url += {"file://": directory, "memory://": "bench"}.get(url, where)
+                connection = stack.enter_context(Connection(url, transport_options=options))
+                ready[name] = make(connection)
+            ready[name](int(number))
+            print("done", flush=True)
+
+
+if __name__ == "__main__":
+    main()
