@@ -56,6 +56,7 @@ TEXT = {
     ".sh",
     ".toml",
     ".txt",
+    ".yaml",
     ".yml",
 }
 

@@ -10,12 +10,12 @@ import tomllib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from api_pages import attribute_texts, cell
 from minibroker import errors
 from minibroker.model.profile import PROFILES, Profile
 from minibroker.server.amqp.handshake import CAPABILITIES
 from minibroker.wire.amqp.spec import BY_ID, method_name
 from minibroker.wire.properties import FIELDS
+from table_text import attribute_texts, cell
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping

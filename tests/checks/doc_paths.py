@@ -1,14 +1,12 @@
-"""Checks the paths and links in README.md and docs/, and the pages that the source refers to.
+"""Checks the paths in the documentation, and the pages that the source refers to.
 
 A path is text in backticks that looks like a file of this project (`queues/ready.py`) or a folder
-with a trailing slash. Its leading folders may be omitted. A relative link must point to an existing
-file and, if it has an anchor, to an existing heading.
+with a trailing slash. Its leading folders may be omitted. `make docs` checks the links.
 """
 
 from __future__ import annotations
 
 import re
-from functools import cache
 from typing import TYPE_CHECKING
 
 from tree import PACKAGES, name_of, python_files, tree_files
@@ -22,9 +20,6 @@ __all__ = ["problems"]
 FENCE = re.compile(r"^\s*(```|~~~)")
 QUOTED = re.compile(r"`([^`\s]+)`")
 FILE = re.compile(r"[\w./*-]+\.(?:py|md|toml|typed)|[\w.*-]+/(?:[\w.*-]+/)*")
-LINK = re.compile(r"\]\(([^)\s]+)\)")
-LINK_TEXT = re.compile(r"\[([^\]]*)\]\([^)]*\)")
-HEADING = re.compile(r"#{1,6} ")
 PAGE = re.compile(r"docs/[\w/-]+\.md")
 # A test name or line number that follows the path.
 SUFFIX = re.compile(r"(::\w+|:[0-9]+)$")
@@ -34,7 +29,7 @@ EXEMPT = ("docs/changelog.md",)
 
 
 def problems(root: Path) -> list[str]:
-    """Return a problem for each missing path and each broken link."""
+    """Return a problem for each missing path."""
     files = [name_of(path, root) for path in tree_files(root)]
     known = {f"/{file}" for file in files}
     known |= {f"/{file[: end + 1]}" for file in files for end in _slashes(file)}
@@ -46,14 +41,13 @@ def problems(root: Path) -> list[str]:
                 path = SUFFIX.sub("", quoted)
                 if FILE.fullmatch(path) and not _exists(path, known):
                     found.append(f"{name}:{number}: no such path: {path}")
-            found += [f"{name}:{number}: broken link: {link}" for link in _dead_links(page, line)]
     return [*found, *_named_in_code(root)]
 
 
 def _pages(root: Path) -> Iterator[Path]:
     for path in tree_files(root):
         name = name_of(path, root)
-        in_docs = path.suffix == ".md" and (name == "README.md" or name.startswith("docs/"))
+        in_docs = path.suffix == ".md" and (path.parent == root or name.startswith("docs/"))
         if in_docs and name not in EXEMPT:
             yield path
 
@@ -78,24 +72,6 @@ def _exists(path: str, known: set[str]) -> bool:
         pattern = re.compile(re.escape(ending).replace(r"\*", "[^/]*"))
         return any(pattern.search(each) for each in known)
     return any(each.endswith(ending) for each in known)
-
-
-def _dead_links(page: Path, line: str) -> Iterator[str]:
-    for link in LINK.findall(line):
-        target, _, anchor = link.partition("#")
-        if "://" in target or target.startswith("mailto:"):
-            continue
-        path = page.parent / target if target else page
-        if not path.exists() or (anchor and anchor not in _anchors(path)):
-            yield link
-
-
-@cache
-def _anchors(page: Path) -> frozenset[str]:
-    """Return the anchors that GitHub generates for a page's headings."""
-    headings = (line.lstrip("#").strip() for _, line in _prose(page) if HEADING.match(line))
-    texts = (LINK_TEXT.sub(r"\1", heading).lower() for heading in headings)
-    return frozenset(re.sub(r"[^\w\- ]", "", text).replace(" ", "-") for text in texts)
 
 
 def _named_in_code(root: Path) -> Iterator[str]:

@@ -13,7 +13,6 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from api_pages import Api, Contents, attribute_texts, cell
 from minibroker.cli.rabbitmq_conf import EQUIVALENT_SETTINGS
 from minibroker.model.arguments import KINDS
 from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS, Argument
@@ -23,6 +22,7 @@ from minibroker_client.bridge import BridgeLink
 from minibroker_client.settings.options import ALL, IGNORED_KOMBU_OPTIONS
 from minibroker_client.settings.options import OPTIONS as OPTIONS_OF_TRANSPORTS
 from minibroker_client.settings.options import Option as TransportOption
+from table_text import attribute_texts, cell
 from testing_tables import testing_tables
 
 __all__ = ["pages", "problems"]
@@ -222,106 +222,15 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
     return "\n" + "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
 
 
-INTERNAL = {
-    "minibroker.broker.broker.Broker": "attach directory dry_run_copy forked listeners location "
-    "materialize_guest model new_socket next_deadline refresh_access remove_close_callback run_due "
-    "message_history mqtt_clients started_at store_policy",
-    "minibroker.broker.contents.Contents": "peek_held",
-    "minibroker.broker.local.LocalConnection": "add_wake_callback address broker_ref channel_type "
-    "channels_opened close_reason congested count_unsent_reply delivery_index disable_after_fork "
-    "discard_pending error "
-    "exclusive_queues is_local listed may_impersonate needs_wakeup opened_at pause_consumers "
-    "refill_send_budget run_to_completion send send_budget server_connection stop_deliveries "
-    "take_all take_pending wait wait_until wake",
-    "minibroker.clock.ManualClock": "advancing_thread attach before_advance detach drive "
-    "run_due_now settle_hooks time_listeners",
-    "minibroker.kombu.transport.Transport": "*",
-    "minibroker.management.hosted_app.HostedApp": "closing forked",
-    "minibroker.model.channel.Channel": "access_changed apply_settlement begin_close begin_commit "
-    "begin_transaction can_deliver_to can_resume close_with_error confirm_mode drop_reply_queue "
-    "dropped enqueue ensure_open fast_path finish_close gets had_consumers has_published "
-    "is_in_memory last_queue last_tag on_publish on_written prefetch publish_all published "
-    "reply_queue unreported_route "
-    "requeue_unseen resolve_queue_name resume returned settle track_delivery tracks_deliveries "
-    "transaction unacked unacked_entries update_fast_path wait_for_settlements",
-    "minibroker.model.message.Message": "copies deaths extra_keys position spilled stored_size ttl",
-    "minibroker.model.queues.entry.Entry": "deliveries expires seq",
-    "minibroker.server.hosting.HostedServer": "call_in_loop call_soon management tell",
-    "minibroker.server.listener.Server": "abort_all add_acceptor buffer close_soon forked "
-    "listen_again mark_dirty remove_connection serve_directory_client wake",
-    "minibroker.shared.files.ServingLock": "forked",
-    "minibroker.testing.faults.faults.Faults": "forget hit on_connect on_kill record refuses_login "
-    "take_unused",
-    "minibroker.testing.kit_broker.TestBroker": "check_plugins hosted ignores_missed_heartbeats "
-    "killed log_needs_reopen report_unused",
-    "minibroker.wire.properties.Properties": "checked encoded for_message inspect is_plain packed "
-    "reused sections",
-    "minibroker_client.aio.async_channel.Channel": "call client confirming interrupt lifecycle "
-    "new_backlog on_error open pause raw resume settled shell start_consumer stop_consumer "
-    "transactional",
-    "minibroker_client.aio.async_connection.Connection": "accept apply_backpressure available "
-    "channels check_loop hand_over lifecycle loop new_id on_backlog_full on_backlog_room open "
-    "retry_lock shell topology",
-    "minibroker_client.aio.async_message.IncomingMessage": "left",
-    "minibroker_client.aio.async_queue.QueueIterator": "abandon interrupt",
-    "minibroker_client.bridge.health.Health": "copy record_error set_state",
-    "minibroker_client.bridge.link.BridgeLink": "backoff burst_size retry_policy "
-    "source_connection target_connection",
-    "minibroker_client.channel.Channel": "begin_batch client confirming consumers current "
-    "dispatch_return has_return_callbacks in_callback lifecycle pool publish_record raw send "
-    "stop_consumer stop_consumers transactional",
-    "minibroker_client.connection.Connection": "base call_by_policy call_in_scope call_lifecycle "
-    "confirm_window declared_entities forked lifecycle lock notice_loss open_channels pool "
-    "reconnect_once recovers scheme time_left topology transport_connection transport_of "
-    "url_count",
-    "minibroker_client.serialization.serializers.SerializerRegistry": "changes reader",
-    "minibroker_client.watcher.Watcher": "forked",
-}
-"""Internal members of documented classes. They are omitted, and are not a supported API."""
-API = {
-    "docs/api/broker.md": Contents(
-        "Broker API",
-        ("minibroker", "minibroker.errors", "minibroker.events", "minibroker.server",
-         "minibroker.server.tls", "minibroker.management", "minibroker.kombu",
-         "minibroker.shared"),
-        ("minibroker.broker.local:LocalConnection", "minibroker.model.channel:Channel",
-         "minibroker.queues:Entry", "minibroker.broker.contents:Contents"),
-    ),
-    "docs/api/client.md": Contents(
-        "Client API",
-        tuple(f"minibroker_client{name}" for name in (
-            "", ".exceptions", ".simple", ".mixins", ".pools", ".common", ".serialization",
-            ".compression", ".tracing", ".transport", ".transport.base",
-            ".remote", ".remote.fields")),
-        ("minibroker_client.abstract:Entity", "minibroker_client.producer:Batch",
-         "minibroker_client.watcher:Watcher"),
-    ),
-    "docs/api/aio.md": Contents("Asyncio client API", ("minibroker_client.aio",)),
-    "docs/api/bridge.md": Contents("Bridge API", ("minibroker_client.bridge",)),
-    "docs/api/testing.md": Contents(
-        "Test kit API",
-        ("minibroker.testing", "minibroker.testing.celery", "minibroker.testcontainers",
-         "minibroker.recording"),
-        ("minibroker.testing.kit_vhost:VHostInspector", "minibroker.testing.kit_vhost:Questions",
-         "minibroker.testing.faults:Faults", "minibroker.testing.faults:Fault"),
-    ),
-}  # fmt: skip
-
-
 @cache
 def pages() -> dict[str, str]:
     """Return the expected contents of each page, keyed by its path."""
-    api = Api(API.values(), INTERNAL)
     return {
         "docs/arguments.md": arguments(),
         "docs/settings.md": settings(),
         "docs/testing-reference.md": _head("Test kit reference", "tables in the source")
         + testing_tables(_table),
         "docs/transport-options.md": transport_options(),
-        **{
-            name: _head(contents.title, "docstrings") + api.text_of(contents)
-            for name, contents in API.items()
-        },
     }
 
 

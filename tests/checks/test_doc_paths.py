@@ -1,4 +1,4 @@
-"""The check for missing paths and broken links in the documentation."""
+"""The check for missing paths in the documentation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 @pytest.fixture(autouse=True)
 def _tree(plant: Plant) -> None:
     plant("minibroker/model/queues/ready.py")
-    plant("docs/flow.md", "# Flow\n\n## A `part`, [linked](flow.md)\n")
+    plant("docs/flow.md")
 
 
 @pytest.mark.parametrize(
@@ -28,15 +28,11 @@ def _tree(plant: Plant) -> None:
         "`minibroker/model/queues/ready.py::test_it`, `ready.py:12`",
         "`minibroker/`, `queues/`, `minibroker/model/queues/`",
         "`queues/*.py`",
-        "[flow](docs/flow.md), [part](docs/flow.md#a-part-linked)\n# Up here\n[above](#up-here)",
-        "[elsewhere](https://example.com/x.md), [post](mailto:a@example.com)",
         "`a.b.c`, `amq.*`, `queue.Queue`, `1/2`, `and/or`, `make test`",
-        "```\nno/such.py `no/such.py` [x](no.md)\n```",
+        "```\nno/such.py `no/such.py`\n```",
     ],
 )
-def test_existing_paths_and_valid_links_are_accepted(
-    tmp_path: Path, plant: Plant, text: str
-) -> None:
+def test_existing_paths_are_accepted(tmp_path: Path, plant: Plant, text: str) -> None:
     plant("README.md", text)
     assert problems(tmp_path) == []
 
@@ -49,22 +45,13 @@ def test_existing_paths_and_valid_links_are_accepted(
         ("`gone/`", "no such path: gone/"),
         ("`queues/*.md`", "no such path: queues/*.md"),
         ("`gone.py::test_it`", "no such path: gone.py"),
-        ("[x](docs/gone.md#part)", "broken link: docs/gone.md#part"),
-        ("```\n```\n[x](gone.md)", "broken link: gone.md"),
-        ("[x](docs/flow.md#gone)", "broken link: docs/flow.md#gone"),
+        ("```\n```\n`gone.md`", "no such path: gone.md"),
     ],
 )
-def test_missing_paths_and_broken_links_are_reported(
-    tmp_path: Path, plant: Plant, text: str, name: str
-) -> None:
+def test_missing_paths_are_reported(tmp_path: Path, plant: Plant, text: str, name: str) -> None:
     plant("README.md", text)
     (problem,) = problems(tmp_path)
     assert problem.endswith(name)
-
-
-def test_a_link_is_relative_to_its_page(tmp_path: Path, plant: Plant) -> None:
-    plant("docs/a.md", "[right](flow.md) [wrong](docs/flow.md)")
-    assert problems(tmp_path) == ["docs/a.md:1: broken link: docs/flow.md"]
 
 
 def test_exempt_pages_and_pages_outside_the_docs_are_skipped(tmp_path: Path, plant: Plant) -> None:

@@ -6,11 +6,11 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import fields
 
-from api_pages import cell
 from minibroker.recording.events import KINDS, Event, Published
 from minibroker.testing.control import routes
 from minibroker.testing.control.query_routes import BODY_FIELDS, PROPERTY_NAMES
 from minibroker.testing.lint import RULES
+from table_text import cell
 
 __all__ = ["testing_tables"]
 

@@ -74,6 +74,6 @@ def test_example_project_tests_pass(name: str) -> None:
 
 def test_index_lists_exactly_the_existing_projects() -> None:
     index = (EXAMPLES / "README.md").read_text()
-    assert re.findall(r"^\| \[(\S+)\]\(\1/\) \|", index, re.MULTILINE) == PROJECTS
+    assert re.findall(r"^\| \[(\S+)\]\(\1/README\.md\) \|", index, re.MULTILINE) == PROJECTS
     folders = sorted(path.name for path in EXAMPLES.glob("[a-z]*/"))
     assert folders == PROJECTS
