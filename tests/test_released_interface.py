@@ -1,11 +1,12 @@
 """The released interface keeps working, even where its implementation has moved.
 
-`released_interface.txt` lists the interface. Each name must exist, accept its released arguments,
-and work on an in-memory broker.
+`released_interface.txt` lists the interface. Each name must exist and accept its released
+arguments. Functions are also called, on an in-memory broker, where that is possible.
 """
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import inspect
 import logging
@@ -13,6 +14,7 @@ import pkgutil
 import re
 from contextlib import ExitStack
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from functools import cached_property
 from operator import attrgetter
@@ -22,14 +24,19 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 import minibroker_client as client
-from minibroker import Broker, ManualClock, Message, Properties, recording
+from minibroker import Broker, ManualClock, Message, Properties, management, recording
+from minibroker.cli import make_parser
 from minibroker.kombu import serializer
+from minibroker.management.dispatch import RESOURCES
 from minibroker.server import Server
 from minibroker.testing import TestBroker, TestVHost
+from minibroker.testing.control import routes
+from minibroker.wire.amqp import spec
 from minibroker_client import aio, compression, serialization
 from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.remote import Features
 from minibroker_client.remote.fields import texts_of
+from minibroker_client.settings.options import OPTIONS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -72,7 +79,7 @@ class Released:
 
 
 LINES = Path(__file__).with_name("released_interface.txt").read_text(encoding="utf-8").splitlines()
-RELEASED = [Released.parse(line) for line in LINES if line and not line.startswith("#")]
+RELEASED = [Released.parse(line) for line in LINES if line.startswith(("minibroker", "<"))]
 
 
 class Objects(ExitStack):
@@ -119,6 +126,7 @@ class Objects(ExitStack):
     clock = cached_property(lambda _: ManualClock())
     broker = cached_property(lambda self: self.filled(Broker(clock=self.clock)))
     server = cached_property(lambda self: self.broker.listen(port=0))
+    contents = cached_property(lambda self: self.broker.contents)
     connection = cached_property(lambda self: self.broker.connect())
     declared = cached_property(lambda self: self.connection.channel().declare_queue("jobs"))
     fetched = cached_property(lambda self: self.connection.channel().get("jobs"))
@@ -137,6 +145,16 @@ class Objects(ExitStack):
     @cached_property
     def entry(self) -> Any:
         return self.channel.connection.drain(timeout=0)
+
+    @cached_property
+    def async_server(self) -> Any:
+        server = self.result_of(self.broker.serve(port=0))
+        self.callback(lambda: self.result_of(server.close()))
+        return server
+
+    @cached_property
+    def hosted_app(self) -> Any:
+        return self.enter_context(management.serve(self.broker, port=0))
 
     # -- the test kit
 
@@ -179,6 +197,8 @@ class Objects(ExitStack):
         self.writer.flush()
         return recording.read_trace("monday.trace")
 
+    header_line = cached_property(lambda self: Path(self.trace.path).read_bytes().splitlines()[0])
+
     # -- the client
 
     client = cached_property(lambda self: self.enter_context(client.Connection(self.broker)))
@@ -186,6 +206,7 @@ class Objects(ExitStack):
     producer = cached_property(lambda self: self.client.Producer(routing_key="jobs"))
     client_consumer = cached_property(lambda self: self.client.Consumer(self.queue))
     client_message = cached_property(lambda self: self.queue.get())
+    prepared = cached_property(lambda self: self.client_channel.prepare_message(b"sweep"))
     binding = cached_property(lambda self: client.binding(self.exchange, "jobs"))
     pool = cached_property(lambda self: self.client.Pool(2))
     pooled = cached_property(lambda self: self.pool.acquire())
@@ -218,6 +239,12 @@ class Objects(ExitStack):
         return registry
 
     @cached_property
+    def links_file(self) -> Path:
+        path = Path("links.toml")
+        path.write_text('link = [{from="memory://a", queue="q", to="memory://b", exchange=""}]')
+        return path
+
+    @cached_property
     def bridge(self) -> Any:
         link = BridgeLink(
             name="up", source="memory://a", queue="q", target="memory://b", exchange=""
@@ -225,6 +252,24 @@ class Objects(ExitStack):
         bridge = Bridge(link)
         self.callback(bridge.stop)
         return bridge
+
+    # -- Kombu's other classes
+
+    transport = cached_property(lambda self: self.client.transport)
+    channel_pool = cached_property(lambda self: self.client.ChannelPool(2))
+    pool_group = cached_property(lambda _: create("pools:PoolGroup"))
+    producer_pool = cached_property(lambda self: create("pools:ProducerPool", self.pool))
+    compat_consumer = cached_property(lambda self: create("compat:Consumer", self.client, "q", "x"))
+    consumer_set = cached_property(lambda self: create("compat:ConsumerSet", self.client))
+    mailbox = cached_property(lambda self: create("pidbox:Mailbox", "shop")(self.client))
+    node = cached_property(lambda self: self.mailbox.Node("till"))
+    lamport_clock = cached_property(lambda _: create("clocks:LamportClock"))
+    qos = cached_property(lambda _: create("common:QoS", ignore, 10))
+    http_error = cached_property(lambda _: create("exceptions:HttpError", 404))
+    logwrapped = cached_property(lambda self: create("utils.debug:Logwrapped", self.client, "shop"))
+    lru_cache = cached_property(lambda _: create("utils.functional:LRUCache"))
+    token_bucket = cached_property(lambda _: create("utils.limits:TokenBucket", 1))
+    kombu_property = cached_property(lambda _: create("utils.objects:cached_property", ignore))
 
     # -- the client for asyncio
 
@@ -245,6 +290,11 @@ class Objects(ExitStack):
         return channel
 
 
+def create(name: str, *args: Any) -> Any:
+    """Instantiate a class from one of the client's modules."""
+    return pkgutil.resolve_name(f"minibroker_client.{name}")(*args)
+
+
 def ignore(*_: object, **__: object) -> None:
     """A callback that does nothing."""
 
@@ -261,6 +311,8 @@ def test_each_released_name_still_exists(objects: Objects) -> None:
     for released in RELEASED:
         try:
             objects.find(released.path)
+        except NotImplementedError:
+            pass  # a property that exists, but not for memory://
         except (ImportError, AttributeError) as error:
             missing.append(f"{released.path}: {error}")
     assert missing == []
@@ -303,6 +355,56 @@ def test_each_function_accepts_its_released_arguments(objects: Objects) -> None:
         for change in changes(released, inspect.signature(objects.find(released.path)))
     }
     assert not changed, "\n".join(sorted(changed))
+
+
+# -- commands, routes and options
+
+
+def entries(kind: str) -> list[list[str]]:
+    """Return the words of each line of one kind, such as "route"."""
+    found = [line.split()[1:] for line in LINES if line.startswith(f"{kind} ")]
+    assert found
+    return found
+
+
+def test_each_command_keeps_its_options() -> None:
+    root = make_parser()
+    for _, *words in entries("command"):
+        parser = root
+        for word in words:
+            if word.startswith("-"):
+                assert word in parser._option_string_actions, parser.prog
+            else:
+                (commands,) = (each for each in parser._actions if each.nargs == argparse.PARSER)
+                parser = commands.choices[word]
+                parser.load_arguments()
+
+
+def test_each_http_route_keeps_its_methods() -> None:
+    for path, *methods in entries("route"):
+        resource = next((each for each in RESOURCES if each.pattern("/api").match(path)), None)
+        assert resource is not None, path
+        assert set(methods) <= set(resource.methods), path
+
+
+def test_each_control_route_keeps_its_fields() -> None:
+    current = {(route.method, route.path): set(route.fields) for route in routes().routes}
+    for method, path, *fields in entries("control"):
+        assert set(fields) <= current[method, path], path
+
+
+def test_each_transport_option_still_exists() -> None:
+    assert {name for (name,) in entries("transport-option")} <= {each.name for each in OPTIONS}
+
+
+def test_the_pytest_plugin_keeps_its_options_and_fixtures(request: pytest.FixtureRequest) -> None:
+    for (name,) in entries("pytest"):
+        if name.startswith("--"):
+            request.config.getoption(name)  # raises for an unknown name, as does getini
+        elif name.startswith("minibroker_"):
+            request.config.getini(name)
+        else:
+            assert request._fixturemanager.getfixturedefs(name, request.node), name
 
 
 # -- calling them
@@ -363,11 +465,34 @@ ARGUMENTS_OF: dict[str, dict[str, Any]] = {
     "*.delete_user": {"name": "guest"},
     "*.change_password": {"name": "guest"},
     "*.listen": {"port": 0},
+    "minibroker.management:serve*": {"port": 0},
     "*.assert_not_published": {"routing_key": "elsewhere"},
     "*.SimpleQueue": {"name": "simple"},
     "*.SimpleBuffer": {"name": "simple"},
     "*:Simple*": {"name": "simple"},
     "*Permissions": {"configure": "^$", "write": ".*", "read": ".*"},
+    "*.with_headers": {"added": {"try": 2}, "headers": {"try": 2}},
+    "*_topic_permissions": {"vhost": "/"},
+    "<broker>.close_connection": {"name": "<connection>.name"},
+    "<broker>.describe_vhost": {"name": "shop"},
+    "<broker>.user_limits": {"name": "guest"},
+    "<channel>.accept": {"tags": [1]},
+    "<contents>.*": {"to": "codes", "numbers": [1]},
+    "<test_broker>.at": {"vhost": "shop"},
+    "<client>.completes_cycle": {"retries": 1},
+    "<client_channel>.basic_*": {"queue": "jobs", "delivery_tag": 1, "callback": ignore},
+    "<client_channel>.basic_publish": {"msg": "<prepared>"},
+    "<client_channel>.exchange_*": {"source": "orders", "auto_delete": False},
+    "<client_channel>.queue_*": {"queue": "jobs", "exchange": "orders", "auto_delete": False},
+    "<client_channel>.prepare_queue_arguments": {"arguments": {}},
+    "minibroker_client.transport:*": {"scheme": "memory", "transport": "memory"},
+    "minibroker_client.transport:get_end": {"scheme": "mqtt"},
+    "minibroker_client.transport.base:*": {"method": spec.TxSelect()},
+    "minibroker_client.common:generate_oid": {"node_id": 1, "process_id": 2, "thread_id": 3},
+    "minibroker_client.bridge:read_links": {"path": "<links_file>"},
+    "minibroker.recording:Trace": {"path": "<trace>.path"},
+    "minibroker.recording:Header.parse": {"line": "<header_line>"},
+    "minibroker.recording:Header.of_now": {"now": datetime(2026, 1, 1, tzinfo=UTC)},
     "<connection>.drain": {"timeout": 0},
     "<test_broker>.restore": {"snapshot": "<saved>"},
     "<faults>.after": {"publish": 3},
@@ -392,7 +517,7 @@ ARGUMENTS_OF: dict[str, dict[str, Any]] = {
     "<pool>.resize": {"limit": 5},
     "<pool>.re[lp]*": {"resource": "<pooled>"},
     "<compression>.*": {"encoder": bytes, "decoder": bytes},
-    "<serialization>.*": {"name": "text"},
+    "<serialization>.*": {"name": "text", "allowed": ["text"]},
     "minibroker.recording:paced": {"messages": [], "speed": 1, "now": float, "wait": ignore},
     "minibroker.recording:TraceWriter": {
         "path": "new.trace",
@@ -426,6 +551,7 @@ BEFORE: dict[str, Any] = {
     "<channel>.tx_[cr]*": lambda objects: objects.channel.tx_select(),
     "<client_channel>.tx_[cr]*": lambda objects: objects.client_channel.tx_select(),
     "<aio_channel>.tx_[cr]*": lambda objects: objects.result_of(objects.aio_channel.tx_select()),
+    "<client>.get_heartbeat_interval": lambda objects: objects.client.connect(),
     "<connection>.drain": lambda objects: objects.channel,
     "<client>.drain_events": lambda objects: objects.client_channel.ack(1),
     "<client_consumer>.receive": lambda objects: objects.client_consumer.register_callback(ignore),
@@ -445,7 +571,21 @@ NOT_CALLED = [
     "minibroker_client*:unregister",
     "minibroker_client*able_insecure_serializers",
     "minibroker_client.pools:set_limit",
-    "minibroker_client.mixins:ConsumerMixin.*",  # for subclasses to override
+    "minibroker.testing:move_program",
+    "minibroker.testing:set_patience",
+    "minibroker_client.exceptions:reraise",  # always raises
+    "minibroker.server:Server",  # needs a running event loop; `<broker>.serve` calls it
+    "<client>.get_manager",  # needs an HTTP API
+    # MiniBroker or Kombu constructs these from internal objects.
+    "minibroker.kombu:Transport",
+    "minibroker.management:HostedApp",
+    "minibroker.server:HostedServer",
+    "minibroker.server:Serving",
+    "minibroker_client:Channel",
+    "minibroker_client.aio:Channel",
+    "minibroker_client.aio:Connection",
+    "minibroker_client.aio:IncomingMessage",
+    "minibroker_client.aio:Queue*",
 ]
 
 
@@ -472,11 +612,19 @@ def arguments_for(released: Released, objects: Objects) -> dict[str, Any]:
 
 
 # What a call may return that has to be closed.
-OPENED = (Broker, Server, aio.Connection, recording.HostedProxy, recording.TraceWriter)
+OPENED = (
+    Broker,
+    Server,
+    management.HostedApp,
+    aio.Connection,
+    recording.HostedProxy,
+    recording.TraceWriter,
+)
 CALLED = [
     released
     for released in RELEASED
     if released.signature is not None
+    and "self" not in released.signature.parameters
     and not any(fnmatchcase(released.path, pattern) for pattern in NOT_CALLED)
 ]
 
