@@ -1,4 +1,4 @@
-"""Opening data directories that older format versions wrote and did not close cleanly."""
+"""Opening data directories that earlier releases and format versions wrote before a crash."""
 
 from __future__ import annotations
 
@@ -8,8 +8,11 @@ from pathlib import Path
 import pytest
 
 from minibroker import Broker, ManualClock
+from minibroker.errors import AccessRefused
 
 HERE = Path(__file__).parent
+RELEASES = ["release_0.1.0"]
+"""The output of write_release.py under each release. Version 0.1.0 is commit 0e21228."""
 
 
 @pytest.fixture
@@ -17,12 +20,12 @@ def data(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
     """A directory of the version that the test names; its files are kept in base64."""
     data = tmp_path / "data"
     data.mkdir()
-    for each in (HERE / f"version_{request.param}").iterdir():
+    for each in (HERE / request.param).iterdir():
         (data / each.stem).write_bytes(b64decode(each.read_bytes()))
     return data
 
 
-@pytest.mark.parametrize("data", [1], indirect=True)
+@pytest.mark.parametrize("data", ["version_1"], indirect=True)
 def test_version_1_without_passwords_opens(data: Path) -> None:
     for password in (None, "secret"):
         with Broker(data=data, clock=ManualClock(), segment_size=4096) as broker:
@@ -39,7 +42,7 @@ def test_version_1_without_passwords_opens(data: Path) -> None:
             broker.change_password("ann", "secret")
 
 
-@pytest.mark.parametrize("data", [2], indirect=True)
+@pytest.mark.parametrize("data", ["version_2"], indirect=True)
 @pytest.mark.parametrize("right", [True, False])
 def test_version_2_without_time_records_opens(data: Path, right: bool) -> None:
     clock = ManualClock()  # two messages wait for an hour from now on, one is delayed for two
@@ -61,6 +64,42 @@ def test_version_2_without_time_records_opens(data: Path, right: bool) -> None:
         channel = broker.connect().channel()
         bodies = [channel.get("dead").entry.message.body for _ in range(3)]
         assert bodies == [b"an hour", b"an hour, too", b"two hours"]
+
+
+def get_all(channel, queue: str) -> list[bytes]:
+    return [got.entry.message.body for got in iter(lambda: channel.get(queue), None)]
+
+
+@pytest.mark.parametrize("data", RELEASES, indirect=True)
+def test_a_released_directory_keeps_its_messages(data: Path) -> None:
+    for _ in range(2):  # as the release left it, then as this version closed it
+        with Broker(data=data, clock=ManualClock()) as broker:
+            channel = broker.connect("shop", "ann").channel()
+            unacked = channel.get("classic").entry
+            assert (unacked.message.body, unacked.redelivered) == (b"2", True)
+            assert unacked.message.properties.headers == {"items": [2, "é"]}
+            assert get_all(channel, "classic") == [b"3"]
+            assert get_all(channel, "quorum") == [b"1", b"2", b"3"]
+            assert get_all(channel, "priority") == [b"3", b"2", b"1"]
+            assert channel.declare_queue("stream", passive=True).message_count == 3
+
+
+@pytest.mark.parametrize("data", RELEASES, indirect=True)
+def test_a_released_directory_keeps_its_definitions_and_deadlines(data: Path) -> None:
+    clock = ManualClock()
+    with Broker(data=data, clock=clock) as broker:
+        assert broker.users.verify("ann", b"secret")
+        assert set(broker.users.get("ann").tags) == {"monitoring"}
+        assert list(broker.parameters(vhost="shop").values()) == [{"team": "sales"}]
+        channel = broker.connect("shop", "ann").channel()
+        with pytest.raises(AccessRefused):
+            channel.declare_queue("private")
+        for wait, due in (("59m", []), ("1m", [b"1", b"2", b"3"]), ("1h", [b"delayed"])):
+            clock.advance(wait)
+            assert get_all(channel, "late") == due
+            channel.ack(0, multiple=True)
+        channel.publish("orders", "order.new", b"4")
+        assert get_all(channel, "classic") == [b"2", b"3", b"4"]
 
 
 def test_user_changes_survive_a_restart(tmp_path: Path) -> None:
