@@ -25,7 +25,7 @@ PAGE = re.compile(r"docs/[\w/-]+\.md")
 SUFFIX = re.compile(r"(::\w+|:[0-9]+)$")
 
 # Pages that may name files from earlier versions or from other projects.
-EXEMPT = ("docs/changelog.md",)
+EXEMPT = ("docs/changelog.md", "docs/upgrading.md")
 
 
 def problems(root: Path) -> list[str]:
