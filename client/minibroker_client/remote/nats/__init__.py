@@ -2,7 +2,7 @@
 
 A queue is a stream with one consumer that all clients pull from (`streams`, `pulls`, `leases`,
 `expiry`). The topology and the client registry are stored in a key-value bucket (`bucket`,
-`registry`). `loop_thread` runs asyncio in a thread, `connection` pipelines requests, `options` and
+`registry`). `connection` pipelines requests, `options` and
 `credentials` read the settings, and `messages` defines the message format.
 """
 

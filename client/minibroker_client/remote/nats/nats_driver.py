@@ -14,6 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar
 
+from ...loop_thread import LoopEndedError, LoopThread
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..deduplication import record_leased_ids
@@ -25,7 +26,6 @@ from .connection import PORT, NatsConnection
 from .credentials import login_arguments
 from .expiry import Sweeper
 from .leases import Leases
-from .loop_thread import LoopEndedError, LoopThread
 from .options import with_query_options
 from .pulls import Puller, PullRequest
 from .registry import Registry
@@ -79,7 +79,7 @@ class NatsDriver:
         self.topology = Bucket(self._wire, bucket_name(self.prefix), self._call)
         self.registry = Registry(self.topology, self._call)
         self._sweeper = Sweeper(self._wire, self._streams, self._puller, self.topology)
-        self._thread = LoopThread()
+        self._thread = LoopThread("minibroker-nats")
         try:
             self._call(self._open(address, login))
         except BaseException:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
-from minibroker_client.remote.nats.loop_thread import LoopThread
+from minibroker_client.loop_thread import LoopThread
 from minibroker_client.remote.nats.streams import bucket_name, stream_names
 
 if TYPE_CHECKING:
@@ -50,5 +50,5 @@ def _delete_streams(address: Address, selected: Callable[[str], bool]) -> None:
         finally:
             await client.close()
 
-    with closing(LoopThread()) as thread:
+    with closing(LoopThread("minibroker-nats")) as thread:
         thread.call(delete())

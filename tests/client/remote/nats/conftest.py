@@ -11,8 +11,8 @@ import pytest
 
 from minibroker.model.message import Message
 from minibroker.wire.properties import Properties
+from minibroker_client.loop_thread import LoopThread
 from minibroker_client.remote.nats import NatsDriver
-from minibroker_client.remote.nats.loop_thread import LoopThread
 from minibroker_client.settings.parameters import Parameters
 
 from ....external.servers import NatsServer
@@ -33,7 +33,7 @@ class Stranger:
 
     def __init__(self, url: str) -> None:
         nats = pytest.importorskip("nats")
-        self.looping = LoopThread()
+        self.looping = LoopThread("minibroker-nats")
         self.client: Any = self.looping.call(nats.connect(url))
         self.stream: Any = self.client.jetstream()
 

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from minibroker_client.remote.nats.loop_thread import LoopEndedError, LoopThread
+from minibroker_client.loop_thread import LoopEndedError, LoopThread
 
 
 async def ident() -> int:
@@ -15,7 +15,7 @@ async def ident() -> int:
 
 
 def test_a_coroutine_runs_in_the_loops_thread() -> None:
-    looping = LoopThread()
+    looping = LoopThread("test-loop")
     assert looping.call(ident()) not in {threading.get_ident(), looping.call(asyncio.sleep(0))}
     looping.close()
 
@@ -24,14 +24,14 @@ def test_a_coroutines_error_is_raised_in_the_caller() -> None:
     async def fail() -> None:
         raise ValueError("no")
 
-    looping = LoopThread()
+    looping = LoopThread("test-loop")
     with pytest.raises(ValueError, match="no"):
         looping.call(fail())
     looping.close()
 
 
 def test_a_closed_loop_rejects_calls_and_may_be_closed_again() -> None:
-    looping = LoopThread()
+    looping = LoopThread("test-loop")
     looping.close()
     looping.close()
     with pytest.raises(LoopEndedError, match="closed"):
@@ -39,7 +39,7 @@ def test_a_closed_loop_rejects_calls_and_may_be_closed_again() -> None:
 
 
 def test_a_pending_call_raises_when_the_loop_is_closed() -> None:
-    looping = LoopThread()
+    looping = LoopThread("test-loop")
     begun = threading.Event()
     errors: list[Exception] = []
 
@@ -62,7 +62,7 @@ def test_a_pending_call_raises_when_the_loop_is_closed() -> None:
 
 
 def test_an_interrupted_wait_cancels_its_coroutine() -> None:
-    looping = LoopThread()
+    looping = LoopThread("test-loop")
     ended = threading.Event()
     main = threading.get_ident()
 
@@ -90,7 +90,7 @@ def test_an_interrupted_wait_cancels_its_coroutine() -> None:
 
 
 def test_a_garbage_collected_loop_ends_its_thread() -> None:
-    looping = LoopThread()
+    looping = LoopThread("test-loop")
     thread = next(each for each in threading.enumerate() if each.ident == looping.call(ident()))
     del looping
     gc.collect()

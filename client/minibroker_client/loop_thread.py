@@ -21,13 +21,11 @@ class LoopEndedError(Exception):
 class LoopThread:
     """An event loop that runs until this object is closed or garbage-collected. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
         loop = new_event_loop()
         self._loop = loop
         self._lock = threading.RLock()  # a signal handler may call in while its thread holds it
-        self._thread = threading.Thread(
-            target=_run, args=(loop,), name="minibroker-nats", daemon=True
-        )
+        self._thread = threading.Thread(target=_run, args=(loop,), name=name, daemon=True)
         self._thread.start()
         # The thread has no reference to this object, so that it can be garbage-collected.
         self._end = finalize(self, _stop, loop)
