@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from .common import Broadcast, eventloop, maybe_declare, uuid
     from .connection import BrokerConnection, Connection
     from .entity import Exchange, Queue, binding
-    from .exceptions import MiniBrokerClientError
+    from .exceptions import DoNotRetry, MiniBrokerClientError, RemoteError
     from .kombu_version import VERSION, version_info_t
     from .lifecycle.reconnect import register_failover_strategy
     from .message import Message
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from .pools import connections, producers
     from .serialization import disable_insecure_serializers, enable_insecure_serializers
     from .settings.parameters import parse_url
+    from .workers import RpcClient, Worker
 
     version_info: version_info_t
 
@@ -37,11 +38,15 @@ __all__ = [
     "Channel",
     "Connection",
     "Consumer",
+    "DoNotRetry",
     "Exchange",
     "Message",
     "MiniBrokerClientError",
     "Producer",
     "Queue",
+    "RemoteError",
+    "RpcClient",
+    "Worker",
     "__version__",
     "binding",
     "connections",
@@ -65,12 +70,16 @@ __getattr__ = lazy_getattr(
         "Channel": "channel",
         "Connection": "connection",
         "Consumer": "messaging",
+        "DoNotRetry": "exceptions",
         "Exchange": "entity",
         "Message": "message",
         "MiniBrokerClientError": "exceptions",
         "Producer": "messaging",
         "Queue": "entity",
+        "RemoteError": "exceptions",
+        "RpcClient": "workers",
         "VERSION": "kombu_version",
+        "Worker": "workers",
         "binding": "entity",
         "connections": "pools",
         "disable_insecure_serializers": "serialization",

@@ -45,6 +45,7 @@ __all__ = [
     "ContentTooLarge",
     "DecodeError",
     "DecompressedTooLarge",
+    "DoNotRetry",
     "EncodeError",
     "FrameError",
     "FrameInvalid",
@@ -76,6 +77,7 @@ __all__ = [
     "PublisherRefused",
     "RecoverableChannelError",
     "RecoverableConnectionError",
+    "RemoteError",
     "ResourceError",
     "ResourceLocked",
     "SerializationError",
@@ -276,6 +278,29 @@ class MessageNacked(MiniBrokerClientError):
         _inherit_from_py_amqp()
         super().__init__(text)
         self.delivery_tag = delivery_tag
+
+
+class DoNotRetry(MiniBrokerClientError):
+    """Raise this error, or a subclass, in a worker's handler to dead-letter the message at once."""
+
+
+class RemoteError(MiniBrokerClientError):
+    """The handler of a remote procedure call raised an exception.
+
+    Args:
+        type_name: The name of the exception's class, such as `ValueError`.
+        message: The exception's text.
+    """
+
+    def __init__(self, type_name: str, message: str) -> None:
+        super().__init__(type_name, message)
+        self.type_name = type_name
+        """The name of the exception's class."""
+        self.message = message
+        """The exception's text."""
+
+    def __str__(self) -> str:
+        return f"{self.type_name}: {self.message}" if self.message else self.type_name
 
 
 class BufferFull(KombuError):

@@ -86,6 +86,7 @@ class Connection:
         """Whether full backlogs have paused reading."""
         self._reconnecting: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
+        self._ended = asyncio.Event()
         self._ids = count(1)
         self._prefix = os.urandom(8).hex()
         self._process = os.getpid()
@@ -220,6 +221,8 @@ class Connection:
     def _interrupt(self, error: Exception | None) -> None:
         for channel in self.channels:
             channel.interrupt(error)
+        if error is not None:
+            self._ended.set()
 
     async def _reconnect(self) -> None:
         # Every error is retried: a broker that is starting may reject a valid login. Waiting for an
@@ -336,6 +339,11 @@ class Connection:
             self._closing = self.undoing.start(self._close())
         await self.undoing.end_of(self._closing)
 
+    async def wait_closed(self) -> None:
+        """Wait until the connection is closed, or is lost and will not be recovered."""
+        self.check_loop()
+        await self._ended.wait()
+
     async def _close(self) -> None:
         if self._reconnecting is not None:
             self._reconnecting.cancel()
@@ -360,8 +368,10 @@ class PendingConnection(Coroutine[Any, Any, Connection]):
 
     _connection: Connection
 
-    def __init__(self, make: Callable[[], Connection]) -> None:
+    def __init__(self, make: Callable[[], Connection], options: dict[str, Any]) -> None:
         self._make = make
+        self.options = options
+        """The validated transport options, with the defaults for the URL."""
 
     async def _connect(self) -> Connection:
         return await self._make().open()

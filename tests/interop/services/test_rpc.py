@@ -40,12 +40,12 @@ def test_calls_are_answered_by_a_server_that_was_killed_and_started_again(
     fresh_amqp_server: AmqpServer, connection: Connection, programs: Programs
 ) -> None:
     program = ("rpc.py", fresh_amqp_server.url)
-    server = programs.start("ready", *program)
+    server = programs.start("consuming", *program)
     pause(server)
     caller = programs.start("", *program, *ASKED)
     at_hand(connection, 5)
     server.kill()
-    programs.start("ready", *program)
+    programs.start("consuming", *program)
     answered(caller)
 
 
@@ -53,7 +53,7 @@ def test_a_caller_that_was_killed_and_started_again_gets_its_own_answers(
     fresh_amqp_server: AmqpServer, connection: Connection, programs: Programs
 ) -> None:
     program = ("rpc.py", fresh_amqp_server.url)
-    server = programs.start("ready", *program)
+    server = programs.start("consuming", *program)
     pause(server)
     killed = programs.start("", *program, "1", "2", "3", "-4")
     at_hand(connection, 4)
@@ -68,7 +68,7 @@ def test_calls_survive_a_broker_restart(
     fresh_amqp_server: AmqpServer, connection: Connection, programs: Programs
 ) -> None:
     program = ("rpc.py", fresh_amqp_server.url)
-    server = programs.start("ready", *program)
+    server = programs.start("consuming", *program)
     pause(server)
     caller = programs.start("", *program, *ASKED)
     at_hand(connection, 5)

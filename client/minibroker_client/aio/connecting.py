@@ -1,0 +1,74 @@
+"""The `aio.connect` function."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from ..settings.options import checked_options, with_shared_defaults
+from ..settings.parameters import Parameters, Password, destinations
+from ..transport import get_transport
+from ..transport.base import EmbeddedBroker
+from .async_connection import Connection, PendingConnection
+
+
+def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
+    hostname: str | Sequence[str] | EmbeddedBroker,
+    *,
+    userid: str | None = None,
+    password: Password = None,
+    virtual_host: str | None = None,
+    port: int | None = None,
+    ssl: bool | Mapping[str, Any] = False,
+    connect_timeout: float | None = 5,
+    heartbeat: float | None = None,
+    recover: bool = False,
+    accept: Iterable[str] | None = None,
+    transport_options: Mapping[str, Any] | None = None,
+) -> PendingConnection:
+    """Connect to a broker. Await the result, or use it in `async with` to close it afterwards.
+
+    Connection errors are raised when the result is awaited. Values in the URL take precedence over
+    the other arguments.
+
+    Args:
+        hostname: A broker URL; several URLs (a list, or a string separated by `;`), of which the
+            first reachable one is used; or an in-process `Broker`.
+        userid: The user name.
+        password: The password, or a function that returns it. The function is called in another
+            thread, on each connection attempt and before a JWT expires.
+        virtual_host: The virtual host. Defaults to `/`.
+        port: The port. Defaults to the transport's standard port.
+        ssl: `True` to use TLS, or a dict of TLS settings such as `ca_certs`.
+        connect_timeout: The timeout for one connection attempt, in seconds.
+        heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
+            disables heartbeats.
+        recover: Reconnect automatically, and restore declarations, channels and consumers. This is
+            the default for a shared data directory.
+        accept: The content types or serializer names that messages may decode. By default,
+            everything except pickle and YAML is decoded.
+        transport_options: See docs/transport-options.md. `max_retries`, `interval_start`,
+            `interval_step` and `interval_max` control reconnection.
+
+    Returns:
+        An awaitable and async context manager that produces the open `Connection`.
+
+    Raises:
+        ValueError: No URL was given, a URL is invalid, or no transport supports its scheme.
+    """
+    urls, broker = destinations(hostname)
+    if not urls and broker is None:
+        raise ValueError(f"no URL to connect to: {hostname!r}")
+    base = Parameters(
+        None, userid, password, virtual_host or "/", port, ssl, "amqp" if urls else "memory",
+        connect_timeout, heartbeat, broker,
+    ).with_options(transport_options or {})  # fmt: skip
+    places = [base.with_url(url) for url in urls] or [base]
+    options = checked_options(transport_options, [each.transport for each in places])
+    if all(each.is_shared_directory for each in places):
+        options = with_shared_defaults(options)
+        recover = recover or options["recover"]
+    for each in places:
+        get_transport(each.transport)  # an unknown scheme fails now
+    return PendingConnection(partial(Connection, places, options, recover, accept), options)

@@ -1,0 +1,124 @@
+"""A handler's settings, and its queues: the work queue, delay queues and dead-letter queue."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from datetime import timedelta
+from itertools import islice
+from typing import Any, TypeAlias
+
+from ...exceptions import AccessRefused, NotFound, NotSupported, PreconditionFailed
+from ...exchange import binding
+from ...queue import Queue
+from ...queue_arguments import milliseconds
+from ..async_channel import Channel
+from .sessions import Session
+
+Delay: TypeAlias = float | timedelta
+MAX_DELAYS = 100
+"""The maximum length of `backoff`. Each different delay needs a queue."""
+QUORUM = {"x-queue-type": "quorum"}
+AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+"""The arguments with which a quorum queue cannot lose a message while dead-lettering it."""
+
+
+@dataclass(slots=True, eq=False)
+class Handler:
+    """A function that is registered for a queue."""
+
+    function: Callable[[Any], Any]
+    is_async: bool
+    pass_message: bool
+    queue: str
+    definition: Queue | None
+    """The queue's arguments and bindings, or `None` if only its name was given."""
+    retries: int
+    delays: tuple[int, ...]
+    """The delay before each retry, in milliseconds. The last one repeats."""
+
+    @property
+    def dead_letter_queue(self) -> str:
+        """The name of the queue for messages that have failed for good."""
+        return f"{self.queue}.dead"
+
+    def delay_after(self, attempt: int) -> int:
+        """Return the delay in milliseconds after a failed attempt. The first attempt is 1."""
+        return self.delays[min(attempt, len(self.delays)) - 1]
+
+    def delay_queue(self, delay: int) -> str:
+        """Return the name of the queue in which a message waits for `delay` milliseconds."""
+        if not delay:
+            return self.queue
+        duration = f"{delay}ms" if delay % 1000 else f"{delay // 1000}s"
+        return f"{self.queue}.retry.{duration}"
+
+    async def declare(self, session: Session) -> str:
+        """Declare all of the handler's queues, and return the name of the work queue."""
+        definition = self.definition
+        if definition is None:
+            await _ensure_queue(session, self.queue, {})
+        elif not definition.no_declare:
+            async with session.channel() as channel:
+                await _declare_with_bindings(channel, definition)
+        arguments = {} if definition is None else definition.queue_arguments or {}
+        is_quorum = arguments.get("x-queue-type") == "quorum"
+        await _ensure_queue(session, self.dead_letter_queue, QUORUM if is_quorum else {})
+        for delay in sorted(set(self.delays) - {0}):
+            await self._declare_delay_queue(session, delay, is_quorum)
+        return self.queue
+
+    async def _declare_delay_queue(self, session: Session, delay: int, is_quorum: bool) -> None:
+        name = self.delay_queue(delay)
+        expiry = {
+            "x-message-ttl": delay,
+            "x-dead-letter-exchange": "",
+            "x-dead-letter-routing-key": self.queue,
+        }
+        replication = QUORUM | AT_LEAST_ONCE if is_quorum else {}
+        try:
+            await _ensure_queue(session, name, expiry | replication)
+        except NotSupported:  # backends have no `x-overflow`, and always dead-letter at least once
+            await _ensure_queue(session, name, expiry)
+
+
+def parse_backoff(backoff: Delay | Iterable[Delay], retries: int) -> tuple[int, ...]:
+    """Return the delays that `retries` retries use, in milliseconds."""
+    given = (
+        backoff if isinstance(backoff, Iterable) and not isinstance(backoff, str) else (backoff,)
+    )
+    delays = tuple(map(milliseconds, islice(given, min(retries, MAX_DELAYS + 1))))
+    if retries and not (0 < len(delays) <= MAX_DELAYS and min(delays) >= 0):
+        raise ValueError(f"backoff must have 1 to {MAX_DELAYS} delays, none of them negative")
+    return delays
+
+
+async def _ensure_queue(session: Session, name: str, arguments: dict[str, Any]) -> None:
+    """Declare a durable queue, or accept an existing one that an operator has configured."""
+    try:
+        async with session.channel() as channel:
+            await channel.declare_queue(name, durable=True, arguments=arguments)
+    except (AccessRefused, PreconditionFailed) as error:
+        try:
+            async with session.channel() as channel:
+                await channel.declare_queue(name, passive=True)
+        except NotFound:
+            raise error from None
+
+
+async def _declare_with_bindings(channel: Channel, queue: Queue) -> None:
+    await channel.declare_queue(
+        queue.name, durable=queue.durable, exclusive=queue.exclusive,
+        auto_delete=queue.auto_delete, arguments=queue._arguments(),
+    )  # fmt: skip
+    own = binding(queue.exchange, queue.routing_key, queue.binding_arguments)
+    for each in (own, *queue.bindings):
+        exchange = each.exchange
+        if exchange is None or not exchange.name:
+            continue
+        if not (exchange.no_declare or exchange.name.startswith("amq.")):
+            await channel.declare_exchange(
+                exchange.name, exchange.type, passive=exchange.passive, durable=exchange.durable,
+                auto_delete=exchange.auto_delete, arguments=exchange.arguments,
+            )  # fmt: skip
+        await channel.bind_queue(queue.name, exchange.name, each.routing_key, each.arguments)

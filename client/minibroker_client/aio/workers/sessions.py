@@ -1,0 +1,177 @@
+"""Connections and consumers that are set up again from scratch whenever they end.
+
+The option `recover` is not used here. It would complete the retry of a message after a reconnect,
+although the broker redelivers the original, and each outage would then multiply failing messages.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, TypeAlias
+
+from ...lifecycle.reconnect import Backoff, Connector, ReconnectPolicy, reconnect
+from ...lifecycle.steps import TRANSPORT_ERRORS
+from ...transport.base import Arguments, EmbeddedBroker
+from ..async_channel import Channel
+from ..async_connection import Connection
+from ..async_message import IncomingMessage
+from ..connecting import connect
+
+logger = logging.getLogger("minibroker_client.workers")
+Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
+MAX_POOLED_CHANNELS = 32
+CLEANUP_TIMEOUT = 2.0
+"""Seconds to spend on an orderly clean-up before the connection is closed regardless."""
+
+
+class Session:
+    """One connection, with a pool of confirm channels for publishes and declarations."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self._idle: list[Channel] = []
+        self._limit = asyncio.Semaphore(MAX_POOLED_CHANNELS)
+
+    @asynccontextmanager
+    async def channel(self) -> AsyncIterator[Channel]:
+        """Lend a channel to one task, so that a channel error cannot fail another task's call."""
+        async with self._limit:
+            while self._idle and self._idle[-1].closed:
+                self._idle.pop()
+            channel = self._idle.pop() if self._idle else await self.connection.channel()
+            try:
+                yield channel
+            finally:
+                self._idle.append(channel)
+
+    async def send(self, queue: str, body: Any, **options: Any) -> None:
+        """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing."""
+        async with self.channel() as channel:
+            await channel.default_exchange.publish(body, queue, mandatory=True, **options)
+
+
+class Sessions:
+    """The source of the current session. Creating it validates the URL, but does not connect."""
+
+    def __init__(self, url: Url, options: Mapping[str, Any]) -> None:
+        transport_options = {**(options.get("transport_options") or {}), "recover": False}
+        self._connect = connect(
+            url, **{**options, "recover": False, "transport_options": transport_options}
+        )
+        self._current: Session | None = None
+        self._lock = asyncio.Lock()
+
+    async def current(self) -> Session:
+        """Return the open session, or make one attempt to open a new one."""
+        async with self._lock:
+            if self._current is None or not self._current.connection.connected:
+                await self.close()
+                self._current = Session(await self._connect)
+            return self._current
+
+    def reconnect_policy(self, errors: tuple[type[Exception], ...]) -> ReconnectPolicy:
+        """Create a policy that retries `errors` within the limits of the transport options."""
+        options = self._connect.options
+        return ReconnectPolicy(
+            Backoff.for_recovery(options), errors,
+            options.get("max_retries"), options.get("connect_retries_timeout"),
+        )  # fmt: skip
+
+    async def close(self) -> None:
+        """Close the current connection, which requeues its unacked messages."""
+        if self._current is not None:
+            with suppress(*TRANSPORT_ERRORS):
+                await self._current.connection.close()
+
+
+@dataclass(slots=True, eq=False)
+class Subscription:
+    """A consumer on its own channel, which survives the loss of its connection or its queue."""
+
+    sessions: Sessions
+    description: str
+    """The queue, as log messages refer to it."""
+    declare: Callable[[Session], Awaitable[str]]
+    """Declares the queue and returns its name."""
+    on_message: Callable[[Session, IncomingMessage], object]
+    prefetch: int
+    arguments: Arguments = None
+    on_started: Callable[[], object] = lambda: None
+    session: Session | None = None
+    """The consumer's session, or `None` while there is no consumer."""
+    error: BaseException | None = None
+    """The reason why there is no consumer, if an attempt to start one has failed."""
+    _channel: Channel | None = None
+    _tag: str = ""
+    _cancelled: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def start(self, retry_on: tuple[type[Exception], ...]) -> None:
+        """Connect, declare the queue and start the consumer, retrying after the given errors."""
+        policy = self.sessions.reconnect_policy(retry_on)
+        policy.errback = self._on_failed_attempt
+        # `aio.connect` fails over by itself, and stopping cancels this task.
+        connector = Connector(
+            self._attempt, next_url=lambda: None, url_count=1, raise_if_closed=lambda: None,
+            sleep=asyncio.sleep, monotonic=asyncio.get_running_loop().time,
+        )  # fmt: skip
+        await reconnect(connector, policy)
+
+    async def keep_alive(self) -> None:
+        """Start the consumer again whenever it or its connection ends."""
+        while self.session is not None:
+            await first_of(self._cancelled.wait, self.session.connection.wait_closed)
+            self.session = None
+            logger.warning("lost the consumer of %s, restoring it", self.description)
+            await self.start(TRANSPORT_ERRORS)  # a broker that is starting may reject a valid login
+
+    async def _attempt(self, _timeout: float | None) -> None:
+        await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
+        await self.close()
+        session = await self.sessions.current()
+        queue = await self.declare(session)
+        self._channel = channel = await session.connection.channel(confirm=False)
+        self._cancelled = cancelled = asyncio.Event()
+        await channel.qos(self.prefetch)
+        self._tag = await channel.consume(
+            queue, partial(self.on_message, session),
+            arguments=self.arguments, on_cancel=lambda _: cancelled.set(),
+        )  # fmt: skip
+        self.session, self.error = session, None
+        self.on_started()
+
+    def _on_failed_attempt(self, error: BaseException, delay: float) -> None:
+        self.error = error
+        logger.warning(
+            "cannot consume from %s, retrying in %.1f s: %s", self.description, delay, error
+        )
+
+    async def cancel(self) -> None:
+        """Stop receiving messages. Delivered messages can still be acked."""
+        if self._channel is not None and self.session is not None:
+            with suppress(*TRANSPORT_ERRORS):
+                await self._channel.cancel(self._tag)
+
+    async def close(self) -> None:
+        """Close the consumer's channel, which requeues its unacked messages."""
+        channel, self._channel, self.session = self._channel, None, None
+        if channel is not None:
+            with suppress(*TRANSPORT_ERRORS):
+                await channel.close()
+
+
+async def first_of(*functions: Callable[[], Awaitable[object]]) -> None:
+    """Run coroutine functions until one returns or raises, and cancel the rest."""
+    tasks = [asyncio.ensure_future(function()) for function in functions]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    for task in done:
+        task.result()

@@ -1,0 +1,213 @@
+"""The asyncio worker, and the handler registry that it shares with the blocking worker."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from inspect import iscoroutinefunction, signature
+from typing import Any, Self, TypeVar
+
+from ...queue import Queue
+from ..undo import result_of
+from .handlers import Delay, Handler, parse_backoff
+from .running import WorkerRun
+from .sessions import Sessions, Url, first_of
+
+Function = TypeVar("Function", bound=Callable[[Any], Any])
+MAX_CONCURRENCY = 65535
+"""The largest prefetch limit that AMQP can express."""
+
+
+class BaseWorker:
+    """The settings and handlers of a worker."""
+
+    def __init__(
+        self, url: Url, *, concurrency: int = 1, stop_timeout: float = 25, **connection_options: Any
+    ) -> None:
+        if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
+            raise ValueError(
+                f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, got {concurrency!r}"
+            )
+        if not stop_timeout >= 0:
+            raise ValueError(f"stop_timeout must be 0 or more seconds, got {stop_timeout!r}")
+        self.url = url
+        """The broker to connect to. A test can replace it before it starts the worker."""
+        self._concurrency = concurrency
+        self._stop_timeout = stop_timeout
+        self._options = connection_options
+        self._handlers: dict[str, Handler] = {}
+        self._run: WorkerRun | None = None
+
+    @property
+    def running(self) -> bool:
+        """Whether the worker has been started and has not stopped. It may be reconnecting."""
+        return self._run is not None and not self._run.finished
+
+    def handler(
+        self,
+        queue: str | Queue,
+        *,
+        retries: int = 0,
+        backoff: Delay | Iterable[Delay] = (1, 10, 60),
+        pass_message: bool = False,
+    ) -> Callable[[Function], Function]:
+        """Create a decorator that registers a function for the messages of a queue.
+
+        The function receives the decoded body. Its result is sent back if the message has
+        `reply_to`. A plain function runs on a thread, and a coroutine function in the event loop.
+
+        Args:
+            queue: The name of a queue, which is created as a durable queue if it does not exist, or
+                a `minibroker_client.Queue`, which is declared with its arguments and bindings.
+            retries: How often to retry a failed message before it is moved to `<queue>.dead`.
+            backoff: The delay before each retry, in seconds or as a `timedelta`. The last delay is
+                repeated for any further retries.
+            pass_message: Pass the `aio.IncomingMessage` instead of its decoded body. The worker
+                still acks the message.
+
+        Returns:
+            A decorator that returns its function unchanged.
+
+        Raises:
+            ValueError: An argument is invalid, or the queue already has a handler.
+            RuntimeError: The worker is running.
+        """
+        name, definition = (queue.name, queue) if isinstance(queue, Queue) else (queue, None)
+        if not name or not isinstance(name, str):
+            raise ValueError(
+                f'a handler requires a queue name, as in @worker.handler("orders"), got {queue!r}'
+            )
+        if type(retries) is not int or retries < 0:
+            raise ValueError(f"retries must be an integer of 0 or more, got {retries!r}")
+        delays = parse_backoff(backoff, retries)
+
+        def register(function: Function) -> Function:
+            if self.running:
+                raise RuntimeError("register all handlers before you start the worker")
+            if name in self._handlers:
+                raise ValueError(f"queue {name!r} already has a handler")
+            _check_signature(function)
+            is_async = iscoroutinefunction(function)
+            self._handlers[name] = Handler(
+                function, is_async, pass_message, name, definition, retries, delays
+            )
+            return function
+
+        return register
+
+    def _new_run(self, get_loop: Callable[[], asyncio.AbstractEventLoop]) -> WorkerRun:
+        if self.running:
+            raise RuntimeError("the worker is already running")
+        if not self._handlers:
+            raise RuntimeError('the worker has no handlers: add one with @worker.handler("queue")')
+        self._run = WorkerRun(
+            Sessions(self.url, self._options), self._handlers.values(),
+            self._concurrency, self._stop_timeout, get_loop(),
+        )  # fmt: skip
+        return self._run
+
+
+def _check_signature(function: Callable[..., Any]) -> None:
+    """Reject a function that would fail for every message, such as a Kombu callback."""
+    try:
+        signature(function, follow_wrapped=False).bind(None)
+    except ValueError:  # some built-in functions have no signature
+        pass
+    except TypeError as error:
+        raise TypeError(
+            "a handler must take one argument: the body, or the message with pass_message=True "
+            f"({error})"
+        ) from None
+
+
+class Worker(BaseWorker):
+    """A pool of message handlers with retries, dead-lettering and replies, for asyncio.
+
+    A message is acked after its handler has returned and its reply, retry or dead letter is
+    confirmed. The worker reconnects by itself. `async with` starts and stops it.
+
+    Args:
+        url: A broker URL, several URLs for failover, or an in-process `Broker`.
+        concurrency: The maximum number of handlers that run at once, and each queue's prefetch
+            limit.
+        stop_timeout: How long running handlers may take to finish during a stop, in seconds.
+        **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
+            `transport_options`.
+
+    Example:
+        ```python
+        import asyncio
+
+        from minibroker_client import aio
+
+        worker = aio.Worker("memory://", concurrency=8)
+
+        @worker.handler("double", retries=3)
+        async def double(number):
+            return 2 * number
+
+        async def main():
+            async with worker, aio.RpcClient("memory://") as rpc:
+                return await rpc.call("double", 21)
+
+        assert asyncio.run(main()) == 42
+        ```
+    """
+
+    _task: asyncio.Task[None]
+
+    async def run(self) -> None:
+        """Handle messages until SIGTERM, Ctrl-C, `stop` or cancellation, and then stop gracefully.
+
+        If the broker is unreachable, this waits for it. Use `start` instead in an application that
+        handles signals itself.
+
+        Raises:
+            AMQPError: The broker rejected the login or a declaration.
+            RuntimeError: The worker is already running, or has no handlers.
+        """
+        run = self._new_run(asyncio.get_running_loop)
+        with run.stop_on_signals():
+            self._task = asyncio.create_task(run.serve(wait_for_broker=True, on_ready=lambda: None))
+            try:
+                await result_of(self._task)
+            finally:
+                await self.stop()
+
+    async def start(self) -> None:
+        """Start the worker in a background task, and return once it is consuming.
+
+        Raises:
+            OSError: The broker is unreachable.
+            AMQPError: The backend is unreachable, or the login or a declaration was rejected.
+            RuntimeError: The worker is already running, or has no handlers.
+        """
+        run, ready = self._new_run(asyncio.get_running_loop), asyncio.Event()
+        self._task = asyncio.create_task(run.serve(wait_for_broker=False, on_ready=ready.set))
+        try:
+            await first_of(ready.wait, partial(result_of, self._task))
+        except asyncio.CancelledError:
+            await self.stop()
+            raise
+
+    async def stop(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 -- for handlers
+        """Let the running handlers finish, requeue all other messages, and disconnect.
+
+        This does nothing if the worker is not running. In a handler, it only begins the stop.
+
+        Args:
+            timeout: Seconds after which running handlers are cancelled and their messages are
+                requeued. Defaults to `stop_timeout`.
+        """
+        if self._run is not None and self.running:
+            self._run.request_stop(timeout)
+            if not self._run.is_inside_handler:
+                await asyncio.wait([self._task])
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.stop()

@@ -1,0 +1,215 @@
+"""The worker and the RPC client for blocking programs.
+
+Both run their asyncio implementation in a background thread, which also keeps the connection alive
+while handlers and callers block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+from collections.abc import Iterable, Mapping
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, Self
+
+from minibroker.common.real_time import new_event_loop
+
+from .aio.workers import rpc
+from .aio.workers.running import WorkerRun
+from .aio.workers.sessions import Url
+from .aio.workers.worker import BaseWorker
+from .exceptions import ConnectionLost
+from .loop_thread import LoopEndedError, LoopThread
+
+SIGNAL_CHECK_INTERVAL = 0.5
+"""Seconds between checks for a signal, which does not interrupt a wait on Windows."""
+
+
+class Worker(BaseWorker):
+    """A pool of message handlers with retries, dead-lettering and replies.
+
+    A message is acked after its handler has returned and its reply, retry or dead letter is
+    confirmed. The worker reconnects by itself. A `with` block starts and stops it.
+
+    Args:
+        url: A broker URL, several URLs for failover, or an in-process `Broker`.
+        concurrency: The maximum number of handlers that run at once, and each queue's prefetch
+            limit.
+        stop_timeout: How long running handlers may take to finish during a stop, in seconds.
+        **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
+            `transport_options`.
+
+    Example:
+        ```python
+        from minibroker_client import RpcClient, Worker
+
+        worker = Worker("memory://", concurrency=8)
+
+        @worker.handler("double", retries=3, backoff=(1, 10, 60))
+        def double(number):
+            return 2 * number
+
+        with worker, RpcClient("memory://") as rpc:
+            assert rpc.call("double", 21) == 42
+        ```
+    """
+
+    _thread: _WorkerThread | None = None
+
+    def run(self) -> None:
+        """Handle messages until SIGTERM, Ctrl-C or `stop`, and then stop gracefully.
+
+        If the broker is unreachable, this waits for it. Signals are handled only if this is the
+        main thread.
+
+        Raises:
+            AMQPError: The broker rejected the login or a declaration.
+            RuntimeError: The worker is already running, or has no handlers.
+        """
+        run = self._new_run(new_event_loop)
+        self._thread = thread = _WorkerThread(run, wait_for_broker=True)
+        with run.stop_on_signals():
+            thread.start_and_wait(thread.ended)
+
+    def start(self) -> None:
+        """Start the worker in a background thread, and return once it is consuming.
+
+        Raises:
+            OSError: The broker is unreachable.
+            AMQPError: The backend is unreachable, or the login or a declaration was rejected.
+            RuntimeError: The worker is already running, or has no handlers.
+        """
+        self._thread = thread = _WorkerThread(self._new_run(new_event_loop), wait_for_broker=False)
+        thread.start_and_wait(thread.ready)
+
+    def stop(self, timeout: float | None = None) -> None:
+        """Let the running handlers finish, requeue all other messages, and disconnect.
+
+        Any thread may call this. It does nothing if the worker is not running. In a handler, it
+        only begins the stop.
+
+        Args:
+            timeout: Seconds after which the messages of running handlers are requeued too. Their
+                threads continue, but do not keep the process alive. Defaults to `stop_timeout`.
+        """
+        if self._run is not None:
+            self._run.request_stop(timeout)
+            thread = self._thread
+            if thread is not None and thread.is_alive() and not self._run.is_inside_handler:
+                thread.join()
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.stop()
+
+
+class _WorkerThread(threading.Thread):
+    """The thread that runs a worker's event loop."""
+
+    def __init__(self, run: WorkerRun, wait_for_broker: bool) -> None:
+        super().__init__(name="minibroker-worker", daemon=True)
+        self._worker_run, self._wait_for_broker = run, wait_for_broker
+        self._error: BaseException | None = None
+        self.ready, self.ended = threading.Event(), threading.Event()
+
+    def run(self) -> None:
+        try:
+            with asyncio.Runner(loop_factory=lambda: self._worker_run.loop) as runner:
+                runner.run(self._worker_run.serve(self._wait_for_broker, self.ready.set))
+        except BaseException as error:  # noqa: BLE001 -- raised by `start_and_wait`
+            self._error = error
+        self.ready.set()
+        self.ended.set()
+
+    def start_and_wait(self, event: threading.Event) -> None:
+        self.start()
+        try:
+            while not event.wait(SIGNAL_CHECK_INTERVAL):
+                pass
+        except BaseException:
+            self._worker_run.request_stop()
+            self.join()
+            raise
+        if self._error is not None:
+            raise self._error
+
+
+class RpcClient:
+    """A caller of a worker's handlers. Any number of threads may share it.
+
+    The client connects on the first call in each process, and reconnects by itself. Use it in a
+    `with` block to close it.
+
+    Args:
+        url: A broker URL, several URLs for failover, or an in-process `Broker`.
+        raises: Exception classes that `call` raises instead of `RemoteError` if the handler's
+            exception has the same class name. They must accept the text as their only argument.
+        **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
+            `transport_options`.
+    """
+
+    def __init__(
+        self, url: Url, *, raises: Iterable[type[Exception]] = (), **connection_options: Any
+    ) -> None:
+        self._new_client = partial(rpc.RpcClient, url, raises=tuple(raises), **connection_options)
+        self._by_process: dict[int, tuple[LoopThread, rpc.RpcClient]] = {}
+        """The entry of a parent process stays, so that a forked child does not finalize it."""
+
+    def call(
+        self,
+        queue: str,
+        body: Any,
+        *,
+        timeout: float | None = 30,
+        headers: Mapping[str, Any] | None = None,
+        serializer: str | None = None,
+    ) -> Any:
+        """Send a request to a queue, and return the result of the handler that processes it.
+
+        Args:
+            queue: The handler's queue. If it does not exist yet, the call waits for it.
+            body: The handler's argument.
+            timeout: Maximum time for the whole call, in seconds. A request that is still in its
+                queue by then expires. `None` waits indefinitely.
+            headers: Application headers for the request.
+            serializer: The serializer name. By default, `bytes` and `str` are sent as they are and
+                other values as JSON.
+
+        Returns:
+            The decoded body of the reply.
+
+        Raises:
+            RemoteError: The handler raised an exception in its last attempt.
+            TimeoutError: The timeout expired first. The handler may have run, or may still run.
+            MessageNacked: The broker rejected the request, for example because the queue is full.
+            ConnectionLost: The client was closed during the call.
+        """
+        # A lock could be inherited in the locked state. If threads race, one entry is stored and
+        # the other loops end by garbage collection.
+        thread, client = self._by_process.get(os.getpid()) or self._by_process.setdefault(
+            os.getpid(), (LoopThread("minibroker-rpc"), self._new_client())
+        )
+        try:
+            return thread.call(
+                client.call(queue, body, timeout=timeout, headers=headers, serializer=serializer)
+            )
+        except LoopEndedError:
+            raise ConnectionLost(rpc.CLOSED) from None
+
+    def close(self) -> None:
+        """Fail pending calls, delete the reply queue and disconnect. A later call reconnects."""
+        if (started := self._by_process.pop(os.getpid(), None)) is not None:
+            thread, client = started
+            with closing(thread), suppress(LoopEndedError):  # it ends when the interpreter exits
+                thread.call(client.close())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

@@ -1,0 +1,50 @@
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from minibroker.testing import TestBroker
+
+from .flavours import Flavour, Gate
+
+
+@pytest.fixture
+def broker(request):
+    with TestBroker(profile=getattr(request, "param", "rabbitmq-4.3"), strict=True) as broker:
+        yield broker
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(16) as pool:
+        yield pool
+
+
+@pytest.fixture(params=["blocking", "asyncio"])
+def flavour(request, broker, pool):
+    with Flavour(request.param) as flavour:
+        yield flavour
+
+
+@pytest.fixture
+def gate(flavour):
+    gate = Gate()
+    yield gate
+    gate.open()
+
+
+@pytest.fixture
+def serve(flavour, broker):
+    """Start a worker with one handler."""
+
+    def start(function, queue="jobs", concurrency=1, **options):
+        worker = flavour.worker(broker.url, concurrency=concurrency)
+        worker.handler(queue, **options)(function)
+        worker.start()
+        return worker
+
+    return start
+
+
+@pytest.fixture
+def rpc(flavour, broker):
+    return flavour.rpc(broker.url)

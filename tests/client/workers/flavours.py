@@ -1,0 +1,86 @@
+"""The blocking and the asyncio classes behind one blocking interface."""
+
+import inspect
+import threading
+import time
+from contextlib import ExitStack, closing
+
+import minibroker_client
+from minibroker_client import Connection, aio
+from minibroker_client.loop_thread import LoopThread
+
+TIMEOUT = 90
+
+
+class InLoop:
+    """A proxy that runs an object's coroutine methods in a background event loop."""
+
+    def __init__(self, target, loop):
+        self.target, self._loop = target, loop
+
+    def __getattr__(self, name):
+        member = getattr(self.target, name)
+        if not inspect.iscoroutinefunction(member):
+            return member
+        return lambda *args, **options: self._loop.call(member(*args, **options))
+
+
+class Flavour(ExitStack):
+    """Creates workers and RPC clients, and stops them on exit."""
+
+    def __init__(self, name):
+        super().__init__()
+        self.is_async = name == "asyncio"
+        self._loop = self.enter_context(closing(LoopThread("test-loop")))
+
+    def _create(self, name, url, options):
+        if self.is_async:
+            return InLoop(getattr(aio, name)(url, **options), self._loop)
+        return getattr(minibroker_client, name)(url, **options)
+
+    def worker(self, url, **options):
+        worker = self._create("Worker", url, options)
+        self.callback(worker.stop, 0)
+        return worker
+
+    def rpc(self, url, **options):
+        return self.enter_context(closing(self._create("RpcClient", url, options)))
+
+
+class Gate:
+    """A handler that records its argument, and returns it once the gate is open."""
+
+    def __init__(self):
+        self.received = []
+        self._opened = threading.Event()
+        self.open = self._opened.set
+
+    def __call__(self, body):
+        self.received.append(body)
+        assert self._opened.wait(TIMEOUT)
+        return body
+
+    def wait_for(self, count):
+        until(lambda: len(self.received) >= count)
+
+
+def until(condition, interval=0.002):
+    deadline = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < deadline, "the condition did not become true"
+        time.sleep(interval)
+
+
+def publish(url, *bodies, routing_key="jobs", **options):
+    with Connection(url, transport_options={"confirm_publish": True}) as connection:
+        for body in bodies:
+            connection.Producer().publish(body, routing_key=routing_key, **options)
+
+
+def take_all(url, queue):
+    with Connection(url) as connection:
+        return list(iter(lambda: connection.default_channel.get(queue, no_ack=True), None))
+
+
+def fail(body):
+    raise ValueError(f"cannot process {body}")

@@ -1,0 +1,237 @@
+"""One program runs unchanged on every URL, also while its server is killed and restarted."""
+
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import pytest
+
+from minibroker_client import Connection, DoNotRetry, RemoteError, RpcClient
+
+from ...cli.served import environment
+from ...external.servers import SERVERS
+from ...interop.processes import ServerProcess
+from ...interop.servers import MiniBrokerServer, RabbitMQServer
+from ..remote.places import KINDS, url_of
+from .flavours import TIMEOUT, Flavour, Gate, publish, take_all, until
+
+EXAMPLES = Path(__file__).parents[3] / "examples"
+IMAGE = bytes(range(256)) * 200
+CONCURRENCY, LEASE = 4, 10
+OPTIONS = {"lease": LEASE, "interval_step": 0.1, "interval_max": 0.5}
+SERVER_KINDS = [
+    pytest.param(kind, marks=pytest.mark.integration)
+    for kind in ("shared", "profile-4.3", "rabbitmq", *KINDS)
+    if kind not in {"valkey", "ministack"}  # they use the drivers of Redis and moto
+]
+
+
+class Target(NamedTuple):
+    url: str
+    restart: object = None
+    """Kills the server and starts it again. `None` if that is impossible or loses its messages."""
+
+
+@pytest.fixture
+def target(request, tmp_path):
+    kind, data = request.param, tmp_path / "data"
+    with ExitStack() as stack:
+        if kind in {"memory", "file"}:
+            url = f"memory://{tmp_path.name}" if kind == "memory" else data.as_uri()
+            stack.enter_context(Connection(url)).connect()
+            yield Target(url)
+        elif kind in KINDS:
+            [server_class] = [each for each in SERVERS if each.kind == kind]
+            options = {"lock": LEASE} if kind == "azureservicebus" else {}
+            server = stack.enter_context(closing(server_class(tmp_path, **options)))
+            if server.service:
+                pytest.skip("a real service is not killed")
+            server.start()
+            yield Target(url_of(server), server.restart if server.durable else None)
+        else:
+            if kind == "rabbitmq":
+                server = RabbitMQServer(tmp_path)
+            else:
+                server = MiniBrokerServer(tmp_path, "--data", str(data), version="4.3")
+            stack.enter_context(closing(server)).start()
+            if kind == "shared":  # the clients start the replacement
+                yield Target(f"{data.as_uri()}?shared=true", server.kill)
+            else:
+                yield Target(server.url, lambda: (server.kill(), server.start()))
+
+
+class Service:
+    """A worker and a caller. The body of each order says how it is to be handled."""
+
+    def __init__(self, stack, url, flavour_name):
+        flavour = stack.enter_context(Flavour(flavour_name))
+        self.url, self.queue = url, f"orders-{flavour_name}"
+        self.attempts, self.gate = [], Gate()
+        stack.callback(self.gate.open)
+        self.worker = flavour.worker(url, concurrency=CONCURRENCY, transport_options=OPTIONS)
+        self.worker.handler(self.queue, retries=2, backoff=(0.05, 0.2))(self.handle)
+        self.worker.start()
+        rpc = flavour.rpc(url, transport_options=OPTIONS)
+        self.call = partial(rpc.call, self.queue, timeout=TIMEOUT)
+        self.publish = partial(publish, url, routing_key=self.queue)
+
+    def handle(self, order):
+        if isinstance(order, bytes):
+            return order[::-1]
+        self.attempts.append(order)
+        if order == "declined":
+            raise DoNotRetry("no funds")
+        if order == "broken" or (order.startswith("flaky") and self.attempts.count(order) < 3):
+            raise OSError("the bank is down")
+        return self.gate(order) if order.startswith("slow") else order
+
+
+def check_outcomes(service, pool):
+    service.publish(b"{", content_type="application/json")
+    orders = ["flaky", *(f"good-{number}" for number in range(8))]
+    assert list(pool.map(service.call, orders)) == orders
+    assert service.call(IMAGE) == IMAGE[::-1]
+    with pytest.raises(RemoteError, match="DoNotRetry: no funds"):
+        service.call("declined")
+    with pytest.raises(RemoteError, match="OSError: the bank is down"):
+        service.call("broken")
+    service.worker.stop()
+    expected = dict.fromkeys(orders, 1) | {"flaky": 3, "broken": 3, "declined": 1}
+    assert Counter(service.attempts) == expected
+    dead = take_all(service.url, f"{service.queue}.dead")
+    found = [(m.body, m.headers["x-attempts"], m.headers["x-exception-type"]) for m in dead]
+    assert sorted(found) == [
+        (b"broken", 3, "OSError"), (b"declined", 1, "DoNotRetry"), (b"{", 1, "DecodeError"),
+    ]  # fmt: skip
+    assert {each.headers["x-death"][0]["queue"] for each in dead} == {service.queue}
+    for suffix in ("", ".retry.50ms", ".retry.200ms"):
+        assert take_all(service.url, service.queue + suffix) == []
+
+
+def check_restart(services, restart, pool):
+    """Kill the server while calls are being handled and more messages are queued."""
+    slow = [f"slow-{number}" for number in range(CONCURRENCY)]
+    queued = Counter({"flaky-queued": 3, **{f"queued-{number}": 1 for number in range(10)}})
+    results = []
+    for service in services:
+        service.attempts.clear()
+        service.worker.start()
+        results.append(pool.map(service.call, slow))
+        service.gate.wait_for(CONCURRENCY)
+        service.publish(*queued)
+    restart()
+    for service in services:
+        service.gate.open()
+    assert [list(each) for each in results] == [slow] * len(services)
+    until(lambda: all(Counter(each.attempts) >= queued for each in services))
+    for service in services:
+        service.worker.stop()
+        # A running call can be redelivered, and also resent if its confirm or reply queue was lost.
+        assert len(service.attempts) <= queued.total() + 3 * CONCURRENCY
+        assert take_all(service.url, f"{service.queue}.dead") == []
+
+
+@pytest.mark.parametrize("target", ["memory", "file", *SERVER_KINDS], indirect=True)
+def test_every_message_is_answered_or_dead_lettered(target, pool):
+    with ExitStack() as stack:
+        services = [Service(stack, target.url, name) for name in ("blocking", "asyncio")]
+        for service in services:
+            check_outcomes(service, pool)
+        if target.restart:
+            check_restart(services, target.restart, pool)
+
+
+def start_example(stack, directory, name, url):
+    command = ["sh", "-c", 'exec "$@" 2>&1', "sh", sys.executable, EXAMPLES / name, url]
+    process = ServerProcess(command, directory / f"{name}.log", environment())
+    stack.callback(process.kill)
+    return process
+
+
+@pytest.mark.parametrize("target", SERVER_KINDS, indirect=True)
+def test_examples_answer_calls_and_exit_on_sigterm(target, tmp_path):
+    with ExitStack() as stack:
+        names = "order_service.py", "rpc.py"
+        servers = [start_example(stack, tmp_path, name, target.url) for name in names]
+        for server in servers:
+            server.wait_for("consuming from", TIMEOUT)
+        with RpcClient(target.url) as rpc:
+            assert rpc.call("orders", {"id": 7, "amount": 5}, timeout=TIMEOUT) == {"charged": 5}
+        command = [sys.executable, EXAMPLES / "rpc.py", target.url, "10"]
+        output = subprocess.check_output(command, text=True, timeout=TIMEOUT, env=environment())
+        assert "fibonacci(10) = 55\n" in output
+        for server in servers:
+            server.process.terminate()
+        assert [each.process.wait(TIMEOUT) for each in servers] == [0, 0]
+
+
+def test_client_guide_starts_with_the_order_service():
+    source = (EXAMPLES / "order_service.py").read_text()
+    assert len(source.splitlines()) <= 25
+    guide = (EXAMPLES.parent / "docs" / "client.md").read_text(encoding="utf-8")
+    assert guide.split("```")[1] == f"python\n{source}"
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("target", ["profile-4.3", "redis"], indirect=True)
+def test_handler_may_outlast_the_heartbeat_timeout_and_the_lease(target):
+    attempts = []
+    with Flavour("blocking") as flavour:
+        worker = flavour.worker(
+            target.url, concurrency=2, heartbeat=3, transport_options={"lease": 5}
+        )
+        worker.handler("jobs")(lambda seconds: attempts.append(seconds) or time.sleep(seconds))
+        worker.start()
+        flavour.rpc(target.url).call("jobs", 10)  # both limits are in the server's real time
+    assert attempts == [10]
+
+
+STUCK = """
+import logging, sys, threading
+from minibroker_client import Worker
+logging.basicConfig(stream=sys.stdout, level="INFO")
+worker = Worker(sys.argv[1], stop_timeout=1000)
+worker.handler("jobs")(lambda _: logging.info("handling") or threading.Event().wait())
+worker.run()
+"""
+
+
+@pytest.mark.integration
+def test_second_signal_ends_a_process_with_a_stuck_handler(broker, channel, tmp_path, request):
+    channel.declare_queue("jobs", durable=True)
+    publish(broker, 1)
+    worker = ServerProcess(
+        [sys.executable, "-c", STUCK, broker.url], tmp_path / "log", environment()
+    )
+    request.addfinalizer(worker.kill)
+    for line in ("handling", "stopping after"):
+        worker.wait_for(line, TIMEOUT)
+        worker.process.send_signal(signal.SIGINT)
+    assert worker.process.wait(TIMEOUT) == 0
+    broker.assert_queue("jobs", ready=1, unacked=0)
+
+
+FORKING = """
+import os, sys
+from minibroker_client import RpcClient
+with RpcClient(sys.argv[1]) as rpc:
+    assert rpc.call("jobs", 1) == "1"
+    if not os.fork():
+        sys.exit(rpc.call("jobs", 2) != "2")
+    assert os.wait()[1] == 0
+    assert rpc.call("jobs", 3) == "3"
+"""
+
+
+@pytest.mark.integration
+def test_forked_child_and_its_parent_both_use_a_connected_client(broker, serve):
+    serve(str)
+    command = [sys.executable, "-Wignore", "-c", FORKING, broker.url]
+    done = subprocess.run(command, capture_output=True, timeout=TIMEOUT, check=False)
+    assert (done.returncode, done.stderr) == (0, b"")

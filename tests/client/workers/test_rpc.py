@@ -1,0 +1,167 @@
+"""Calls, replies and their errors."""
+
+import asyncio
+import pickle
+
+import pytest
+
+from minibroker_client import Queue, RemoteError, aio
+from minibroker_client.exceptions import (
+    AccessRefused,
+    ConnectionLost,
+    EncodeError,
+    MessageNacked,
+    PreconditionFailed,
+)
+
+from .flavours import TIMEOUT, fail, publish, take_all, until
+
+TOO_LARGE = (16 << 20) + 1
+
+
+def echo(body):
+    return body
+
+
+def test_values_keep_their_type(serve, rpc):
+    serve(echo)
+    for value in (None, 0, "", "é", b"", bytes(range(256)) * 4096, {"image": b"\xff"}, [1.5]):
+        assert rpc.call("jobs", value) == value
+
+
+def test_reply_uses_the_serializer_of_the_request(broker, serve, channel):
+    channel.declare_queue("replies", durable=True)
+    serve(lambda body: [body])
+    for serializer in ("msgpack", "json", "text", "raw"):
+        publish(broker, "a", serializer=serializer, reply_to="replies")
+    broker.settle()
+    types = [each.content_type for each in take_all(broker, "replies")]
+    assert types == ["application/x-msgpack", *["application/json"] * 3]
+
+
+def test_headers_reach_the_handler(serve, rpc):
+    serve(lambda message: message.headers["tenant"], pass_message=True)
+    assert rpc.call("jobs", 1, headers={"tenant": "a"}, timeout=None) == "a"
+
+
+def test_threads_share_a_client_which_leaves_nothing_behind(broker, serve, rpc, pool):
+    worker = serve(lambda number: -number, concurrency=4)
+    assert list(pool.map(lambda n: -rpc.call("jobs", n), range(100))) == list(range(100))
+    rpc.close()
+    worker.stop()
+    assert set(broker.vhosts["/"].queues) == {"jobs", "jobs.dead"}
+    assert broker.lint() == []
+
+
+def test_tasks_share_a_client_in_one_event_loop_after_another(broker, serve):
+    serve(echo, concurrency=4)
+    rpc = aio.RpcClient(broker.url)
+
+    async def main():
+        return await asyncio.gather(*(rpc.call("jobs", number) for number in range(100)))
+
+    assert asyncio.run(main()) == asyncio.run(main()) == list(range(100))
+
+
+def test_error_of_the_last_attempt_is_raised(broker, serve, rpc):
+    attempts = iter(range(1, 9))
+    serve(lambda _: fail(next(attempts)), retries=2, backoff=0)
+    with pytest.raises(RemoteError, match=r"^ValueError: cannot process 3$") as caught:
+        rpc.call("jobs", 1)
+    assert pickle.loads(pickle.dumps(caught.value)).type_name == "ValueError"
+    broker.assert_queue("jobs.dead", ready=1)
+
+
+def test_listed_exception_class_is_raised(broker, serve, flavour):
+    serve(fail)
+    with pytest.raises(ValueError, match=r"^cannot process 1$"):
+        flavour.rpc(broker, raises=[ValueError]).call("jobs", 1)
+
+
+@pytest.mark.parametrize(
+    ("make", "error"), [(object, EncodeError), (lambda: bytes(TOO_LARGE), PreconditionFailed)]
+)
+def test_body_that_cannot_be_sent_fails_only_its_own_call(serve, rpc, make, error):
+    serve(lambda body: body or make(), retries=3)
+    with pytest.raises(error):
+        rpc.call("jobs", make())
+    with pytest.raises(RemoteError, match=error.__name__):
+        rpc.call("jobs", None)
+    assert rpc.call("jobs", 1) == 1
+
+
+def test_late_reply_is_dropped_and_a_queued_request_expires(broker, serve, rpc, gate):
+    serve(gate)
+    while not (gate.received and broker.messages("jobs")):  # a busy machine needs more calls
+        with pytest.raises(TimeoutError, match=r"no reply from queue 'jobs' within 0\.05 seconds"):
+            rpc.call("jobs", "late", timeout=0.05)
+    broker.clock.advance(1)
+    broker.assert_queue("jobs", ready=0)
+    gate.open()
+    assert rpc.call("jobs", "next") == "next"
+
+
+def test_timeout_names_its_cause(broker, rpc):
+    def cause():
+        with pytest.raises(TimeoutError) as caught:
+            rpc.call("jbos", 1, timeout=0.05)
+        return str(caught.value)
+
+    until(lambda: "the queue does not exist" in cause())
+    broker.kill()
+    until(lambda: "cannot connect" in cause())
+
+
+def test_call_waits_for_the_first_worker(broker, serve, rpc, pool):
+    call = pool.submit(rpc.call, "jobs", 1)
+    until(broker.published)
+    serve(echo)
+    assert call.result(TIMEOUT) == 1
+
+
+def test_full_queue_rejects_the_call(rpc, channel):
+    Queue("jobs", max_length=0, queue_arguments={"x-overflow": "reject-publish"})(channel).declare()
+    with pytest.raises(MessageNacked):
+        rpc.call("jobs", 1)
+
+
+@pytest.mark.parametrize("keep", [True, False])
+def test_request_is_resent_only_if_the_restarted_broker_lost_it(broker, serve, rpc, pool, keep):
+    serve(echo).stop()
+    serve(echo, "ping")
+    call = pool.submit(rpc.call, "jobs", 1)
+    until(lambda: broker.messages("jobs"))
+    rpc.call("ping", 0)  # so the client has read the request's confirm
+    broker.kill(keep=keep)
+    broker.restart()
+    rpc.call("ping", 0)
+    received = []
+    serve(lambda body: received.append(body) or "done")
+    assert call.result(TIMEOUT) == "done"
+    broker.settle()
+    assert received == [1]
+
+
+def test_close_fails_pending_calls_and_their_replies_are_dropped(broker, serve, rpc, gate, pool):
+    serve(gate)
+    call = pool.submit(rpc.call, "jobs", 1)
+    gate.wait_for(1)
+    rpc.close()
+    assert isinstance(call.exception(TIMEOUT), ConnectionLost)
+    gate.open()
+    assert rpc.call("jobs", 2) == 2
+    broker.assert_queue("jobs.dead", ready=0)
+
+
+def test_rejected_login_fails_the_call_but_not_the_next(broker, serve, rpc):
+    serve(echo)
+    broker.faults.refuse_logins(times=1)
+    with pytest.raises(AccessRefused):
+        rpc.call("jobs", 1)
+    assert rpc.call("jobs", 1) == 1
+
+
+@pytest.mark.parametrize("timeout", [0, -1, float("nan")])
+def test_invalid_timeout_is_rejected(rpc, timeout):
+    with pytest.raises(ValueError, match="timeout must be"):
+        rpc.call("jobs", 1, timeout=timeout)

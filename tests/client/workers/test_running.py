@@ -1,0 +1,234 @@
+"""Concurrency, starting, stopping and reconnecting."""
+
+import asyncio
+import itertools
+import signal
+import threading
+
+import pytest
+
+from minibroker_client import Exchange, Queue, Worker, aio, binding
+from minibroker_client.exceptions import AccessRefused, PreconditionFailed
+
+from .flavours import TIMEOUT, fail, publish, until
+
+
+def test_prefetch_follows_the_concurrency(broker, serve, gate):
+    serve(gate, concurrency=3)
+    publish(broker, *range(10))
+    gate.wait_for(3)
+    broker.assert_queue("jobs", ready=7, unacked=3)
+    gate.open()
+    broker.settle()
+    assert sorted(gate.received) == list(range(10))
+
+
+def test_stop_finishes_running_handlers_and_requeues_the_rest(broker, flavour, gate, pool, channel):
+    worker = flavour.worker(broker.url, concurrency=2)
+    worker.handler("jobs")(worker.handler("mail")(gate))
+    worker.start()
+    publish(broker, 1, 2, 3)
+    gate.wait_for(2)
+    publish(broker, 4, 5, 6, routing_key="mail")
+    stopping = pool.submit(worker.stop)
+    until(lambda: not channel.declare_queue("mail", passive=True).consumer_count)
+    assert worker.running
+    gate.open()
+    stopping.result(TIMEOUT)
+    assert not worker.running
+    assert sorted(gate.received) == [1, 2]
+    broker.assert_queue("jobs", bodies=[b"3"], unacked=0)
+    broker.assert_queue("mail", bodies=[b"4", b"5", b"6"], unacked=0)
+
+
+def test_stop_timeout_requeues_the_message_of_a_stuck_handler(broker, serve, gate):
+    worker = serve(gate)
+    publish(broker, 1)
+    gate.wait_for(1)
+    worker.stop(timeout=0.01)
+    broker.assert_queue("jobs", ready=1, unacked=0)
+    broker.assert_queue("jobs.dead", ready=0)
+
+
+def test_stop_timeout_cancels_a_coroutine_without_counting_a_failure(broker, serve):
+    steps = []
+
+    async def stuck(_):
+        steps.append("started")
+        try:
+            await asyncio.Future()
+        finally:
+            fail(steps.append("cancelled"))
+
+    worker = serve(stuck)
+    publish(broker, 1)
+    until(lambda: steps)
+    worker.stop(timeout=0)
+    assert steps == ["started", "cancelled"]
+    broker.assert_queue("jobs", ready=1, unacked=0)
+
+
+def test_handler_can_stop_its_worker_which_can_run_again(broker, flavour, channel):
+    channel.declare_queue("jobs", durable=True)
+    publish(broker, 1, 2, 3)
+    worker = flavour.worker(broker)
+    worker.handler("jobs")(lambda _: worker.stop())
+    worker.stop()
+    worker.run()
+    worker.run()
+    broker.assert_queue("jobs", bodies=[b"3"], unacked=0)
+
+
+def test_stopped_worker_leaves_no_thread_or_connection(broker, serve):
+    assert broker.url
+    before = set(threading.enumerate())
+    worker = serve(str, concurrency=4)
+    publish(broker, *range(8))
+    broker.settle()
+    worker.stop()
+    until(lambda: set(threading.enumerate()) <= before and not broker.connections())
+
+
+@pytest.mark.parametrize("kind", [Worker, aio.Worker])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+def test_signal_stops_run_and_its_old_handler_is_restored(broker, channel, kind, number):
+    channel.declare_queue("jobs", durable=True)
+    publish(broker, 1)
+    before, worker = signal.getsignal(number), kind(broker)
+    worker.handler("jobs")(lambda _: signal.raise_signal(number))
+    worker.run() if kind is Worker else asyncio.run(worker.run())
+    broker.assert_queue("jobs", ready=0, unacked=0)
+    assert signal.getsignal(number) == before
+
+
+def test_cancelling_run_lets_the_handler_finish(broker, channel):
+    channel.declare_queue("jobs", durable=True)
+    publish(broker, 1, 2)
+    worker = aio.Worker(broker)
+
+    async def main():
+        @worker.handler("jobs")
+        async def cancel(_):
+            task.cancel()
+            while channel.declare_queue("jobs", passive=True).consumer_count:
+                await asyncio.sleep(0)
+
+        task = asyncio.create_task(worker.run())
+        await asyncio.wait([task])
+        assert task.cancelled()
+
+    asyncio.run(main())
+    broker.assert_queue("jobs", bodies=[b"2"], unacked=0)
+
+
+def test_start_raises_if_the_broker_is_down_but_run_waits(broker, flavour, pool, caplog):
+    worker = flavour.worker(broker.url)
+    worker.handler("jobs")(str)
+    broker.kill()
+    with pytest.raises(OSError, match="cannot connect"):
+        worker.start()
+    run = pool.submit(worker.run)
+    until(lambda: "cannot consume from queue 'jobs'" in caplog.text)
+    broker.restart()
+    broker.settle(consumed=["jobs"])
+    caplog.clear()
+    broker.kill()
+    until(lambda: "cannot consume" in caplog.text)
+    worker.stop()
+    run.result(TIMEOUT)
+
+
+def test_run_raises_after_max_retries(broker, flavour, pool):
+    worker = flavour.worker(broker.url, transport_options={"max_retries": "1"})
+    worker.handler("jobs")(str)
+    run = pool.submit(worker.run)
+    broker.settle(consumed=["jobs"])
+    broker.kill()
+    assert isinstance(run.exception(TIMEOUT), OSError)
+    assert not worker.running
+
+
+def test_run_raises_for_a_wrong_password(broker, flavour):
+    worker = flavour.worker(f"amqp://guest:wrong@{broker.host}:{broker.port}/")
+    worker.handler("jobs")(str)
+    with pytest.raises(AccessRefused):
+        worker.run()
+
+
+@pytest.mark.parametrize("loss", ["connection", "channel", "queue", "everything"])
+def test_worker_restores_its_consumer(broker, serve, loss):
+    received = []
+    serve(received.append)
+    if loss == "queue":
+        with broker.connect() as connection:
+            connection.channel().delete_queue("jobs")
+    elif loss == "channel":
+        broker.faults.after(ack=1).close_channel(406)
+        publish(broker, 0)
+    else:
+        broker.kill(keep=loss == "connection")
+        broker.restart()
+    broker.settle(consumed=["jobs"])
+    received.clear()
+    publish(broker, 1)
+    broker.settle()
+    assert received == [1]
+
+
+def test_failure_during_an_outage_does_not_duplicate_the_message(broker, serve, gate):
+    serve(lambda body: fail(gate(body)), retries=1, concurrency=2)
+    publish(broker, 1)
+    gate.wait_for(1)
+    broker.kill()
+    broker.restart()
+    gate.wait_for(2)
+    gate.open()
+    broker.settle()
+    broker.assert_queue("jobs.retry.1s", ready=1)
+
+
+def test_name_accepts_any_existing_queue_but_a_definition_must_match(broker, serve, channel):
+    channel.declare_queue("jobs", durable=True, arguments={"x-max-priority": 5})
+    with pytest.raises(PreconditionFailed, match="x-max-priority"):
+        serve(str, Queue("jobs", max_priority=3))
+    assert serve(str).running
+
+
+def test_handler_receives_undecoded_messages_through_each_binding(broker, serve):
+    received = []
+    queue = Queue("jobs", [binding(Exchange("e"), "a"), binding(Exchange("amq.topic"), "#")])
+    serve(lambda each: received.append((each.routing_key, each.body)), queue, pass_message=True)
+    publish(broker, b"{", exchange="e", routing_key="a", content_type="application/json")
+    publish(broker, b"\xff", exchange="amq.topic", routing_key="b")
+    broker.settle()
+    assert received == [("a", b"{"), ("b", b"\xff")]
+
+
+@pytest.mark.parametrize(
+    ("mistake", "text"),
+    [
+        (lambda _: Worker("memory://", concurrency=0), "concurrency must be"),
+        (lambda _: Worker("memory://", concurrency="8"), "concurrency must be"),
+        (lambda _: Worker("memory://", stop_timeout=-1), "stop_timeout must be"),
+        (lambda worker: worker.start(), "no handlers"),
+        (lambda worker: worker.handler(fail), "requires a queue name"),
+        (lambda worker: worker.handler("q", retries=-1), "retries must be"),
+        (lambda worker: worker.handler("q", retries=1, backoff=()), "backoff must"),
+        (lambda worker: worker.handler("q", retries=1, backoff=-1), "backoff must"),
+        (lambda worker: worker.handler("q", retries=1, backoff="10s"), "got '10s'"),
+        (lambda worker: worker.handler("q", retries=10**9, backoff=itertools.count()), "1 to 100"),
+        (lambda worker: worker.handler("q")(lambda _body, _message: None), "one argument"),
+        (lambda worker: worker.handler("q")(worker.handler("q")(fail)), "already has a handler"),
+    ],
+)
+def test_mistake_is_explained(mistake, text):
+    with pytest.raises((ValueError, TypeError, RuntimeError), match=text):
+        mistake(Worker("memory://"))
+
+
+def test_running_worker_rejects_a_second_start_and_new_handlers(serve):
+    worker = serve(str)
+    with pytest.raises(RuntimeError, match="already running"):
+        worker.start()
+    with pytest.raises(RuntimeError, match="before you start"):
+        worker.handler("mail")(str)
