@@ -60,7 +60,7 @@ html_show_copyright = False
 # The Makefile installs Mermaid into the virtual environment.
 html_static_path = ["static", f"{sys.prefix}/node_modules/@mermaid-js/tiny/dist/mermaid.tiny.js"]
 html_css_files = ["site.css"]
-html_js_files = [("diagrams.js", {"defer": "defer"})]
+html_js_files = [(name, {"defer": "defer"}) for name in ("diagrams.js", "search.js")]
 copybutton_exclude = ".gp, .go"  # prompts and output
 
 

@@ -10,7 +10,12 @@
   async function draw() {
     const { theme } = document.body.dataset;
     const dark = theme === "dark" || (theme === "auto" && prefersDark.matches);
-    mermaid.initialize({ startOnLoad: false, look: "classic", theme: dark ? "dark" : "neutral" });
+    mermaid.initialize({
+      startOnLoad: false,
+      look: "classic",
+      theme: dark ? "dark" : "neutral",
+      flowchart: { nodeSpacing: 14, padding: 6 },
+    });
     for (const [index, block] of blocks.entries()) {
       block.innerHTML = (await mermaid.render(`diagram-${drawn++}`, sources[index])).svg;
     }
