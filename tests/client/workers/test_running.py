@@ -2,11 +2,13 @@
 
 import asyncio
 import itertools
+import pickle
 import signal
 import threading
 
 import pytest
 
+from minibroker import Properties
 from minibroker_client import Exchange, Queue, Worker, aio, binding
 from minibroker_client.exceptions import AccessRefused, PreconditionFailed
 
@@ -202,6 +204,41 @@ def test_handler_receives_undecoded_messages_through_each_binding(broker, serve)
     publish(broker, b"\xff", exchange="amq.topic", routing_key="b")
     broker.settle()
     assert received == [("a", b"{"), ("b", b"\xff")]
+
+
+@pytest.mark.parametrize(
+    ("content_type", "body", "expected"),
+    [
+        (None, b'{"id": 7}', {"id": 7}),
+        (None, b"\xef\xbb\xbf [7]\r\n", [7]),
+        (None, b"[not JSON]", "[not JSON]"),
+        (None, b"7", "7"),
+        (None, b"", ""),
+        (None, b"\x89PNG", b"\x89PNG"),
+        ("image/png", b"\x89PNG", b"\x89PNG"),
+        ("application/octet-stream", b"[7]", b"[7]"),
+        ("Application/JSON; charset=UTF-8", b"7", 7),
+        ("application/json;charset=utf-16", "[7]".encode("utf-16"), [7]),
+        ("application/cloudevents+json", b"{}", {}),
+        ('text/csv; charset="iso-8859-1"', b"\xe9", "é"),
+        ("text/plain", b"[7]", "[7]"),
+    ],
+)
+def test_bodies_from_other_libraries_are_decoded(broker, serve, content_type, body, expected):
+    received = []
+    serve(received.append)
+    with broker.connect() as connection:
+        connection.channel().publish("", "jobs", body, Properties(content_type=content_type))
+    broker.settle()
+    assert received == [expected]
+
+
+@pytest.mark.parametrize("suffix", ["", "; version=4"])
+def test_pickle_is_not_decoded_by_default(broker, serve, suffix):
+    serve(str)
+    publish(broker, pickle.dumps(7), content_type=f"application/x-python-serialize{suffix}")
+    broker.settle()
+    assert broker.messages("jobs.dead")[0].headers["x-exception-type"] == "ContentDisallowed"
 
 
 @pytest.mark.parametrize(

@@ -84,7 +84,7 @@ class Handler:
 
 def parse_backoff(backoff: Delay | Iterable[Delay], retries: int) -> tuple[int, ...]:
     """Return the delays that `retries` retries use, in milliseconds."""
-    given = (
+    given: Iterable[Any] = (
         backoff if isinstance(backoff, Iterable) and not isinstance(backoff, str) else (backoff,)
     )
     delays = tuple(map(milliseconds, islice(given, min(retries, MAX_DELAYS + 1))))

@@ -14,6 +14,7 @@ from ...lifecycle.reconnect import intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ..async_channel import CONNECTION_ERRORS
 from ..async_message import IncomingMessage
+from .bodies import decode
 from .outcomes import EXCEPTION_MESSAGE, EXCEPTION_TYPE
 from .sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription, Url
 
@@ -80,7 +81,7 @@ class RpcClient:
         call = Call(queue, body, {"headers": headers, "serializer": serializer}, timeout)
         reply = await self._calls.perform(call)
         if EXCEPTION_TYPE not in reply.headers:
-            return reply.payload
+            return decode(reply)
         name, text = reply.headers[EXCEPTION_TYPE], reply.headers.get(EXCEPTION_MESSAGE, "")
         error = RemoteError(str(name), str(text))
         if error.type_name in self._error_classes:

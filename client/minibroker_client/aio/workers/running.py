@@ -16,6 +16,7 @@ from ...exceptions import LeaseLost
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ..async_channel import CONNECTION_ERRORS
 from ..async_message import IncomingMessage
+from .bodies import decode
 from .handlers import Handler
 from .outcomes import Outcome
 from .sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription, first_of, logger
@@ -177,7 +178,7 @@ class WorkerRun:
             message.ack()
 
     async def _call(self, handler: Handler, message: IncomingMessage) -> Any:
-        argument = message if handler.pass_message else message.payload
+        argument = message if handler.pass_message else decode(message)
         if handler.is_async:
             return await handler.function(argument)
         result = await self._threads.call(handler.function, argument)

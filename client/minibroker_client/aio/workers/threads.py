@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
-from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeAlias
 
@@ -38,7 +37,8 @@ class HandlerThreads:
             self._threads += 1
         self._busy += 1
         future: asyncio.Future[Result] = self._loop.create_future()
-        self._jobs.put(partial(copy_context().run, self._run, future, function, argument))
+        context = copy_context()
+        self._jobs.put(lambda: context.run(self._run, future, function, argument))
         value, error = await future
         if error is not None:
             raise error

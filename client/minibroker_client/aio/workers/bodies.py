@@ -1,0 +1,37 @@
+"""Decodes the bodies of requests and replies, including those from other client libraries."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from email.message import Message as MimeHeaders
+from typing import Any
+
+from ...exceptions import DecodeError
+from ...serialization import loads, registry
+from ..async_message import IncomingMessage
+
+JSON = "application/json"
+
+
+def decode(message: IncomingMessage) -> Any:
+    """Decode a body. Unlike Kombu's `payload`, this does not require an exact content type."""
+    content_type, encoding = message.content_type, message.content_encoding
+    if content_type in registry.type_to_name or message.errors:
+        return message.payload
+    if not content_type:
+        return _decode_untyped(message)
+    mime = MimeHeaders()
+    mime["content-type"] = content_type
+    media_type = JSON if mime.get_content_subtype().endswith("+json") else mime.get_content_type()
+    is_text = media_type == JSON or media_type.startswith("text/")
+    encoding = mime.get_content_charset() or encoding or ("utf-8" if is_text else "binary")
+    return loads(message.body, media_type, encoding, message.accept)
+
+
+def _decode_untyped(message: IncomingMessage) -> Any:
+    value = message.body
+    with suppress(DecodeError):
+        value = message.payload
+        if isinstance(value, str) and (text := value.lstrip("\ufeff \t\r\n"))[:1] in {"{", "["}:
+            value = loads(text, JSON, "utf-8", message.accept)
+    return value
