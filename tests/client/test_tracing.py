@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client import Connection, Consumer, Exchange, Producer, Queue, aio
+from minibroker_client import Connection, Consumer, Exchange, Producer, Queue, RpcClient, Worker, aio
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -157,3 +157,10 @@ def test_uninstrument_restores_the_client() -> None:
     assert Producer.publish is not before
     Tracing().uninstrument()
     assert Producer.publish is before
+
+
+def test_a_workers_handler_continues_the_callers_trace(spans: Spans) -> None:
+    worker = Worker("memory://traced")
+    worker.handler("jobs")(lambda _: str(trace.get_current_span().get_span_context().trace_id))
+    with worker, RpcClient(worker.url) as rpc, spans.tracer.start_as_current_span("web") as span:
+        assert rpc.call("jobs", 1) == str(span.get_span_context().trace_id)

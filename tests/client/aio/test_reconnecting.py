@@ -220,3 +220,16 @@ def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, schem
             assert channel.closed
 
     within(test)
+
+
+def test_wait_closed_ignores_a_loss_that_is_recovered(proxy: Proxy, scheme: str) -> None:
+    async def test() -> None:
+        async with aio.connect(proxy.url(scheme)) as plain, recovering(proxy, scheme) as connection:
+            closed = asyncio.create_task(connection.wait_closed())
+            proxy.cut()
+            await plain.wait_closed()
+            await connection.channel()
+            assert not closed.done()
+        await closed
+
+    within(test)
