@@ -21,10 +21,10 @@ from operator import attrgetter
 from typing import Any, NamedTuple, TypeVar
 
 from minibroker.errors import AMQPError, ConnectionForced, PreconditionFailed
-from minibroker.events import Confirmed
 from minibroker.model.broker_model import BrokerModel
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
+from minibroker.model.events import Confirmed
 from minibroker.model.locks import BrokerLock, InheritedLock
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry

@@ -29,10 +29,10 @@ from minibroker.errors import (
     PublisherBlocked,
     PublisherRefused,
 )
-from minibroker.events import Blocked, Cancelled, ChannelClosed, Confirmed, Unblocked
 from minibroker.model import method_table as methods
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Event
+from minibroker.model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Unblocked
 from minibroker.model.queues import Entry
 from minibroker.wire.amqp.spec import ConfirmSelect, MethodRecord
 from minibroker.wire.properties import Properties
