@@ -172,6 +172,10 @@ class Profile:
     """Whether a definitions import skips a binding to a missing queue or exchange, instead of
     failing.
     """
+    delayed_message_plugin: bool = True
+    """Whether the delayed-message plugin exists for this version. MiniBroker supports its exchange
+    type in either case (113b).
+    """
 
 
 _V3_10 = Profile(
@@ -284,6 +288,7 @@ _V4_3 = replace(
     nack_counts_delivery=False,
     quorum_priorities="strict",
     delayed_retry=True,
+    delayed_message_plugin=False,
     passive_declare_needs_permission=True,
 )
 

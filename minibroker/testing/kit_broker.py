@@ -34,7 +34,7 @@ from .faults.faulty_socket import FaultySocket
 from .faults.kill import kill, release_ports, restart
 from .faults.trigger import UnusedFault, describe_unused
 from .kit_vhost import TestVHost, VHostInspector
-from .lint.rules import missing_plugin
+from .lint.rules import missing_plugin, plugin_advice
 from .matching import require_list
 from .patches.addresses import redirected
 from .snapshots import Snapshot, apply, take
@@ -90,7 +90,7 @@ class TestBroker(Broker, VHostInspector):
 
         with TestBroker() as broker, broker.connect() as connection:
             channel = connection.channel()
-            channel.declare_queue("codes", arguments={"x-message-ttl": 60_000})
+            channel.declare_queue("codes", durable=True, arguments={"x-message-ttl": 60_000})
             channel.publish("", "codes", b"1234")
             broker.assert_queue("codes", bodies=[b"1234"])
             broker.clock.advance("1m")
@@ -207,7 +207,7 @@ class TestBroker(Broker, VHostInspector):
         if missing is not None:
             raise self.profile.unknown_exchange_type_error(
                 f"unknown exchange type '{missing[0]}': RabbitMQ requires the plugin "
-                f"{missing[1]} for it; if yours has that plugin, add it to minibroker_plugins"
+                f"{missing[1]} for it; {plugin_advice(missing[0], self.profile)}"
             )
 
     def new_socket(self, server: Server) -> FaultySocket:

@@ -100,6 +100,7 @@ DIFFERENCES: list[tuple[str, tuple[object, ...]]] = [
     ("keeps_cc_with_dlrk", (False, True, True, True)),
     ("access_texts_with_verb", (False, True, True, True)),
     ("passive_declare_needs_permission", (False, False, False, True)),
+    ("delayed_message_plugin", (True, True, True, False)),
     ("import_skips_dangling_bindings", (True, False, False, False)),
     (
         "unknown_exchange_type_error",

@@ -18,6 +18,7 @@ from ...model.naming import (
     describe_exchange,
     describe_queues,
 )
+from ...model.profile import Profile
 from ...model.queues import BaseQueue
 from ...model.vhost import VHost
 from ..formatting import pluralize
@@ -517,6 +518,16 @@ def missing_plugin(
     return None
 
 
+def plugin_advice(kind: str, profile: Profile) -> str:
+    """Return the remedy for an exchange type whose plugin is missing."""
+    if kind == "x-delayed-message" and not profile.delayed_message_plugin:
+        return (
+            "it is archived and does not run on this version: use a queue with x-message-ttl and "
+            "a dead-letter exchange"
+        )
+    return "if yours has that plugin, add it to minibroker_plugins"
+
+
 @rule(
     "if your RabbitMQ has the plugin, add it to `minibroker_plugins`; instead of "
     "`x-delayed-message`, you can delay messages in a queue with `x-message-ttl`"
@@ -529,7 +540,6 @@ def needs_plugin(usage: Usage) -> Findings:
             kind, plugin = missing
             text = (
                 f"exchange {exchange.name!r} uses the type {kind}, which requires the "
-                f"RabbitMQ plugin {plugin}; if yours has that plugin, add it to "
-                "minibroker_plugins"
+                f"RabbitMQ plugin {plugin}; {plugin_advice(kind, usage.vhost.profile)}"
             )
             yield exchange.name, text

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker.errors import PreconditionFailed
 from minibroker.wire.properties import Properties
 
 from ...support.counting import calls
@@ -86,3 +87,20 @@ def test_suggestion_for_a_shared_missing_name_is_computed_once(broker, channel) 
     for number in range(5):
         channel.declare_exchange(f"x{number}", arguments={"alternate-exchange": "strays"})
     assert calls(broker.lint).count("suggestion") == 1
+
+
+def test_profile_4_3_names_the_replacement_for_the_delayed_message_plugin() -> None:
+    def declare(broker):
+        with broker.connect() as connection:
+            arguments = {"x-delayed-type": "direct"}
+            connection.channel().declare_exchange("later", "x-delayed-message", arguments=arguments)
+
+    with TestBroker(profile="rabbitmq-4.3") as broker:
+        declare(broker)
+        [finding] = broker.lint()
+        assert "archived and does not run on this version: use a queue with" in str(finding)
+    with (
+        TestBroker(profile="rabbitmq-4.3", strict=True) as broker,
+        pytest.raises(PreconditionFailed, match=r"archived .* a dead-letter exchange"),
+    ):
+        declare(broker)
