@@ -549,7 +549,7 @@ class Connection:
 
             with Connection("memory://") as connection, connection.watch() as watcher:
                 channel, received = connection.channel(), []
-                channel.declare_queue("jobs")
+                channel.declare_queue("jobs", durable=True)
                 channel.consume("jobs", received.append, no_ack=True)
                 channel.publish("", "jobs", b"hello")
                 select.select([watcher], [], [])

@@ -115,7 +115,7 @@ class Broker:
 
         with Broker() as broker, broker.connect() as connection:
             channel = connection.channel()
-            channel.declare_queue("jobs")
+            channel.declare_queue("jobs", durable=True)
             channel.publish("", "jobs", b"hello")
             entry = channel.get("jobs", no_ack=True).entry
             assert entry.message.body == b"hello"

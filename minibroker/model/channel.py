@@ -89,7 +89,7 @@ class Channel:
 
         with Broker() as broker:
             channel = broker.connect().channel()
-            channel.declare_queue("jobs")
+            channel.declare_queue("jobs", durable=True)
             channel.publish("", "jobs", b"hello")
             entry, _ = channel.get("jobs")
             channel.ack(entry.tag)

@@ -45,6 +45,7 @@ def test_each_entry_point_has_an_example(name):
     assert FENCE in inspect.getdoc(pkgutil.resolve_name(name))
 
 
+@pytest.mark.usefixtures("profile")
 @pytest.mark.parametrize("example", list(examples()))
 def test_each_example_runs(example, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)

@@ -24,7 +24,7 @@ PROGRAMS = dict(
     )
 )
 OURS = 'URL = "memory://"'
-NEEDS_A_BROKER = {"Request and reply", "Replaying a stream"}
+NEEDS_A_BROKER = {"Direct reply-to", "Replaying a stream"}
 WHERE = ["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS]
 
 

@@ -40,7 +40,7 @@ def wanted(code: str) -> list[str]:
 
 
 def test_documentation_tests_pass(
-    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch, profile: str
 ) -> None:
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")  # other plugins are slow to load
     modules = suites()
@@ -48,7 +48,7 @@ def test_documentation_tests_pass(
     pytester.makefile(".ini", pytest=CONFIG)
     pytester.makepyfile(**modules)
     tests = sum(len(re.findall(r"^def test_", code, re.MULTILINE)) for code in modules.values())
-    pytester.runpytest_subprocess().assert_outcomes(passed=tests)
+    pytester.runpytest_subprocess(f"--minibroker-profile={profile}").assert_outcomes(passed=tests)
 
 
 def test_tests_with_fixtures_are_found() -> None:

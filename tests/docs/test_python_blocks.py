@@ -1,4 +1,4 @@
-"""Runs every ```python block in README.md and docs/.
+"""Runs every ```python block in README.md and docs/, under each RabbitMQ profile.
 
 Each block has its own namespace, unless it starts with `# continues` and shares the previous
 block's. A block after `<!-- not run: reason -->` is only compiled. A block after `<!-- served -->`
@@ -11,7 +11,7 @@ from __future__ import annotations
 import gc
 import re
 import warnings
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -93,13 +93,13 @@ def run_served(block: Block, namespace: dict[str, object]) -> None:
     """Run a block that needs `minibroker serve`, on a port of its own."""
     pytest.importorskip("pika")
     with Broker() as broker, broker.listen(port=0) as server:
-        block.code = [
+        code = [
             line.replace("minibroker://localhost/", server.native_url).replace(
                 "amqp://localhost/", server.url
             )
             for line in block.code
         ]
-        exec(block.compiled(), namespace)
+        exec(replace(block, code=code).compiled(), namespace)
 
 
 def pages() -> list[Path]:
@@ -116,6 +116,12 @@ GROUPS = [
 ]
 
 
+def test_the_profile_applies_to_brokers_that_an_example_creates(profile) -> None:
+    with Broker() as broker:
+        assert broker.profile.name == profile
+
+
+@pytest.mark.usefixtures("profile")
 @pytest.mark.parametrize("group", GROUPS)
 def test_the_code_of_the_documentation_runs(
     group: list[Block], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

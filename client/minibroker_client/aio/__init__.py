@@ -4,7 +4,7 @@ Example::
 
     async with aio.connect("amqp://localhost") as connection:
         channel = await connection.channel()
-        queue = await channel.declare_queue("jobs")
+        queue = await channel.declare_queue("jobs", durable=True)
         producer = await connection.producer()
         await producer.publish({"hello": "world"}, routing_key="jobs")
         async for message in queue:
