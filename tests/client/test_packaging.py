@@ -80,7 +80,7 @@ def test_a_frozen_program_reaches_every_broker(tmp_path: Path) -> None:
     assert ran.stdout == "works\n", ran.stderr
 
 
-FOR_DEVELOPERS = {"bench", "dev", "interop", "test"}
+FOR_DEVELOPERS = {"bench", "dev", "docs", "interop", "test"}
 
 
 def test_the_all_extra_includes_every_driver_and_format() -> None:
