@@ -737,6 +737,11 @@ class Channel:
     # are transient and auto-delete.
 
     @property
+    def cancel_callbacks(self) -> dict[str, Callable[[str], object]]:
+        """The consumers' `on_cancel` callbacks, by consumer tag."""
+        return self.lifecycle.consumers.cancel_callbacks
+
+    @property
     def is_open(self) -> bool:
         """Whether the channel is usable. Also true if an error closed it and it will
         be reopened.

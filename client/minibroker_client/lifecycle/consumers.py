@@ -128,13 +128,13 @@ class Consumers:
         """The consumers that are cancelled at the broker until the application catches up."""
         self.missing: dict[str, StartedConsumer] = {}
         """The consumers that could not be restarted, and are waiting for their queues."""
-        self._cancel_callbacks: dict[str, CancelCallback] = {}
+        self.cancel_callbacks: dict[str, CancelCallback] = {}
 
     def add(self, tag: str, consumer: StartedConsumer, on_cancel: CancelCallback | None) -> None:
         """Record a consumer that the broker has started."""
         self.active[tag] = consumer
         if on_cancel is not None:
-            self._cancel_callbacks[tag] = on_cancel
+            self.cancel_callbacks[tag] = on_cancel
 
     def includes(self, queue: str) -> bool:
         """Return whether any of the consumers reads from a queue."""
@@ -198,7 +198,7 @@ class Consumers:
 
     def _forget(self, tag: str) -> None:
         """Remove a cancelled consumer, and an auto-delete queue that has no other consumer."""
-        self._cancel_callbacks.pop(tag, None)
+        self.cancel_callbacks.pop(tag, None)
         consumer = (
             self.active.pop(tag, None) or self.paused.pop(tag, None) or self.missing.pop(tag, None)
         )
@@ -212,7 +212,7 @@ class Consumers:
     def on_cancelled(self, tag: str) -> None:
         """Remove a consumer that the broker has cancelled, and call its `on_cancel` callback."""
         self._drop(tag)
-        callback = self._cancel_callbacks.pop(tag, None)
+        callback = self.cancel_callbacks.pop(tag, None)
         if callback is not None:
             callback(tag)
 
@@ -227,7 +227,7 @@ class Consumers:
 
         This is a separate step because a callback may use the connection, which must be restored.
         """
-        for tag in list(self._cancel_callbacks):
+        for tag in list(self.cancel_callbacks):
             if not (tag in self.active or tag in self.paused or tag in self.missing):
                 self.on_cancelled(tag)
 
@@ -235,7 +235,7 @@ class Consumers:
         """Remove all consumers, and return their `on_cancel` callbacks by tag."""
         for group in (self.active, self.paused, self.missing):
             group.clear()
-        callbacks, self._cancel_callbacks = self._cancel_callbacks, {}
+        callbacks, self.cancel_callbacks = self.cancel_callbacks, {}
         return callbacks
 
     # -- Pausing and restarting
