@@ -41,8 +41,13 @@ if TYPE_CHECKING:
 KINDS = ("minibroker", "rabbitmq")
 
 TESTS = Path(__file__).parent
-INTEGRATION = {TESTS / "external", TESTS / "interop", TESTS.parent / "bench"}
-"""Folders of tests with other servers, and with clients of other libraries and languages."""
+INTEGRATION = {
+    TESTS / "external",
+    TESTS / "interop",
+    TESTS / "management" / "page",
+    TESTS.parent / "bench",
+}
+"""Folders whose tests need other servers, a browser, or third-party clients."""
 FULL = os.environ.get("MINIBROKER_FULL") == "1"
 """Whether to take the hours that a release may take."""
 OTHERS = {"rabbitmq", *(server.kind for server in SERVERS)}
@@ -115,7 +120,6 @@ def pytest_collection() -> Generator[None, object, object]:
     try:
         return (yield)
     finally:
-        gc.collect()
         gc.freeze()
         gc.enable()
 
@@ -154,7 +158,8 @@ def _root_logger_as_it_was() -> Iterator[None]:
     root = logging.getLogger()
     level, handlers = root.level, list(root.handlers)
     yield
-    root.setLevel(level)
+    if root.level != level:  # `setLevel` clears the cache of every logger
+        root.setLevel(level)
     root.handlers[:] = handlers
 
 

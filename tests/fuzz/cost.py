@@ -20,11 +20,15 @@ class Cost(NamedTuple):
 
 def cost_of(function: Callable[..., object], *arguments: object) -> Cost:
     """Call a function and return its cost."""
-    steps = 0
+    # Python preallocates the integers up to 256. A larger counter would allocate on each step,
+    # which is slow under tracemalloc.
+    blocks = steps = 0
 
     def count(_frame: object, event: str, _argument: object) -> None:
-        nonlocal steps
+        nonlocal blocks, steps
         steps += event in {"call", "c_call"}
+        if steps == 256:
+            blocks, steps = blocks + 1, 0
 
     before = sys.getprofile()
     gc.disable()  # finalizers of other tests' garbage would be counted
@@ -37,4 +41,4 @@ def cost_of(function: Callable[..., object], *arguments: object) -> Cost:
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
         gc.enable()
-    return Cost(steps, peak)
+    return Cost(256 * blocks + steps, peak)

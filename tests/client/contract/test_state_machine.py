@@ -225,7 +225,7 @@ class Harness(RuleBasedStateMachine):
                 if not (self.connection.recovers or self.connection.connected):
                     self.connection.ensure_connection(**NO_DELAYS)
                 # Reconnecting counts toward the timeout, so it must not depend on real time.
-                with mock.patch("minibroker_client.connection.monotonic", return_value=0):
+                with mock.patch("minibroker_client.connection.monotonic", new=lambda: 0):  # noqa: PT008 -- creating a Mock per call is slow
                     self.connection.drain_events(0 if self.connection.connected else 0.001)
             except TimeoutError:
                 if self.connection.connected:

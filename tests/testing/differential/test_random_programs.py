@@ -178,18 +178,26 @@ def test_consumer_tags_are_hardly_ever_used_twice(builder: ProgramBuilder) -> No
 # -- whole programs
 
 
-PROGRAMS = [generate(seed) for seed in range(600)]
-OPERATIONS = [each for program in PROGRAMS for each in program.operations]
 WITHOUT_METHOD = {"connection.drop", "pause"}
 
 
-def test_a_seed_gives_the_same_program_every_time() -> None:
-    assert generate(7) == PROGRAMS[7]
+@pytest.fixture(scope="module")
+def programs():
+    return [generate(seed) for seed in range(600)]
+
+
+@pytest.fixture(scope="module")
+def operations(programs):
+    return [each for program in programs for each in program.operations]
+
+
+def test_a_seed_gives_the_same_program_every_time(programs) -> None:
+    assert generate(7) == programs[7]
     assert generate(7) != generate(8)
 
 
-def test_every_operation_can_be_sent() -> None:
-    for each in OPERATIONS:
+def test_every_operation_can_be_sent(operations) -> None:
+    for each in operations:
         if each.method in WITHOUT_METHOD:
             continue
         fields = dict(each.arguments)
@@ -200,8 +208,8 @@ def test_every_operation_can_be_sent() -> None:
         encode_properties(properties_from_json(each.properties))
 
 
-def test_every_client_method_is_generated() -> None:
-    done = Counter(each.method for each in OPERATIONS)
+def test_every_client_method_is_generated(operations) -> None:
+    done = Counter(each.method for each in operations)
     assert set(done) == {
         "access.request", "basic.ack", "basic.cancel", "basic.consume", "basic.get", "basic.nack",
         "basic.publish", "basic.qos", "basic.recover", "basic.recover-async", "basic.reject",
@@ -210,7 +218,7 @@ def test_every_client_method_is_generated() -> None:
         "exchange.unbind", "pause", "queue.bind", "queue.declare", "queue.delete", "queue.purge",
         "queue.unbind", "tx.commit", "tx.rollback", "tx.select",
     }  # fmt: skip
-    flags = {(each.method, name) for each in OPERATIONS for name in each.arguments}
+    flags = {(each.method, name) for each in operations for name in each.arguments}
     for flag in ("passive", "durable", "exclusive", "auto_delete", "nowait"):
         assert ("queue.declare", flag) in flags
     for flag in ("no_ack", "exclusive", "no_local", "nowait", "arguments"):
@@ -219,15 +227,15 @@ def test_every_client_method_is_generated() -> None:
     assert ("exchange.declare", "internal") in flags
 
 
-def test_builtin_exchanges_shared_with_other_clients_are_not_published_to() -> None:
+def test_builtin_exchanges_shared_with_other_clients_are_not_published_to(operations) -> None:
     exchanges = {
-        each.arguments["exchange"] for each in OPERATIONS if each.method == "basic.publish"
+        each.arguments["exchange"] for each in operations if each.method == "basic.publish"
     }
     assert {each for each in exchanges if each.startswith("amq.")} <= {"amq.direct", "amq.none"}
 
 
-def test_millisecond_ttls_are_followed_by_a_pause() -> None:
-    brief = [each for each in PROGRAMS if any(op.method == "pause" for op in each.operations)]
+def test_millisecond_ttls_are_followed_by_a_pause(programs) -> None:
+    brief = [each for each in programs if any(op.method == "pause" for op in each.operations)]
     assert 5 < len(brief) < 60
     for program in brief:
         assert {each.more for each in program.operations[::2]} == {True}
