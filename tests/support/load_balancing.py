@@ -20,6 +20,7 @@ LONG = {
     TESTS / "outages" / "test_outages.py",
     TESTS / "client" / "remote" / "test_kills.py",
     TESTS / "client" / "bridge" / "test_kill.py",
+    TESTS / "interop" / "test_rabbitmq_tools.py",
 }
 
 
