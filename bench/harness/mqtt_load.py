@@ -45,8 +45,8 @@ class MqttLoad:
 
     def __init__(self, port: int, qos: int) -> None:
         self._qos = qos
-        self._reader = connected(port, "reader", TOPIC.decode(), qos)
-        self._writer = connected(port, "writer")
+        self._reader = connected(port, f"reader-{qos}", TOPIC.decode(), qos)
+        self._writer = connected(port, f"writer-{qos}")
         packets = [mqtt.publish(TOPIC, BODY, each * qos, b"") for each in range(1, WINDOW + 1)]
         self._size = len(packets[0])
         self._block = b"".join(packets)

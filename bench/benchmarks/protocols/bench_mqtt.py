@@ -61,23 +61,27 @@ def minibroker(closing: ExitStack, directory: Path) -> tuple[Any, int]:
     return started(closing, SERVERS.MiniBrokerServer(directory, *options)), port
 
 
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
+    """Start the three servers, and yield their MQTT ports by name."""
+    require_rabbitmq()
+    directory = tmp_path_factory.mktemp("mqtt")
+    with ExitStack() as stack:
+        _, port = minibroker(stack, directory / "ours")
+        mosquitto = started(stack, Mosquitto(directory / "mosquitto"))
+        rabbitmq = started(stack, SERVERS.RabbitMQWithMQTT(directory / "rabbitmq"))
+        yield {
+            "MiniBroker": port,
+            "Mosquitto": mosquitto.port,
+            "RabbitMQ's plugin": rabbitmq.mqtt_port,
+        }
+
+
 @pytest.mark.parametrize("qos", [0, 1])
 def bench_mqtt(
-    closing: ExitStack, run_race: RunRace, sized: Sized, tmp_path: Path, qos: int
+    ports: dict[str, int], closing: ExitStack, run_race: RunRace, sized: Sized, qos: int
 ) -> None:
-    require_rabbitmq()
     number = sized(MESSAGES)
-    directories = {name: tmp_path / name for name in ("ours", "mosquitto", "rabbitmq")}
-    for each in directories.values():
-        each.mkdir()
-    _, port = minibroker(closing, directories["ours"])
-    ports = {
-        "MiniBroker": port,
-        "Mosquitto": started(closing, Mosquitto(directories["mosquitto"])).port,
-        "RabbitMQ's plugin": started(
-            closing, SERVERS.RabbitMQWithMQTT(directories["rabbitmq"])
-        ).mqtt_port,
-    }
     contenders = []
     for name, its_port in ports.items():
         line = MqttLoad(its_port, qos)
