@@ -7,7 +7,16 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client import Connection, Consumer, Exchange, Producer, Queue, RpcClient, Worker, aio
+from minibroker_client import (
+    Connection,
+    Consumer,
+    Exchange,
+    Producer,
+    Queue,
+    RpcClient,
+    Worker,
+    aio,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
