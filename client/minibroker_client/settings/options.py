@@ -209,7 +209,7 @@ IGNORED_KOMBU_OPTIONS = (
     *(Option(f"sts_{name}", "sqs",
            "configure the role in boto3's own settings (`AWS_PROFILE`) instead")
       for name in ("role_arn", "token_timeout", "token_buffer_time")),
-    Option("ttl", "mongodb", "use the queue argument `x-expires` or `x-message-ttl` instead"),
+    Option("ttl", "mongodb", "use the queue argument `x-message-ttl` instead"),
     Option("capped_queue_size", "mongodb", _FANOUT_COPIES),
     Option("broadcast_collection", "mongodb", _FANOUT_COPIES),
     Option("queues_collection", "mongodb", "use `prefix` to name the collections instead"),
