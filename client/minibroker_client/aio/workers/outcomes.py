@@ -91,7 +91,7 @@ class Outcome:
             handler.delay_queue(delay), self._origin | summary | {RETRY_COUNT: attempt}
         )
         logger.warning(
-            "attempt %d of %d failed for a message from %r, retrying in %g s: %s(%r)",
+            "attempt %d of %d failed for a message from %r, retrying in %g s: %s %r",
             attempt, handler.retries + 1, handler.queue, delay / 1000, *summary.values(),
         )  # fmt: skip
 
