@@ -129,11 +129,12 @@ def prepared(suite: Suite) -> tuple[Path, str]:
         shutil.rmtree(place, ignore_errors=True)
         place.mkdir(parents=True)
         _unpack(suite, place)
-        _call(sys.executable, "-m", "venv", place / "venv")
-        pip = ["-m", "pip", "--disable-pip-version-check", "install", "--quiet"]
-        _call(python, *pip, "pytest", place / "source", *suite.requirements)
+        # Installing pip into each environment would take seconds, so ours manages all of them.
+        _call(sys.executable, "-m", "venv", "--without-pip", place / "venv")
+        pip = [sys.executable, "-m", "pip", "--python", python, "--disable-pip-version-check"]
+        _call(*pip, "install", "--quiet", "pytest", place / "source", *suite.requirements)
         if suite.moved:  # what still imports it is to fail
-            _call(python, "-m", "pip", "uninstall", "--quiet", "--yes", "kombu", "amqp")
+            _call(*pip, "uninstall", "--quiet", "--yes", "kombu", "amqp")
         (place / "done").touch()
     return place / "source", str(python)
 
