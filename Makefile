@@ -35,8 +35,10 @@ help:  ## List the targets
 run: $(VENV)/run.stamp  ## Start a broker on port 5672, with the web UI on port 15672
 	@$(PY) -m minibroker serve
 
+# Unused plugins and the faulthandler timer slow down every test. The watchdog reports hung tests.
 test: $(VENV)/test.stamp  ## Run the quick tests, which need only Python packages
-	$(PYTEST) -n $$($(PY) -c "import os; print(os.cpu_count() + 3)") -m "not integration"
+	$(PYTEST) -n $$($(PY) -c "import os; print(os.cpu_count() + 3)") --dist worksteal \
+		-m "not integration" -p no:anyio -p no:rerunfailures -o faulthandler_timeout=0
 
 integration: $(VENV)/bench.stamp  ## Run the tests that use real clients, real servers or killed processes, and smoke-test the benchmarks
 	$(PYTEST) -n $$($(PY) -c "import os; print(2 * os.cpu_count())") --dist worksteal \
