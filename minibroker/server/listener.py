@@ -29,6 +29,7 @@ from .amqp import AMQPConnection
 from .event_log import log_event
 from .native import NativeConnection
 from .pacing import Pacer
+from .port_reservations import PortReservations
 from .protocol import GREETING, ServerConnection
 from .sasl import Peer
 from .served_broker import ServedBroker
@@ -139,6 +140,7 @@ class Server:
         self._accept_outage = new_accept_outage(self.loop.time)
         self._pending_logins = PendingLogins(self.loop.time)
         self._endpoints: list[tuple[Any, socket.AddressFamily, ssl.SSLContext | None, bool]] = []
+        self._reserved_ports = PortReservations()
         self._listeners: list[Listener] = []
         self._dirty: list[_Socket] = []
         self._closing = False
@@ -254,16 +256,20 @@ class Server:
     def abort_all(self) -> None:
         """Stop listening and abort all connections without notice.
 
-        `listen_again` reopens the ports.
+        The ports stay reserved until `listen_again` reopens them, or until the server closes.
         """
         for server in self._servers:
             server.close()
         self._servers.clear()
+        if not (self._closing or self._reserved_ports.sockets):
+            for address, family, *_ in self._endpoints:
+                self._reserved_ports.add(address, family)
         for each in list(self.connections):
             each.transport.abort()
 
     async def listen_again(self) -> None:
         """Listen on the previous addresses again after `abort_all`. Raises `OSError`."""
+        self._reserved_ports.close()
         for address, family, tls, mqtt in [] if self._servers else self._endpoints:
             await self._accept(listen_at(address, family), tls, mqtt)
 
@@ -327,6 +333,7 @@ class Server:
         self._closing = True
         for server in self._servers:
             server.close()
+        self._reserved_ports.close()
         self._remove_paths()
         self.broker.remove_close_callback(self.close_soon)
         for listener in self._listeners:
@@ -386,6 +393,7 @@ class Server:
         """Release the parent's sockets in a forked child. See `forks.ForkAware`."""
         self._closing = True
         listening = [sock for server in self._servers for sock in server.sockets]
+        self._reserved_ports.close()
         clients = [each.transport.get_extra_info("socket") for each in self.connections]
         # uvloop returns None for a closed socket.
         release_in_child(sock.fileno() for sock in (*listening, *clients) if sock is not None)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import socket
 import threading
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
@@ -31,7 +30,7 @@ from .faults.case import DEFAULT_REPLY_TEXT
 from .faults.faults import RefusingUsers
 from .faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
 from .faults.faulty_socket import FaultySocket
-from .faults.kill import kill, release_ports, restart
+from .faults.kill import kill, restart
 from .faults.trigger import UnusedFault, describe_unused
 from .kit_vhost import TestVHost, VHostInspector
 from .lint.rules import missing_plugin, plugin_advice
@@ -152,8 +151,6 @@ class TestBroker(Broker, VHostInspector):
         self.message_history = self.recorder
         self.lifecycle_lock = threading.RLock()
         """Held while the broker is being killed or restarted, or its server is starting."""
-        self.reserved_ports: list[socket.socket] = []
-        """The sockets that reserve the servers' ports while the broker is killed."""
         self.faults = Faults(self)
         """The broker's fault injection interface and fault history."""
         self.model.users = RefusingUsers(self.faults.refuses_login)
@@ -483,7 +480,6 @@ class TestBroker(Broker, VHostInspector):
         for server in self.hosted:
             server.close(CLOSE_TIMEOUT)
         close_loops(CLOSE_TIMEOUT)
-        release_ports(self)
         unused = self.faults.take_unused()
         super().close()
         self.report_unused(unused)

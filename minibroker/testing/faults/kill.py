@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ...common.unix_sockets import AF_UNIX
 from ...errors import ConnectionForced
-from ...server import HostedServer, Server
+from ...server import HostedServer
 from ...storage.commit import DurabilityOptions
 from ..snapshots import after_restart, apply, take
 from ..watching.recorder import recording_net_changes
@@ -35,7 +33,7 @@ def check_kill(broker: TestBroker, keep: bool) -> None:
 
 
 def kill(broker: TestBroker, keep: bool) -> None:
-    """Kill a broker, wait until its servers have dropped their clients, and reserve its ports."""
+    """Kill a broker, and wait until its servers have dropped their clients."""
     check_kill(broker, keep)
     broker.settler.read_pending()
     kill_nowait(broker, keep)
@@ -43,7 +41,6 @@ def kill(broker: TestBroker, keep: bool) -> None:
         with suppress(RuntimeError):  # the server is closed
             while server.call_in_loop(lambda asked: bool(asked.connections), SERVER_REPLY_TIMEOUT):
                 pass  # a transport reports its closure one loop iteration later
-            broker.reserved_ports += server.call_in_loop(_reserve_ports, SERVER_REPLY_TIMEOUT)
     if broker.log_needs_reopen:
         _reopen(broker)
 
@@ -77,7 +74,6 @@ def kill_nowait(broker: TestBroker, keep: bool) -> None:
 def restart(broker: TestBroker) -> None:
     """Restart a broker on the same ports, killing it first if it is running."""
     kill(broker, keep=True)
-    release_ports(broker)
     broker.faults.clients.down = False
     try:
         for hosted in list(broker.hosted):
@@ -110,26 +106,3 @@ def _reopen(broker: TestBroker) -> None:
         model.add_vhost("/")
         broker._open(broker.data, DURABILITY)
         broker.log_needs_reopen = False
-
-
-def _reserve_ports(server: Server) -> list[socket.socket]:
-    """Bind non-listening sockets to a server's ports, and return them.
-
-    Connections are then refused, and no other program can take a port before the restart.
-    """
-    reserved: list[socket.socket] = []
-    for address, family, *_ in server._endpoints:
-        if family != AF_UNIX:
-            sock = socket.socket(family, socket.SOCK_STREAM)
-            reserved.append(sock)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            with suppress(OSError):  # another socket already took the port
-                sock.bind(address)
-    return reserved
-
-
-def release_ports(broker: TestBroker) -> None:
-    """Close the sockets that reserve a killed broker's ports."""
-    kept, broker.reserved_ports = broker.reserved_ports, []
-    for each in kept:
-        each.close()

@@ -20,6 +20,7 @@ from minibroker.model.channel import Channel
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
 from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
+from minibroker.testing.faults.kill import kill_nowait
 from minibroker_client import Connection as Client
 
 from ...support.platforms import address_in_use, requires
@@ -111,6 +112,14 @@ def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None
         other.bind(("127.0.0.1", port))
     with socket.socket() as other, pytest.raises(ConnectionRefusedError):
         other.connect(("127.0.0.1", port))
+
+
+def test_port_is_reserved_as_soon_as_the_server_stops_listening(broker):
+    port = urlsplit(broker.url).port
+    kill_nowait(broker, keep=True)  # as a fault does
+    broker.hosted[0].call_in_loop(lambda _: None)
+    with socket.socket() as other, pytest.raises(OSError, match=re.escape(address_in_use())):
+        other.bind(("127.0.0.1", port))
 
 
 def test_broker_stays_killed_if_its_port_is_taken(broker: TestBroker) -> None:
