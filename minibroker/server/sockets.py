@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from ..common.unix_sockets import AF_UNIX, unix_socket
+from .port_reservations import reserve_automatic_port
 
 BACKLOG = 4096
 """The `listen` backlog: connections that may wait to be accepted."""
@@ -67,10 +68,11 @@ def listen_on_host(host: str, port: int) -> list[socket.socket]:
 
 def _listen_everywhere(host: str, port: int) -> list[socket.socket]:
     sockets: list[socket.socket] = []
+    is_automatic = not port
     try:
         for family, address in _addresses(host):
             try:
-                sock = _listen(family, address, port)
+                sock = _listen(family, address, port, is_automatic)
             except OSError as error:
                 if sockets and error.errno in FAMILY_UNAVAILABLE:
                     continue
@@ -93,7 +95,7 @@ def _addresses(host: str) -> list[tuple[int, str]]:
     return list(dict.fromkeys((each[0], str(each[4][0])) for each in found))
 
 
-def _listen(family: int, address: str, port: int) -> socket.socket:
+def _listen(family: int, address: str, port: int, is_automatic: bool) -> socket.socket:
     # asyncio sets TCP_NODELAY only on sockets created with an explicit protocol. Without it, a
     # second small write waits 40 ms for the client's delayed ACK.
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
@@ -104,6 +106,8 @@ def _listen(family: int, address: str, port: int) -> socket.socket:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         sock.bind((address, port))
+        if is_automatic:
+            reserve_automatic_port(sock)
         sock.listen(BACKLOG)
     except OSError:
         sock.close()
@@ -115,7 +119,7 @@ def listen_at(address: Any, family: socket.AddressFamily) -> socket.socket:
     """Return a listening socket for an address from `getsockname`. Raises `OSError`."""
     if family == AF_UNIX:
         return listen_on_unix_socket(address)
-    return _listen(family, *address[:2])
+    return _listen(family, address[0], address[1], is_automatic=False)
 
 
 def listen_on_unix_socket(path: str) -> socket.socket:

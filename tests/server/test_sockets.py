@@ -90,11 +90,11 @@ class Refusing:
         self.number, self.failures, self.family = number, failures, family
         self.original = sockets._listen
 
-    def __call__(self, family: int, address: str, port: int) -> socket.socket:
+    def __call__(self, family, *arguments):
         if family == self.family and self.failures:
             self.failures -= 1
             raise OSError(self.number, "refused")
-        return self.original(family, address, port)
+        return self.original(family, *arguments)
 
 
 def test_another_free_port_is_tried_when_one_is_not_free_everywhere(

@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 from ...broker.broker import Broker
 from ...errors import LogError, LogLocked, MiniBrokerError
+from ...server.port_reservations import reserving_automatic_ports
 from ...server.settings import OPTIONS, OptionError
 from ...shared import take_over
 from ...shared.files import create_file
@@ -81,20 +82,24 @@ class ManagedNode:
     async def running(self) -> AsyncIterator[None]:
         """Open the broker's ports, and accept the tools until the context exits."""
         self._endpoint = Endpoint(self._directory.path, self._perform, self._running_broker)
-        try:
-            # A tool may be called as soon as the AMQP port is open. It then waits for this lock.
-            async with self._busy:
-                try:
-                    await self._endpoint.open()
-                except OSError as error:
-                    raise self._unusable(error) from None
-                await self._process.listen()
-                await self._plugins.start()
-                self._remember_ports()
-            yield
-        finally:
-            self._endpoint.close()
-            await self._busy.acquire()  # finish the current operation, and begin no other
+        with reserving_automatic_ports():  # `start_app` must find them free after `stop_app`
+            try:
+                await self._start()
+                yield
+            finally:
+                self._endpoint.close()
+                await self._busy.acquire()  # finish the current operation, and begin no other
+
+    async def _start(self) -> None:
+        # A tool may be called as soon as the AMQP port is open. It then waits for this lock.
+        async with self._busy:
+            try:
+                await self._endpoint.open()
+            except OSError as error:
+                raise self._unusable(error) from None
+            await self._process.listen()
+            await self._plugins.start()
+            self._remember_ports()
 
     def _unusable(self, error: OSError) -> OptionError:
         ctl_dir = self._process.values["ctl-dir"]

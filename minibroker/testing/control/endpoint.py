@@ -25,6 +25,7 @@ from urllib.parse import SplitResult, parse_qsl, urlsplit
 from ...common.descriptors import max_open_files
 from ...common.failures import FailureLog
 from ...common.json_size import parse_json
+from ...server.port_reservations import reserve_automatic_port
 from ...wire.as_json import to_readable_json
 
 POLL_INTERVAL = 0.05
@@ -109,7 +110,10 @@ class Endpoint(ThreadingHTTPServer):
 
     def server_bind(self) -> None:
         """Bind the socket, skipping `HTTPServer`'s host name lookup, which can take seconds."""
+        is_automatic = not self.server_address[1]
         socketserver.TCPServer.server_bind(self)
+        if is_automatic:
+            reserve_automatic_port(self.socket)
         self.server_name, self.server_port = "localhost", self.server_address[1]
 
     def get_request(self) -> tuple[socket.socket, object]:

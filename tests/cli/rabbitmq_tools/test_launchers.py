@@ -16,6 +16,7 @@ from minibroker.cli.rabbitmq_tools.errors import NodeDown
 from minibroker.cli.rabbitmq_tools.nodes import NodeDirectory
 
 from ...support.platforms import WINDOWS, requires
+from ...support.ports import reserving
 from ..served import Client
 
 pytestmark = pytest.mark.integration
@@ -103,9 +104,11 @@ def test_a_running_node_is_used_and_comes_back_with_its_options(tools, parent):
     with child(path_of(tools, "rabbitmq-server")) as server:
         assert server.stdout.readline() == "Server startup complete\n"
         assert status(tools)["pid"] == served.process.pid
-        tools.ok("shutdown")
-        assert server.wait(100) == 0
-    assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
+        tools.ok("stop_app")
+        with reserving(*before.values()):
+            tools.ok("shutdown")
+            assert server.wait(100) == 0
+            assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
     assert tools.ports() == before
     tools.ok("authenticate_user app secret", "stop")
 

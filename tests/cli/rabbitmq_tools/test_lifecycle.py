@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import json
 import socket
+from urllib.parse import urlsplit
 
 import pika
 import pytest
 
+from minibroker.server.port_reservations import CAN_LISTEN_ON_RESERVED_PORT
+
+from ...support.ports import reserving
 from ..served import Client, code_of
 
 STORAGE = {"memory": [], "data": ["--data"], "test": ["--test"], "test data": ["--test", "--data"]}
@@ -59,8 +64,10 @@ def test_a_restart_keeps_what_is_durable_and_a_reset_keeps_nothing(tools, option
     assert tools.rows("list_queues") == tools.rows("list_policies") == []
     assert tools.rows("list_users") == ["guest\t[administrator]"]
 
-    tools.ok("stop")
-    assert all(is_free(port) for port in before.values())
+    tools.ok("stop_app")
+    with reserving(*before.values()):
+        tools.ok("start_app", "stop")
+        assert all(is_free(port) for port in before.values())
     log = served.ended()
     assert served.process.returncode == 0
     assert "Traceback" not in log
@@ -94,6 +101,23 @@ def test_start_app_can_be_repeated_after_a_port_was_taken(tools):
     assert (result.status, str(port) in result.err) == (69, True)
     assert is_free(served.port)
     tools.ok("start_app", "list_policies -p kept")
+
+
+@pytest.mark.skipif(not CAN_LISTEN_ON_RESERVED_PORT, reason="only Linux reserves these ports")
+def test_automatic_ports_stay_reserved_while_the_application_is_stopped(tools, tmp_path):
+    ready = tmp_path / "ready.json"
+    tools.serve("--test", "--control", "0", "--ready-file", str(ready))
+    tools.ok("plugins enable rabbitmq_mqtt")
+    ports = tools.ports() | {"control": urlsplit(json.loads(ready.read_text())["control"]).port}
+    assert len(set(ports.values())) == 5
+    for _ in range(2):
+        tools.ok("stop_app")
+        for port in ports.values():
+            with socket.socket() as other, pytest.raises(OSError, match="in use"):
+                other.bind(("127.0.0.1", port))
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.1", port))
+        tools.ok("start_app")
 
 
 def test_a_stopped_application_exits_on_a_signal(tools):

@@ -14,6 +14,7 @@ from minibroker.cli import make_parser
 from minibroker.cli.remote import tail
 from minibroker.cli.remote.completion import candidates
 from minibroker.management import serve
+from minibroker.server.port_reservations import reserving_automatic_ports
 
 from .conftest import Command
 
@@ -137,10 +138,10 @@ def test_tail_continues_after_a_restart(broker, capsys, between_polls):
         with to.connect() as connection:
             connection.channel().publish("", "jobs", body)
 
-    server = serve(broker, "127.0.0.1", 0)
-    port = int(server.url.rpartition(":")[2])
     publish(broker, b"before")
-    with Broker(history=10) as second:
+    with reserving_automatic_ports(), Broker(history=10) as second:
+        server = serve(broker, "127.0.0.1", 0)
+        port = int(server.url.rpartition(":")[2])
         publish(second, b"after")
         between_polls(server.close, lambda: None, lambda: serve(second, "127.0.0.1", port))
         command = Command(server.url, capsys)

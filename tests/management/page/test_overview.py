@@ -6,6 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from minibroker.server.port_reservations import reserving_automatic_ports
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -152,6 +154,7 @@ def test_names_are_never_markup(opened: Callable[..., Any], url: str, channel: A
     assert page.locator("main img").count() == 0
 
 
+@reserving_automatic_ports()
 def test_an_unreachable_broker_is_reported_and_the_ui_reconnects(
     opened: Callable[..., Any], broker: Broker
 ) -> None:
