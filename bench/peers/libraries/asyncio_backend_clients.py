@@ -102,12 +102,17 @@ class NatsPy:
             name=self._queue, subjects=[self._queue], retention=retention
         )  # fmt: skip
         self._pull = await self._stream.pull_subscribe(self._queue, "c")
+        self._idle_subscriptions: list[Any] = []
 
     async def publish(self) -> None:
         await self._stream.publish(self._queue, BODY)
 
     async def get(self) -> None:
-        [message] = await self._pull.fetch(1, timeout=RECEIVE_TIMEOUT)
+        # Concurrent fetches on one subscription share an inbox, and one of them can time out.
+        idle = self._idle_subscriptions
+        pull = idle.pop() if idle else await self._stream.pull_subscribe_bind("c", self._queue)
+        [message] = await pull.fetch(1, timeout=RECEIVE_TIMEOUT)
+        idle.append(pull)
         await message.ack()
 
     async def consume(self, number: int) -> None:
