@@ -229,7 +229,10 @@ def bench_setting_up_and_tearing_down(
         rabbitmq.ctl("list_queues", "name")
 
     ours = Contender("MiniBroker", with_a_broker, brokers)
-    fresh = Contender("RabbitMQ, new virtual host", with_a_virtual_host, hosts)
+    # RabbitMQ closes the idle API connection while rabbitmqctl runs, so each turn opens a new one.
+    fresh = Contender(
+        "RabbitMQ, new virtual host", with_a_virtual_host, hosts, prepare=rabbitmq.vhosts.close
+    )
     cleared = Contender("RabbitMQ, listing with rabbitmqctl", with_the_command, 1)
     race = Race("test setup and teardown", ours, (fresh, None), (cleared, None))
     run_race(race, rounds=5)

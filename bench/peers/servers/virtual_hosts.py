@@ -42,5 +42,5 @@ class VirtualHosts:
             raise RuntimeError(f"{method} of virtual host {name!r}: {answer.status} {body!r}")
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connection. The next request opens a new one."""
         self._connection.close()
