@@ -162,6 +162,16 @@ class AmqpLoad:
         self.receive(number)
         thread.join()
 
+    def transfer_alternating(self, other: AmqpLoad, number: int) -> None:
+        """Transfer `number` messages per queue, publishing to this queue and `other`'s in turn."""
+        frames = (self._one + other._one) * number
+        threads = [threading.Thread(target=load.receive, args=(number,)) for load in (self, other)]
+        for thread in threads:
+            thread.start()
+        self.publisher.socket.sendall(frames)
+        for thread in threads:
+            thread.join()
+
     def close(self) -> None:
         """Delete the queue, and close both connections."""
         self.consumer.close()

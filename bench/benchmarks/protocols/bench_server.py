@@ -89,6 +89,25 @@ def bench_transient(
     run_race(Race(f"transient, {how}, {loop}", ours, *peers), ROUNDS)
 
 
+@pytest.mark.parametrize("loop", LOOPS)
+def bench_transient_to_two_queues(
+    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str
+) -> None:
+    """Measure the history's cost when it cannot record consecutive messages in bulk."""
+    number = sized(MESSAGES // 2)
+
+    def contender(name: str, *, history: bool) -> Contender:
+        port = brokers.minibroker(loop, history=history).port
+        first, second = lines(port, no_ack=True), lines(port, no_ack=True)
+        first.consume()
+        second.consume()
+        return Contender(name, lambda: first.transfer_alternating(second, number), 2 * number)
+
+    ours = contender("MiniBroker", history=True)
+    plain = contender("MiniBroker, --history 0", history=False)
+    run_race(Race(f"transient, auto-ack, two queues, {loop}", ours, (plain, None)), ROUNDS)
+
+
 def bench_history_search(
     benchmark: BenchmarkFixture, brokers: Brokers, lines: LoadFactory, sized: Sized, report: Report
 ) -> None:
