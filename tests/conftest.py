@@ -49,9 +49,9 @@ INTEGRATION = {
 }
 """Folders whose tests need other servers, a browser, or third-party clients."""
 FULL = os.environ.get("MINIBROKER_FULL") == "1"
-"""Whether to take the hours that a release may take."""
+"""Whether to run the exhaustive variants, which take hours, as before a release."""
 OTHERS = {"rabbitmq", *(server.kind for server in SERVERS)}
-"""The servers of others, as parameters of tests name them."""
+"""The parameter values that select a third-party server."""
 
 # No deadline and no complaint about slow examples: a busy machine must not fail a test.
 _ANY_MACHINE = settings(
@@ -71,10 +71,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     if settings.get_current_profile_name() != "thorough":
-        # It also draws constants of the modules that are imported by then, which depends on the
-        # tests that this process has had before.
+        # Hypothesis also draws constants from the modules imported so far, which would make its
+        # examples depend on the tests that ran earlier in this process.
         providers._get_local_constants = lambda: providers._local_constants
-    if hasattr(config, "workerinput"):  # a process of pytest-xdist
+    if hasattr(config, "workerinput"):  # a pytest-xdist worker
         config.pluginmanager.register(load_balancing)
         if sys.platform != "win32":  # the watchdog requires signals and `select` on a pipe
             Watch.current = Watch()
@@ -82,7 +82,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """`make test` does not import the clients either: that takes seconds."""
+    """Skip the integration folders in `make test`, because importing them takes seconds."""
     is_left_out = collection_path in INTEGRATION and config.option.markexpr == "not integration"
     return is_left_out or None
 
@@ -92,10 +92,10 @@ def _is_below_integration(path: Path) -> bool:
     return not INTEGRATION.isdisjoint(path.parents)
 
 
-@pytest.hookimpl(tryfirst=True)  # before -m chooses
+@pytest.hookimpl(tryfirst=True)  # before -m selects tests
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     part, parts = map(int, config.option.part.split("/"))
-    # By name: a test is in the same part whatever else there is.
+    # Partition by name, so that a test stays in its part when other tests are added.
     items[:] = [item for item in items if crc32(item.nodeid.encode()) % parts == part - 1]
     for item in items:
         if (
@@ -108,13 +108,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 @pytest.fixture(scope="session")
 def other_programs() -> None:
-    """What a fixture asks for that starts a server of others."""
+    """Mark a test as `integration`. Fixtures that start a third-party server request this one."""
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Tests and their modules live to the end. To look for garbage among them takes as long as to
-    collect them, and half a second in each test that collects garbage: so it is never done.
+    """Exempt the collected tests and their modules from garbage collection.
+
+    They live until the end of the run. Scanning them would double the collection time, and add
+    half a second to each test that calls `gc.collect`.
     """
     gc.disable()
     try:
@@ -125,7 +127,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 def _words(item: pytest.Item) -> set[str]:
-    """The strings that a test is parametrized with."""
+    """Return the strings that a test is parametrized with."""
     call = getattr(item, "callspec", None)
     return set() if call is None else {v for v in call.params.values() if isinstance(v, str)}
 
@@ -134,8 +136,9 @@ def _words(item: pytest.Item) -> set[str]:
     params=[pytest.param(1 if FULL else 5, marks=pytest.mark.integration, id="more"), 17]
 )
 def every(request: pytest.FixtureRequest) -> int:
-    """Of the points that a test goes through it takes every 17th for `make test`, every 5th for
-    `make integration`, and each one with MINIBROKER_FULL=1: `points[::every]`.
+    """Return the step for sampling a long list of cases, as in `points[::every]`.
+
+    The step is 17 in `make test`, 5 in `make integration`, and 1 there with MINIBROKER_FULL=1.
     """
     step: int = request.param
     return step
@@ -143,8 +146,9 @@ def every(request: pytest.FixtureRequest) -> int:
 
 @pytest.fixture(scope="module")
 def leaves_sockets() -> Iterator[None]:
-    """For tests of libraries that leave sockets to the collector: they are collected here, where
-    nobody minds, and not during a test that fails for a warning.
+    """Collect the sockets that a third-party library leaves open, after the module's tests.
+
+    Otherwise their `ResourceWarning` would fail a later, unrelated test.
     """
     yield
     with warnings.catch_warnings():
@@ -154,7 +158,7 @@ def leaves_sockets() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _root_logger_as_it_was() -> Iterator[None]:
-    """A worker of Celery sets its level and its handlers, and leaves them so."""
+    """Restore the root logger's level and handlers, which a Celery worker changes."""
     root = logging.getLogger()
     level, handlers = root.level, list(root.handlers)
     yield
@@ -164,7 +168,7 @@ def _root_logger_as_it_was() -> Iterator[None]:
 
 
 def _wanted(session: pytest.Session) -> set[object]:
-    """The kinds of servers that the collected tests are parametrized with."""
+    """Return the kinds of servers that the collected tests are parametrized with."""
     return {word for item in session.items for word in _words(item) if word in KINDS}
 
 
@@ -172,9 +176,10 @@ def _wanted(session: pytest.Session) -> set[object]:
 def amqp_servers(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[[str], AmqpServer]]:
-    """`amqp_servers("rabbitmq")`: a server that all tests share, ready. It skips without one.
+    """Yield a function that returns the shared server of a kind, such as `"rabbitmq"`.
 
-    RabbitMQ takes long to start: it begins at once, while the tests of MiniBroker run.
+    The function skips the test if that server is not installed. RabbitMQ is slow to start, so it
+    starts in the background while the MiniBroker tests run.
     """
     servers: dict[str, AmqpServer] = {}
     wanted = _wanted(request.session)
@@ -203,13 +208,13 @@ def amqp_servers(
 def amqp_server(
     request: pytest.FixtureRequest, amqp_servers: Callable[[str], AmqpServer]
 ) -> AmqpServer:
-    """A server that all tests share, of each kind: end only what the test itself started on it."""
+    """Return each kind of shared server. A test must close only its own connections on it."""
     return amqp_servers(request.param)
 
 
 @pytest.fixture
 def name(request: pytest.FixtureRequest) -> Callable[[str], str]:
-    """`name("jobs")`: a name for a queue or an exchange that no other test or run uses."""
+    """Return a function that makes a queue or exchange name unique to this test and run."""
     test = re.sub(r"\W+", "-", request.node.name)[:60]
     run = uuid.uuid4().hex[:8]
 
