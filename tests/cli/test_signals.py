@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import sys
 from types import FrameType
 from typing import Any, NoReturn
 
@@ -12,6 +11,7 @@ import pytest
 
 from minibroker.cli.processes import StopFlag, on_signal, remove_signal_handler
 
+from ..support.tracing import run_traced
 from .served import PATIENCE
 
 
@@ -56,12 +56,9 @@ def test_a_signal_at_any_line_of_the_wait_ends_it(line: int) -> None:
         return trace
 
     before = signal.signal(signal.SIGTERM, lambda *_: stopping.set())
-    traced = sys.gettrace()
-    sys.settrace(trace)
     try:
-        assert stopping.wait(PATIENCE)
+        assert run_traced(trace, stopping.wait, PATIENCE)
     finally:
-        sys.settrace(traced)
         signal.signal(signal.SIGTERM, before)
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import gc
-import sys
 import tracemalloc
 from collections.abc import Callable
 from typing import NamedTuple
+
+from ..support.tracing import run_profiled
 
 
 class Cost(NamedTuple):
@@ -30,15 +30,10 @@ def cost_of(function: Callable[..., object], *arguments: object) -> Cost:
         if steps == 256:
             blocks, steps = blocks + 1, 0
 
-    before = sys.getprofile()
-    gc.disable()  # finalizers of other tests' garbage would be counted
     tracemalloc.start()
-    sys.setprofile(count)
     try:
-        function(*arguments)
+        run_profiled(count, function, *arguments)
     finally:
-        sys.setprofile(before)
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
-        gc.enable()
     return Cost(256 * blocks + steps, peak)

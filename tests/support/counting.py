@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import gc
-import sys
 from typing import TYPE_CHECKING, Any
+
+from .tracing import run_profiled, run_traced
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -16,26 +16,19 @@ __all__ = ["calls", "lines", "stop_periodic_compaction"]
 
 
 def calls(function: Callable[[], None]) -> list[str]:
-    """The names of the Python functions that `function` calls, without its own."""
+    """Return the names of the Python functions that `function` calls."""
     names: list[str] = []
 
     def note(frame: FrameType, event: str, _: object) -> None:
         if event == "call":
             names.append(frame.f_code.co_qualname)
 
-    before = sys.getprofile()
-    gc.disable()  # what other tests left behind may call when it is collected
-    sys.setprofile(note)
-    try:
-        function()
-    finally:
-        sys.setprofile(before)
-        gc.enable()
+    run_profiled(note, function)
     return names[1:]
 
 
 def lines(function: Callable[[], object]) -> int:
-    """The number of lines of Python that `function` executes."""
+    """Return the number of lines of Python that `function` executes."""
     count = 0
 
     def note(_frame: FrameType, event: str, _: object) -> Any:
@@ -43,14 +36,7 @@ def lines(function: Callable[[], object]) -> int:
         count += event == "line"
         return note
 
-    before = sys.gettrace()
-    gc.disable()  # what other tests left behind may run when it is collected
-    sys.settrace(note)
-    try:
-        function()
-    finally:
-        sys.settrace(before)
-        gc.enable()
+    run_traced(note, function)
     return count
 
 

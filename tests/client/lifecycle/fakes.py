@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from itertools import count
 
 from minibroker_client.exceptions import ConnectionLost, NotFound, RecoverableConnectionError
 from minibroker_client.lifecycle.channel import ChannelLifecycle
 from minibroker_client.lifecycle.steps import run
 from minibroker_client.transport.base import Listener
+
+from ...support.tracing import run_traced
 
 
 class FakeChannel:
@@ -135,10 +136,5 @@ def run_interrupted(operation, interruption, step):
             interruption()
         return None if frame.f_code.co_filename == __file__ else trace
 
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        operation()
-    finally:
-        sys.settrace(before)
+    run_traced(trace, operation)
     return interrupted

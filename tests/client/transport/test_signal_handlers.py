@@ -16,6 +16,8 @@ from minibroker_client.protocol.core import ProtocolConnection
 from minibroker_client.transport.base import Address
 from minibroker_client.transport.socket_connection import Sender
 
+from ...support.tracing import run_profiled
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -25,7 +27,7 @@ class Shell:
 
 
 class Sink:
-    """Takes so many bytes at a time, and says that it is full when it is told to."""
+    """Accepts at most `most` bytes per write, and blocks once `room` is used up."""
 
     def __init__(self, most: int = 1 << 30) -> None:
         self.most = most
@@ -85,18 +87,18 @@ def test_discarded_data_is_not_sent() -> None:
 
 @pytest.fixture
 def interrupting() -> Iterator[Callable[[Callable[[], Any]], None]]:
-    """`interrupting(handler)`: what SIGUSR1 does from now on."""
+    """Yield a function that installs a handler for SIGUSR1."""
     old = signal.getsignal(signal.SIGUSR1)
     yield lambda handler: signal.signal(signal.SIGUSR1, lambda *_: handler()) and None
     signal.signal(signal.SIGUSR1, old)
 
 
 class Interrupted(BaseException):
-    """What a handler raises."""
+    """The exception that a handler raises."""
 
 
 class Pipe:
-    """What a socket is to `Sender`: one call of the system, which takes what there is room for."""
+    """A stand-in for a socket: each write is one system call, which may be partial."""
 
     def __init__(self) -> None:
         self._read, write = os.pipe()
@@ -108,7 +110,7 @@ class Pipe:
 
     def empty(self) -> None:
         with suppress(BlockingIOError):
-            while True:  # in one call, for a handler comes here, too
+            while True:  # read and store in one call, because a handler may interrupt
                 self._taken.extend(map(partial(os.read, self._read), (1 << 20,)))
 
     @property
@@ -124,8 +126,14 @@ class Pipe:
             os.close(each)
 
 
+def send_each(output, sending, pipe, frames) -> None:
+    for frame in frames:
+        output.put(frame)
+        pipe.send_all(sending)
+
+
 MOMENTS = "call", "return", "c_return", "c_exception"
-"""What a profiler is told of where Python may run a signal handler."""
+"""The profile events at which Python may run a signal handler."""
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows cannot send itself such a signal")
@@ -157,16 +165,8 @@ def test_a_handler_may_send_or_raise_at_any_point(
                     signal.raise_signal(signal.SIGUSR1)
 
         interrupting(handler)
-        sys.setprofile(watch)
-        try:
-            output.put(first)
-            pipe.send_all(sending)
-            output.put(second)
-            pipe.send_all(sending)
-        except Interrupted:
-            pass
-        finally:
-            sys.setprofile(None)
+        with suppress(Interrupted):
+            run_profiled(watch, send_each, output, sending, pipe, (first, second))
         pipe.send_all(sending)
         pipe.empty()
         pipe.close()
@@ -176,4 +176,4 @@ def test_a_handler_may_send_or_raise_at_any_point(
         assert pipe.taken.count(third) == 1
         rest = pipe.taken.replace(third, b"")
         assert rest in ({b"", first, first + second} if raises else {first + second})
-    pytest.fail("it does not end")
+    pytest.fail("sending has more interruption points than expected")

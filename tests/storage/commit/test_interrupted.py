@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ...broker.restarts import PERSISTENT, Restarts
+from ...support.tracing import run_profiled
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,15 +22,15 @@ if TYPE_CHECKING:
 
 
 class SoftTimeLimitExceeded(Exception):
-    """What a task gets that takes too long."""
+    """The exception that Celery raises in a task that runs too long."""
 
 
 def interrupted_at(
     moment: int, work: Callable[[], object], raised: type[BaseException] = KeyboardInterrupt
 ) -> bool:
-    """Do some work, with a signal at the beginning or end of the n-th call; False: it ended before.
+    """Run `work`, and raise from a signal handler at the given call or return in the storage code.
 
-    Of the modules that take and write a batch alone.
+    Returns `False` if `work` finished before that point.
     """
     left = moment
 
@@ -46,14 +47,11 @@ def interrupted_at(
         raise raised
 
     handler = signal.signal(signal.SIGTERM, handle)
-    before = sys.getprofile()
-    sys.setprofile(look)
     try:
-        work()
+        run_profiled(look, work)
     except raised:
         return True
     finally:
-        sys.setprofile(before)
         signal.signal(signal.SIGTERM, handler)
     return False
 
