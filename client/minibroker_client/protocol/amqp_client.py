@@ -164,11 +164,11 @@ class AMQPChannel(ProtocolChannel):
         if multiple:
             self.settled = tag or self.last_tag
         connection = self.connection
-        data = _pack_ack(METHOD, self.number, 13, ACK, tag, multiple, 0xCE)
+        pieces = (_pack_ack(METHOD, self.number, 13, ACK, tag, multiple, 0xCE),)
         with connection.guard:
             if self.closed:
                 raise self._closed_error()
-            connection.out += (data,)
+            connection.out += pieces
             connection.size += 21
             done = connection.shell.push()
         if not done:

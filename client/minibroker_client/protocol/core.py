@@ -529,9 +529,9 @@ class ProtocolConnection:
     """The protocol-independent part of a client connection.
 
     Output is buffered until the shell takes it. Several threads may add to the buffer while holding
-    the guard. Related updates are made by consecutive statements with no call between them, so that
-    a signal handler that also sends sees either all of them or none. See
-    `socket_connection.Sender`.
+    the guard. Related updates are made by consecutive statements that neither call a function nor
+    create a container, so that a signal handler or finalizer that also sends sees either all of
+    them or none. See `socket_connection.Sender`.
     """
 
     encode: Callable[[int, MethodRecord], bytes]
@@ -600,12 +600,12 @@ class ProtocolConnection:
         waiting: deque[PendingAnswer] | None = None,
     ) -> None:
         """Add a frame to the output buffer and, atomically, its pending reply to `waiting`."""
-        size = len(data)
+        pieces, size = (data,), len(data)
         with self.guard:
             self.flush_batch()
             if pending is not None and waiting is not None:
                 waiting += (pending,)
-            self.out += (data,)
+            self.out += pieces
             self.size += size
 
     def send_heartbeat(self) -> None:

@@ -183,6 +183,7 @@ class NativeChannel(ProtocolChannel):
         """Add a confirm-mode publish to the batch, repeating the route only if it changed."""
         connection, confirms = self.connection, self.confirms
         size, more = len(body) + OVERHEAD, len(item[2]) + len(item[0]) + len(item[1])
+        without_route, with_route = (body,), (item, body)
         if connection.batch and (
             connection.batch_channel != self.number or connection.batch_size + size + more >= BATCH
         ):
@@ -191,10 +192,10 @@ class NativeChannel(ProtocolChannel):
         number = confirms.last = confirms.last + 1
         confirms.outstanding[number] = None
         if connection.batch and connection.batch_item is item:
-            connection.batch += (body,)
+            connection.batch += without_route
         else:
             connection.batch_item, connection.batch_channel = item, self.number
-            connection.batch += (item, body)
+            connection.batch += with_route
             size += more
         connection.batch_size += size
         connection.size += size
@@ -214,13 +215,13 @@ class NativeChannel(ProtocolChannel):
             return
         connection = self.connection
         data = self._ack_prefix + _pack_tags(0xCF, tag, 0xCF, tag)
-        size = len(data)
+        pieces, size = (data,), len(data)
         with connection.guard:
             if self.closed:
                 raise self._closed_error()
             if connection.batch:
                 connection.flush_batch()
-            connection.out += (data,)
+            connection.out += pieces
             connection.size += size
             done = connection.shell.push()
         if not done:
@@ -344,10 +345,11 @@ class NativeConnection(ProtocolConnection):
         """Encode the batched publishes as one frame in `out`."""
         while self.batch:
             batch, size = self.batch, self.batch_size
-            data = frame([PUBLISH, self.batch_channel, batch])
+            pieces = (frame([PUBLISH, self.batch_channel, batch]),)
+            empty: list[Any] = []
             if self.batch is batch and self.batch_size == size:  # no signal handler interfered
-                self.out += (data,)
-                self.batch, self.batch_size = [], 0
+                self.out += pieces
+                self.batch, self.batch_size = empty, 0
 
     def discard_output(self) -> None:
         """Discard all pending output, including batched publishes."""

@@ -15,6 +15,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import starmap
 from typing import Any, cast
 
 from minibroker.common.real_time import monotonic
@@ -90,6 +91,9 @@ class Sender:
     makes a call between checking its state and acting on it. The number of bytes written is stored
     by the same call that writes them. At every moment, each byte is therefore either counted as
     sent or still pending, and the next caller can continue.
+
+    A `__del__` method may send too. Python 3.11 can run one whenever it creates a list or tuple, so
+    those are also created before the state is checked.
     """
 
     __slots__ = ("_chunk", "_output", "_queued_chunks", "_write")
@@ -123,7 +127,8 @@ class Sender:
             if piece is None:
                 continue
             data = piece[0]
-            call, size = map(self._write, (data,)), len(data)
+            # Unlike `map`, `starmap` does not create a tuple of arguments during the call.
+            call, size = starmap(self._write, ((data,),)), len(data)
             try:
                 if self._chunk is piece and piece[-1] is data:
                     piece.extend(call)
@@ -136,18 +141,22 @@ class Sender:
 
     def _next(self) -> list[Any] | None:
         """Select the next chunk to send. Returns `None` if a signal handler interfered."""
-        output = self._output
-        if self._chunk is None and self._queued_chunks:
-            self._chunk, self._queued_chunks = self._queued_chunks[:1], self._queued_chunks[1:]
+        output, queued = self._output, self._queued_chunks
+        if self._chunk is None and queued:
+            first, rest = queued[:1], queued[1:]
+            if self._queued_chunks is queued:
+                self._chunk, self._queued_chunks = first, rest
             return self._chunk
         if output.batch:
             output.flush_batch()
         out, size = output.out, output.size
         pieces = out if len(out) == 1 else output.joined(out, size)
+        first, rest = pieces[:1], pieces[1:]
+        empty: list[bytes | memoryview] = []
         unchanged = output.out is out and output.size == size and not output.batch
         if size and unchanged and self._chunk is None:
-            output.out, output.size = [], 0
-            self._chunk, self._queued_chunks = pieces[:1], pieces[1:]
+            output.out, output.size = empty, 0
+            self._chunk, self._queued_chunks = first, rest
         return self._chunk
 
     def discard(self) -> None:
