@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from minibroker.server.port_reservations import reserving_automatic_ports
 from minibroker_client import Connection, Exchange, Queue, aio, pools
 
 if TYPE_CHECKING:
@@ -105,12 +106,12 @@ def taken(connection: Connection, queue: str, number: int) -> list[Any]:
 
 @pytest.fixture
 def restarting(real_broker: Broker, scheme: str) -> Iterator[Restarting]:
-    with Restarting(real_broker, scheme) as made:
+    with reserving_automatic_ports(), Restarting(real_broker, scheme) as made:
         yield made
 
 
 class Restarting:
-    """A server of the broker, which goes away and comes back at the same port."""
+    """A server that can be restarted on the same port."""
 
     def __init__(self, broker: Broker, scheme: str) -> None:
         self.broker = broker
