@@ -61,7 +61,8 @@ ENVIRONMENT = {
 
 def run(*command: str | Path) -> None:
     """Run a setup command; exit with its status if it fails."""
-    if status := subprocess.call(command, env=ENVIRONMENT):
+    # The host's Python would treat the Windows bytecode path as relative to the checkout.
+    if status := subprocess.call(command, env=ENVIRONMENT if command[0] == "wine" else None):
         sys.exit(status)
 
 
