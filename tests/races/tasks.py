@@ -32,7 +32,8 @@ async def answer_to(channel, key, body) -> str:
 async def publish(channel, keys, name, sent, random):
     for number in range(15):
         key, body = random.choice(keys), b"%d %d" % (name, number)
-        assert await answer_to(channel, key, body) == key
+        answer = await answer_to(channel, key, body)
+        assert answer == key, f"the publish to {key!r} got the answer for {answer!r}"
         sent.update([body] * (key == "a"))
         await asyncio.sleep(random.random() * 0.003)
 

@@ -19,11 +19,13 @@ from minibroker_client.aio.shells import sockets
 from minibroker_client.aio.shells.sockets import Answer, ReadingSwitch
 from minibroker_client.exceptions import (
     ConnectionLost,
+    MessageReturned,
     PublisherBlocked,
     RecoverableConnectionError,
 )
 from minibroker_client.lifecycle.steps import resolve
 from minibroker_client.protocol.shell import PendingAnswer
+from minibroker_client.transport.nonblocking import readable
 
 from ...support.proxy import Proxy, answering
 from ..transport.test_aborting import Stopping
@@ -129,6 +131,32 @@ def test_a_unix_socket(real_broker: Broker, tmp_path: Path, scheme: str) -> None
             url = server.url if scheme == "amqp" else server.native_url
             async with aio.connect(url) as connection:
                 await connection.channel()
+
+    within(test)
+
+
+@pytest.mark.parametrize("first_call", ["read", "write"])
+def test_a_return_that_precedes_the_end_of_the_connection_is_raised(
+    real_broker: Broker, tmp_path: Path, scheme: str, first_call: str
+) -> None:
+    async def test() -> None:
+        path = str(tmp_path / "s")
+        with real_broker.listen(unix=path) as server:
+            connection = await aio.connect(f"{scheme}+unix://{path}")
+            channel = await connection.channel()
+            shell: Any = connection.shell
+            shell.transport.pause_reading()
+            publishing = asyncio.ensure_future(channel.publish("", "nowhere", b"", mandatory=True))
+            while not readable(shell._fd):
+                await asyncio.sleep(0)
+            server.close(0)
+        if first_call == "read":
+            shell.transport.resume_reading()
+        else:  # on a Unix socket, the first write after the close fails
+            shell.transport.write(shell.protocol.heartbeat_frame)
+        with pytest.raises(MessageReturned):
+            await publishing
+        await connection.close()
 
     within(test)
 

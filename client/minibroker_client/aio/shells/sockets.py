@@ -384,8 +384,6 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         self.protocol.receive(bytes(self._buffer[:nbytes]))
         if self.protocol.closed:
             self._flush()
-            if self.protocol.urgent:  # a confirm in the same read must not hide its return
-                self._on_event()
             self._end(None)
             return
         self.protocol.in_doubt = 0
@@ -475,6 +473,8 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         self.protocol.end(error)
         if not is_reported:
             on_lost, self._on_lost = self._on_lost, _ignore
+            if self.protocol.urgent:  # otherwise a returned message would count as confirmed
+                self._on_event()
             while self.protocol.inbox:  # the broker has already deleted these auto-ack deliveries
                 self._resume_dispatch()
             on_lost()
