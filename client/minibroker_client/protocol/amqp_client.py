@@ -134,7 +134,7 @@ class AMQPChannel(ProtocolChannel):
         with connection.guard:
             if self.closed:
                 raise self._closed_error()
-            # No calls between these lines, for signal safety: see `ProtocolConnection`.
+            # No calls or new containers between these lines: see `ProtocolConnection`.
             if confirming:
                 confirms = self.confirms
                 number = confirms.last = confirms.last + 1

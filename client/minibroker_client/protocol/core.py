@@ -529,9 +529,9 @@ class ProtocolConnection:
     """The protocol-independent part of a client connection.
 
     Output is buffered until the shell takes it. Several threads may add to the buffer while holding
-    the guard. Related updates are made by consecutive statements that neither call a function nor
-    create a container, so that a signal handler or finalizer that also sends sees either all of
-    them or none. See `socket_connection.Sender`.
+    the guard. Between related updates, no function is called and no list or tuple is created, so
+    that a signal handler or finalizer that also sends sees either all of them or none. See
+    `socket_connection.Sender`.
     """
 
     encode: Callable[[int, MethodRecord], bytes]

@@ -152,7 +152,7 @@ class NativeChannel(ProtocolChannel):
             else:
                 if connection.batch:
                     connection.flush_batch()
-                # No calls between these lines, for signal safety: see `ProtocolConnection`.
+                # No calls or new containers between these lines: see `ProtocolConnection`.
                 if confirming:
                     number = self.confirms.last = self.confirms.last + 1
                     self.confirms.outstanding[number] = None
@@ -188,7 +188,7 @@ class NativeChannel(ProtocolChannel):
             connection.batch_channel != self.number or connection.batch_size + size + more >= BATCH
         ):
             connection.flush_batch()
-        # No calls between these lines, for signal safety: see `ProtocolConnection`.
+        # No calls or new containers between these lines: see `ProtocolConnection`.
         number = confirms.last = confirms.last + 1
         confirms.outstanding[number] = None
         if connection.batch and connection.batch_item is item:
