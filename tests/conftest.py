@@ -29,11 +29,12 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from .external.servers import SERVERS
-from .interop.needed import missing
-from .interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer, rabbitmq_command
 from .support import load_balancing
 from .support.hanging import Watch
+from .support.servers.backends import SERVERS
+from .support.servers.base import AmqpServer
+from .support.servers.kinds import create_server
+from .support.servers.shared import POOL, shared_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterator
@@ -74,6 +75,7 @@ def pytest_configure(config: pytest.Config) -> None:
         # Hypothesis also draws constants from the modules imported so far, which would make its
         # examples depend on the tests that ran earlier in this process.
         providers._get_local_constants = lambda: providers._local_constants
+    config.pluginmanager.register(POOL)
     if hasattr(config, "workerinput"):  # a pytest-xdist worker
         config.pluginmanager.register(load_balancing)
         if sys.platform != "win32":  # the watchdog requires signals and `select` on a pipe
@@ -167,49 +169,26 @@ def _root_logger_as_it_was() -> Iterator[None]:
     root.handlers[:] = handlers
 
 
-def _wanted(session: pytest.Session) -> set[object]:
-    """Return the kinds of servers that the collected tests are parametrized with."""
-    return {word for item in session.items for word in _words(item) if word in KINDS}
-
-
-@pytest.fixture(scope="session")
-def amqp_servers(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Callable[[str], AmqpServer]]:
-    """Yield a function that returns the shared server of a kind, such as `"rabbitmq"`.
-
-    The function skips the test if that server is not installed. RabbitMQ is slow to start, so it
-    starts in the background while the MiniBroker tests run.
-    """
-    servers: dict[str, AmqpServer] = {}
-    wanted = _wanted(request.session)
-    if "rabbitmq" in wanted and rabbitmq_command().exists():
-        servers["rabbitmq"] = RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"))
-        servers["rabbitmq"].begin()
-    if "minibroker" in wanted:
-        servers["minibroker"] = MiniBrokerServer(tmp_path_factory.mktemp("minibroker"))
-        servers["minibroker"].begin()
-
-    def ready(kind: str) -> AmqpServer:
-        server = servers.get(kind)
-        if server is None:
-            missing(f"RabbitMQ ({rabbitmq_command()})")
-        server.wait()
-        return server
-
-    yield ready
-    for server in servers.values():
+@pytest.fixture(scope="session", autouse=True)
+def _check_shared_broker_log() -> Iterator[None]:
+    yield
+    if server := POOL.started.get("minibroker"):
         server.close()
-    if "minibroker" in servers:
-        assert "Traceback" not in servers["minibroker"].log()
+        assert "Traceback" not in server.log()
 
 
 @pytest.fixture(scope="session", params=KINDS)
-def amqp_server(
-    request: pytest.FixtureRequest, amqp_servers: Callable[[str], AmqpServer]
-) -> AmqpServer:
-    """Return each kind of shared server. A test must close only its own connections on it."""
-    return amqp_servers(request.param)
+def amqp_server(request: pytest.FixtureRequest) -> AmqpServer:
+    """Return the shared MiniBroker or RabbitMQ. Other tests may use it at the same time."""
+    return shared_server(request.param)
+
+
+@pytest.fixture
+def fresh_amqp_server(tmp_path: Path) -> Iterator[AmqpServer]:
+    """Yield a MiniBroker process with a data directory, which the test may stop and restart."""
+    with create_server("minibroker", tmp_path) as server:
+        yield server
+    assert "Traceback" not in server.log()
 
 
 @pytest.fixture

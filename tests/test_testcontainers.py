@@ -17,7 +17,7 @@ from minibroker.cli.remote.api import Api
 from minibroker.testcontainers import RabbitMqContainer, _profile_for
 
 from .cli.served import environment
-from .external.servers import in_venv
+from .support.installed import require_external
 
 integration = pytest.mark.integration
 DEFINITIONS = {
@@ -162,7 +162,7 @@ def test_exec_does_not_run_other_programs_on_the_host():
 def test_the_signatures_and_wait_strategies_are_those_of_testcontainers():
     path = os.pathsep.join([environment()["PYTHONPATH"], sysconfig.get_path("purelib")])
     done = subprocess.run(
-        [in_venv("testcontainers", "bin/python"), "-c", WITH_TESTCONTAINERS],
+        [require_external("testcontainers", "bin/python"), "-c", WITH_TESTCONTAINERS],
         env=environment(PYTHONPATH=path),
         capture_output=True,
         text=True,

@@ -17,7 +17,7 @@ from minibroker.kombu import reset, use
 from ..support.counting import calls, stop_periodic_compaction
 
 CONFIRMS = {"confirm_publish": True}
-PATIENCE = 20
+TIMEOUT = 20
 
 
 @pytest.fixture(params=[minibroker_client, kombu], ids=["client", "kombu"])
@@ -38,7 +38,7 @@ def connection(library, tmp_path):
 
 
 def publish(producer, key="q"):
-    producer.publish(b"1", routing_key=key, delivery_mode=2, timeout=PATIENCE)
+    producer.publish(b"1", routing_key=key, delivery_mode=2, timeout=TIMEOUT)
 
 
 def test_a_confirm_costs_the_same_however_many_deliveries_wait(library, connection):
@@ -69,7 +69,7 @@ def unanswered(connection, monkeypatch):
         def start(key="q"):
             waits.clear()
             publishing = pool.submit(publish, connection.Producer(), key)
-            assert waits.wait(PATIENCE)
+            assert waits.wait(TIMEOUT)
             return publishing, channel
 
         yield start
@@ -79,7 +79,7 @@ def test_a_wait_for_a_confirm_ends_when_another_thread_closes_the_channel(connec
     publishing, _ = unanswered()
     connection.default_channel.close()
     with pytest.raises(Exception, match="closed"):
-        publishing.result(PATIENCE / 2)
+        publishing.result(TIMEOUT / 2)
 
 
 def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
@@ -91,7 +91,7 @@ def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
         with pytest.raises(Exception, match="too late"):
             connection.drain_events(timeout=0)
     with pytest.raises(Exception, match="closed"):
-        publishing.result(PATIENCE / 2)
+        publishing.result(TIMEOUT / 2)
 
 
 def test_multiple_ack_does_not_override_an_earlier_nack(connection, unanswered):
@@ -102,8 +102,8 @@ def test_multiple_ack_does_not_override_an_earlier_nack(connection, unanswered):
         with suppress(TimeoutError):
             while True:
                 connection.drain_events(timeout=0)
-    assert type(first.exception(PATIENCE)).__name__ == "MessageNacked"
-    assert second.exception(PATIENCE) is None
+    assert type(first.exception(TIMEOUT)).__name__ == "MessageNacked"
+    assert second.exception(TIMEOUT) is None
 
 
 def test_outbox_is_an_alias_of_the_delivery_queue():

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
     from minibroker.model.channel import Channel
 
-PATIENCE = 100.0
+TIMEOUT = 100.0
 """Seconds after which something that ought to happen did not."""
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 3}
 
@@ -53,7 +53,7 @@ def threads() -> Iterator[ThreadPoolExecutor]:
 def until(condition: Callable[[], object]) -> None:
     """Return as soon as it holds."""
     look_again = threading.Event()
-    for _ in range(int(PATIENCE * 1000)):
+    for _ in range(int(TIMEOUT * 1000)):
         if condition():
             return
         look_again.wait(0.001)
@@ -62,7 +62,7 @@ def until(condition: Callable[[], object]) -> None:
 
 def entry_of(connection: LocalConnection) -> Entry:
     """The next delivery."""
-    item = connection.drain(PATIENCE)
+    item = connection.drain(TIMEOUT)
     assert isinstance(item, Entry)
     return item
 
@@ -83,7 +83,7 @@ def publish_all(broker: Broker, publisher: int, count: int) -> None:
             channel.publish("", "jobs", b"%d-%d" % (publisher, number))
         tags = []
         for _ in range(count):
-            event = connection.drain(PATIENCE)
+            event = connection.drain(TIMEOUT)
             assert not isinstance(event, Entry)
             tags.append(getattr(event, "tag", None))
         assert tags == list(range(1, count + 1))
@@ -115,13 +115,13 @@ def test_eight_publishers_and_eight_consumers_lose_and_duplicate_nothing(
     connections = [broker.connect() for _ in range(8)]
     workers = [threads.submit(work, connection, done) for connection in connections]
     publishers = [threads.submit(publish_all, broker, number, 400) for number in range(8)]
-    acked = [done.get(timeout=PATIENCE) for _ in range(8 * 400)]
+    acked = [done.get(timeout=TIMEOUT) for _ in range(8 * 400)]
     for publisher in publishers:
-        publisher.result(PATIENCE)
+        publisher.result(TIMEOUT)
     for connection in connections:
         connection.close()
     for worker in workers:
-        worker.result(PATIENCE)
+        worker.result(TIMEOUT)
     assert sorted(acked) == sorted(b"%d-%d" % (p, n) for p in range(8) for n in range(400))
     assert done.empty()
     assert broker.connect().channel().declare_queue("jobs", passive=True) == ("jobs", 0, 0)
@@ -138,7 +138,7 @@ def test_one_publisher_and_one_consumer_in_two_threads_keep_the_order(
     taken = threads.submit(lambda: [body_of(taker) for _ in range(2000)])
     for number in range(2000):
         channel.publish("", "jobs", b"%d" % number)
-    assert taken.result(PATIENCE) == [b"%d" % number for number in range(2000)]
+    assert taken.result(TIMEOUT) == [b"%d" % number for number in range(2000)]
 
 
 # -- waiting
@@ -154,7 +154,7 @@ def test_a_drain_that_waits_is_woken_by_a_delivery(
     waiting = threads.submit(body_of, connection)
     until(lambda: connection.needs_wakeup)
     channel.publish("", "jobs", b"x")
-    assert waiting.result(PATIENCE) == b"x"
+    assert waiting.result(TIMEOUT) == b"x"
 
 
 def test_threads_draining_one_connection_receive_distinct_items(
@@ -168,7 +168,7 @@ def test_threads_draining_one_connection_receive_distinct_items(
     for number in range(4):
         channel.publish("", "jobs", b"%d" % number)
     channel.consume("jobs", no_ack=True)
-    assert sorted(each.result(PATIENCE) for each in waiting) == [b"0", b"1", b"2", b"3"]
+    assert sorted(each.result(TIMEOUT) for each in waiting) == [b"0", b"1", b"2", b"3"]
 
 
 @pytest.mark.parametrize("closes", ["connection", "broker"])
@@ -181,7 +181,7 @@ def test_a_drain_that_waits_ends_when_its_connection_is_closed(
     (connection if closes == "connection" else broker).close()
     for each in waiting:
         with pytest.raises(ConnectionForced, match="the connection is closed"):
-            each.result(PATIENCE)
+            each.result(TIMEOUT)
 
 
 def test_closing_a_channel_disturbs_no_thread_that_drains_the_connection(
@@ -211,7 +211,7 @@ def test_closing_a_channel_disturbs_no_thread_that_drains_the_connection(
         channel.publish("", "jobs", b"%d" % number)
         if number % 10 == 9:
             passing.close()
-    assert taken.result(PATIENCE) == [b"%d" % number for number in range(2000)]
+    assert taken.result(TIMEOUT) == [b"%d" % number for number in range(2000)]
 
 
 # -- memory
@@ -246,7 +246,7 @@ def test_a_publisher_that_waits_for_memory_is_woken_by_an_ack(
     until(lambda: publishers_waiting(broker))
     assert not waiting.done()
     consumer.ack(tag)
-    assert waiting.result(PATIENCE) == 0
+    assert waiting.result(TIMEOUT) == 0
     assert isinstance(consumer.connection.delivery_queue.popleft(), Unblocked)
     assert consumer.connection.delivery_queue.popleft().message.body == b"next"  # type: ignore[union-attr]  # an entry
 
@@ -272,12 +272,12 @@ def test_publisher_blocked_by_memory_wakes_when_its_channel_closes(
     broker, _, _ = full
     connection = broker.connect()
     channel = connection.channel()
-    waiting = threads.submit(channel.publish, "", "jobs", b"next", timeout=PATIENCE)
+    waiting = threads.submit(channel.publish, "", "jobs", b"next", timeout=TIMEOUT)
     until(lambda: publishers_waiting(broker))
     ends = {"broker": broker.close, "connection": connection.close, "channel": channel.close}
     ends[closes]()
     with pytest.raises(Exception, match="the channel is closed"):
-        waiting.result(PATIENCE)
+        waiting.result(TIMEOUT)
 
 
 # -- time
@@ -388,7 +388,7 @@ def test_concurrent_declare_delete_and_publish_keep_the_broker_consistent(
     jobs = [threads.submit(churn, broker, f"q{number % 3}-{number}", 100) for number in range(4)]
     jobs += [threads.submit(flood, broker, f"q{number % 3}-{number}", 200) for number in range(4)]
     for job in jobs:
-        job.result(PATIENCE)
+        job.result(TIMEOUT)
     broker._check()
     assert not broker.vhosts["/"].queues
     assert not broker.vhosts["/"].connections

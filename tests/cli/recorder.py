@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Self
 
-from .served import PATIENCE, environment
+from .served import TIMEOUT, environment
 
 __all__ = ["RecordProcess"]
 
@@ -60,7 +60,7 @@ class RecordProcess:
     def end(self, number: signal.Signals = signal.SIGTERM) -> tuple[int, str]:
         """Send a signal; the exit status, and the rest of the log."""
         self.process.send_signal(number)
-        _, log = self.process.communicate(timeout=PATIENCE)
+        _, log = self.process.communicate(timeout=TIMEOUT)
         return self.process.returncode, log
 
     def __enter__(self) -> Self:

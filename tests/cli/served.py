@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Client", "Served", "code_of", "environment", "refused"]
 
-PATIENCE = 100
+TIMEOUT = 100
 """Seconds after which a process, or an answer, is given up."""
 SIGNAL_RELAY = """
 import signal, socket, threading
@@ -134,7 +134,7 @@ class Served:
 
     def ended(self) -> str:
         """Wait until it has ended; the rest of the log."""
-        return self.process.communicate(timeout=PATIENCE)[1]
+        return self.process.communicate(timeout=TIMEOUT)[1]
 
     def __enter__(self) -> Self:
         return self
@@ -164,10 +164,10 @@ class Client:
     ) -> None:
         if path is not None:
             self.socket = socket.socket(socket.AF_UNIX)
-            self.socket.settimeout(PATIENCE)
+            self.socket.settimeout(TIMEOUT)
             self.socket.connect(path)
         else:
-            self.socket = socket.create_connection((host, port), timeout=PATIENCE)
+            self.socket = socket.create_connection((host, port), timeout=TIMEOUT)
         self.opened: MethodRecord | None = None
         """The last answer of the server while the connection was opened."""
         try:

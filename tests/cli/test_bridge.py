@@ -22,7 +22,7 @@ from minibroker_client.bridge import Health
 from minibroker_client.exceptions import NotFound
 
 from ..client.bridge.conftest import until
-from .served import PATIENCE, environment
+from .served import TIMEOUT, environment
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -179,7 +179,7 @@ def spooled(directory: Path, *bodies: bytes) -> str:
         raw.call(ConfirmSelect())
         for body in bodies:
             raw.publish("", "q", body, raw.properties({"delivery_mode": 2}))
-        raw.wait_for_answers(0, PATIENCE)
+        raw.wait_for_answers(0, TIMEOUT)
     return url
 
 
@@ -191,7 +191,7 @@ def received(url: str, number: int) -> list[Any]:
         channel.declare_queue("out")
         channel.consume("out", lambda each: got.append(each.message), no_ack=True)
         while len(got) < number:
-            connection.drain_events(PATIENCE)
+            connection.drain_events(TIMEOUT)
     return got
 
 
@@ -204,7 +204,7 @@ def test_it_forwards_from_a_directory_until_a_signal(
     process = bridge("--from", url, "--queue", "q", *to)
     assert [bytes(each.body) for each in received(served, 3)] == [b"1", b"2", b"3"]
     process.send_signal(number)
-    told = process.communicate(timeout=PATIENCE)[1]
+    told = process.communicate(timeout=TIMEOUT)[1]
     assert process.returncode == 0
     assert "bridge up: forwarding to amqp://" in told
     assert told.splitlines()[-1].startswith("up: stopped since ")
@@ -231,7 +231,7 @@ def test_one_command_sets_up_a_new_data_directory(tmp_path: Path, served: str, b
         until(lambda: is_there(there, "readings"))  # the target is the last to be opened
         there.channel().raw.call(ExchangeDeclare("readings", "topic", durable=True))
     process.terminate()
-    process.communicate(timeout=PATIENCE)
+    process.communicate(timeout=TIMEOUT)
     with Connection(url) as own:
         raw = own.channel().raw
         raw.publish("readings", "a.x", b"1", raw.properties({}))
@@ -252,7 +252,7 @@ def test_a_file_has_several_links(tmp_path: Path, served: str, bridge: Any) -> N
     process = bridge("--config", str(path))
     assert sorted(bytes(each.body) for each in received(served, 2)) == [b"one", b"two"]
     process.terminate()
-    told = process.communicate(timeout=PATIENCE)[1]
+    told = process.communicate(timeout=TIMEOUT)[1]
     assert process.returncode == 0
     assert [line.partition(":")[0] for line in told.splitlines()[-2:]] == ["0", "1"]
 
@@ -268,7 +268,7 @@ def test_a_second_signal_exits_immediately(tmp_path: Path, bridge: Any) -> None:
         with silent.accept()[0]:
             process.terminate()
             look_again = threading.Event()
-            for _ in range(PATIENCE * 20):
+            for _ in range(TIMEOUT * 20):
                 process.terminate()
                 if process.poll() is not None:
                     break

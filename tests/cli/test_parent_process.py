@@ -16,7 +16,7 @@ from minibroker.cli.options import OptionError, collect
 from minibroker.cli.processes import Parent
 
 from ..support.platforms import requires
-from .served import PATIENCE, Served, environment, refused
+from .served import TIMEOUT, Served, environment, refused
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -104,7 +104,7 @@ def watched(make: Callable[[], Parent], end: Callable[[], object]) -> None:
         told = asyncio.Event()
         parent.watch(asyncio.get_running_loop(), told.set)
         end()
-        await asyncio.wait_for(told.wait(), PATIENCE)
+        await asyncio.wait_for(told.wait(), TIMEOUT)
 
     asyncio.run(run())
 

@@ -17,11 +17,11 @@ from minibroker.cli import main
 from minibroker.recording import Event, read_trace
 from minibroker.recording.events import Closed, Opened, Published
 
-from ..interop.needed import needed_module
-from ..interop.servers import AmqpServer
+from ..support.installed import require_module
+from ..support.servers.base import AmqpServer
 from .recorder import RecordProcess
 
-pika = needed_module("pika")
+pika = require_module("pika")
 Capture = pytest.CaptureFixture[str]
 WAITING_END = """
 import asyncio, sys

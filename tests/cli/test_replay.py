@@ -22,13 +22,13 @@ from minibroker.wire.amqp import encode_properties
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import Properties
 
-from ..interop.needed import needed_module
-from ..interop.servers import AmqpServer
+from ..support.installed import require_module
+from ..support.servers.base import AmqpServer
 from .recorder import RecordProcess
-from .served import PATIENCE, environment
+from .served import TIMEOUT, environment
 from .traces import bound, exchange, published, queue, write
 
-pika = needed_module("pika")
+pika = require_module("pika")
 Capture = pytest.CaptureFixture[str]
 MESSAGES = [
     published("orders", "eu.new", b"1", at=10),
@@ -280,7 +280,7 @@ def test_a_signal_ends_it_between_two_messages(tmp_path: Path, url: str) -> None
         assert process.stderr is not None
         assert "rejected: exchange 'none'" in process.stderr.readline()
         process.send_signal(signal.SIGTERM)
-        out, log = process.communicate(timeout=PATIENCE)
+        out, log = process.communicate(timeout=TIMEOUT)
     finally:
         process.kill()
         process.communicate()

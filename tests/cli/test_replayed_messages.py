@@ -14,7 +14,7 @@ from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker.wire.properties import Properties
 from minibroker_client.exceptions import MiniBrokerClientError
 
-from ..interop.servers import AmqpServer
+from ..support.servers.base import AmqpServer
 from .traces import bound, exchange, published, queue
 
 Capture = pytest.CaptureFixture[str]

@@ -12,7 +12,7 @@ import pytest
 from minibroker.cli.processes import StopFlag, on_signal, remove_signal_handler
 
 from ..support.tracing import run_traced
-from .served import PATIENCE
+from .served import TIMEOUT
 
 
 class WindowsLoop(asyncio.SelectorEventLoop):
@@ -57,7 +57,7 @@ def test_a_signal_at_any_line_of_the_wait_ends_it(line: int) -> None:
 
     before = signal.signal(signal.SIGTERM, lambda *_: stopping.set())
     try:
-        assert run_traced(trace, stopping.wait, PATIENCE)
+        assert run_traced(trace, stopping.wait, TIMEOUT)
     finally:
         signal.signal(signal.SIGTERM, before)
 

@@ -19,6 +19,8 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
+from ..support.servers.shared import shared_server
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
@@ -38,7 +40,7 @@ def connection(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Conne
         with Connection(f"file://{tmp_path}/queues") as connection:
             yield connection
     elif request.param == "rabbitmq":
-        with Connection(request.getfixturevalue("amqp_servers")("rabbitmq").url) as connection:
+        with Connection(shared_server("rabbitmq").url) as connection:
             yield connection
             connection.channel().delete_queue(JOBS.name)
     else:

@@ -20,6 +20,8 @@ from minibroker_client.exceptions import ContentDisallowed
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 from minibroker_client.mixins import ConsumerMixin
 
+from ..support.servers.shared import shared_server
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
     from pathlib import Path
@@ -46,7 +48,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     elif request.param == "file":
         yield f"file://{tmp_path}/queues"
     elif request.param == "rabbitmq":
-        url = request.getfixturevalue("amqp_servers")("rabbitmq").url
+        url = shared_server("rabbitmq").url
         yield url
         with Connection(url) as connection:
             # RabbitMQ deletes exclusive queues itself, and keeps them locked until it has.

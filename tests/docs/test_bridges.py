@@ -10,10 +10,11 @@ import pytest
 
 from minibroker import Broker
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+from ..support.servers.shared import shared_server
 
-    from ..interop.servers import AmqpServer
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "bridges.md").read_text(encoding="utf-8")
@@ -23,12 +24,10 @@ WHERE = ["memory", "file", "minibroker-native", "amqp", "rabbitmq"]
 
 
 @pytest.fixture(params=WHERE)
-def url(
-    request: pytest.FixtureRequest, tmp_path: Path, amqp_servers: Callable[[str], AmqpServer]
-) -> Iterator[str]:
+def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     """The URL of a broker that nobody else uses, or of a RabbitMQ."""
     if request.param == "rabbitmq":
-        yield amqp_servers("rabbitmq").url
+        yield shared_server("rabbitmq").url
     elif request.param == "file":
         yield f"file://{tmp_path}/central"
     elif request.param == "memory":

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from ..interop.needed import missing
+from ..support.installed import missing
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 PROJECTS = sorted(path.parent.name for path in EXAMPLES.glob("*/pyproject.toml"))

@@ -11,7 +11,7 @@ import pytest
 
 from minibroker.shared import take_over
 
-from ..interop.needed import missing, needed_command
+from ..support.installed import missing, require_command
 from .test_python_blocks import ROOT, blocks_of
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def display() -> Iterator[dict[str, str]]:
     if sys.platform != "linux":
         yield {}
         return
-    command = [needed_command("Xvfb"), "-displayfd", "1", "-nolisten", "tcp", "-noreset"]
+    command = [require_command("Xvfb"), "-displayfd", "1", "-nolisten", "tcp", "-noreset"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         try:
             assert server.stdout is not None

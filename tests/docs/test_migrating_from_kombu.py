@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from ..client.remote.places import KINDS, server_of
-from ..interop.needed import needed_module
+from ..client.remote.places import KINDS
+from ..support.installed import require_module
+from ..support.servers.shared import shared_server
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "migrating-from-kombu.md"
 (PROGRAM,) = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
@@ -21,8 +22,8 @@ OPTIONS = 'OPTIONS = {"envelope": "kombu"}'
 @pytest.mark.skipif("redis" not in KINDS, reason="not one of the systems to test")
 @pytest.mark.filterwarnings("default")  # theirs
 def test_celery_tasks_are_received_and_sent(capsys: pytest.CaptureFixture[str]) -> None:
-    kombu, celery = needed_module("kombu"), needed_module("celery")
-    url, options = server_of("redis").url, {"global_keyprefix": f"t{secrets.token_hex(4)}:"}
+    kombu, celery = require_module("kombu"), require_module("celery")
+    url, options = shared_server("redis").url, {"global_keyprefix": f"t{secrets.token_hex(4)}:"}
     with celery.Celery("tests", broker=url, set_as_current=False) as application:
         application.conf.broker_transport_options = options
         sent = application.send_task("add", [1, 2], {"word": "b"})
@@ -38,4 +39,4 @@ def test_celery_tasks_are_received_and_sent(capsys: pytest.CaptureFixture[str]) 
         message = queue.get(timeout=10)
         message.ack()
     assert (message.payload, message.headers["task"]) == ([[1, 2], {}, {}], "add")
-    needed_module("kombu.pools").reset()
+    require_module("kombu.pools").reset()

@@ -11,11 +11,11 @@ import pytest
 from minibroker import Broker
 
 from ..client.remote.places import KINDS, place_of
+from ..support.servers.shared import shared_server
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
-    from ..interop.servers import AmqpServer
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "patterns.md"
 PROGRAMS = dict(
@@ -29,12 +29,10 @@ WHERE = ["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS]
 
 
 @pytest.fixture(params=WHERE)
-def url(
-    request: pytest.FixtureRequest, tmp_path: Path, amqp_servers: Callable[[str], AmqpServer]
-) -> Iterator[str]:
+def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     """The URL of a private broker or backend, or of a RabbitMQ server."""
     if request.param == "rabbitmq":
-        yield amqp_servers("rabbitmq").url
+        yield shared_server("rabbitmq").url
     elif request.param in KINDS:
         with place_of(request.param) as place:
             yield place

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from ..cli.served import environment
-from ..external.servers import in_venv
+from ..support.installed import require_external
 from .test_commands import commands
 from .test_python_blocks import ROOT
 
@@ -26,7 +26,7 @@ def test_the_fixtures_and_factories_of_pytest_rabbitmq_run_on_the_stand_ins(tmp_
     (words,) = commands(section)
     (block,) = re.findall(r"^```python\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
     (tmp_path / "test_recipe.py").write_text(block + CLEANUP_TEST)
-    scripts = in_venv("pytest-rabbitmq", "bin/pytest").parent
+    scripts = require_external("pytest-rabbitmq", "bin/pytest").parent
     done = subprocess.run(
         [sys.executable, "-m", "minibroker", *words],
         cwd=tmp_path,

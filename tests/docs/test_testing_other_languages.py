@@ -13,7 +13,7 @@ import pytest
 
 from minibroker.testing.control import routes
 
-from ..interop.needed import missing, needed_command
+from ..support.installed import missing, require_command
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -52,10 +52,10 @@ def run(folder: Path, command: Sequence[str], **variables: str) -> str:
 
 def test_the_tests_in_javascript_pass(folder: Path) -> None:
     """With amqplib, from where npm is set up to get it."""
-    needed_command("node")
+    require_command("node")
     (folder / "package.json").write_text('{"private": true, "dependencies": {"amqplib": "^2.0.0"}}')
     install = ["npm", "install", "--no-audit", "--no-fund", "--no-package-lock"]
-    run(folder, [needed_command("npm"), *install[1:]])
+    run(folder, [require_command("npm"), *install[1:]])
     output = run(folder, ["node", "--test", "--test-reporter=tap", "orders.test.js"])
     assert re.search(r"^# pass 4$", output, re.MULTILINE), output
     assert re.search(r"^# fail 0$", output, re.MULTILINE), output
@@ -63,7 +63,7 @@ def test_the_tests_in_javascript_pass(folder: Path) -> None:
 
 def test_the_tests_in_ruby_pass(folder: Path) -> None:
     """With Debian's package of Bunny."""
-    ruby = needed_command("ruby")
+    ruby = require_command("ruby")
     if subprocess.run([ruby, "-e", "require 'bunny'"], capture_output=True, check=False).returncode:
         missing("Debian's package ruby-bunny")
     output = run(folder, [ruby, "-W0", "orders_test.rb"])
@@ -73,7 +73,7 @@ def test_the_tests_in_ruby_pass(folder: Path) -> None:
 
 def test_the_tests_in_go_pass(folder: Path) -> None:
     """With Debian's package of amqp091-go."""
-    go = needed_command("go")
+    go = require_command("go")
     sources = Path("/usr/share/gocode")
     if not (sources / "src/github.com/rabbitmq/amqp091-go").exists():
         missing("Debian's package golang-github-rabbitmq-amqp091-go-dev")

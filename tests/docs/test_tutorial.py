@@ -17,7 +17,7 @@ from minibroker import Broker
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "tutorial.md").read_text(encoding="utf-8")
 FILES = re.compile(r"^```python (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 COMMANDS = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-PATIENCE = 100
+TIMEOUT = 100
 """Seconds for each command, which takes a few."""
 
 
@@ -45,7 +45,7 @@ def test_the_tutorials_test_passes(folder: Path) -> None:
         env={**os.environ, **plugins},
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
         check=False,
     )
     assert "1 passed" in done.stdout, f"{done.stdout}\n{done.stderr}"
@@ -62,13 +62,13 @@ def test_a_separate_worker_process_charges_an_order(folder: Path) -> None:
             )
         try:
             subprocess.run(
-                command("python -c"), cwd=folder, env=settings, timeout=PATIENCE, check=True
+                command("python -c"), cwd=folder, env=settings, timeout=TIMEOUT, check=True
             )
-            end = time.monotonic() + PATIENCE
+            end = time.monotonic() + TIMEOUT
             while "charged A1" not in out.read_text() and time.monotonic() < end:
                 assert worker.poll() is None, out.read_text()
                 time.sleep(0.05)
         finally:
             worker.terminate()
-            worker.wait(PATIENCE)
+            worker.wait(TIMEOUT)
     assert "charged A1" in out.read_text()

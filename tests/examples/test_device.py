@@ -16,8 +16,8 @@ from minibroker_client.exceptions import NotFound
 
 from ..cli.served import Served, environment
 from ..client.bridge.conftest import SECONDS, until
-from ..interop.needed import needed_command
-from ..interop.servers import free_ports
+from ..support.installed import require_command
+from ..support.ports import free_ports
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -104,7 +104,7 @@ def is_there(connection: Connection, exchange: str) -> bool:
 
 @pytest.mark.integration
 def test_the_units_are_valid(tmp_path: Path) -> None:
-    analyze = needed_command("systemd-analyze")
+    analyze = require_command("systemd-analyze")
     for unit in UNITS:
         text = (DEVICE / unit).read_text(encoding="utf-8")
         (tmp_path / unit).write_text(text.replace(PROGRAM, sys.executable), encoding="utf-8")

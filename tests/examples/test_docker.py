@@ -15,9 +15,9 @@ import pika
 import pytest
 import yaml
 
-from ..interop.needed import needed_module
-from ..interop.processes import ServerProcess
-from ..interop.servers import free_ports
+from ..support.installed import require_module
+from ..support.ports import free_ports
+from ..support.servers.process import ServerProcess
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKER = ROOT / "examples" / "docker"
@@ -78,7 +78,7 @@ class Container:
 
 @pytest.mark.integration
 def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
-    needed_module("hatchling")
+    require_module("hatchling")
     service: dict[str, Any] = yaml.safe_load((DOCKER / "compose.yaml").read_text())["services"]
     said = service["rabbitmq"]["environment"]
     container = Container(tmp_path)

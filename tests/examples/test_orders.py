@@ -13,11 +13,11 @@ from minibroker import Broker
 
 from ..cli.served import environment
 from ..client.remote.places import KINDS, place_of
+from ..support.servers.shared import shared_server
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
-    from ..interop.servers import AmqpServer
 
 PROGRAM = Path(__file__).resolve().parents[2] / "examples" / "orders.py"
 PRINTED = """\
@@ -30,16 +30,14 @@ SECONDS = 120
 
 
 @pytest.fixture(params=["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS])
-def url(
-    request: pytest.FixtureRequest, tmp_path: Path, amqp_servers: Callable[[str], AmqpServer]
-) -> Iterator[str]:
+def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     """The URL of each kind of broker and system."""
     if request.param == "memory":
         yield "memory://"
     elif request.param == "file":
         yield f"file://{tmp_path}/queues"
     elif request.param == "rabbitmq":
-        yield amqp_servers("rabbitmq").url
+        yield shared_server("rabbitmq").url
     elif request.param in KINDS:
         with place_of(request.param) as place:
             yield place

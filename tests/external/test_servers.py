@@ -9,23 +9,24 @@ from pathlib import Path
 
 import pytest
 
-from .servers import SERVERS, ExternalServer, RedisServer, installed, servers_of
+from ..support.installed import require_command
+from ..support.servers.backends import SERVERS, BackendServer, RedisServer, servers_of
 
 LISTENING = "0A"
 """As the kernel's tables of sockets have it."""
 
 
 @pytest.fixture(params=SERVERS, ids=lambda server: server.kind)
-def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ExternalServer]:
+def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BackendServer]:
     yield from running(request.param(tmp_path))
 
 
 @pytest.fixture
-def redis(tmp_path: Path) -> Iterator[ExternalServer]:
+def redis(tmp_path: Path) -> Iterator[BackendServer]:
     yield from running(RedisServer(tmp_path))
 
 
-def running(server: ExternalServer) -> Iterator[ExternalServer]:
+def running(server: BackendServer) -> Iterator[BackendServer]:
     if server.service:
         pytest.skip("a real service is neither started nor killed")
     try:
@@ -35,7 +36,7 @@ def running(server: ExternalServer) -> Iterator[ExternalServer]:
         server.close()
 
 
-def test_a_server_is_killed_and_started_again_on_its_port(server: ExternalServer) -> None:
+def test_a_server_is_killed_and_started_again_on_its_port(server: BackendServer) -> None:
     url, first = server.url, server.pid
     assert set(listening(first)) == {("127.0.0.1", server.port)}
     with connected(server) as client:
@@ -49,13 +50,13 @@ def test_a_server_is_killed_and_started_again_on_its_port(server: ExternalServer
     connected(server).close()
 
 
-def test_stored_data_survives_a_kill(redis: ExternalServer) -> None:
+def test_stored_data_survives_a_kill(redis: BackendServer) -> None:
     assert asked(redis, "SET color green") == "+OK"
     redis.restart()
     assert asked(redis, "GET color") == "$5"
 
 
-def test_paused_server_responds_after_it_is_resumed(redis: ExternalServer) -> None:
+def test_paused_server_responds_after_it_is_resumed(redis: BackendServer) -> None:
     with connected(redis) as client:
         redis.pause()
         client.sendall(b"PING\r\n")
@@ -67,7 +68,7 @@ def test_paused_server_responds_after_it_is_resumed(redis: ExternalServer) -> No
         assert client.recv(100) == b"+PONG\r\n"
 
 
-def test_a_paused_server_is_closed_too(redis: ExternalServer) -> None:
+def test_a_paused_server_is_closed_too(redis: BackendServer) -> None:
     redis.pause()
     redis.close()
     with pytest.raises(ConnectionRefusedError):
@@ -94,14 +95,14 @@ def test_a_server_that_is_not_installed_is_missing(
     monkeypatch.setenv("MINIBROKER_REQUIRE_SERVERS", str(int(required)))
     outcome = pytest.fail.Exception if required else pytest.skip.Exception
     with pytest.raises(outcome, match="the command no-such-server is missing"):
-        installed("no-such-server")
+        require_command("no-such-server")
 
 
-def connected(server: ExternalServer) -> socket.socket:
+def connected(server: BackendServer) -> socket.socket:
     return socket.create_connection(("127.0.0.1", server.port), 10)
 
 
-def asked(redis: ExternalServer, command: str) -> str:
+def asked(redis: BackendServer, command: str) -> str:
     """The first line of the answer."""
     with connected(redis) as client, client.makefile("rw", newline="\r\n") as file:
         file.write(f"{command}\r\n")

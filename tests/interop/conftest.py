@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
-
-from .servers import AmqpServer, MiniBrokerServer
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -18,15 +13,3 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         callspec = getattr(item, "callspec", None)
         if callspec is not None and callspec.params.get("amqp_server") == "rabbitmq":
             item.add_marker(pytest.mark.flaky(reruns=2))
-
-
-@pytest.fixture
-def fresh_amqp_server(tmp_path: Path) -> Iterator[AmqpServer]:
-    """A MiniBroker for one test, which may end it and start it again; it keeps what is durable."""
-    server = MiniBrokerServer(tmp_path, "--data", str(tmp_path / "data"))
-    try:
-        server.start()
-        yield server
-    finally:
-        server.close()
-    assert "Traceback" not in server.log()

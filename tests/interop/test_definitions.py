@@ -11,7 +11,7 @@ import pytest
 from minibroker import Broker
 from minibroker.management.definitions import export_definitions
 
-from .servers import RabbitMQServer
+from ..support.servers.rabbitmq import RabbitMQServer
 
 
 def shop() -> Broker:

@@ -17,7 +17,7 @@ from ..support.header_values import VALUES, matching
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .servers import AmqpServer
+    from ..support.servers.base import AmqpServer
 
 
 @pytest.mark.parametrize(

@@ -12,8 +12,8 @@ from minibroker_client import Connection, Producer
 
 from ..client.bridge.conftest import until
 from ..management.api_client import ApiClient
+from ..support.installed import require_module
 from .amqp_1.clients import python
-from .needed import needed_module
 
 PROTON = """
 import sys
@@ -84,7 +84,7 @@ def test_amqp_1_0(server, ask, tmp_path):
 
 @pytest.mark.parametrize("qos", [0, 1, 2])
 def test_mqtt(server, ask, qos):
-    paho, events = needed_module("paho.mqtt.client"), Queue()
+    paho, events = require_module("paho.mqtt.client"), Queue()
     client = paho.Client(paho.CallbackAPIVersion.VERSION2, "sensor")
     client.on_subscribe = client.on_message = lambda *event: events.put(event)
     client.connect("127.0.0.1", urlsplit(server.mqtt_url).port)

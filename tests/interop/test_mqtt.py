@@ -17,12 +17,12 @@ from minibroker.wire.amqp.spec import QueueBind, QueueDelete
 from minibroker_client.bridge import Bridge, BridgeLink
 
 from ..client.bridge.conftest import Side, until
-from ..external.servers import MosquittoServer
+from ..support.installed import require_command, require_module
+from ..support.servers.backends import MosquittoServer
+from ..support.servers.process import ServerProcess
+from ..support.servers.rabbitmq import RabbitMQServer
 from .languages.languages import HERE, run
 from .mqtt_stories import STORIES, Stage
-from .needed import needed_command, needed_module
-from .processes import ServerProcess
-from .servers import RabbitMQWithMQTT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,7 +46,7 @@ def serving(directory: Path) -> Iterator[tuple[ServerProcess, int]]:
 
 def client_of_paho(name: str, version: int) -> Any:
     """A client whose session lasts."""
-    paho = needed_module("paho.mqtt.client")
+    paho = require_module("paho.mqtt.client")
     older: dict[str, Any] = {} if version == 5 else {"clean_session": False}
     return paho.Client(paho.CallbackAPIVersion.VERSION2, name, protocol=version, **older)
 
@@ -55,7 +55,7 @@ def connect(client: Any, port: int, version: int) -> None:
     """Connect, and keep the session for an hour."""
     more: dict[str, Any] = {}
     if version == 5:
-        properties = needed_module("paho.mqtt.properties").Properties(1)
+        properties = require_module("paho.mqtt.properties").Properties(1)
         properties.SessionExpiryInterval = 3600
         more = {"clean_start": False, "properties": properties}
     client.connect("127.0.0.1", port, **more)
@@ -112,18 +112,14 @@ def ours() -> Iterator[int]:
 
 
 @pytest.fixture(scope="module")
-def with_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQWithMQTT]:
-    """RabbitMQ 4.2 with its plugin."""
-    server = RabbitMQWithMQTT(tmp_path_factory.mktemp("rabbitmq"), version="4.2")
-    try:
-        server.start()
+def with_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQServer]:
+    directory = tmp_path_factory.mktemp("rabbitmq")
+    with RabbitMQServer(directory, "rabbitmq_mqtt", version="4.2") as server:
         yield server
-    finally:
-        server.close()
 
 
 @pytest.fixture(scope="module")
-def plugin(with_plugin: RabbitMQWithMQTT) -> int:
+def plugin(with_plugin: RabbitMQServer) -> int:
     """The port of that."""
     return with_plugin.mqtt_port
 
@@ -131,7 +127,7 @@ def plugin(with_plugin: RabbitMQWithMQTT) -> int:
 @pytest.fixture(scope="module")
 def mosquitto(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """That of Debian's Mosquitto."""
-    needed_command("mosquitto")
+    require_command("mosquitto")
     server = MosquittoServer(tmp_path_factory.mktemp("mosquitto"))
     try:
         server.start()
@@ -156,8 +152,8 @@ def test_mosquittos_programs_publish_and_subscribe(spoken: tuple[str, str], qos:
     name = {"4": "mqttv311", "5": "mqttv5"}[version]
     options = ["-h", "127.0.0.1", "-p", port, "-V", name, "-q", qos, "-t", f"door/{version}{qos}"]
     login = ["-u", "guest", "-P", "guest"]
-    publish = [needed_command("mosquitto_pub"), *options, *login, "-r", "-m", "open"]
-    subscribe = [needed_command("mosquitto_sub"), *options, *login, "-C", "1", "-F", "%t %p %r"]
+    publish = [require_command("mosquitto_pub"), *options, *login, "-r", "-m", "open"]
+    subscribe = [require_command("mosquitto_sub"), *options, *login, "-C", "1", "-F", "%t %p %r"]
     subprocess.run(publish, check=True, timeout=SECONDS)
     heard = subprocess.run(subscribe, check=True, timeout=SECONDS, capture_output=True, text=True)
     assert heard.stdout == f"door/{version}{qos} open 1\n"
@@ -195,7 +191,7 @@ client.on("message", (topic, body, packet) => {
 
 
 def test_aiomqtt_receives_its_own_messages(spoken: tuple[str, str]) -> None:
-    needed_module("aiomqtt")
+    require_module("aiomqtt")
     assert run([sys.executable, "-c", AIOMQTT, *spoken], HERE) == "answers/42 yes\n"
 
 
@@ -204,22 +200,22 @@ def mqtt_js(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory of MQTT.js."""
     where = tmp_path_factory.mktemp("mqtt-js")
     quietly = ["--no-audit", "--no-fund", "--no-package-lock"]
-    needed_command("node")
-    run([needed_command("npm"), "install", "--prefix", where, *quietly, "mqtt@5"], where)
+    require_command("node")
+    run([require_command("npm"), "install", "--prefix", where, *quietly, "mqtt@5"], where)
     return where
 
 
 def test_mqtt_js_receives_its_own_messages(mqtt_js: Path, spoken: tuple[str, str]) -> None:
     port, version = spoken
-    command = [needed_command("node"), "-e", MQTT_JS, f"mqtt://127.0.0.1:{port}", version]
+    command = [require_command("node"), "-e", MQTT_JS, f"mqtt://127.0.0.1:{port}", version]
     assert run(command, mqtt_js) == f"replies/42 yes {'C' if version == '5' else '-'}\n"
 
 
 def test_mqtt_js_works_over_websocket(mqtt_js: Path) -> None:
-    needed_module("wsproto")
+    require_module("wsproto")
     with Broker() as broker, broker.listen("127.0.0.1", management=0) as server:
         url = f"{server.management_url}/ws".replace("http:", "ws:")
-        command = [needed_command("node"), "-e", MQTT_JS, url, "5"]
+        command = [require_command("node"), "-e", MQTT_JS, url, "5"]
         assert run(command, mqtt_js) == "replies/42 yes C\n"
 
 
@@ -227,7 +223,7 @@ class Watched:
     """A client of 3.1.1 that notes what it gets."""
 
     def __init__(self, name: str, port: int, clean: bool = True, will: str = "") -> None:
-        paho = needed_module("paho.mqtt.client")
+        paho = require_module("paho.mqtt.client")
         self.client = paho.Client(
             paho.CallbackAPIVersion.VERSION2, name, protocol=4, clean_session=clean
         )
@@ -301,7 +297,7 @@ def test_clients_get_the_same_results_from_other_servers(
 
 
 @pytest.mark.parametrize("told", STORIES, ids=lambda each: each.__name__)
-def test_packets_match_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQWithMQTT, told: Any) -> None:
+def test_packets_match_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQServer, told: Any) -> None:
     with Stage(with_plugin.mqtt_port, with_plugin.url) as stage:
         expected = list(told(stage))
     with (
@@ -312,7 +308,7 @@ def test_packets_match_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQWithMQTT, told
         assert list(told(stage)) == expected
 
 
-def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQWithMQTT) -> None:
+def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQServer) -> None:
     url = f"mqtt://guest:guest@127.0.0.1:{with_plugin.mqtt_port}/?protocol=5&state_expiry=0"
     bodies = [b"%d" % number for number in range(50)]
     with Broker() as first, Broker() as last:

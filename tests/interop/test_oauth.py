@@ -12,7 +12,8 @@ from minibroker_client import Connection, Queue, aio
 from minibroker_client.exceptions import AccessRefused
 
 from ..client.tokens import KEY, encoded, jwt
-from .servers import PATIENCE, RabbitMQServer
+from ..support.servers.base import START_TIMEOUT
+from ..support.servers.rabbitmq import RabbitMQServer
 
 CONFIG = """[
   {rabbit, [{auth_backends, [rabbit_auth_backend_oauth2]}]},
@@ -43,18 +44,18 @@ def test_both_clients_keep_their_permissions_after_the_first_token_expires(serve
         def login(client):
             user = f"{client}-{expiry}"  # identifies this attempt in the log
             tokens = chain([token(user, expiry)], repeat(token(user, expiry + 3600)))
-            return {"password": tokens.__next__, "heartbeat": 0, "connect_timeout": PATIENCE}
+            return {"password": tokens.__next__, "heartbeat": 0, "connect_timeout": START_TIMEOUT}
 
         url = f"amqp://{server.host}:{server.port}"
         blocking = Connection(url, **login("blocking"))
-        fixed = Connection(url, password=token("fixed", expiry), connect_timeout=PATIENCE)
+        fixed = Connection(url, password=token("fixed", expiry), connect_timeout=START_TIMEOUT)
         with blocking, fixed:
             blocking.connect()
             fixed.connect()
             async with aio.connect(url, **login("asyncio")) as connection:
                 for _ in range(2):
                     line = f"user '(blocking|asyncio)-{expiry}' updated secret"
-                    await asyncio.to_thread(server.running.wait_for, line, PATIENCE)
+                    await asyncio.to_thread(server.running.wait_for, line, START_TIMEOUT)
                 await asyncio.sleep(expiry + 1 - time.time())
                 Queue("q")(blocking.channel()).declare()
                 await (await connection.channel()).declare_queue("q", durable=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from .processes import ServerProcess
+from ..support.servers.process import ServerProcess
 
 ROOT = Path(__file__).parents[2]
 

@@ -14,7 +14,10 @@ import trustme
 
 from minibroker.cli.options import OptionError, collect
 
-from .servers import INSTALLED, MiniBrokerServer, RabbitMQServer, free_ports, not_installed
+from ..support.installed import not_installed
+from ..support.ports import free_ports
+from ..support.servers.rabbitmq import INSTALLED, RabbitMQServer
+from ..support.servers.serve import MiniBrokerServer
 
 SUBJECT = r"CN=ann\, \C3\A9,OU=a\+b,O=Shop"
 SETTINGS = """

@@ -14,7 +14,7 @@ import pytest
 from pika.exceptions import AMQPError
 
 from ..cli.rabbitmq_tools.conftest import TOOLS, Tools
-from .servers import RabbitMQServer, rabbitmq_command
+from ..support.servers.rabbitmq import RabbitMQServer, rabbitmq_command
 
 pytestmark = pytest.mark.integration
 VERSION = "4.2"
@@ -105,12 +105,12 @@ def test_output_and_exit_statuses_are_those_of_rabbitmq(tmp_path, monkeypatch):
     rabbitmq = RabbitMQServer(tmp_path, version=VERSION)
     differences = {}
     with closing(rabbitmq), ExitStack() as stack, ThreadPoolExecutor(4) as pool:
-        rabbitmq.begin()
+        rabbitmq.launch()
         environment = {**os.environ, **rabbitmq._environment(), **QUICK_ERLANG}
         monkeypatch.setenv("RABBITMQ_NODENAME", environment["RABBITMQ_NODENAME"])
         tools = Tools(tmp_path / "ctl", stack)
         served = tools.serve("--no-management", "--profile", f"rabbitmq-{VERSION}")
-        rabbitmq.wait()
+        rabbitmq.wait_ready()
         ours = {"port": served.port, "pid": served.process.pid}
         (pid_file,) = (tmp_path / "mnesia").glob("*.pid")
         theirs = {"port": rabbitmq.port, "pid": int(pid_file.read_text())}

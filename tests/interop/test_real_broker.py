@@ -9,7 +9,7 @@ from textwrap import dedent
 
 import pytest
 
-from .servers import AmqpServer
+from ..support.servers.base import AmqpServer
 
 pytest_plugins = ["pytester"]
 

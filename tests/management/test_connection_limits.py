@@ -27,7 +27,7 @@ from minibroker.server.mqtt import MQTTConnection
 from minibroker.server.settings import ServerSettings
 from minibroker.wire import mqtt
 
-from ..interop.needed import needed_module
+from ..support.installed import require_module
 
 TIMEOUT = 1000
 """The handshake timeout. Only `Port.advance` makes it expire."""
@@ -85,7 +85,7 @@ class Port:
         return client
 
     def websocket(self):
-        needed_module("wsproto")
+        require_module("wsproto")
         client = self.connect(head("GET /ws", UPGRADE))
         assert status_of(client) == 101
         return client
@@ -293,7 +293,7 @@ def test_only_one_connection_uses_the_reserved_descriptors(port, monkeypatch):
 
 
 def test_the_port_works_in_an_application_that_uses_uvloop(broker, stack, monkeypatch):
-    monkeypatch.setattr(asyncio, "new_event_loop", needed_module("uvloop").new_event_loop)
+    monkeypatch.setattr(asyncio, "new_event_loop", require_module("uvloop").new_event_loop)
     port = Port(serve(broker, "127.0.0.1", 0, settings=SETTINGS), stack)
     request = head("POST /api/definitions", f"{LOGIN}Content-Length: 999999\r\n")
     assert status_of(port.connect(request + b"{}".ljust(999_999))) == 204
@@ -342,6 +342,6 @@ def test_a_large_websocket_message_is_handled_in_slices(port, monkeypatch):
 
 
 def test_mqtt_over_websocket_can_be_disabled(broker, stack):
-    needed_module("wsproto")
+    require_module("wsproto")
     port = Port(serve(broker, "127.0.0.1", 0, settings=ServerSettings(web_mqtt=False)), stack)
     assert b"is disabled" in read_to_end(port.connect(head("GET /ws", UPGRADE)))

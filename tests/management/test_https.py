@@ -11,7 +11,7 @@ import pytest
 from minibroker.management import http_connections, serve, serve_metrics
 from minibroker.server.tls import server_context
 
-from ..interop.needed import needed_module
+from ..support.installed import require_module
 from .test_connection_limits import (
     CONNECT,
     LOGIN,
@@ -31,7 +31,7 @@ HALF_A_HELLO = b"\x16\3\1\2\0\1"
 
 @pytest.fixture(scope="module")
 def contexts(tmp_path_factory):
-    authority, path = needed_module("trustme").CA(), tmp_path_factory.mktemp("tls") / "server.pem"
+    authority, path = require_module("trustme").CA(), tmp_path_factory.mktemp("tls") / "server.pem"
     authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(path)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     authority.configure_trust(client)
@@ -99,7 +99,7 @@ def test_close_notify_is_answered(port, connect):
 
 
 def test_mqtt_works_over_a_secure_websocket(connect):
-    needed_module("wsproto")
+    require_module("wsproto")
     client = connect(head("GET /ws", UPGRADE))
     assert status_of(client) == 101
     client.sendall(frame(CONNECT))

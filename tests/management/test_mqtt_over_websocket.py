@@ -12,7 +12,7 @@ import pytest
 from minibroker import Broker
 from minibroker.management import serve
 
-from ..interop.needed import needed_module
+from ..support.installed import require_module
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,7 +33,7 @@ SPEAKS_MQTT = "Sec-WebSocket-Protocol: mqtt\r\n"
 @pytest.fixture
 def place(tmp_path: Path) -> Iterator[tuple[str, int]]:
     """Host and port of the page of a broker with a log."""
-    needed_module("wsproto")
+    require_module("wsproto")
     with Broker(data=tmp_path) as broker, serve(broker, "127.0.0.1", 0) as hosted:
         yield "127.0.0.1", urlsplit(hosted.url).port or 0
 
@@ -50,7 +50,7 @@ def greeted(place: tuple[str, int], more: str) -> tuple[socket.socket, bytes]:
 
 def connected(place: tuple[str, int], version: int, **headers: str) -> tuple[Any, Queue[Any]]:
     """A client of paho, and what it heard: first whether it may connect."""
-    paho = needed_module("paho.mqtt.client")
+    paho = require_module("paho.mqtt.client")
     heard: Queue[Any] = Queue()
     client = paho.Client(
         paho.CallbackAPIVersion.VERSION2, "page", protocol=version, transport="websockets"
@@ -80,7 +80,7 @@ def test_a_client_receives_its_own_published_message(place: tuple[str, int], ver
 
 
 def test_a_client_is_notified_when_the_broker_closes() -> None:
-    needed_module("wsproto")
+    require_module("wsproto")
     with Broker() as broker:
         hosted = serve(broker, "127.0.0.1", 0)
         client, heard = connected(("127.0.0.1", urlsplit(hosted.url).port or 0), 5)

@@ -32,7 +32,7 @@ OUTAGES = ("cut", "away", "silent", "forgotten", "slow", "killed", "stopped")
 """What can go wrong with a network and a device."""
 LIFE = 10_000_000
 """Readings that a device may number between two kills: it goes on with the next such block."""
-PATIENCE = 120.0
+TIMEOUT = 120.0
 """Seconds without a new reading after which the rest is given up."""
 
 
@@ -116,7 +116,7 @@ class Device:
     def start(self) -> None:
         """Start it, to go on with new numbers, and wait until it does."""
         self.begin()
-        self._speaks.wait(PATIENCE)
+        self._speaks.wait(TIMEOUT)
 
     def begin(self) -> None:
         """Start it, without waiting."""
@@ -281,7 +281,7 @@ def _until(condition: Callable[[], bool], grows: Callable[[], int] = lambda: 0) 
     """Wait until it holds; how long it took. The patience begins anew whenever the number grows."""
     began = since = time.monotonic()
     number = grows()
-    while not condition() and time.monotonic() < since + PATIENCE:
+    while not condition() and time.monotonic() < since + TIMEOUT:
         time.sleep(0.2)
         if (now := grows()) != number:
             number, since = now, time.monotonic()

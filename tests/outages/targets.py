@@ -14,8 +14,9 @@ from minibroker_client import Connection
 
 from ..client.bridge.mqtt.conftest import Roomy, Stranger
 from ..client.remote.places import url_of
-from ..external.servers import SERVERS
-from ..interop.servers import MiniBrokerServer, RabbitMQServer
+from ..support.servers.backends import SERVERS
+from ..support.servers.rabbitmq import RabbitMQServer
+from ..support.servers.serve import MiniBrokerServer
 from .device import number_in
 
 if TYPE_CHECKING:

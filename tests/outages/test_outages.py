@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import pytest
 
-from ..external.servers import SERVERS
 from ..support.hanging import may_take_long
+from ..support.servers.backends import SERVERS
+from ..support.servers.shared import shared_server
 from .run import OUTAGES, Counts, Plan, run
 
 pytestmark = pytest.mark.integration
-SYSTEMS = {server.system: server.kind for server in reversed(SERVERS)}
+SYSTEMS = {server.backend: server.kind for server in reversed(SERVERS)}
 """One server for each system."""
 SHORT = [name for name in OUTAGES if name != "forgotten"]
 """Those that are over at once. A connection that is dead and does not say so takes its time."""
@@ -22,7 +23,7 @@ SHORT = [name for name in OUTAGES if name != "forgotten"]
 def test_every_message_arrives_after_the_outages(kind, tmp_path, request):
     may_take_long()  # each wait has an end
     # That one takes long to start.
-    shared = request.getfixturevalue("amqp_servers")(kind) if kind == "rabbitmq" else None
+    shared = shared_server(kind) if kind == "rabbitmq" else None
     counts = run(kind, 1, tmp_path, Plan(longest=1, rate=20, only=SHORT), shared)
     assert counts.sent
     assert (counts.lost, counts.stuck, counts.unlike, counts.disordered) == (0, 0, 0, 0), counts

@@ -11,7 +11,7 @@ from functools import partial
 
 from minibroker_client import Queue, aio
 
-from .targets import PATIENCE, place_of, wait_until
+from .targets import TIMEOUT, place_of, wait_until
 
 QUEUES = [Queue("a"), Queue("b")]
 
@@ -46,7 +46,7 @@ def is_closed_by_another_thread(connection, ack, random):
     closing.start()
     with suppress(*connection.recoverable_connection_errors):
         while True:
-            link.drain(PATIENCE)
+            link.drain(TIMEOUT)
     closing.join()
 
 
@@ -83,7 +83,7 @@ def run(kind, random):
         return len(acked) >= len(sent)
 
     with (
-        place_of(kind, lease=10 * PATIENCE) as place,
+        place_of(kind, lease=10 * TIMEOUT) as place,
         place.connect() as leaving,
         place.connect(confirm_publish=True) as other,
     ):

@@ -13,12 +13,12 @@ from urllib.parse import urlsplit
 from minibroker import Broker
 from minibroker_client import Connection
 
-from ..client.remote.places import server_of
 from ..support.proxy import Proxy
+from ..support.servers.shared import shared_server
 
 BROKERS = ["memory", "log", "amqp", "minibroker"]
 SYSTEMS = ["redis", "nats"]
-PATIENCE = 20
+TIMEOUT = 20
 """Seconds after which what has not happened will not."""
 QUICK = {"interval_start": 0.001, "interval_step": 0.001, "interval_max": 0.005}
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
@@ -44,7 +44,7 @@ def place_of(kind: str, lease: float):
         options, keys, proxy = {}, ["a", "nowhere", "full"], None
         if kind in SYSTEMS:
             options, keys = {"prefix": f"t{secrets.token_hex(6)}", "lease": lease}, keys[:2]
-            proxy = stack.enter_context(Proxy(server_of(kind).port))
+            proxy = stack.enter_context(Proxy(shared_server(kind).port))
         else:
             data = stack.enter_context(tempfile.TemporaryDirectory()) if kind == "log" else None
             where = stack.enter_context(Broker(data=data))
@@ -61,7 +61,7 @@ def place_of(kind: str, lease: float):
 
 
 def wait_until(is_done, what: str) -> None:
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not is_done():
         assert time.monotonic() < end, what
         time.sleep(0.002)

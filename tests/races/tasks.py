@@ -14,7 +14,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from .targets import PATIENCE, QUICK, place_of
+from .targets import QUICK, TIMEOUT, place_of
 
 
 async def answer_to(channel, key, body) -> str:
@@ -62,7 +62,7 @@ async def disturb(place, channel, random):
 async def share(place, random):
     sent, got = set(), set()
     connecting = aio.connect(place.where, recover=True, transport_options=place.options | QUICK)
-    async with asyncio.timeout(PATIENCE), connecting as connection, asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT), connecting as connection, asyncio.TaskGroup() as group:
         channel = await connection.channel()
         queue = await (await connection.channel()).declare_queue("a", durable=True)
         consumers = [group.create_task(consume(queue, got, random)) for _ in range(2)]

@@ -10,7 +10,7 @@ from contextlib import suppress
 from minibroker_client import Queue
 from minibroker_client.exceptions import LeaseLost, MessageNacked, MessageReturned
 
-from .targets import PATIENCE, QUICK, place_of, wait_until
+from .targets import QUICK, TIMEOUT, place_of, wait_until
 
 MODES = {
     "confirms": {"confirm_publish": True},
@@ -43,7 +43,7 @@ def publish(connection, producer, keys, name) -> list[bytes]:
         assert answer_to(producer, key, body) == key
         sent += [body] * (key == "a")
     if connection.buffer is not None or connection.confirm_window:
-        connection.wait_for_confirms(PATIENCE)
+        connection.wait_for_confirms(TIMEOUT)
     return sent
 
 
@@ -81,7 +81,7 @@ def run(kind, random):
             for _ in range(cuts):
                 time.sleep(random.random() * 0.012)
                 place.proxy.cut()
-            sent = [each.result(PATIENCE) for each in publishing]
+            sent = [each.result(TIMEOUT) for each in publishing]
             everything = {body for bodies in sent for body in bodies}
             wait_until(lambda: everything <= set(got) or draining.done(), "a message is missing")
         finally:

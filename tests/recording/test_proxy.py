@@ -25,7 +25,7 @@ from .talk import content, greeting
 
 Ends: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 CHUNKS = st.lists(st.binary(min_size=1, max_size=300), max_size=6)
-PATIENCE = 100
+TIMEOUT = 100
 
 
 class Line:
@@ -79,7 +79,7 @@ async def line(**given: Any) -> AsyncIterator[Line]:
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
     async def bounded() -> None:
-        async with asyncio.timeout(PATIENCE):
+        async with asyncio.timeout(TIMEOUT):
             await main()
 
     asyncio.run(bounded())

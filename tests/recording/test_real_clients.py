@@ -27,11 +27,11 @@ from minibroker.recording.events import (
     Settled,
 )
 
-from ..interop.needed import needed_module
-from ..interop.servers import AmqpServer
+from ..support.installed import require_module
+from ..support.servers.base import AmqpServer
 
-pika = needed_module("pika")
-amqp = needed_module("amqp")
+pika = require_module("pika")
+amqp = require_module("amqp")
 E = TypeVar("E", bound=Event)
 
 
@@ -199,7 +199,7 @@ def test_wrong_password_is_rejected_by_the_broker_and_never_recorded(
 
 
 def test_plain_clients_reach_a_tls_broker(tmp_path: Path) -> None:
-    authority = needed_module("trustme").CA()
+    authority = require_module("trustme").CA()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("localhost").configure_cert(context)
     trusting = ssl.create_default_context()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Caller", "inside"]
 
-PATIENCE = 100.0
+TIMEOUT = 100.0
 """Seconds after which a test fails that waits for something that does not come."""
 Record = TypeVar("Record", bound="MethodRecord")
 
@@ -129,7 +129,7 @@ def _dial(url: str, receive_buffer: int | None) -> socket.socket:
     unix = place.scheme.endswith("+unix")
     family = socket.AF_UNIX if unix else socket.AF_INET6 if ":" in host else socket.AF_INET
     made = socket.socket(family)
-    made.settimeout(PATIENCE)
+    made.settimeout(TIMEOUT)
     if receive_buffer is not None:
         made.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
     try:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Abandoned", "Stuck", "Turns"]
 
-PATIENCE = 100
+TIMEOUT = 100
 """Real seconds after which a thread that does not get its turn gives up: something hangs."""
 MOST = 100_000
 """Places where somebody else could go on, passed without anybody ever waiting: it is a loop that
@@ -218,8 +218,8 @@ class Thread:
 
     def wait_for_turn(self) -> None:
         """Wait, in reality, until it may go on."""
-        if not self.turn.acquire(timeout=PATIENCE):
-            raise Stuck(f"{self.name} waited {PATIENCE} s, {self._turns.current.name} goes on")
+        if not self.turn.acquire(timeout=TIMEOUT):
+            raise Stuck(f"{self.name} waited {TIMEOUT} s, {self._turns.current.name} goes on")
         if self._turns.ended and self is not self._turns.first:
             raise Abandoned
 

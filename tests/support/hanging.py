@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Watch", "may_take_long"]
 
-PATIENCE = 300
+TIMEOUT = 300
 """Seconds for a test."""
 
 # Waits of a second are counted, not the time: a virtual machine may stand still for minutes.
@@ -50,7 +50,7 @@ class Watch:
     current: Watch | None = None
     """That of this process, if it has one."""
 
-    def __init__(self, patience: int = PATIENCE) -> None:
+    def __init__(self, patience: int = TIMEOUT) -> None:
         self._process = subprocess.Popen(
             [sys.executable, "-IS", "-c", WATCHING, str(os.getpid()), str(patience)],
             stdin=subprocess.PIPE,

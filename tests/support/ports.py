@@ -1,9 +1,32 @@
 """Ports for tests that stop a server and start it again on the same port."""
 
+import os
 import socket
 from contextlib import closing, contextmanager
+from itertools import count, islice
 
 from minibroker.server.port_reservations import CAN_LISTEN_ON_RESERVED_PORT, PortReservations
+
+FIRST_PORT, PORTS = 20_000, 12_000
+"""A range below the ephemeral ports, so that the system does not assign one during a restart."""
+STRIDE = 60
+"""Each process uses every 60th port, so processes with nearby IDs have no port in common."""
+_offsets = count(os.getpid(), STRIDE)
+
+
+def free_ports(number):
+    """Return `number` distinct unused loopback ports."""
+    ports = (FIRST_PORT + next(_offsets) % PORTS for _ in range(PORTS // STRIDE))
+    return list(islice(filter(_is_free, ports), number))
+
+
+def _is_free(port):
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    return True
 
 
 @contextmanager

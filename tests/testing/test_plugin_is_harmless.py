@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ..external.servers import in_venv
+from ..support.installed import require_external
 
 pytest_plugins = ["pytester"]
 
@@ -63,7 +63,7 @@ def run_pytest(python, directory, *arguments, before="pass"):
 
 
 def pytest_6():
-    return in_venv("pytest-6", "bin/python")
+    return require_external("pytest-6", "bin/python")
 
 
 @pytest.mark.parametrize(

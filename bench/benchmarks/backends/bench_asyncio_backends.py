@@ -23,7 +23,7 @@ CONCURRENCY = 50
 ROUNDS = 7
 PEERS: dict[str, type[AsyncClient]] = {"nats": NatsPy, "redis": RedisPy}
 # `tests` is not a package, but its server launchers are reused here.
-SERVERS: Any = import_module("tests.external.servers")
+SERVERS: Any = import_module("tests.support.servers.backends")
 
 
 @pytest.fixture(scope="module", params=PEERS)

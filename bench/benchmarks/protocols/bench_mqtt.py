@@ -14,7 +14,8 @@ import pytest
 
 from ...harness.mqtt_load import MqttLoad, connected
 from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
-from ...peers.servers.amqp_brokers import SERVERS, require_rabbitmq, resident_bytes
+from ...peers.servers import launchers
+from ...peers.servers.amqp_brokers import require_rabbitmq, resident_bytes
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
     from ...conftest import RunRace, Sized
 
-EXTERNAL: Any = import_module("tests.external.servers")
+EXTERNAL: Any = import_module("tests.support.servers.backends")
 MESSAGES = 5000
 IDLE = 2000
 ROUNDS = 7
@@ -56,9 +57,9 @@ def started(closing: ExitStack, server: Any) -> Any:
 
 def minibroker(closing: ExitStack, directory: Path) -> tuple[Any, int]:
     """Start MiniBroker, and return the server and its MQTT port."""
-    (port,) = SERVERS.free_ports(1)
+    (port,) = launchers.free_ports(1)
     options = ["--mqtt", f"127.0.0.1:{port}", "--no-management", "--log-level", "error"]
-    return started(closing, SERVERS.MiniBrokerServer(directory, *options)), port
+    return started(closing, launchers.MiniBrokerServer(directory, *options)), port
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +70,7 @@ def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
     with ExitStack() as stack:
         _, port = minibroker(stack, directory / "ours")
         mosquitto = started(stack, Mosquitto(directory / "mosquitto"))
-        rabbitmq = started(stack, SERVERS.RabbitMQWithMQTT(directory / "rabbitmq"))
+        rabbitmq = started(stack, launchers.RabbitMQServer(directory / "rabbitmq", "rabbitmq_mqtt"))
         yield {
             "MiniBroker": port,
             "Mosquitto": mosquitto.port,

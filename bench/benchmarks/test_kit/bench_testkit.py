@@ -18,7 +18,8 @@ from minibroker.testing import TestBroker
 
 from ...conftest import DISK, repeat
 from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
-from ...peers.servers.amqp_brokers import SERVERS, require_rabbitmq
+from ...peers.servers import launchers
+from ...peers.servers.amqp_brokers import require_rabbitmq
 from ...peers.servers.managed_rabbitmq import ManagedRabbitMQ
 from .isolated_suite import (
     TEST_KIT_FIXTURE,
@@ -257,10 +258,10 @@ def bench_start(benchmark: BenchmarkFixture, report: Report, disk: Path) -> None
 
     def turn() -> None:
         note("TestBroker().url", serve, lambda: made.pop().close())
-        command = SERVERS.MiniBrokerServer(Path(tempfile.mkdtemp(dir=disk)))
+        command = launchers.MiniBrokerServer(Path(tempfile.mkdtemp(dir=disk)))
         note("minibroker serve", command.start, command.close)
         if benchmark.enabled:  # takes seconds, and the benchmarks above already start RabbitMQ
-            rabbitmq = SERVERS.RabbitMQServer(Path(tempfile.mkdtemp(dir=disk)))
+            rabbitmq = launchers.RabbitMQServer(Path(tempfile.mkdtemp(dir=disk)))
             note("RabbitMQ", rabbitmq.start, rabbitmq.close)
 
     benchmark.pedantic(turn, rounds=3)  # type: ignore[no-untyped-call]  # untyped

@@ -6,17 +6,16 @@ Each runs in its own process. Comparisons with RabbitMQ are skipped if it is not
 from __future__ import annotations
 
 import os
-from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-__all__ = ["SERVERS", "Brokers", "cpu_time", "require_rabbitmq", "resident_bytes"]
+from . import launchers
 
-# `tests` is not a package, but its server launchers are reused here.
-SERVERS: Any = import_module("tests.interop.servers")
+__all__ = ["Brokers", "cpu_time", "require_rabbitmq", "resident_bytes"]
+
 REQUIRED = os.environ.get("MINIBROKER_REQUIRE_SERVERS") == "1"
 
 
@@ -66,12 +65,12 @@ class Brokers:
             options += ["--history", "0"]
         if durable:
             options += ["--data", str(self._disk / name)]
-        return self._started(name, SERVERS.MiniBrokerServer, *options)
+        return self._started(name, launchers.MiniBrokerServer, *options)
 
     def rabbitmq(self) -> Any:
         """Return a server of the RabbitMQ version that the tests use."""
         require_rabbitmq()
-        return self._started("rabbitmq", SERVERS.RabbitMQServer)
+        return self._started("rabbitmq", launchers.RabbitMQServer)
 
     def _started(self, name: str, make: Any, *options: str) -> Any:
         if name not in self._running:
@@ -90,7 +89,7 @@ class Brokers:
 
 def require_rabbitmq() -> None:
     """Skip the benchmark if RabbitMQ is not installed."""
-    if not SERVERS.rabbitmq_command().exists():
+    if not launchers.rabbitmq_command().exists():
         _missing("RabbitMQ is not installed: apt-get install rabbitmq-server")
 
 

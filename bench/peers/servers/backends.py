@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 __all__ = ["BACKENDS", "Backend", "ClientFactories", "start_backend"]
 
 # `tests` is not a package, but its server launchers are reused here.
-SERVERS: Any = import_module("tests.external.servers")
+SERVERS: Any = import_module("tests.support.servers.backends")
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +105,7 @@ def _started(backend: Backend, directory: Path, closing: ExitStack) -> Any:
     server = make(directory, lock=60) if backend.kind == "azureservicebus" else make(directory)
     closing.callback(server.close)
     server.start()
-    if server.system == "redis" and not backend.synced and not server.service:
+    if server.backend == "redis" and not backend.synced and not server.service:
         with import_module("redis").Redis.from_url(server.url) as client:
             client.config_set("appendonly", "no")
     return server
@@ -115,11 +115,11 @@ def _kombu(
     server: Any, url: str, monkeypatch: pytest.MonkeyPatch, closing: ExitStack
 ) -> tuple[str, dict[str, Any]]:
     """Return Kombu's URL and transport options. Polling only matters once a queue is empty."""
-    if server.system == "redis":
+    if server.backend == "redis":
         return url, {"polling_interval": 0.1}
-    if server.system == "sqs":
+    if server.backend == "sqs":
         return url, {"region": "us-east-1"}
-    if server.system == "mongodb":
+    if server.backend == "mongodb":
         _patch_kombu_mongodb(monkeypatch, closing)
         return f"mongodb://{server.host}:{server.port}/kombu", {}
     _patch_kombu_service_bus(server.url, monkeypatch)

@@ -6,7 +6,8 @@ import os
 import subprocess
 from pathlib import Path
 
-from .amqp_brokers import SERVERS, require_rabbitmq
+from . import launchers
+from .amqp_brokers import require_rabbitmq
 from .virtual_hosts import VirtualHosts
 
 __all__ = ["ManagedRabbitMQ"]
@@ -17,12 +18,12 @@ class ManagedRabbitMQ:
 
     def __init__(self, directory: Path) -> None:
         require_rabbitmq()
-        self._server = SERVERS.RabbitMQServer(directory, "rabbitmq_management")
+        self._server = launchers.RabbitMQServer(directory, "rabbitmq_management")
         self._server.start()
         self.api = int(self._server.api.rpartition(":")[2])
         self.amqp: int = self._server.port
         self.vhosts = VirtualHosts(self.api, self.amqp)
-        self.command = str(SERVERS.rabbitmq_command("rabbitmqctl"))
+        self.command = str(launchers.rabbitmq_command("rabbitmqctl"))
         self.environment: dict[str, str] = self._server._environment()
         """The environment variables that let `rabbitmqctl` find the server."""
 

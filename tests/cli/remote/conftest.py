@@ -12,7 +12,7 @@ from minibroker import Broker
 from minibroker.cli import main
 from minibroker.management import serve
 
-from ...interop.servers import RabbitMQServer
+from ...support.servers.rabbitmq import RabbitMQServer
 
 
 class Command:

@@ -11,7 +11,7 @@ import pytest
 from minibroker.cli import main, make_parser
 from minibroker.cli.remote.completion import candidates, split_line
 
-from ...interop.needed import needed_command
+from ...support.installed import require_command
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -79,7 +79,7 @@ def test_a_line_is_split_as_a_shell_does(line: str, words: list[str]) -> None:
 def test_bash_gets_names_quoted(
     ours: Command, tmp_path: Path, typed: str, names: list[str], found: bytes
 ) -> None:
-    bash = needed_command("bash")
+    bash = require_command("bash")
     for name in names:
         ours("declare", "queue", name)
     script = "\n".join(ours.plain("completion", "bash"))

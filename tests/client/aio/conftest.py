@@ -9,7 +9,8 @@ import pytest
 from minibroker import Broker
 from minibroker_client import aio
 
-from ..remote.places import KINDS, howto_driver, own_database, server_of
+from ...support.servers.shared import shared_server
+from ..remote.places import KINDS, howto_driver, own_database
 from ..resilience.conftest import proxy, real_broker, scheme
 from .running import SECONDS, Run
 
@@ -34,7 +35,7 @@ def where(request: pytest.FixtureRequest, real_broker: Broker, tmp_path: Path) -
     elif request.param == "redis":
         yield own_database()
     elif request.param == "nats":
-        server = server_of("nats")
+        server = shared_server("nats")
         yield f"nats://{server.host}:{server.port}/t{secrets.token_hex(6)}"
     else:
         with real_broker.listen() as server:

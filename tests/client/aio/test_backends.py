@@ -21,7 +21,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from ...external.servers import RedisServer
+from ...support.servers.backends import RedisServer
 from ..remote.places import KINDS, howto_driver
 from .running import SECONDS, within
 

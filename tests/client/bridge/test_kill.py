@@ -16,7 +16,9 @@ from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
-from ...interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer
+from ...support.servers.base import AmqpServer
+from ...support.servers.rabbitmq import RabbitMQServer
+from ...support.servers.serve import MiniBrokerServer
 from .conftest import SECONDS, Side, until
 
 pytestmark = pytest.mark.integration

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from ...support.servers.shared import shared_server
 from ..remote.places import KINDS
 from .clients import CLIENTS
 from .endpoints import QUICK_TRANSPORTS, TRANSPORTS, open_endpoint
@@ -51,7 +52,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture
 def endpoint(request: pytest.FixtureRequest) -> Iterator[Endpoint]:
-    servers = request.getfixturevalue("amqp_servers") if request.param == "rabbitmq" else None
+    servers = shared_server if request.param == "rabbitmq" else None
     with open_endpoint(request.param, servers) as endpoint:
         for mark in request.node.iter_markers("needs"):
             for name, value in {**dict.fromkeys(mark.args, True), **mark.kwargs}.items():

@@ -18,7 +18,8 @@ from minibroker_client.exceptions import NotFound, ResourceLocked
 from minibroker_client.transport import dialling, get_transport, register
 
 from ...support.proxy import Proxy
-from ..remote.places import HOWTO_KIND, KINDS, howto_driver, server_of, url_of
+from ...support.servers.shared import shared_server
+from ..remote.places import HOWTO_KIND, KINDS, howto_driver, url_of
 from ..transport import released
 
 if TYPE_CHECKING:
@@ -200,7 +201,7 @@ class SharedEndpoint(Endpoint):
 
 @contextmanager
 def open_endpoint(transport: str, servers: Servers | None = None) -> Iterator[Endpoint]:
-    """Set up one of `TRANSPORTS`. Only RabbitMQ needs `servers`, the `amqp_servers` fixture."""
+    """Set up one of `TRANSPORTS`. Only RabbitMQ needs `servers`, the `shared_server` fixture."""
     with ExitStack() as stack:
         yield _endpoint(stack, transport, servers)
 
@@ -227,7 +228,7 @@ def _endpoint(stack: ExitStack, transport: str, servers: Servers | None) -> Endp
     if transport == HOWTO_KIND:
         url = f"{howto_driver()}:///{stack.enter_context(TemporaryDirectory())}/queues.db"
     else:
-        url = url_of(server_of(transport))
+        url = url_of(shared_server(transport))
     return InterceptedEndpoint(stack, url, {"prefix": unique})
 
 

@@ -14,7 +14,7 @@ from minibroker_client import exceptions
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
-from ...interop.needed import needed_module
+from ...support.installed import require_module
 from ..transport.side import SECONDS, Side
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["SHORT", "Contract", "Peers", "is_quiet", "next_of", "stop_renewing"]
 
-kombu = needed_module("kombu")
+kombu = require_module("kombu")
 SHORT = 1
 """Seconds of a lease that a test waits for the end of."""
 

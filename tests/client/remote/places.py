@@ -6,13 +6,10 @@ that no other test uses, so the tests can also run against real services.
 
 from __future__ import annotations
 
-import atexit
 import os
 import re
 import secrets
-import shutil
 import sys
-import tempfile
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -22,7 +19,8 @@ from typing import TYPE_CHECKING, Any
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport, register
 
-from ...external.servers import SERVERS, ExternalServer
+from ...support.servers.backends import BackendServer
+from ...support.servers.shared import shared_server
 from ..transport.side import Side
 
 if TYPE_CHECKING:
@@ -32,7 +30,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "HOWTO_KIND", "KINDS", "SHORT", "address_of", "howto_driver", "one_place", "own_database",
-    "place_of", "server_of",
+    "place_of",
 ]  # fmt: skip
 
 HOWTO = Path(__file__).resolve().parents[3] / "docs" / "howto-transport.md"
@@ -45,8 +43,6 @@ HOWTO_KIND = "docs/howto-transport.md"
 """The driver of the documentation, which needs no server."""
 SHORT = 2
 """Seconds of a short lease: the shortest that all systems have."""
-_BY_KIND: dict[str, type[ExternalServer]] = {server.kind: server for server in SERVERS}
-_running: dict[str, ExternalServer] = {}
 
 
 def howto_driver() -> str:
@@ -61,32 +57,19 @@ def howto_driver() -> str:
     return "sqlite"
 
 
-def server_of(kind: str) -> ExternalServer:
-    """The server of a kind that all tests share, started. It skips where it is not installed."""
-    server = _running.get(kind)
-    if server is None:
-        directory = Path(tempfile.mkdtemp(prefix=f"minibroker-{kind}-"))
-        server = _BY_KIND[kind](directory)
-        atexit.register(shutil.rmtree, directory, True)
-        atexit.register(server.close)
-        server.start()
-        _running[kind] = server
-    return server
-
-
 @contextmanager
 def place_of(kind: str) -> Iterator[str]:
     """The URL of a place of its own on the shared server of a kind."""
-    yield url_of(server_of(kind))
+    yield url_of(shared_server(kind))
 
 
-def url_of(server: ExternalServer) -> str:
+def url_of(server: BackendServer) -> str:
     """The client's URL of a server, whose own may be another library's."""
     if server.service:
         return server.service
-    if server.system == "sqs":
+    if server.backend == "sqs":
         return f"sqs://key:secret@{server.host}:{server.port}/"
-    if server.system == "azureservicebus":
+    if server.backend == "azureservicebus":
         emulator = "UseDevelopmentEmulator=true"
         return f"azureservicebus://test:test@{server.host}:{server.port}/?{emulator}"
     return server.url
@@ -96,7 +79,7 @@ def own_database() -> str:
     """The URL of an empty database of the shared Redis that no place of another test is in."""
     import redis  # noqa: PLC0415 -- only here
 
-    server = server_of("redis")
+    server = shared_server("redis")
     with redis.Redis(server.host, server.port, db=9) as client:
         client.flushdb()
     return f"redis://{server.host}:{server.port}/9"

@@ -14,7 +14,8 @@ from minibroker_client.exceptions import PreconditionFailed, ResourceLocked
 from minibroker_client.remote.driver import Refused
 from minibroker_client.remote.expiry import sweep
 
-from .places import KINDS, address_of, server_of, url_of
+from ...support.servers.shared import shared_server
+from .places import KINDS, address_of, url_of
 
 pytestmark = pytest.mark.integration
 FOLDERS = {"valkey": "redis", "moto": "sqs", "ministack": "sqs", "azureservicebus": "servicebus"}
@@ -27,7 +28,7 @@ class Backend:
     """A namespace of one backend, with connections to it and an operator's actions."""
 
     def __init__(self, kind, stack):
-        self.url = url_of(server_of(kind))
+        self.url = url_of(shared_server(kind))
         self.options = {"prefix": f"t{secrets.token_hex(6)}", "confirm_publish": True}
         self.address = address_of(self.url, self.options)
         self.admin = import_module(f"{__package__}.{FOLDERS.get(kind, kind)}.admin")

@@ -10,7 +10,7 @@ import pytest
 from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import LeaseLost
 
-from ...external.servers import SERVERS
+from ...support.servers.backends import SERVERS
 from .places import KINDS, url_of
 
 if TYPE_CHECKING:
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 
     from minibroker_client import Message
 
-    from ...external.servers import ExternalServer
+    from ...support.servers.backends import BackendServer
 
-    Started = Callable[[str], ExternalServer]
+    Started = Callable[[str], BackendServer]
 
 pytestmark = pytest.mark.integration
 DURABLE = [server.kind for server in SERVERS if server.durable and server.kind in KINDS]
@@ -32,9 +32,9 @@ SECONDS = 100
 @pytest.fixture
 def started(tmp_path: Path) -> Iterator[Started]:
     """Starts servers of the test's own."""
-    servers: list[ExternalServer] = []
+    servers: list[BackendServer] = []
 
-    def started(kind: str) -> ExternalServer:
+    def started(kind: str) -> BackendServer:
         [made] = [each for each in SERVERS if each.kind == kind]
         directory = tmp_path / str(len(servers))
         directory.mkdir()

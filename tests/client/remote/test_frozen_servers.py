@@ -14,7 +14,7 @@ import pytest
 
 from minibroker_client import Connection, Queue, aio
 
-from ...external.servers import SERVERS
+from ...support.servers.backends import SERVERS
 from .places import KINDS, url_of
 
 pytestmark = pytest.mark.integration

@@ -19,15 +19,15 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ...cli.served import environment
-from ...external.servers import SERVERS
 from ...support.hanging import may_take_long
+from ...support.servers.backends import SERVERS
 from .chain import PREFETCH
 from .places import KINDS, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from ...external.servers import ExternalServer
+    from ...support.servers.backends import BackendServer
 
 pytestmark = pytest.mark.integration
 logger = logging.getLogger(__name__)
@@ -108,7 +108,7 @@ def until(is_done: Callable[[], object], what: Callable[[], str]) -> None:
 
 # Valkey and ministack are reached by the same code as Redis and moto.
 @pytest.fixture(params=[kind for kind in KINDS if kind not in {"valkey", "ministack"}])
-def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ExternalServer]:
+def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BackendServer]:
     """A server of this test's own."""
     [made] = [each for each in SERVERS if each.kind == request.param]
     own: dict[str, Any] = {"lock": LEASE, "max_deliveries": 1000}
@@ -121,7 +121,7 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ExternalS
 
 
 @pytest.fixture
-def chain(server: ExternalServer, tmp_path: Path) -> Iterator[Chain]:
+def chain(server: BackendServer, tmp_path: Path) -> Iterator[Chain]:
     directory = tmp_path / "chain"
     directory.mkdir()
     chain = Chain(url_of(server), directory)
@@ -136,7 +136,7 @@ def chain(server: ExternalServer, tmp_path: Path) -> Iterator[Chain]:
 
 
 def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
-    server: ExternalServer, chain: Chain
+    server: BackendServer, chain: Chain
 ) -> None:
     may_take_long()  # each wait has its own end, and says more
     until(lambda: chain.numbers("consumer"), chain.logs)

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from minibroker_client.remote.kombu import KombuBinding, KombuTopology, topic_pattern
 from minibroker_client.remote.topology import BindingEntry, binding_key, entity_key
 
-from ...interop.needed import needed_module
+from ...support.installed import require_module
 
-kombu = needed_module("kombu")
+kombu = require_module("kombu")
 
 
 class Kept:

@@ -15,13 +15,13 @@ from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import Properties
 from minibroker_client.remote.kombu import decode_envelope, encode_envelope, uses_kombu_envelope
 
-from ...interop.needed import needed_module
+from ...support.installed import require_module
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-kombu = needed_module("kombu")
-kombu_json = needed_module("kombu.utils.json")
+kombu = require_module("kombu")
+kombu_json = require_module("kombu.utils.json")
 texts = st.text(max_size=20)
 seconds = st.datetimes(timezones=st.just(UTC)).map(lambda found: found.replace(microsecond=0))
 names = st.none() | texts

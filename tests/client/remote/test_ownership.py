@@ -14,8 +14,9 @@ from minibroker.wire.amqp.spec import QueueDeclare, QueuePurge
 from minibroker_client import exceptions
 
 from ...support.forking import FORKS, in_a_child
+from ...support.servers.shared import shared_server
 from ..transport.side import SECONDS, Side
-from .places import HOWTO_KIND, KINDS, SHORT, server_of
+from .places import HOWTO_KIND, KINDS, SHORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -132,7 +133,7 @@ def test_an_idle_producer_notices_that_its_server_was_restarted(
 ) -> None:
     if each_kind == HOWTO_KIND:
         pytest.skip("there is no server")
-    server = server_of(each_kind)
+    server = shared_server(each_kind)
     if not server.durable:
         pytest.skip("it forgets its queues")
     server.restart()

@@ -7,8 +7,9 @@ import pytest
 
 from minibroker import Broker
 
-from ...interop.servers import AmqpServer, MiniBrokerServer, RabbitMQServer
 from ...support.proxy import Proxy
+from ...support.servers.base import AmqpServer
+from ...support.servers.rabbitmq import RabbitMQServer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,18 +38,6 @@ def proxy(real_broker: Broker) -> Iterator[Proxy]:
         assert port is not None
         with Proxy(port) as proxy:
             yield proxy
-
-
-@pytest.fixture
-def fresh_amqp_server(tmp_path: Path) -> Iterator[AmqpServer]:
-    """A MiniBroker in a process of its own, which keeps what is durable."""
-    server = MiniBrokerServer(tmp_path, "--data", str(tmp_path / "data"))
-    try:
-        server.start()
-        yield server
-    finally:
-        server.close()
-    assert "Traceback" not in server.log()
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from minibroker import Broker
 
-    from ...interop.servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
 SECONDS = 100.0
 QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
     from minibroker import Broker
 
-    from ...interop.servers import AmqpServer
     from ...support.proxy import Proxy
+    from ...support.servers.base import AmqpServer
 
 SECONDS = 100.0
 

@@ -17,7 +17,7 @@ from ..remote.places import KINDS, address_of, howto_driver, place_of
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from ...interop.servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
 __all__ = ["TRANSPORTS", "Servers"]
 

@@ -36,7 +36,8 @@ from minibroker_client.transport.base import (
     Transport,
 )
 
-from .rows import TRANSPORTS, Servers
+from ...support.servers.shared import shared_server
+from .rows import TRANSPORTS
 from .side import SECONDS, Side
 
 if TYPE_CHECKING:
@@ -44,8 +45,8 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture(params=TRANSPORTS)
-def address(request: pytest.FixtureRequest, amqp_servers: Servers) -> Iterator[Address]:
-    yield from TRANSPORTS[request.param](amqp_servers)
+def address(request: pytest.FixtureRequest) -> Iterator[Address]:
+    yield from TRANSPORTS[request.param](shared_server)
 
 
 @pytest.fixture

@@ -15,9 +15,10 @@ import pytest
 from minibroker_client import Connection, DoNotRetry, RemoteError, RpcClient
 
 from ...cli.served import environment
-from ...external.servers import SERVERS
-from ...interop.processes import ServerProcess
-from ...interop.servers import MiniBrokerServer, RabbitMQServer
+from ...support.servers.backends import SERVERS
+from ...support.servers.process import ServerProcess
+from ...support.servers.rabbitmq import RabbitMQServer
+from ...support.servers.serve import MiniBrokerServer
 from ..remote.places import KINDS, url_of
 from .flavours import TIMEOUT, Flavour, Gate, publish, take_all, until
 

@@ -5,7 +5,7 @@ Each function runs one client against a server and checks its output.
 
 import json
 
-from ...external.servers import in_venv
+from ...support.installed import require_external
 from ..languages.languages import LANGUAGES, run
 
 PROTON = """
@@ -165,7 +165,7 @@ except Exception as error:
 
 
 def python(venv, program, url, directory):
-    return json.loads(run([in_venv(venv, "bin/python"), "-c", program, url], directory))
+    return json.loads(run([require_external(venv, "bin/python"), "-c", program, url], directory))
 
 
 def proton_publishes_and_consumes(url, directory):

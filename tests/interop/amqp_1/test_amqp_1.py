@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Broker
 
-from ..servers import RabbitMQServer
+from ...support.servers.rabbitmq import RabbitMQServer
 from .clients import CLIENTS
 from .programs import PROGRAMS, Peer
 

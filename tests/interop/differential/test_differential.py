@@ -16,7 +16,8 @@ import pytest
 from minibroker.cli import main
 
 from ...support.hanging import may_take_long
-from ..servers import INSTALLED, VERSION, AmqpServer, RabbitMQServer
+from ...support.servers.base import AmqpServer
+from ...support.servers.rabbitmq import INSTALLED, VERSION, RabbitMQServer
 from .test_programs import recorded_on
 
 PROGRAMS = int(os.environ.get("MINIBROKER_DIFFERENTIAL", "125"))

@@ -18,7 +18,8 @@ from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Program
 from minibroker.testing.differential.raw_connection import Address
 
-from ..servers import VERSION, AmqpServer
+from ...support.servers.base import AmqpServer
+from ...support.servers.rabbitmq import VERSION
 
 SAVED = {
     file: json.loads(file.read_text(encoding="utf-8"))

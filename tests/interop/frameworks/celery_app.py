@@ -17,7 +17,7 @@ __all__ = ["app"]
 
 PREFIX = os.environ["QUEUE_PREFIX"]
 FILES = Path(os.environ["FILES"])
-PATIENCE = 30
+TIMEOUT = 30
 QUEUE: Any = import_module("kombu").Queue
 
 app: Any = import_module("celery").Celery(
@@ -76,7 +76,7 @@ def fragile(word: str) -> str:
 def patient(word: str) -> str:
     """Waits for a file that says that it may go on."""
     note(f"{word} {os.getpid()}")
-    until = time.monotonic() + PATIENCE
+    until = time.monotonic() + TIMEOUT
     while not (FILES / "go").exists() and time.monotonic() < until:
         time.sleep(0.02)
     note(f"{word} done")

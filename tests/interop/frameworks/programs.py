@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ..processes import ServerProcess
+from ...support.servers.process import ServerProcess
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["Workers"]
 
 HERE = Path(__file__).parent
-PATIENCE = 40
+TIMEOUT = 40
 
 
 class Workers:
@@ -50,7 +50,7 @@ class Workers:
         command = ["sh", "-c", 'exec "$@" 2>&1', "sh", sys.executable, "-m", *self.program]
         process = ServerProcess(command, log, self._environment)
         self._running.append(process)
-        process.wait_for(self.ready, PATIENCE)
+        process.wait_for(self.ready, TIMEOUT)
         return process
 
     def notes(self) -> list[str]:

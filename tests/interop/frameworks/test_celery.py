@@ -11,16 +11,16 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ..needed import needed_module
-from .workers import PATIENCE, Application, until
+from ...support.installed import require_module
+from .workers import TIMEOUT, Application, until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-celery = needed_module("celery")
+celery = require_module("celery")
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
 
@@ -36,12 +36,12 @@ def application(
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
 def test_results_retries_groups_and_chains_work(application: Application, pool: str) -> None:
     application.worker(pool)
-    assert application.send("add", 2, 3).get(timeout=PATIENCE) == 5
-    assert application.send("flaky", 2).get(timeout=PATIENCE) == 2
+    assert application.send("add", 2, 3).get(timeout=TIMEOUT) == 5
+    assert application.send("flaky", 2).get(timeout=TIMEOUT) == 2
     group = celery.group([application.task("add", number, 1) for number in range(20)])
-    assert group.apply_async().get(timeout=PATIENCE) == list(range(1, 21))
+    assert group.apply_async().get(timeout=TIMEOUT) == list(range(1, 21))
     chain = celery.chain(application.task("add", 1, 2), application.task("add", 4))
-    assert chain.apply_async().get(timeout=PATIENCE) == 7
+    assert chain.apply_async().get(timeout=TIMEOUT) == 7
 
 
 def test_countdown_and_eta_are_waited_for(application: Application) -> None:
@@ -49,13 +49,13 @@ def test_countdown_and_eta_are_waited_for(application: Application) -> None:
     begun = monotonic()
     later = application.send("add", 1, 1, countdown=1)
     eta = application.send("add", 2, 2, eta=datetime.now(UTC) + timedelta(seconds=1))
-    assert (later.get(timeout=PATIENCE), eta.get(timeout=PATIENCE)) == (2, 4)
+    assert (later.get(timeout=TIMEOUT), eta.get(timeout=TIMEOUT)) == (2, 4)
     assert monotonic() - begun >= 0.9
 
 
 def test_task_that_kills_its_process_is_redelivered(application: Application) -> None:
     application.worker("prefork", 1)
-    assert application.send("fragile", "word").get(timeout=PATIENCE) == "word"
+    assert application.send("fragile", "word").get(timeout=TIMEOUT) == "word"
     assert application.notes() == ["word", "word"]
 
 
@@ -67,7 +67,7 @@ def test_a_task_of_a_killed_worker_goes_to_another_one(application: Application)
     first.wait()
     (application.files / "go").touch()
     application.worker("prefork", 1)
-    assert result.get(timeout=PATIENCE) == "job"
+    assert result.get(timeout=TIMEOUT) == "job"
     starts = [
         line for line in application.notes() if line.startswith("job ") and "done" not in line
     ]
@@ -98,7 +98,7 @@ def test_a_chord_joins_its_results(
         application.worker("threads")
         header = [application.task("add", number, number) for number in range(10)]
         chord = celery.chord(header)(application.task("total"))
-        assert chord.get(timeout=PATIENCE) == 90
+        assert chord.get(timeout=TIMEOUT) == 90
     finally:
         application.close()
 
@@ -119,7 +119,7 @@ def test_workers_answer_to_inspect_and_obey_control(application: Application) ->
     assert limited == [{node: {"ok": "new rate limit set successfully"}}]
     (application.files / "go").touch()
     application.celery.control.shutdown()
-    assert worker.wait(timeout=PATIENCE) == 0
+    assert worker.wait(timeout=TIMEOUT) == 0
 
 
 def test_events_report_the_progress_of_a_task(application: Application) -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from minibroker import shared
 
-from ..needed import needed_module
-from .workers import PATIENCE, Application, until
+from ...support.installed import require_module
+from .workers import TIMEOUT, Application, until
 
 pytestmark = pytest.mark.filterwarnings("default")  # Celery's own warnings
 DATA = "größe 1"
@@ -31,11 +31,11 @@ def test_worker_runs_tasks_before_and_after_the_broker_is_killed(
     application: Application, pool: str
 ) -> None:
     if pool == "gevent":
-        needed_module("gevent")
+        require_module("gevent")
     worker = application.worker(pool)
     results = [application.send("add", number, 1) for number in range(20)]
-    assert [each.get(timeout=PATIENCE) for each in results] == list(range(1, 21))
-    assert application.send("flaky", 2).get(timeout=PATIENCE) == 2  # retries with a countdown
+    assert [each.get(timeout=TIMEOUT) for each in results] == list(range(1, 21))
+    assert application.send("flaky", 2).get(timeout=TIMEOUT) == 2  # retries with a countdown
 
     application.send("patient", "late ack")
     until(application.notes, "the start of the task")
@@ -44,10 +44,10 @@ def test_worker_runs_tasks_before_and_after_the_broker_is_killed(
     (application.files / "go").touch()
     application.send("remember", "after")
     until(lambda: {"before", "after", "late ack done"} <= {*application.notes()}, "every task")
-    assert application.send("add", 2, 3).get(timeout=PATIENCE) == 5
-    assert application.celery.control.inspect(limit=1, timeout=PATIENCE).stats()
+    assert application.send("add", 2, 3).get(timeout=TIMEOUT) == 5
+    assert application.celery.control.inspect(limit=1, timeout=TIMEOUT).stats()
     worker.terminate()
-    assert worker.wait(PATIENCE) == 0
+    assert worker.wait(TIMEOUT) == 0
 
 
 def test_task_of_a_killed_worker_is_requeued_while_its_pool_process_lives(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ..needed import needed_module
+from ...support.installed import require_module
 from .programs import Workers
 from .workers import until
 
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-dramatiq = needed_module("dramatiq")
-rabbitmq = needed_module("dramatiq.brokers.rabbitmq")
-pika = needed_module("pika")
+dramatiq = require_module("dramatiq")
+rabbitmq = require_module("dramatiq.brokers.rabbitmq")
+pika = require_module("pika")
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
 

@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ...support.installed import require_module
 from ...support.proxy import Proxy
-from ..needed import needed_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
 
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-faststream = needed_module("faststream")
-rabbit = needed_module("faststream.rabbit")
+faststream = require_module("faststream")
+rabbit = require_module("faststream.rabbit")
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
-PATIENCE = 30
+TIMEOUT = 30
 MESSAGE = faststream.Context("message")
 """What a handler takes besides the body."""
 
@@ -44,7 +44,7 @@ def run(broker: Any, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
     """Start the broker with its subscribers, do the work, and stop it."""
 
     async def main() -> None:
-        async with asyncio.timeout(PATIENCE), broker:
+        async with asyncio.timeout(TIMEOUT), broker:
             await broker.start()
             await work()
 
@@ -109,7 +109,7 @@ def test_a_request_is_answered_over_direct_reply_to(
 
     async def work() -> None:
         replies = await asyncio.gather(
-            *(broker.request(f"request {number}", asked, timeout=PATIENCE) for number in range(20))
+            *(broker.request(f"request {number}", asked, timeout=TIMEOUT) for number in range(20))
         )
         assert [await each.decode() for each in replies] == [
             f"request {number}!" for number in range(20)

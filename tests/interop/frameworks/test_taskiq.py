@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ...support.installed import require_module
 from ...support.proxy import Proxy
-from ..needed import needed_module
 from .programs import Workers
 from .workers import until
 
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-taskiq = needed_module("taskiq")
-taskiq_aio_pika = needed_module("taskiq_aio_pika")
+taskiq = require_module("taskiq")
+taskiq_aio_pika = require_module("taskiq_aio_pika")
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
 

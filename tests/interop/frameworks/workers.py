@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ..needed import needed_module
+from ...support.installed import require_module
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,25 +18,25 @@ if TYPE_CHECKING:
 __all__ = ["Application", "until"]
 
 HERE = Path(__file__).parent
-PATIENCE = 40
+TIMEOUT = 40
 """Seconds after which a worker, or a result, is given up."""
 
 
 def until(ready: Callable[[], Any], what: str) -> Any:
     """Ask again and again, until the answer is true; give it."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while time.monotonic() < end:
         if answer := ready():
             return answer
         time.sleep(0.02)
-    raise AssertionError(f"{what} did not happen within {PATIENCE} seconds")
+    raise AssertionError(f"{what} did not happen within {TIMEOUT} seconds")
 
 
 class Application:
     """One application of `celery_app`, with queues and files of its own, and its workers."""
 
     def __init__(self, url: str, prefix: str, files: Path, backend: str = "rpc://") -> None:
-        celery = needed_module("celery")
+        celery = require_module("celery")
         self.files = files
         self._environment = {
             **os.environ,
@@ -50,7 +50,7 @@ class Application:
         (files / "notes").touch()
         self._workers: list[subprocess.Popen[bytes]] = []
         self.celery = celery.Celery("tests", broker=url, backend=backend)
-        kombu = needed_module("kombu")
+        kombu = require_module("kombu")
         queue = kombu.Queue(f"{prefix}-tasks", queue_arguments={"x-max-priority": 10})
         self.celery.conf.update(
             task_default_queue=queue.name,
@@ -104,4 +104,4 @@ class Application:
         if answers and answers._connection:  # `close` leaves its socket to the collector
             answers._connection.collect()
         self.celery.close()
-        needed_module("kombu.pools").reset()
+        require_module("kombu.pools").reset()

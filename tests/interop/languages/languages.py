@@ -13,12 +13,12 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from ..needed import missing, needed_command
+from ...support.installed import missing, require_command
 
 __all__ = ["LANGUAGES", "Language", "run"]
 
 HERE = Path(__file__).parent
-PATIENCE = 100
+TIMEOUT = 100
 """Seconds for a program: where it fails it says so much sooner."""
 
 
@@ -45,7 +45,7 @@ def run(command: Sequence[str | Path], directory: Path, **environment: str) -> s
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
         check=False,
     )
     assert done.returncode == 0, f"{command} ended with {done.returncode}: {done.stderr[-3000:]}"
@@ -54,10 +54,10 @@ def run(command: Sequence[str | Path], directory: Path, **environment: str) -> s
 
 def _node(directory: Path) -> Sequence[str | Path]:
     """The packages of package.json, from where npm is set up to get them."""
-    needed_command("node")
+    require_command("node")
     shutil.copytree(HERE / "node", directory, dirs_exist_ok=True)
     run(
-        [needed_command("npm"), "install", "--no-audit", "--no-fund", "--no-package-lock"],
+        [require_command("npm"), "install", "--no-audit", "--no-fund", "--no-package-lock"],
         directory,
     )
     return ["node", directory / "contract.js"]
@@ -70,7 +70,7 @@ def _go(directory: Path) -> Sequence[str | Path]:
         missing("Debian's package golang-github-rabbitmq-amqp091-go-dev")
     program = directory / "contract"
     run(
-        [needed_command("go"), "build", "-o", program, *sorted((HERE / "go").glob("*.go"))],
+        [require_command("go"), "build", "-o", program, *sorted((HERE / "go").glob("*.go"))],
         directory,
         GO111MODULE="off",
         GOPATH=str(sources),
@@ -82,7 +82,7 @@ def _go(directory: Path) -> Sequence[str | Path]:
 
 def _ruby(directory: Path) -> Sequence[str | Path]:
     """Debian's package of Bunny."""
-    ruby = needed_command("ruby")
+    ruby = require_command("ruby")
     if not _works([ruby, "-e", "require 'bunny'"]):
         missing("Debian's package ruby-bunny")
     return [ruby, HERE / "ruby" / "contract.rb"]
@@ -90,7 +90,7 @@ def _ruby(directory: Path) -> Sequence[str | Path]:
 
 def _php(directory: Path) -> Sequence[str | Path]:
     """Debian's package of php-amqplib."""
-    php = needed_command("php")
+    php = require_command("php")
     if not Path("/usr/share/php/PhpAmqpLib/autoload.php").exists():
         missing("Debian's package php-amqplib")
     return [php, HERE / "php" / "contract.php"]
@@ -104,10 +104,10 @@ def _java(directory: Path) -> Sequence[str | Path]:
     path = ":".join(str(jars / f"{name}.jar") for name in ("amqp-client", "slf4j-api", "slf4j-nop"))
     sources = sorted((HERE / "java").glob("*.java"))
     run(
-        [needed_command("javac"), "-encoding", "utf-8", "-cp", path, "-d", directory, *sources],
+        [require_command("javac"), "-encoding", "utf-8", "-cp", path, "-d", directory, *sources],
         directory,
     )
-    return [needed_command("java"), "-cp", f"{directory}:{path}", "Contract"]
+    return [require_command("java"), "-cp", f"{directory}:{path}", "Contract"]
 
 
 def _works(command: Sequence[str]) -> bool:

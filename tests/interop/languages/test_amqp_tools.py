@@ -10,20 +10,20 @@ from typing import Any
 
 import pytest
 
-from ..needed import needed_command, needed_module
-from ..processes import ServerProcess
-from ..servers import AmqpServer
+from ...support.installed import require_command, require_module
+from ...support.servers.base import AmqpServer
+from ...support.servers.process import ServerProcess
 
 Name = Callable[[str], str]
 Tool = Callable[..., "subprocess.CompletedProcess[bytes]"]
 
-PATIENCE = 30
+TIMEOUT = 30
 LONG = bytes(range(251)) * 5180
 """1.3 MB: nine whole frames, and a piece."""
 
 
 def command(name: str, url: str, *arguments: str) -> list[str]:
-    return [needed_command(f"amqp-{name}"), f"--url={url}", *arguments]
+    return [require_command(f"amqp-{name}"), f"--url={url}", *arguments]
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def tool(amqp_server: AmqpServer) -> Tool:
             command(name, url, *arguments),
             input=body,
             capture_output=True,
-            timeout=PATIENCE,
+            timeout=TIMEOUT,
             check=False,
         )
 
@@ -63,7 +63,7 @@ def got(tool: Tool, queue: str) -> bytes:
 
 def got_whole(server: AmqpServer, queue: str) -> Any:
     """The properties of the next message: amqp-get shows none of them."""
-    pika = needed_module("pika")
+    pika = require_module("pika")
     with pika.BlockingConnection(pika.URLParameters(server.url)) as connection:
         _, properties, _ = connection.channel().basic_get(queue, auto_ack=True)
     return properties
@@ -144,7 +144,7 @@ def test_consumer_receives_messages_routed_by_an_exchange(
     consumer = ServerProcess(started, tmp_path / "errors.log")
     try:
         # It does not tell when it has bound its queue: what comes too early is dropped.
-        deadline = monotonic() + PATIENCE
+        deadline = monotonic() + TIMEOUT
         while consumer.process.poll() is None and monotonic() < deadline:
             tool("publish", "-e", "amq.topic", "-r", f"{key}.a.b", "-b", "other\n")
             tool("publish", "-e", "amq.topic", "-r", f"{key}.a", "-b", "routed\n")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ..servers import AmqpServer
+from ...support.servers.base import AmqpServer
 from .languages import Language, run
 from .scenarios import SCENARIOS, Scenario
 

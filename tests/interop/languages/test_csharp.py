@@ -7,14 +7,14 @@ from pathlib import Path
 
 from minibroker import Broker
 
-from ..needed import needed_command
+from ...support.installed import require_command
 
 PROGRAM = Path(__file__).parent / "csharp" / "Greeting.cs"
 
 
 def test_amqp_0_8_client_is_accepted_where_rabbitmq_accepts_it(tmp_path: Path) -> None:
     program = tmp_path / "greeting.exe"
-    compiler, runtime = needed_command("mcs"), needed_command("mono")
+    compiler, runtime = require_command("mcs"), require_command("mono")
     subprocess.run([compiler, "-r:RabbitMQ.Client", f"-out:{program}", PROGRAM], check=True)
     with Broker(profile="rabbitmq-3.13") as broker, broker.listen("127.0.0.1", 0) as server:
         place = server.url.removeprefix("amqp://")

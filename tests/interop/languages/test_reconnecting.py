@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ...support.proxy import Proxy
-from ..processes import ServerProcess
-from ..servers import AmqpServer
+from ...support.servers.base import AmqpServer
+from ...support.servers.process import ServerProcess
 
 Command = Sequence[str | Path]
 

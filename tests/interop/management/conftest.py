@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING
 import pytest
 
 from ...management.api_client import ApiClient
-from ..servers import AmqpServer, MiniBrokerServer, RabbitMQServer, free_ports
+from ...support.servers.base import AmqpServer
+from ...support.servers.rabbitmq import RabbitMQServer
+from ...support.servers.serve import MiniBrokerServer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -32,23 +34,10 @@ class Managed:
         return ApiClient(self.url)
 
 
-class RabbitMQWithMetrics(RabbitMQServer):
-    """With its plugin for Prometheus, at `metrics_port`."""
-
-    metrics_port = 0
-
-    def _write_settings(self) -> None:
-        super()._write_settings()
-        (self.metrics_port,) = free_ports(1)
-        with (self.directory / "rabbitmq.conf").open("a", encoding="utf-8") as file:
-            file.write(f"prometheus.tcp.ip = {self.host}\n")
-            file.write(f"prometheus.tcp.port = {self.metrics_port}\n")
-
-
 @pytest.fixture(scope="session")
 def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Managed]:
     plugins = "rabbitmq_management", "rabbitmq_prometheus"
-    server = RabbitMQWithMetrics(tmp_path_factory.mktemp("rabbitmq"), *plugins)
+    server = RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"), *plugins)
     try:
         server.start()
         ports = server.api_port, server.metrics_port

@@ -6,7 +6,7 @@ from base64 import b64encode
 from typing import Any
 from urllib.parse import quote, quote_plus
 
-from ..servers import VERSION
+from ...support.servers.rabbitmq import VERSION
 
 __all__ = ["STEPS"]
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ..needed import needed_module
+from ...support.installed import require_module
 from .conftest import until
 
 if TYPE_CHECKING:
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
     from .conftest import Managed
 
-needed_module("flower")
-httpx: Any = needed_module("httpx")
-celery: Any = needed_module("celery")
-pools: Any = needed_module("kombu.pools")
+require_module("flower")
+httpx: Any = require_module("httpx")
+celery: Any = require_module("celery")
+pools: Any = require_module("kombu.pools")
 
 
 @pytest.mark.parametrize("slash", ["", "/"])

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ..needed import needed_module
-from ..servers import VERSION
+from ...support.installed import require_module
+from ...support.servers.rabbitmq import VERSION
 from .conftest import until
 
 if TYPE_CHECKING:
@@ -18,8 +18,8 @@ if TYPE_CHECKING:
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")  # its strings have escapes that are none
-    api = needed_module("pyrabbit2.api")
-    http = needed_module("pyrabbit2.http")
+    api = require_module("pyrabbit2.api")
+    http = require_module("pyrabbit2.http")
 
 
 @pytest.fixture

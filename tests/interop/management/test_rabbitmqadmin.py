@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
-from ..needed import needed_command
+from ...support.installed import require_command
 from .conftest import until
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 @pytest.fixture
 def admin(managed: Managed) -> Callable[..., str]:
     """Calls the script with words, and gives what it prints; it has to succeed."""
-    script = needed_command("rabbitmqadmin")
+    script = require_command("rabbitmqadmin")
     port = managed.url.rpartition(":")[2]
 
     def call(*words: str, fails: bool = False) -> str:

@@ -20,7 +20,7 @@ from ...management.api_client import ApiClient
 from ...management.test_definitions import in_order
 from ...management.test_definitions_as_rabbitmq import LOGINS, WITHOUT_EFFECT, exchange, queue
 from ...management.test_metrics import Scrape
-from ..servers import VERSION
+from ...support.servers.rabbitmq import VERSION
 from ..test_definitions import shop
 from .conftest import until
 from .steps import STEPS

@@ -15,18 +15,18 @@ import pytest
 
 from minibroker_client import Connection
 
-from ..needed import missing
+from ...support.installed import missing
 from ..suites.runner import clean_environment, source_of
 from .catalogue import VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
-PATIENCE = 60.0
+TIMEOUT = 60.0
 URL = re.compile(r"'(py)?amqp://[^']*'")
 # Left out: experimental/async_consume.py runs Kombu's own event loop, which is not here.
 
@@ -59,7 +59,7 @@ class Examples:
         """What one says that ends by itself."""
         with self.begin(*program) as process:
             try:
-                said, _ = process.communicate(timeout=PATIENCE)
+                said, _ = process.communicate(timeout=TIMEOUT)
             finally:
                 process.kill()
         assert process.returncode == 0, said
@@ -83,7 +83,7 @@ class Examples:
         return "".join(lines)
 
     def _await_consumer(self, queue: str, process: subprocess.Popen[str]) -> None:
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + TIMEOUT
         with Connection(self.url) as connection:
             while time.monotonic() < end and process.poll() is None:
                 try:

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ..needed import missing
+from ...support.installed import missing
 from ..suites.runner import clean_environment
 
 if TYPE_CHECKING:
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]

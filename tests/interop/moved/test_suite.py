@@ -13,20 +13,18 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ...external.servers import MongoServer, MotoServer, RedisServer
 from ...support.hanging import may_take_long
+from ...support.servers.backends import MongoServer, MotoServer, RedisServer
+from ...support.servers.shared import shared_server
 from ..suites.runner import run_tests, source_of
 from .catalogue import AMQP, OTHERS, VERSION, Run
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from ...external.servers import ExternalServer
-    from ..servers import AmqpServer
+    from ...support.servers.backends import BackendServer
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
-SERVERS: dict[str, type[ExternalServer]] = {
+SERVERS: dict[str, type[BackendServer]] = {
     "redis": RedisServer, "sqs": MotoServer, "mongodb": MongoServer,
 }  # fmt: skip
 VARIABLES = {
@@ -50,11 +48,9 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("server", ["minibroker", "rabbitmq"])
-def test_kombus_tests_pass_on_amqp(
-    server: str, source: Path, tmp_path: Path, amqp_servers: Callable[[str], AmqpServer]
-) -> None:
+def test_kombus_tests_pass_on_amqp(server: str, source: Path, tmp_path: Path) -> None:
     may_take_long()
-    assert wrong(AMQP, source, place_of("amqp", amqp_servers(server).url), tmp_path) == ""
+    assert wrong(AMQP, source, place_of("amqp", shared_server(server).url), tmp_path) == ""
 
 
 def test_kombus_common_tests_pass_on_other_transports(source: Path, tmp_path: Path) -> None:

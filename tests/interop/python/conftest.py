@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from ...support.proxy import Proxy
-from ..servers import AmqpServer
+from ...support.servers.base import AmqpServer
 from .clients.base import Connection, ConnectionLost
 
 Connect = Callable[[str], Connection]

@@ -6,15 +6,15 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
-from ..needed import needed_module
+from ...support.installed import require_module
 from .clients.base import TIMEOUT
 
 if TYPE_CHECKING:
     from ...support.proxy import Proxy
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-aio_pika = needed_module("aio_pika")
-patterns = needed_module("aio_pika.patterns")
+aio_pika = require_module("aio_pika")
+patterns = require_module("aio_pika.patterns")
 
 Name = Callable[[str], str]
 

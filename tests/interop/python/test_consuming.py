@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from .clients.base import Channel
 
 if TYPE_CHECKING:
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
     from .conftest import Connect
 
 Name = Callable[[str], str]

@@ -6,16 +6,16 @@ import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ..needed import needed_module
+from ...support.installed import require_module
 from .clients.base import TIMEOUT
 
 if TYPE_CHECKING:
     from ...support.proxy import Proxy
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-kombu = needed_module("kombu")
-mixins = needed_module("kombu.mixins")
-pools = needed_module("kombu.pools")
+kombu = require_module("kombu")
+mixins = require_module("kombu.mixins")
+pools = require_module("kombu.pools")
 
 Name = Callable[[str], str]
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from ..needed import needed_module
+from ...support.installed import require_module
 from .clients.base import TIMEOUT
 
 if TYPE_CHECKING:
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-pika = needed_module("pika")
+pika = require_module("pika")
 
 Name = Callable[[str], str]
 

@@ -10,7 +10,7 @@ import pytest
 from .clients.base import ChannelClosed
 
 if TYPE_CHECKING:
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
     from .conftest import Connect
 
 Name = Callable[[str], str]

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from ..needed import needed_module
+from ...support.installed import require_module
 
 if TYPE_CHECKING:
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
-rabbitpy = needed_module("rabbitpy")
+rabbitpy = require_module("rabbitpy")
 
 Name = Callable[[str], str]
 

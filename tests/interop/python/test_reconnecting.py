@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from ...support.proxy import Proxy
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
     from .conftest import Connect
 
 Name = Callable[[str], str]
@@ -64,7 +64,7 @@ def test_stopping_the_server_sends_connection_close(
 ) -> None:
     connection = connect(fresh_amqp_server.url)
     connection.channel()
-    fresh_amqp_server.tell_to_stop()
+    fresh_amqp_server.request_stop()
     lost = connection.wait_lost()
     assert lost.code == 320
     assert (

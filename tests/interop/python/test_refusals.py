@@ -12,7 +12,7 @@ import pytest
 from .clients.base import ChannelClosed, ConnectionLost
 
 if TYPE_CHECKING:
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
     from .conftest import Connect
 
 Name = Callable[[str], str]

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
     from .conftest import Connect
 
 Name = Callable[[str], str]

@@ -13,15 +13,15 @@ import pytest
 from minibroker_client import Connection
 
 from ...cli.served import environment
-from ..processes import ServerProcess
+from ...support.servers.process import ServerProcess
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
-PATIENCE = 40
+TIMEOUT = 40
 """Seconds after which a program is given up."""
 
 
@@ -42,7 +42,7 @@ class Programs:
         program = ServerProcess([*into_one, *command], log, environment(**variables))
         self._started.append(program)
         if ready:
-            program.wait_for(ready, PATIENCE)
+            program.wait_for(ready, TIMEOUT)
         return program
 
     def close(self) -> None:

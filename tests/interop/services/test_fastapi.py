@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ...support.installed import require_module
+from ...support.ports import free_ports
 from ..frameworks.workers import until
-from ..needed import needed_module
-from ..servers import free_ports
-from .conftest import PATIENCE, Programs, pause, ready_in
+from .conftest import TIMEOUT, Programs, pause, ready_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 
     from minibroker_client import Connection
 
-    from ..processes import ServerProcess
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
+    from ...support.servers.process import ServerProcess
 
-httpx = needed_module("httpx")
-needed_module("fastapi")
-needed_module("uvicorn")
+httpx = require_module("httpx")
+require_module("fastapi")
+require_module("uvicorn")
 
 
 class Application:
@@ -34,7 +34,7 @@ class Application:
         self.port = free_ports(1)[0]
         self.variables = {"BROKER_URL": url, "PACKED": str(directory / "packed.db")}
         address = f"http://127.0.0.1:{self.port}"
-        self.http = httpx.Client(base_url=address, timeout=PATIENCE, trust_env=False)
+        self.http = httpx.Client(base_url=address, timeout=TIMEOUT, trust_env=False)
 
     def start(self) -> ServerProcess:
         command = ("-m", "uvicorn", "--port", str(self.port), "fastapi_orders:app")

@@ -9,16 +9,16 @@ import pytest
 
 from minibroker_client import aio
 
+from ...support.installed import require_module
 from ..frameworks.workers import until
-from ..needed import needed_module
-from .conftest import PATIENCE, Programs, go_on, pause, ready_in
+from .conftest import TIMEOUT, Programs, go_on, pause, ready_in
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from minibroker_client import Connection
 
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
 
 
 def register(connection: Connection, numbers: Iterable[int]) -> None:
@@ -32,7 +32,7 @@ def registered(connection: Connection, numbers: Iterable[int]) -> None:
     missing = {f"User: {number} - Ann registered" for number in numbers}
     results = connection.SimpleQueue("out", queue_opts={"durable": True})
     while missing:
-        message = results.get(timeout=PATIENCE)
+        message = results.get(timeout=TIMEOUT)
         missing.discard(message.payload)
         message.ack()
     results.close()
@@ -73,7 +73,7 @@ def test_service_recovers_after_the_broker_is_killed(
 def test_service_shares_the_work_with_the_faststream_service(
     fresh_amqp_server: AmqpServer, programs: Programs
 ) -> None:
-    rabbit = needed_module("faststream.rabbit")
+    rabbit = require_module("faststream.rabbit")
     url = fresh_amqp_server.url
     programs.start("ready", "registrations.py", url)
     theirs = rabbit.RabbitBroker(url, logger=None)
@@ -87,7 +87,7 @@ def test_service_shares_the_work_with_the_faststream_service(
         return f"User: {user_id} - {user} registered"
 
     async def main() -> None:
-        async with asyncio.timeout(PATIENCE), theirs, aio.connect(url) as ours:
+        async with asyncio.timeout(TIMEOUT), theirs, aio.connect(url) as ours:
             await theirs.start()
             channel = await ours.channel()
             for number in range(0, 40, 2):

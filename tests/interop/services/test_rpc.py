@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from ..frameworks.workers import until
-from .conftest import PATIENCE, Programs, go_on, pause, ready_in
+from .conftest import TIMEOUT, Programs, go_on, pause, ready_in
 
 if TYPE_CHECKING:
     from minibroker_client import Connection
 
-    from ..processes import ServerProcess
-    from ..servers import AmqpServer
+    from ...support.servers.base import AmqpServer
+    from ...support.servers.process import ServerProcess
 
 ASKED = ("10", "20", "30", "0", "90")
 LAST = r"^fibonacci\(90\) = 2880067194370816120$"
@@ -19,8 +19,8 @@ LAST = r"^fibonacci\(90\) = 2880067194370816120$"
 
 def answered(caller: ServerProcess) -> None:
     """Wait for the answers, and look at them."""
-    caller.wait_for(LAST, PATIENCE)
-    assert caller.process.wait(PATIENCE) == 0
+    caller.wait_for(LAST, TIMEOUT)
+    assert caller.process.wait(TIMEOUT) == 0
     written = caller.written().splitlines()  # with what the client logs
     assert [line for line in written if line.startswith("fibonacci")] == [
         "fibonacci(10) = 55",

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TYPE_CHECKING
 
-from ..servers import MiniBrokerServer
+from ...support.servers.serve import MiniBrokerServer
 from .runner import Outcome, prepared, run
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from ..servers import VERSION
+from ...support.servers.rabbitmq import VERSION
 
 __all__ = ["CHECKOUT", "DEPENDENCIES", "SUITES", "Suite", "beside"]
 

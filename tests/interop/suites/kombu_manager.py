@@ -12,7 +12,7 @@ import time
 import pytest
 import socketio
 
-PATIENCE = 30
+TIMEOUT = 30
 
 
 class Server:
@@ -27,7 +27,7 @@ class Server:
         self.sid = manager.connect("transport", "/")
         manager.initialize()
 
-    def next(self, name: str, within: float = PATIENCE) -> object:
+    def next(self, name: str, within: float = TIMEOUT) -> object:
         """What the client gets with the next event of a name. Raises queue.Empty."""
         end = time.monotonic() + within
         while True:
@@ -44,7 +44,7 @@ def servers(request):
         os.environ["BROKER_URL"], channel=request.node.name, write_only=True
     )
     for each in both:
-        for _ in range(PATIENCE * 5):  # a fanout exchange keeps nothing for who is not there yet
+        for _ in range(TIMEOUT * 5):  # a fanout exchange keeps nothing for who is not there yet
             writer.emit("there?", {})
             try:
                 each.next("there?", within=0.2)
@@ -89,4 +89,4 @@ def test_reply_reaches_the_requesting_server(servers):
     one.server.emit("question", {}, to=other.sid, callback=lambda *said: answers.put(said))
     other.next("question")
     other.server.manager.trigger_callback(other.sid, 1, ["yes"])
-    assert answers.get(timeout=PATIENCE) == ("yes",)
+    assert answers.get(timeout=TIMEOUT) == ("yes",)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 __all__ = ["Outcome", "clean_environment", "prepared", "run", "run_tests", "source_of"]
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "minibroker-interop"
-PATIENCE = 1200
+TIMEOUT = 1200
 
 
 @dataclass(slots=True)
@@ -83,7 +83,7 @@ def run_tests(
     ) as process:
         started(process)
         try:
-            said, _ = process.communicate(timeout=PATIENCE)
+            said, _ = process.communicate(timeout=TIMEOUT)
         finally:
             process.kill()
     if not report.exists():
@@ -176,7 +176,7 @@ def _call(*command: str | Path) -> None:
         stderr=subprocess.STDOUT,
         text=True,
         env=clean_environment(),
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
         check=False,
     )
     if done.returncode:

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from minibroker.testing import TestBroker
 
-PATIENCE = 100
+TIMEOUT = 100
 """Seconds: more than anything here takes."""
 
 Work = Any
@@ -59,7 +59,7 @@ class Application:
 
         def slow() -> str:
             self.started.set()
-            assert self.gate.wait(PATIENCE)
+            assert self.gate.wait(TIMEOUT)
             return "done"
 
         self.add = self.task("add", add)
@@ -96,4 +96,4 @@ def application(behind_the_url: TestBroker) -> Iterator[Application]:
 @pytest.fixture
 def inspect(application: Application) -> Callable[..., Any]:
     """Celery's inspector of one worker: it waits for one answer."""
-    return lambda **options: application.app.control.inspect(limit=1, timeout=PATIENCE, **options)
+    return lambda **options: application.app.control.inspect(limit=1, timeout=TIMEOUT, **options)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 celery: Any = pytest.importorskip("celery")
 exceptions: Any = import_module("celery.exceptions")
 
-PATIENCE = 100
+TIMEOUT = 100
 
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
@@ -27,12 +27,12 @@ pytestmark = pytest.mark.filterwarnings("default")  # theirs
 @pytest.mark.parametrize("pool", ["solo", "threads"])
 def test_results_retries_groups_and_chains_work(application: Application, pool: str) -> None:
     with application.worker(pool):
-        assert application.add.delay(2, 3).get(timeout=PATIENCE) == 5
-        assert application.flaky.delay(2, 0).get(timeout=PATIENCE) == 2
+        assert application.add.delay(2, 3).get(timeout=TIMEOUT) == 5
+        assert application.flaky.delay(2, 0).get(timeout=TIMEOUT) == 2
         group = celery.group(application.add.s(number, 1) for number in range(20))
-        assert group.apply_async().get(timeout=PATIENCE) == list(range(1, 21))
+        assert group.apply_async().get(timeout=TIMEOUT) == list(range(1, 21))
         chain = celery.chain(application.add.s(1, 2), application.add.s(4))
-        assert chain.apply_async().get(timeout=PATIENCE) == 7
+        assert chain.apply_async().get(timeout=TIMEOUT) == 7
     application.broker.assert_queue("celery", ready=0, unacked=0)
 
 
@@ -46,7 +46,7 @@ def test_chord_joins_its_results(application: Application) -> None:
     total = application.task("total", total_of)
     with application.worker("threads"):
         chord = celery.chord(application.add.s(number, number) for number in range(4))
-        assert chord(total.s()).get(timeout=PATIENCE, interval=0.01) == 12
+        assert chord(total.s()).get(timeout=TIMEOUT, interval=0.01) == 12
 
 
 def test_tasks_that_are_sent_before_there_is_a_worker_wait_for_it(
@@ -56,7 +56,7 @@ def test_tasks_that_are_sent_before_there_is_a_worker_wait_for_it(
     application.broker.assert_queue("celery", ready=1)
     application.broker.assert_published(routing_key="celery", headers={"task": "add"})
     with application.worker():
-        assert result.get(timeout=PATIENCE) == 2
+        assert result.get(timeout=TIMEOUT) == 2
 
 
 def test_higher_priority_task_runs_first(application: Application) -> None:
@@ -66,27 +66,27 @@ def test_higher_priority_task_runs_first(application: Application) -> None:
     assert last is not None
     final = application.add.apply_async((1, 1), priority=0)
     with application.worker("solo", concurrency=1):
-        final.get(timeout=PATIENCE)
+        final.get(timeout=TIMEOUT)
     assert application.done == [9, 6, 3, 0]
 
 
 def test_late_ack_follows_the_task_and_a_normal_ack_precedes_it(application: Application) -> None:
     with application.worker("threads"):
         result = application.slow.delay()
-        assert application.started.wait(PATIENCE)
+        assert application.started.wait(TIMEOUT)
         application.broker.assert_queue("celery", ready=0, unacked=1)
         application.gate.set()
-        assert result.get(timeout=PATIENCE) == "done"
+        assert result.get(timeout=TIMEOUT) == "done"
         application.broker.settle()
         application.slow.acks_late = False
         application.gate.clear()
         application.started.clear()
         result = application.slow.delay()
-        assert application.started.wait(PATIENCE)
+        assert application.started.wait(TIMEOUT)
         application.broker.settle()  # the loop of the worker acks, and not the thread of the task
         application.broker.assert_queue("celery", ready=0, unacked=0)
         application.gate.set()
-        assert result.get(timeout=PATIENCE) == "done"
+        assert result.get(timeout=TIMEOUT) == "done"
 
 
 def test_late_ack_task_is_redelivered_after_a_lost_connection(
@@ -94,12 +94,12 @@ def test_late_ack_task_is_redelivered_after_a_lost_connection(
 ) -> None:
     with application.worker("threads") as worker:
         result = application.slow.delay()
-        assert application.started.wait(PATIENCE)
+        assert application.started.wait(TIMEOUT)
         application.started.clear()
         worker.consumer.connection.connection.inner.close(ConnectionForced("by an operator"))
-        assert application.started.wait(PATIENCE)
+        assert application.started.wait(TIMEOUT)
         application.gate.set()
-        assert result.get(timeout=PATIENCE) == "done"
+        assert result.get(timeout=TIMEOUT) == "done"
 
 
 def test_a_task_that_is_rejected_is_dead_lettered(application: Application) -> None:
@@ -115,7 +115,7 @@ def test_a_task_that_is_rejected_is_dead_lettered(application: Application) -> N
     task = application.task("refuse", refuse, acks_late=True)
     with application.worker():
         task.delay()
-        assert application.add.delay(1, 1).get(timeout=PATIENCE) == 2
+        assert application.add.delay(1, 1).get(timeout=TIMEOUT) == 2
     application.broker.assert_dead_lettered(reason="rejected")
     assert application.broker.messages("dead")[0].headers["task"] == "refuse"
 
@@ -128,7 +128,7 @@ def test_task_that_expires_before_a_worker_starts_is_not_run(
     application.note.delay("late")
     broker_clock.advance("61s")
     with application.worker():
-        assert application.add.delay(1, 1).get(timeout=PATIENCE) == 2
+        assert application.add.delay(1, 1).get(timeout=TIMEOUT) == 2
     assert application.done == []
 
 
@@ -155,27 +155,27 @@ def test_retry_in_half_an_hour_runs_when_the_clock_is_advanced(
     with follow_clock(application.app, broker), application.worker("threads"):
         result = application.flaky.delay(2, 1800)
         for attempts in (1, 2):
-            broker.settle(timeout=PATIENCE)
+            broker.settle(timeout=TIMEOUT)
             assert application.done == list(range(attempts))
             broker_clock.advance("29m")
-            broker.settle(timeout=PATIENCE)
+            broker.settle(timeout=TIMEOUT)
             assert application.done == list(range(attempts))
             broker_clock.advance("1m")
-        assert result.get(timeout=PATIENCE) == 2
+        assert result.get(timeout=TIMEOUT) == 2
     assert application.done == [0, 1, 2]
 
 
 def test_worker_reconnects_after_its_connection_is_closed(application: Application) -> None:
     with application.worker("threads") as worker:
-        assert application.add.delay(1, 1).get(timeout=PATIENCE) == 2
+        assert application.add.delay(1, 1).get(timeout=TIMEOUT) == 2
         worker.consumer.connection.connection.inner.close(ConnectionForced("by an operator"))
-        assert application.add.delay(2, 2).get(timeout=PATIENCE) == 4
+        assert application.add.delay(2, 2).get(timeout=TIMEOUT) == 4
 
 
 def test_task_messages_are_visible_to_the_test_kit(
     application: Application, behind_the_url: TestBroker
 ) -> None:
     with application.worker():
-        application.add.delay(1, 1).get(timeout=PATIENCE)
+        application.add.delay(1, 1).get(timeout=TIMEOUT)
     (published,) = behind_the_url.published(routing_key="celery")
     assert published.message.headers["task"] == "add"

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 exceptions: Any = import_module("celery.exceptions")
 
-PATIENCE = 100
+TIMEOUT = 100
 
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
@@ -27,12 +27,12 @@ def test_workers_answer_to_inspect(application: Application, inspect: Callable[.
         assert inspect().stats()["one@test"]["pool"]["max-concurrency"] == 2
         assert [queue["name"] for queue in inspect().active_queues()["one@test"]] == ["celery"]
         result = application.slow.delay()
-        assert application.started.wait(PATIENCE)
+        assert application.started.wait(TIMEOUT)
         (task,) = inspect().active()["one@test"]
         assert (task["name"], task["id"]) == ("slow", result.id)
         application.flaky.apply_async((0, 0), countdown=600)
         application.gate.set()
-        result.get(timeout=PATIENCE)
+        result.get(timeout=TIMEOUT)
         (task,) = inspect().scheduled()["one@test"]
         assert task["request"]["name"] == "flaky"
 
@@ -43,23 +43,23 @@ def test_broadcast_reaches_all_workers_or_a_chosen_one(application: Application)
         application.worker(hostname="one@test"),
         application.worker(hostname="two@test"),
     ):
-        answers = control.ping(timeout=PATIENCE, limit=2)
+        answers = control.ping(timeout=TIMEOUT, limit=2)
         assert sorted(name for answer in answers for name in answer) == ["one@test", "two@test"]
-        answers = control.ping(destination=["two@test"], timeout=PATIENCE, limit=1)
+        answers = control.ping(destination=["two@test"], timeout=TIMEOUT, limit=1)
         assert answers == [{"two@test": {"ok": "pong"}}]
 
 
 def test_revoked_task_is_not_run(application: Application) -> None:
     with application.worker("threads", concurrency=1):
         slow = application.slow.delay()
-        assert application.started.wait(PATIENCE)
+        assert application.started.wait(TIMEOUT)
         behind = application.note.delay("never")
-        answer = application.app.control.revoke(behind.id, reply=True, timeout=PATIENCE, limit=1)
+        answer = application.app.control.revoke(behind.id, reply=True, timeout=TIMEOUT, limit=1)
         assert len(answer) == 1
         application.gate.set()
-        slow.get(timeout=PATIENCE)
+        slow.get(timeout=TIMEOUT)
         with pytest.raises(exceptions.TaskRevokedError):
-            behind.get(timeout=PATIENCE)
+            behind.get(timeout=TIMEOUT)
     assert application.done == []
 
 
@@ -68,9 +68,9 @@ def test_worker_adds_a_consumer_on_request(
 ) -> None:
     with application.worker("threads"):
         control = application.app.control
-        control.add_consumer("more", reply=True, timeout=PATIENCE, limit=1)
-        assert application.add.apply_async((1, 2), queue="more").get(timeout=PATIENCE) == 3
-        control.cancel_consumer("more", reply=True, timeout=PATIENCE, limit=1)
+        control.add_consumer("more", reply=True, timeout=TIMEOUT, limit=1)
+        assert application.add.apply_async((1, 2), queue="more").get(timeout=TIMEOUT) == 3
+        control.cancel_consumer("more", reply=True, timeout=TIMEOUT, limit=1)
         application.broker.assert_queue("more", consumers=0)
 
 
@@ -92,13 +92,13 @@ def test_events_report_the_progress_of_a_task(application: Application) -> None:
             with receiver.consumer_context(wakeup=False) as (own, _, _):
                 ready.set()
                 while not done.is_set():
-                    own.drain_events(timeout=PATIENCE)
+                    own.drain_events(timeout=TIMEOUT)
 
     thread = threading.Thread(target=capture)
     with application.worker(task_events=True):
         thread.start()
-        assert ready.wait(PATIENCE)
+        assert ready.wait(TIMEOUT)
         result = application.add.delay(1, 1)
-        assert done.wait(PATIENCE)
-        thread.join(PATIENCE)
+        assert done.wait(TIMEOUT)
+        thread.join(TIMEOUT)
     assert seen == [("task-received", result.id), ("task-succeeded", result.id)]

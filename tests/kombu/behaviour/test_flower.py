@@ -20,7 +20,7 @@ pytestmark = pytest.mark.integration
 pytest.importorskip("flower")
 httpx: Any = pytest.importorskip("httpx")
 
-PATIENCE = 100
+TIMEOUT = 100
 
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
 
@@ -43,7 +43,7 @@ def flower(application: Application, tmp_path: Path) -> Iterator[Any]:
                 yield client
         finally:
             process.terminate()
-            process.wait(PATIENCE)
+            process.wait(TIMEOUT)
             log.seek(0)
             print(log.read())  # noqa: T201 -- what pytest shows when the test fails
 
@@ -51,11 +51,11 @@ def flower(application: Application, tmp_path: Path) -> Iterator[Any]:
 def until(ready: Any, what: str) -> Any:
     """Ask again and again, until the answer is true; give it."""
     pause = threading.Event()
-    for _ in range(PATIENCE * 20):
+    for _ in range(TIMEOUT * 20):
         if answer := ready():
             return answer
         pause.wait(0.05)
-    raise AssertionError(f"{what} did not happen within {PATIENCE} seconds")
+    raise AssertionError(f"{what} did not happen within {TIMEOUT} seconds")
 
 
 def test_flower_knows_workers_and_their_tasks_and_controls_them(
@@ -65,7 +65,7 @@ def test_flower_knows_workers_and_their_tasks_and_controls_them(
         worker = until(lambda: known_worker(flower).get("registered"), "asking a worker")
         assert "add" in worker
         result = application.add.delay(1, 1)
-        assert result.get(timeout=PATIENCE) == 2
+        assert result.get(timeout=TIMEOUT) == 2
         task = until(lambda: flower.get("/api/tasks").json().get(result.id), "seeing a task")
         assert (task["name"], task["worker"]) == ("add", "one@test")
         later = application.note.apply_async(("never",), countdown=600)

@@ -10,7 +10,7 @@ import pytest
 from minibroker import Broker
 from minibroker.wire.properties import Properties
 
-from ...interop.needed import missing
+from ...support.installed import missing
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -10,8 +10,8 @@ import pytest
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.settings.parameters import Parameters
 
-from ....external.servers import MosquittoServer
-from ....interop.needed import needed_module
+from ....support.installed import require_module
+from ....support.servers.backends import MosquittoServer
 from ..conftest import SECONDS, until
 
 if TYPE_CHECKING:
@@ -36,7 +36,7 @@ class Roomy(MosquittoServer):
 
     def stop(self) -> None:
         """End it by a signal that lets it save what it has."""
-        running, self.running = self._alive(), None
+        running, self.running = self._process(), None
         running.stop()
 
 
@@ -44,7 +44,7 @@ class Stranger:
     """A program that knows MQTT only."""
 
     def __init__(self, server: MosquittoServer, client_id: str = "", **connecting: Any) -> None:
-        paho = needed_module("paho.mqtt.client")
+        paho = require_module("paho.mqtt.client")
         self.client = paho.Client(paho.CallbackAPIVersion.VERSION2, client_id, protocol=paho.MQTTv5)
         self.messages: list[Any] = []
         self.subscribed = 0
@@ -66,8 +66,8 @@ class Stranger:
         retain = values.pop("retain", False)
         properties = None
         if values:
-            types = needed_module("paho.mqtt.packettypes").PacketTypes
-            properties = needed_module("paho.mqtt.properties").Properties(types.PUBLISH)
+            types = require_module("paho.mqtt.packettypes").PacketTypes
+            properties = require_module("paho.mqtt.properties").Properties(types.PUBLISH)
             for name, value in values.items():
                 setattr(properties, name, value)
         publish = self.client.publish

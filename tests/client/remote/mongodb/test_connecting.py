@@ -17,9 +17,9 @@ from minibroker_client.remote.topology import entity_key
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
-from ....interop.servers import free_ports
+from ....support.ports import free_ports
+from ....support.servers.shared import shared_server
 from ..drivers import declare, lease, put
-from ..places import server_of
 
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 def said(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """The URL and the options that pymongo gets; it connects to the shared server."""
     told: list[Any] = []
-    there = server_of("mongodb").url
+    there = shared_server("mongodb").url
 
     class Recorder(pymongo.MongoClient[Any]):
         def __init__(self, url: str, **named: Any) -> None:

@@ -15,8 +15,8 @@ from minibroker_client import Connection, Queue, exceptions
 from minibroker_client.remote.driver import DriverError, RegistryUnavailable
 from minibroker_client.remote.mongodb import MongoDriver
 
-from ....external.servers import MongoServer
-from ....interop.servers import PATIENCE
+from ....support.servers.backends import MongoServer
+from ....support.servers.base import START_TIMEOUT
 from ..drivers import bodies, declare, lease, put
 from ..places import address_of
 
@@ -190,10 +190,10 @@ def test_nothing_is_lost_when_the_primary_steps_down(
         for number in range(10):
             producer.publish(number, routing_key="q", retry=True, retry_policy=RETRY)
             if number == 5:
-                connection.drain_events(timeout=PATIENCE)
+                connection.drain_events(timeout=START_TIMEOUT)
                 admin.command("replSetStepDown", 1, secondaryCatchUpPeriodSecs=0, force=True)
         while len(got) < 10:
-            connection.drain_events(timeout=PATIENCE)
+            connection.drain_events(timeout=START_TIMEOUT)
 
 
 def test_a_standalone_server_works(tmp_path: Path) -> None:
@@ -202,6 +202,6 @@ def test_a_standalone_server_works(tmp_path: Path) -> None:
         with Connection(server.url) as connection:
             queue = connection.SimpleQueue("q")
             queue.put("hello")
-            message = queue.get(timeout=PATIENCE)
+            message = queue.get(timeout=START_TIMEOUT)
             message.ack()
     assert message.payload == "hello"

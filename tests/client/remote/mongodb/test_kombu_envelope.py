@@ -10,15 +10,15 @@ import pytest
 
 from minibroker_client.remote.mongodb.documents import hidden_queue_name
 
-from ....interop.needed import needed_module
+from ....support.installed import require_module
+from ....support.servers.shared import shared_server
 from ..kombu_peers import Contract, Peers, is_quiet, next_of
-from ..places import server_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
-theirs = needed_module("kombu.transport.mongodb")
+theirs = require_module("kombu.transport.mongodb")
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture
 def peers(other_programs: None, kombu_clients: None) -> Iterator[Peers]:
-    server = server_of("mongodb")
+    server = shared_server("mongodb")
     url = f"mongodb://{server.host}:{server.port}/t{secrets.token_hex(6)}"
     made = Peers(url, url, {}, {"polling_interval": 0.02})
     yield made
@@ -93,7 +93,7 @@ class TestOnMongoDB(Contract):
         for _ in range(2):
             side.channel.bind_queue(peers.queue, name, "a.b" if kind == "direct" else "a.*")
         with peers.kombu() as connection:
-            exchange = needed_module("kombu").Exchange(name, kind)
+            exchange = require_module("kombu").Exchange(name, kind)
             with connection.Producer(exchange=exchange) as producer:
                 producer.publish("in vain", routing_key="b")
                 producer.publish("hello", routing_key="a.b")

@@ -15,9 +15,10 @@ from minibroker_client.loop_thread import LoopThread
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.settings.parameters import Parameters
 
-from ....external.servers import NatsServer
+from ....support.servers.backends import NatsServer
+from ....support.servers.shared import shared_server
 from ..drivers import declare, drivers_at
-from ..places import address_of, server_of, url_of
+from ..places import address_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -77,7 +78,7 @@ def address_at(port: int, user: str = "", query: str = "", **options: Any) -> Ad
 
 @pytest.fixture
 def address(other_programs: None) -> Address:
-    return address_of(url_of(server_of("nats")), {"lease": 5})
+    return address_of(url_of(shared_server("nats")), {"lease": 5})
 
 
 @pytest.fixture
@@ -96,7 +97,7 @@ def driver(opened: Opened) -> NatsDriver:
 
 @pytest.fixture
 def stranger(other_programs: None) -> Iterator[Stranger]:
-    stranger = Stranger(server_of("nats").url)
+    stranger = Stranger(shared_server("nats").url)
     yield stranger
     stranger.close()
 

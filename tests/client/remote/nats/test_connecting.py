@@ -11,7 +11,7 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.connection import APIError
 
-from ....external.servers import NatsServer
+from ....support.servers.backends import NatsServer
 from ..drivers import declare, outgoing
 from .conftest import address_at
 

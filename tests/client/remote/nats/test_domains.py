@@ -10,7 +10,7 @@ import pytest
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
 
-from ....external.servers import free_ports
+from ....support.ports import free_ports
 from ..drivers import bodies, declare, lease, outgoing, put
 from .conftest import ConfiguredServer, address_at
 

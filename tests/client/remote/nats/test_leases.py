@@ -10,7 +10,7 @@ import pytest
 from minibroker_client.remote.driver import DriverError, Outgoing
 from minibroker_client.remote.nats import NatsDriver
 
-from ....external.servers import NatsServer
+from ....support.servers.backends import NatsServer
 from ..drivers import bodies, declare, outgoing
 from .conftest import message
 

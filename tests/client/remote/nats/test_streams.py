@@ -9,7 +9,7 @@ from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.pulls import CONSUMER
 from minibroker_client.settings.parameters import Parameters
 
-from ....external.servers import NatsServer
+from ....support.servers.backends import NatsServer
 from ..drivers import declare, lease, outgoing
 
 if TYPE_CHECKING:

@@ -10,8 +10,9 @@ import pytest
 
 from minibroker_client.remote.redis import RedisDriver
 
+from ....support.servers.shared import shared_server
 from ..drivers import declare, drivers_at
-from ..places import address_of, server_of, url_of
+from ..places import address_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def address(other_programs: None) -> Address:
-    return address_of(url_of(server_of("redis")), {})
+    return address_of(url_of(shared_server("redis")), {})
 
 
 @pytest.fixture

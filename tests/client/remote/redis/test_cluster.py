@@ -13,8 +13,8 @@ from minibroker_client import Connection
 from minibroker_client.remote.redis.clients import slot_owner, with_hash_tag
 from minibroker_client.transport.base import Address
 
-from ....external.servers import RedisServer
-from ....interop.servers import free_ports
+from ....support.ports import free_ports
+from ....support.servers.backends import RedisServer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

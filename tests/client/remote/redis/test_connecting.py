@@ -17,8 +17,8 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.redis import RedisDriver, clients, transport
 from minibroker_client.transport import get_transport
 
-from ....external.servers import RedisServer
-from ....interop.servers import free_ports
+from ....support.ports import free_ports
+from ....support.servers.backends import RedisServer
 from ..drivers import bodies, declare, put
 from .conftest import lease
 

@@ -13,9 +13,10 @@ from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.redis.topology_hash import MAX_CHANGES
 from minibroker_client.remote.topology import entity_key
 
-from ....external.servers import RedisServer
+from ....support.servers.backends import RedisServer
+from ....support.servers.shared import shared_server
 from ..drivers import bodies, declare, drivers_at, outgoing, put
-from ..places import address_of, server_of
+from ..places import address_of
 from .admin import delete_queue, erase
 from .conftest import lease, limited_user
 
@@ -166,7 +167,9 @@ def test_a_restart_is_a_loss_only_from_an_older_snapshot(
 
 def test_a_retrying_publisher_redeclares_after_a_flush(opened: Opened, address: Address) -> None:
     queue = Queue("q")
-    with Connection(server_of("redis").url, transport_options=dict(address.options)) as connection:
+    with Connection(
+        shared_server("redis").url, transport_options=dict(address.options)
+    ) as connection:
         producer = connection.Producer()
         producer.publish("lost", routing_key="q", declare=[queue])
         erase(address)

@@ -14,7 +14,7 @@ from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.topology import entity_key
 from minibroker_client.settings.parameters import Parameters
 
-from ....external.servers import RedisServer
+from ....support.servers.backends import RedisServer
 from ..drivers import bodies, outgoing, put
 from .conftest import lease
 

@@ -12,21 +12,21 @@ import redis
 
 from minibroker_client.remote.redis.kombu_lists import KombuNames
 
-from ....interop.needed import needed_module
+from ....support.installed import require_module
+from ....support.servers.shared import shared_server
 from ...transport.side import SECONDS
 from ..kombu_peers import Contract, Peers, is_quiet, next_of
-from ..places import server_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = pytest.mark.filterwarnings("default")  # theirs
-celery = needed_module("celery")
+celery = require_module("celery")
 
 
 @pytest.fixture
 def peers(other_programs: None) -> Iterator[Peers]:
-    url = server_of("redis").url
+    url = shared_server("redis").url
     prefix = {"global_keyprefix": f"t{secrets.token_hex(4)}:"}
     made = Peers(url, url, prefix, prefix)
     yield made
@@ -35,7 +35,7 @@ def peers(other_programs: None) -> Iterator[Peers]:
 
 @pytest.fixture
 def client(other_programs: None) -> Iterator[Any]:
-    with redis.Redis.from_url(server_of("redis").url) as made:
+    with redis.Redis.from_url(shared_server("redis").url) as made:
         yield made
 
 
@@ -85,7 +85,7 @@ class TestOnRedis(Contract):
         side.channel.declare_exchange(name, kind)
         side.channel.bind_queue(peers.queue, name, "a.b" if kind == "direct" else "a.*")
         with peers.kombu() as connection:
-            exchange = needed_module("kombu").Exchange(name, kind)
+            exchange = require_module("kombu").Exchange(name, kind)
             with connection.Producer(exchange=exchange) as producer:
                 producer.publish("in vain", routing_key="b")
                 producer.publish("hello", routing_key="a.b")
@@ -135,7 +135,7 @@ def application(peers: Peers) -> Iterator[Any]:
     def leaves_logging_alone(**_: Any) -> None:
         pass
 
-    signal = needed_module("celery.signals").setup_logging
+    signal = require_module("celery.signals").setup_logging
     signal.connect(leaves_logging_alone)
     made = celery.Celery("tests", broker=peers.kombu_url, backend="cache+memory://")
     made.conf.update(
@@ -147,7 +147,7 @@ def application(peers: Peers) -> Iterator[Any]:
     yield made
     made.close()
     signal.disconnect(leaves_logging_alone)
-    needed_module("kombu.pools").reset()
+    require_module("kombu.pools").reset()
 
 
 def test_a_celery_task_is_received(peers: Peers, application: Any) -> None:
@@ -181,7 +181,7 @@ def test_celery_runs_a_task_published_by_this_client(peers: Peers, application: 
     kind = "application/json"
     side.publish(peers.queue, body, headers=headers, content_type=kind, **values)
     side.connection.close()
-    start_worker = needed_module("celery.contrib.testing.worker").start_worker
+    start_worker = require_module("celery.contrib.testing.worker").start_worker
     with start_worker(application, pool="solo", perform_ping_check=False, shutdown_timeout=SECONDS):
         assert done.wait(SECONDS)
     assert calls == [(1, 2)]

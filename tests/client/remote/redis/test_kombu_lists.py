@@ -15,8 +15,8 @@ from minibroker_client.remote.redis import RedisDriver
 from minibroker_client.remote.redis.kombu_lists import KombuNames, ListLayout
 from minibroker_client.settings.parameters import Parameters
 
+from ....support.servers.shared import shared_server
 from ..drivers import bodies
-from ..places import server_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -29,7 +29,7 @@ Q = "q"
 
 @pytest.fixture
 def opened(other_programs: None) -> Iterator[Opened]:
-    url, prefix = server_of("redis").url, f"t{secrets.token_hex(4)}:"
+    url, prefix = shared_server("redis").url, f"t{secrets.token_hex(4)}:"
     made: list[RedisDriver] = []
 
     def opened(lease: float = 30) -> RedisDriver:

@@ -15,9 +15,9 @@ from minibroker_client.remote.redis import FEATURES, RedisDriver
 from minibroker_client.transport import get_transport
 from minibroker_client.transport.base import Listener
 
+from ....support.servers.shared import shared_server
 from ..drivers import bodies, declare, outgoing, put
 from ..leases_contract import LeasesContract
-from ..places import server_of
 from .conftest import empty, end_leases, key, lease
 
 if TYPE_CHECKING:
@@ -339,6 +339,6 @@ def test_leases_survive_a_server_restart(opened: Opened) -> None:
     declare(driver)
     put(driver, b"held", b"ready")
     leased = lease(driver, 1)
-    server_of("redis").restart()
+    shared_server("redis").restart()
     assert bodies(lease(driver)) == [b"ready"]
     assert driver.ack(leased) == []

@@ -10,7 +10,7 @@ import trustme
 from minibroker_client import Connection
 from minibroker_client.exceptions import ConnectionForced
 
-from ....external.servers import RedisServer
+from ....support.servers.backends import RedisServer
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

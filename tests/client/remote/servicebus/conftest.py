@@ -11,7 +11,7 @@ from minibroker_client.remote.driver import Outgoing
 from minibroker_client.remote.servicebus import ServiceBusDriver
 from minibroker_client.transport.base import Address
 
-from ....external.servers import ServiceBusServer
+from ....support.servers.backends import ServiceBusServer
 from .admin import management_client
 
 if TYPE_CHECKING:

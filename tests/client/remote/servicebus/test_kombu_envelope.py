@@ -18,15 +18,16 @@ from minibroker_client.remote.servicebus.messages import (
     wrap_in_envelope,
 )
 
-from ....interop.needed import needed_module
+from ....support.installed import require_module
+from ....support.servers.shared import shared_server
 from ..kombu_peers import Contract, Peers
-from ..places import server_of, url_of
+from ..places import url_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-theirs = needed_module("kombu.transport.azureservicebus")
-kombu_json = needed_module("kombu.utils.json")
+theirs = require_module("kombu.transport.azureservicebus")
+kombu_json = require_module("kombu.utils.json")
 MESSAGE = Message("x", "k", Properties(content_type="text/plain", headers={"h": 1}), b"\xffbody")
 
 
@@ -40,7 +41,7 @@ def test_kombu_can_read_a_sent_body() -> None:
     sent = wrap_in_envelope(Outgoing("q", MESSAGE, expires=5, delay=7))
     assert (sent.queue, sent.expires, sent.delay) == ("q", 5, 7)
     assert sent.message.properties == Properties(content_type="application/json")
-    with needed_module("kombu").Connection("memory://") as connection:
+    with require_module("kombu").Connection("memory://") as connection:
         read = connection.default_channel.message_to_python(kombu_json.loads(sent.message.body))
     assert (read.body, read.headers, read.content_type) == (b"\xffbody", {"h": 1}, "text/plain")
 
@@ -68,7 +69,7 @@ class Management:
 
 @pytest.fixture
 def peers(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Peers]:
-    server = server_of("azureservicebus")
+    server = shared_server("azureservicebus")
     url, channel = url_of(server), theirs.Channel
 
     def connects(self: Any) -> None:

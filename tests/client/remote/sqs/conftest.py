@@ -9,8 +9,9 @@ from botocore.exceptions import ClientError
 
 from minibroker_client.remote.sqs import SQSDriver
 
+from ....support.servers.shared import shared_server
 from ..drivers import declare, drivers_at
-from ..places import address_of, server_of, url_of
+from ..places import address_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -22,7 +23,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def address(other_programs: None) -> Address:
-    return address_of(url_of(server_of("moto")), {})
+    return address_of(url_of(shared_server("moto")), {})
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from minibroker_client.remote.sqs.sqs_driver import MAX_VISIBILITY_TIMEOUT
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
-from ....interop.servers import free_ports
+from ....support.ports import free_ports
 from ..drivers import lease
 
 if TYPE_CHECKING:

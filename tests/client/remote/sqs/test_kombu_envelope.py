@@ -18,8 +18,9 @@ from minibroker_client.remote.driver import Outgoing
 from minibroker_client.remote.kombu import encode_envelope
 from minibroker_client.remote.sqs.messages import KombuFormat, decode_message, parse_envelope
 
+from ....support.servers.shared import shared_server
 from ..kombu_peers import Contract, Peers, next_of
-from ..places import server_of, url_of
+from ..places import url_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,7 +31,7 @@ FORM = KombuFormat()
 
 @pytest.fixture
 def peers(other_programs: None) -> Iterator[Peers]:
-    url = url_of(server_of("moto"))
+    url = url_of(shared_server("moto"))
     prefix = {"queue_name_prefix": f"t{secrets.token_hex(4)}.", "region": "us-east-1"}
     # Without pauses: a visibility timeout of Kombu's is not waited for.
     made = Peers(url, url, prefix, {**prefix, "wait_time_seconds": 1, "polling_interval": 0})

@@ -5,13 +5,13 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Any
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .aiormq_plain import AsyncioChannel, AsyncioConnection
 from .base import TIMEOUT, Channel, Connection, Declared, Received, Returned
 
 __all__ = ["connect"]
 
-aio_pika = needed_module("aio_pika")
+aio_pika = require_module("aio_pika")
 
 PROPERTIES = (
     "content_type",

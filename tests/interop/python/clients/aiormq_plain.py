@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .asyncio_loop import LoopThread, from_pamqp, to_pamqp
 from .base import (
     TIMEOUT,
@@ -23,7 +23,7 @@ from .base import (
 
 __all__ = ["AsyncioChannel", "AsyncioConnection", "connect"]
 
-aiormq = needed_module("aiormq")
+aiormq = require_module("aiormq")
 
 # The library has a class for each of these codes, and drops the number.
 CODES = {

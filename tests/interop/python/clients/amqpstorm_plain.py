@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .asyncio_loop import from_pamqp, to_pamqp
 from .base import (
     TIMEOUT,
@@ -22,7 +22,7 @@ from .base import (
 
 __all__ = ["connect"]
 
-amqpstorm = needed_module("amqpstorm")
+amqpstorm = require_module("amqpstorm")
 
 
 def connect(url: str) -> Connection:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .base import Channel, Connection, ConnectionLost, Declared, Received, Returned
 from .py_amqp import do, properties_of
 
 __all__ = ["connect"]
 
-amqp = needed_module("amqp")
-kombu = needed_module("kombu")
+amqp = require_module("amqp")
+kombu = require_module("kombu")
 
 
 def connect(url: str) -> Connection:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .base import Connection
 from .pika_callbacks import CallbackConnection
 
 __all__ = ["connect"]
 
-pika = needed_module("pika")
-adapters = needed_module("pika.adapters.asyncio_connection")
+pika = require_module("pika")
+adapters = require_module("pika.adapters.asyncio_connection")
 
 
 def connect(url: str) -> Connection:

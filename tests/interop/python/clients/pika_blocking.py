@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .base import Channel, ChannelClosed, Connection, ConnectionLost, Declared, Received, Returned
 
 __all__ = ["BlockingChannel", "call", "connect", "properties_of", "received", "translated"]
 
-pika = needed_module("pika")
+pika = require_module("pika")
 
 
 def connect(url: str) -> Connection:

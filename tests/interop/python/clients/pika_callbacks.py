@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .base import (
     TIMEOUT,
     Channel,
@@ -24,7 +24,7 @@ from .pika_blocking import received, translated
 
 __all__ = ["CallbackConnection"]
 
-pika = needed_module("pika")
+pika = require_module("pika")
 
 
 class CallbackConnection(Connection):

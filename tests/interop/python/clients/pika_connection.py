@@ -6,13 +6,13 @@ import threading
 from concurrent.futures import Future
 from typing import Any
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .base import TIMEOUT, Channel, Connection, Returned
 from .pika_blocking import BlockingChannel, call
 
 __all__ = ["connect"]
 
-pika = needed_module("pika")
+pika = require_module("pika")
 
 
 def connect(url: str) -> Connection:

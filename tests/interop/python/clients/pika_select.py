@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .base import Connection
 from .pika_callbacks import CallbackConnection
 
 __all__ = ["connect"]
 
-pika = needed_module("pika")
+pika = require_module("pika")
 
 
 def connect(url: str) -> Connection:

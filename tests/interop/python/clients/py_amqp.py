@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .base import (
     TIMEOUT,
     Channel,
@@ -20,7 +20,7 @@ from .base import (
 
 __all__ = ["connect", "do", "properties_of"]
 
-amqp = needed_module("amqp")
+amqp = require_module("amqp")
 
 
 def connect(url: str) -> Connection:

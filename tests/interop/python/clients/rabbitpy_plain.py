@@ -7,15 +7,15 @@ from collections.abc import Callable
 from typing import Any
 from urllib.parse import urlsplit
 
-from ...needed import needed_module
+from ....support.installed import require_module
 from .asyncio_loop import from_pamqp, to_pamqp
 from .base import Channel, ChannelClosed, Connection, ConnectionLost, Declared, Received, Returned
 
 __all__ = ["connect"]
 
-rabbitpy = needed_module("rabbitpy")
-exceptions = needed_module("rabbitpy.exceptions")
-commands = needed_module("pamqp.commands")
+rabbitpy = require_module("rabbitpy")
+exceptions = require_module("rabbitpy.exceptions")
+commands = require_module("pamqp.commands")
 
 KNOWN = (
     exceptions.AMQPException,

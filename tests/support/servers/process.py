@@ -76,7 +76,7 @@ class ServerProcess:
         errors = self.errors.read_text(encoding="utf-8", errors="replace")
         return "".join(self._printed)[-4000:] + errors[-4000:]
 
-    def ask_to_end(self) -> None:
+    def terminate(self) -> None:
         """Ask the program to end; the second time does nothing, for it may mean to hurry."""
         if not self._asked:
             self._asked = True
@@ -84,7 +84,7 @@ class ServerProcess:
 
     def stop(self, timeout: float = 20) -> int:
         """Ask the program to end, kill its group when it does not; the exit code."""
-        self.ask_to_end()
+        self.terminate()
         with suppress(subprocess.TimeoutExpired):
             self.process.wait(timeout)
         return self.kill()

@@ -8,9 +8,6 @@ never started, killed or stopped.
 from __future__ import annotations
 
 import os
-import shutil
-import signal
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import ClassVar
@@ -18,120 +15,62 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ..interop.needed import missing, needed_module
-from ..interop.processes import ServerProcess
-from ..interop.servers import EXTERNAL, PATIENCE, free_ports, not_installed
+from ..installed import require_command, require_external, require_module
+from ..ports import free_ports
+from .base import START_TIMEOUT, Server
+from .process import ServerProcess
 
-__all__ = [
-    "SERVERS",
-    "ExternalServer",
-    "MinistackServer",
-    "MongoServer",
-    "MosquittoServer",
-    "MotoServer",
-    "NatsServer",
-    "RedisServer",
-    "ServiceBusServer",
-    "ValkeyServer",
-    "servers_of",
-]
-
-TESTS = Path(__file__).parents[1]
+TESTS = Path(__file__).parents[2]
 
 
-class ExternalServer:
-    """A server on a port that stays the same when it is started again."""
+class BackendServer(Server):
+    """A local server for a backend, or a real service that an environment variable selects."""
 
-    system: ClassVar[str]
-    """What it is to a client; several servers may be one system."""
-    kind: ClassVar[str]
+    backend: ClassVar[str]
+    """The backend that the server implements. Redis and Valkey both implement `redis`."""
     variable: ClassVar[str] = ""
-    """The environment's name for the URL of a real one."""
+    """The environment variable for the URL of a real service."""
     durable: ClassVar[bool] = True
-    """Whether what it took outlives a kill."""
+    """Whether confirmed messages survive a kill."""
     ready: ClassVar[str]
-    """What it prints once it accepts connections."""
-    host = "127.0.0.1"
+    """A pattern for the line that the server prints once it accepts connections."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory = directory
+        super().__init__(directory)
         self.service = os.environ.get(self.variable, "") if self.variable else ""
         self.port = self._service_port() if self.service else free_ports(1)[0]
-        self.running: ServerProcess | None = None
-        self._ready = False
+        self._ready = bool(self.service)
 
     @property
     def url(self) -> str:
-        """Where the system's own client library connects to."""
+        """The URL in the form that the backend's own client library accepts."""
         return self.service or self._url()
 
-    @property
-    def pid(self) -> int:
-        """The server's process number. Raises RuntimeError while it is not running."""
-        return self._alive().pid
-
-    def begin(self) -> None:
-        """Start the program, without waiting for it. Skips the test where it is not installed."""
+    def launch(self) -> None:
+        """Start the process without waiting for it, unless a real service is used."""
         if not self.service:
-            self._ready = False
-            self.running = self._launch()
-
-    def wait(self) -> None:
-        """Wait until it accepts connections. Raises RuntimeError when it does not."""
-        if not self.service and not self._ready:
-            self._alive().wait_for(self.ready.format(port=self.port), PATIENCE)
-            self._ready = True
-
-    def start(self) -> None:
-        """Start the program and wait until it accepts connections."""
-        self.begin()
-        self.wait()
-
-    def kill(self) -> None:
-        """End the server as a crash does, and wait. Skips the test of a real service."""
-        self._needs_own("killed")
-        running, self.running = self._alive(), None
-        running.kill()
-
-    def restart(self) -> None:
-        """Kill the server and start it again on the same port."""
-        self.kill()
-        self.start()
-
-    def pause(self) -> None:
-        """Let it stand still: what is sent to it is accepted and not answered."""
-        self._needs_own("paused")
-        os.killpg(self.pid, signal.SIGSTOP)
-        # It stands still a little later; who has ended meanwhile is found out by whoever asks next.
-        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-
-    def resume(self) -> None:
-        """Let it go on."""
-        os.killpg(self.pid, signal.SIGCONT)
-
-    def close(self) -> None:
-        """End everything that was started, paused or not."""
-        if self.running is not None:
-            self.kill()
+            super().launch()
 
     def _url(self) -> str:
-        return f"{self.system}://{self.host}:{self.port}"
+        return f"{self.backend}://{self.host}:{self.port}"
 
     def _command(self) -> Sequence[str | Path]:
         raise NotImplementedError
 
     def _environment(self) -> Mapping[str, str]:
-        """What the program is told besides its options."""
         return {}
 
-    def _launch(self) -> ServerProcess:
-        # Some say on their standard error that they are ready.
+    def _spawn(self) -> ServerProcess:
+        # Some servers report readiness on standard error.
         return ServerProcess(
             ["sh", "-c", 'exec "$@" 2>&1', "sh", *self._command()],
             self.directory / "errors.log",
-            # Some leave files of their own in the directory for temporary ones.
+            # Some servers leave temporary files behind.
             {**os.environ, "TMPDIR": str(self.directory), **self._environment()},
         )
+
+    def _await_ready(self, running: ServerProcess) -> None:
+        running.wait_for(self.ready.format(port=self.port), START_TIMEOUT)
 
     def _path(self, name: str) -> str:
         return str(self.directory / name)
@@ -139,20 +78,16 @@ class ExternalServer:
     def _service_port(self) -> int:
         return urlsplit(self.service).port or 0
 
-    def _alive(self) -> ServerProcess:
-        if self.running is None:
-            raise RuntimeError(f"{self.kind} is not running")
-        return self.running
-
-    def _needs_own(self, what: str) -> None:
+    def _process(self) -> ServerProcess:
         if self.service:
-            pytest.skip(f"a real service is not {what}")
+            pytest.skip("a real service cannot be killed or paused")
+        return super()._process()
 
 
-class RedisServer(ExternalServer):
+class RedisServer(BackendServer):
     """Debian's Redis, which writes each command to disk before it answers."""
 
-    system = kind = "redis"
+    backend = kind = "redis"
     variable = "MINIBROKER_TEST_REDIS_URL"
     ready = "Ready to accept connections"
 
@@ -161,8 +96,8 @@ class RedisServer(ExternalServer):
         writing = ["--save", "", "--appendonly", "yes", "--appendfsync", "always"]
         return [self._program(), *place, *writing]
 
-    def _program(self) -> Path:
-        return installed("redis-server")
+    def _program(self) -> str | Path:
+        return require_command("redis-server")
 
     def _url(self) -> str:
         return f"redis://{self.host}:{self.port}/0"
@@ -173,33 +108,33 @@ class ValkeyServer(RedisServer):
 
     kind = "valkey"
 
-    def _program(self) -> Path:
-        return in_venv("valkey", "bin/valkey-server")
+    def _program(self) -> str | Path:
+        return require_external("valkey", "bin/valkey-server")
 
 
-class NatsServer(ExternalServer):
+class NatsServer(BackendServer):
     """NATS with JetStream on disk."""
 
-    system = kind = "nats"
+    backend = kind = "nats"
     variable = "MINIBROKER_TEST_NATS_URL"
     ready = "Server is ready"
 
     def _command(self) -> Sequence[str | Path]:
         place = ["-a", self.host, "-p", str(self.port)]
-        return [installed("nats-server"), *place, "-js", "-sd", self.directory / "jetstream"]
+        return [require_command("nats-server"), *place, "-js", "-sd", self.directory / "jetstream"]
 
 
-class MotoServer(ExternalServer):
+class MotoServer(BackendServer):
     """SQS as moto has it, in memory. Its URL is what boto3 calls the endpoint."""
 
-    system = "sqs"
+    backend = "sqs"
     kind = "moto"
     variable = "MINIBROKER_TEST_SQS_URL"
     durable = False
     ready = r"Running on http://127\.0\.0\.1:{port}"
 
     def _command(self) -> Sequence[str | Path]:
-        return [in_venv("moto", "bin/moto_server"), "-H", self.host, "-p", str(self.port)]
+        return [require_external("moto", "bin/moto_server"), "-H", self.host, "-p", str(self.port)]
 
     def _environment(self) -> Mapping[str, str]:
         return {"PYTHONUNBUFFERED": "1"}
@@ -214,7 +149,7 @@ class MinistackServer(MotoServer):
     kind = "ministack"
 
     def _command(self) -> Sequence[str | Path]:
-        return [in_venv("ministack", "bin/ministack")]
+        return [require_external("ministack", "bin/ministack")]
 
     def _environment(self) -> Mapping[str, str]:
         return {
@@ -228,14 +163,14 @@ class MinistackServer(MotoServer):
         }
 
 
-class MongoServer(ExternalServer):
+class MongoServer(BackendServer):
     """MongoDB of conda-forge as the replica set `one` of one member, with further options.
 
     Without a replica set (`alone`) 8.0.23 confirms some writes before they are in its journal,
     whatever the write concern: a kill may lose the last one.
     """
 
-    system = kind = "mongodb"
+    backend = kind = "mongodb"
     variable = "MINIBROKER_TEST_MONGODB_URL"
     ready = "Waiting for connections"
 
@@ -245,12 +180,9 @@ class MongoServer(ExternalServer):
         self._alone = alone
         self._is_new = True
 
-    def wait(self) -> None:
-        """Wait until it accepts writes."""
-        if self.service or self._ready:
-            return
-        super().wait()
-        with needed_module("pymongo").MongoClient(self.url) as client:
+    def _await_ready(self, running: ServerProcess) -> None:
+        super()._await_ready(running)
+        with require_module("pymongo").MongoClient(self.url) as client:
             if self._is_new and not self._alone:
                 members = [{"_id": 0, "host": f"{self.host}:{self.port}"}]
                 client.admin.command("replSetInitiate", {"_id": "one", "members": members})
@@ -268,18 +200,25 @@ class MongoServer(ExternalServer):
         small += ["--setParameter", "diagnosticDataCollectionEnabled=false"]
         # It would fill three files of 100 MB for its journal before it needs them.
         small += ["--wiredTigerEngineConfigString", "log=(file_max=10MB,prealloc=false)"]
-        return [in_venv("mongodb", "bin/mongod"), "--dbpath", data, *place, *small, *self.options]
+        return [
+            require_external("mongodb", "bin/mongod"),
+            "--dbpath",
+            data,
+            *place,
+            *small,
+            *self.options,
+        ]
 
     def _url(self) -> str:
         return f"mongodb://{self.host}:{self.port}/?directConnection=true"
 
 
-class ServiceBusServer(ExternalServer):
+class ServiceBusServer(BackendServer):
     """The stand-in for Azure Service Bus beside this file. Its URL is a connection string. Without
     names of `queues` each is made on its first use.
     """
 
-    system = kind = "azureservicebus"
+    backend = kind = "azureservicebus"
     variable = "MINIBROKER_TEST_AZURESERVICEBUS_URL"
     ready = "^listening"
 
@@ -298,7 +237,7 @@ class ServiceBusServer(ExternalServer):
 
     def _command(self) -> Sequence[str | Path]:
         program = ["-m", "external.azure_service_bus", str(self.port)]
-        command: list[str | Path] = [in_venv("proton", "bin/python"), *program]
+        command: list[str | Path] = [require_external("proton", "bin/python"), *program]
         rules = ["--lock", str(self.lock), "--max-deliveries", str(self.max_deliveries)]
         queues = [f"--queue={name}" for name in self.queues] or ["--create"]
         return [*command, *rules, *queues, "--file", self.directory / "messages.db"]
@@ -315,16 +254,16 @@ class ServiceBusServer(ExternalServer):
         return 5671
 
 
-class MosquittoServer(ExternalServer):
+class MosquittoServer(BackendServer):
     """Debian's Mosquitto, which saves itself after each change, but not before it answers."""
 
-    system = "mqtt"
+    backend = "mqtt"
     kind = "mosquitto"
     durable = False
     ready = r"mosquitto version \S+ running"
 
     def _command(self) -> Sequence[str | Path]:
-        program = installed("mosquitto")
+        program = require_command("mosquitto")
         settings = self.directory / "mosquitto.conf"
         lines = [
             f"listener {self.port} {self.host}",
@@ -339,7 +278,7 @@ class MosquittoServer(ExternalServer):
         return [program, "-c", settings]
 
 
-SERVERS: Sequence[type[ExternalServer]] = (
+SERVERS: Sequence[type[BackendServer]] = (
     RedisServer,
     ValkeyServer,
     NatsServer,
@@ -351,23 +290,7 @@ SERVERS: Sequence[type[ExternalServer]] = (
 )
 
 
-def servers_of(system: str) -> list[type[ExternalServer]]:
+def servers_of(backend: str) -> list[type[BackendServer]]:
     """The servers to test a transport with: a single one where it is a real service."""
-    found = [server for server in SERVERS if server.system == system]
+    found = [server for server in SERVERS if server.backend == backend]
     return found[:1] if os.environ.get(found[0].variable) else found
-
-
-def installed(name: str) -> Path:
-    """A command, of the environment of the tests before that of the machine."""
-    # Debian's daemons are not on everybody's path.
-    places = [str(Path(sys.executable).parent), os.environ.get("PATH", ""), "/usr/sbin"]
-    path = shutil.which(name, path=os.pathsep.join(places))
-    return Path(path) if path is not None else missing(f"the command {name}")
-
-
-def in_venv(venv: str, place: str) -> Path:
-    """A file of an environment made by .ci/external-servers; its place is a pattern."""
-    found = next((EXTERNAL / venv).glob(place), None)
-    return found or not_installed(
-        EXTERNAL / venv, f".venv/external/{venv} (made by .ci/external-servers)"
-    )

@@ -1,0 +1,118 @@
+"""A real RabbitMQ node.
+
+MINIBROKER_TEST_RABBITMQ selects the default version. Without it, that is 4.2, like the default
+profile, or Debian's 3.10 if 4.2 is not installed.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from ..installed import EXTERNAL, not_installed
+from ..ports import free_ports
+from .base import START_TIMEOUT, AmqpServer
+from .process import ServerProcess
+
+INSTALLED = {"3.10": Path("/usr"), **{v: EXTERNAL / f"rabbitmq-{v}" for v in ("3.13", "4.2")}}
+"""The installation prefix of each RabbitMQ version and its Erlang, from Debian or conda-forge."""
+VERSION = os.environ.get("MINIBROKER_TEST_RABBITMQ") or (
+    "4.2" if (INSTALLED["4.2"] / "stamp").exists() else "3.10"
+)
+
+
+def rabbitmq_command(name: str = "rabbitmq-server", version: str = VERSION) -> Path:
+    """Return the path of a RabbitMQ script, bypassing the wrappers on PATH that switch users."""
+    return INSTALLED[version] / "lib/rabbitmq" / ("bin" if version == "3.10" else "sbin") / name
+
+
+class RabbitMQServer(AmqpServer):
+    """A node with the given plugins and its own Erlang port mapper (epmd).
+
+    The management, Prometheus and MQTT plugins listen on `api_port`, `metrics_port` and
+    `mqtt_port`. A `rabbitmq.conf` that is already in the directory replaces these settings.
+    """
+
+    kind = "rabbitmq"
+
+    def __init__(self, directory: Path, *plugins: str, version: str = VERSION) -> None:
+        super().__init__(directory, version)
+        self.program = rabbitmq_command(version=version)
+        if not self.program.exists():
+            not_installed(INSTALLED[version], f"RabbitMQ {version} ({self.program})")
+        self.plugins = plugins
+        self.port, self.api_port, self.metrics_port, self.mqtt_port = free_ports(4)
+        self._node_port, self._mapper_port = free_ports(2)
+        self._mapper: ServerProcess | None = None
+
+    @property
+    def api(self) -> str:
+        """The URL of the HTTP API, with the default user's credentials."""
+        return f"http://guest:guest@{self.host}:{self.api_port}"
+
+    def close(self) -> None:
+        """Kill the node and its port mapper."""
+        super().close()
+        if self._mapper is not None:
+            self._mapper.kill()
+            self._mapper = None
+
+    def _spawn(self) -> ServerProcess:
+        # A port mapper that the node starts by itself would keep running after the tests.
+        if self._mapper is None:
+            self._start_mapper()
+            self._write_settings()
+        return ServerProcess(
+            [self.program], self.directory / "errors.log", {**os.environ, **self._environment()}
+        )
+
+    def _await_ready(self, running: ServerProcess) -> None:
+        running.wait_for("Server startup complete", START_TIMEOUT)
+
+    def _start_mapper(self) -> None:
+        epmd = INSTALLED[self.version] / "bin/epmd"
+        command = [epmd, "-debug", "-port", str(self._mapper_port), "-address", self.host]
+        # epmd reports readiness on standard error.
+        self._mapper = ServerProcess(
+            ["sh", "-c", 'exec "$@" 2>&1', "sh", *command], self.directory / "epmd.log"
+        )
+        self._mapper.wait_for("epmd running", START_TIMEOUT)
+
+    def _write_settings(self) -> None:
+        plugins = ",".join(self.plugins)
+        (self.directory / "enabled_plugins").write_text(f"[{plugins}].\n", encoding="utf-8")
+        by_plugin = {
+            "rabbitmq_management": (
+                f"management.tcp.ip = {self.host}\nmanagement.tcp.port = {self.api_port}\n"
+                "collect_statistics_interval = 100\n"  # milliseconds
+            ),
+            "rabbitmq_prometheus": (
+                f"prometheus.tcp.ip = {self.host}\nprometheus.tcp.port = {self.metrics_port}\n"
+            ),
+            "rabbitmq_mqtt": f"mqtt.listeners.tcp.1 = {self.host}:{self.mqtt_port}\n",
+        }
+        settings = "".join(by_plugin.get(plugin, "") for plugin in self.plugins)
+        file = self.directory / "rabbitmq.conf"
+        if settings and not file.exists():
+            file.write_text(settings, encoding="utf-8")
+
+    def _environment(self) -> dict[str, str]:
+        home = str(self.directory)
+        return {
+            "HOME": home,
+            "PATH": os.pathsep.join([str(INSTALLED[self.version] / "bin"), os.environ["PATH"]]),
+            "RABBITMQ_NODENAME": "interop@localhost",
+            "RABBITMQ_NODE_IP_ADDRESS": self.host,
+            "RABBITMQ_NODE_PORT": str(self.port),
+            "RABBITMQ_DIST_PORT": str(self._node_port),
+            "ERL_EPMD_PORT": str(self._mapper_port),
+            "ERL_EPMD_ADDRESS": self.host,
+            "RABBITMQ_MNESIA_BASE": f"{home}/mnesia",
+            "RABBITMQ_LOG_BASE": f"{home}/log",
+            "RABBITMQ_LOGS": "-",
+            "RABBITMQ_ENABLED_PLUGINS_FILE": f"{home}/enabled_plugins",
+            "RABBITMQ_CONFIG_FILE": f"{home}/rabbitmq",
+            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
+                "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
+            ),
+        }

@@ -1,0 +1,113 @@
+"""Servers that start on first use and are shared by the tests of a run.
+
+Under pytest-xdist, the controller process runs the servers that are slow to start, and workers
+request their addresses from it. Tests therefore use these servers concurrently. Each worker runs
+its own instance of the other servers.
+"""
+
+from __future__ import annotations
+
+import atexit
+import secrets
+import shutil
+import tempfile
+import threading
+from contextlib import ExitStack
+from multiprocessing.connection import Client, Listener
+from pathlib import Path
+
+import pytest
+
+from .base import Server
+from .kinds import THIRD_PARTY
+from .rabbitmq import RabbitMQServer
+from .serve import MiniBrokerServer
+
+PLUGINS = "rabbitmq_management", "rabbitmq_mqtt", "rabbitmq_prometheus", "rabbitmq_shovel"
+FACTORIES = {
+    **THIRD_PARTY,
+    "minibroker": MiniBrokerServer,
+    "rabbitmq-with-plugins": lambda directory: RabbitMQServer(directory, *PLUGINS),
+}
+ONE_PER_RUN = {"rabbitmq", "rabbitmq-with-plugins"}
+
+
+class ServerPool:
+    """One process's shared servers. As a pytest plugin, it connects workers to the controller."""
+
+    def __init__(self) -> None:
+        self.started: dict[str, Server] = {}
+        self._locks = {name: threading.Lock() for name in FACTORIES}
+        self._cleanup = ExitStack()
+        self._listener: Listener | None = None
+        self._key = secrets.token_bytes()
+        self._controller: tuple[str, int] | None = None
+
+    def get(self, name: str) -> Server:
+        """Return the running server with this name, starting it if necessary."""
+        with self._locks[name]:
+            if name not in self.started:
+                is_remote = name in ONE_PER_RUN and self._controller is not None
+                self.started[name] = self._request(name) if is_remote else self._start(name)
+            return self.started[name]
+
+    def close(self) -> None:
+        """Stop this process's servers and delete their directories."""
+        self.started.clear()
+        self._cleanup.close()
+
+    def pytest_configure(self, config: pytest.Config) -> None:
+        if hasattr(config, "workerinput"):
+            self._controller, self._key = config.workerinput["server_pool"]
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_configure_node(self, node) -> None:
+        if self._listener is None:
+            self._listener = Listener(("127.0.0.1", 0), backlog=64, authkey=self._key)
+            threading.Thread(target=self._accept, daemon=True).start()
+        node.workerinput["server_pool"] = self._listener.address, self._key
+
+    def pytest_unconfigure(self) -> None:
+        self.close()
+
+    def _start(self, name: str) -> Server:
+        directory = Path(tempfile.mkdtemp(prefix=f"minibroker-{name}-"))
+        self._cleanup.callback(shutil.rmtree, directory, ignore_errors=True)
+        return self._cleanup.enter_context(FACTORIES[name](directory))
+
+    def _request(self, name: str) -> Server:
+        with Client(self._controller, authkey=self._key) as connection:
+            connection.send(name)
+            outcome, result = connection.recv()
+        if outcome == "skipped":
+            pytest.skip(result)
+        if outcome == "failed":
+            pytest.fail(f"{name} did not start: {result}")
+        return result
+
+    def _accept(self) -> None:
+        while True:
+            connection = self._listener.accept()
+            threading.Thread(target=self._reply, args=[connection], daemon=True).start()
+
+    def _reply(self, connection) -> None:
+        with connection:
+            try:
+                reply = "started", self.get(connection.recv())
+            except pytest.skip.Exception as reason:
+                reply = "skipped", str(reason)
+            except (Exception, pytest.fail.Exception) as error:  # noqa: BLE001 -- fails the test
+                reply = "failed", str(error)
+            connection.send(reply)
+
+
+POOL = ServerPool()
+atexit.register(POOL.close)  # for the commands that run without pytest, such as tests.races
+
+
+def shared_server(name: str) -> Server:
+    """Return a running server by kind, or `"rabbitmq-with-plugins"`. Skip if it is not installed.
+
+    A test must use unique queue and exchange names, and must not stop or reconfigure the server.
+    """
+    return POOL.get(name)
