@@ -19,6 +19,7 @@ from ..common.failures import FailureLog
 from ..common.real_time import new_event_loop
 from ..common.urls import read_url
 from ..server.hosting import run_to_end
+from ..server.sockets import ensure_no_listener
 from .connection import Bodies, ConnectionRecorder
 from .events import Event, Sender
 
@@ -186,6 +187,7 @@ class RecordingProxy:
             OSError: The address cannot be bound.
         """
         settings = self._settings
+        ensure_no_listener(settings.host, settings.port)
         self._server = await asyncio.start_server(
             self._accepted, settings.host, settings.port, limit=READ_SIZE
         )

@@ -10,6 +10,7 @@ import ipaddress
 import os
 import socket
 import ssl
+import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,6 +30,11 @@ any process take over a port in use, so `SO_EXCLUSIVEADDRUSE` is used there.
 """
 FAMILY_UNAVAILABLE = {errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.EPROTONOSUPPORT}
 """Error codes that mean that the machine does not support an address family."""
+BIND_DETECTS_OVERLAP = sys.platform == "linux"
+"""Whether binding one address fails while another socket listens on all addresses."""
+PROBE_TIMEOUT = 0.05
+"""Seconds to wait for a local listener. Windows takes two seconds to report that there is none."""
+_LOOPBACK_FOR_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 @dataclass(slots=True)
@@ -57,6 +63,7 @@ def listen_on_host(host: str, port: int) -> list[socket.socket]:
 
     Port 0 picks a free port. Address families that the machine does not support are skipped.
     """
+    ensure_no_listener(host, port)
     for _ in range(0 if port else ATTEMPTS - 1):
         try:
             return _listen_everywhere(host, port)
@@ -64,6 +71,33 @@ def listen_on_host(host: str, port: int) -> list[socket.socket]:
             if error.errno != errno.EADDRINUSE:
                 raise
     return _listen_everywhere(host, port)
+
+
+def ensure_no_listener(host: str, port: int) -> None:
+    """Raise `OSError` for a port in use that `bind` would not report.
+
+    macOS, the BSDs and Windows allow binding 127.0.0.1 while another program, such as Docker,
+    listens on all addresses. The new listener would silently receive that program's clients.
+    """
+    if BIND_DETECTS_OVERLAP or not port:
+        return
+    if any(_accepts_connections(family, address, port) for family, address in _addresses(host)):
+        raise OSError(errno.EADDRINUSE, "Address already in use")
+
+
+def _accepts_connections(family: int, address: str, port: int) -> bool:
+    # Binding without SO_REUSEADDR is no test: it also fails for connections in TIME_WAIT.
+    address = _LOOPBACK_FOR_WILDCARD.get(address, address)
+    try:
+        with socket.socket(family) as probe:
+            probe.bind((address, 0))  # fails unless the address belongs to this machine
+            if probe.getsockname()[1] == port:  # it would connect to itself
+                return False
+            probe.settimeout(PROBE_TIMEOUT)
+            probe.connect((address, port))
+    except OSError:
+        return False
+    return True
 
 
 def _listen_everywhere(host: str, port: int) -> list[socket.socket]:

@@ -26,6 +26,7 @@ from ...common.descriptors import max_open_files
 from ...common.failures import FailureLog
 from ...common.json_size import parse_json
 from ...server.port_reservations import reserve_automatic_port
+from ...server.sockets import ensure_no_listener
 from ...wire.as_json import to_readable_json
 
 POLL_INTERVAL = 0.05
@@ -85,6 +86,7 @@ class Endpoint(ThreadingHTTPServer):
         self.waiting: dict[socket.socket, None] = {}
         """The connections without a complete request, in the order in which they began to wait."""
         self.address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        ensure_no_listener(host, port)
         super().__init__((host, port), _Handler)
         self.host, self.port = host, self.server_port
         url_host = f"[{host}]" if ":" in host else host
