@@ -15,6 +15,7 @@ import ssl
 import sys
 from datetime import UTC, datetime
 
+from ..common.descriptors import raise_open_file_limit
 from ..common.userfiles import expand_home
 from ..recording import Event, Header, ProxySettings, RecordingProxy, TraceWriter
 from . import logging_setup
@@ -68,6 +69,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run_record(options: argparse.Namespace) -> int:
     """Record until a signal arrives, and return the exit status."""
+    raise_open_file_limit()
     try:
         return asyncio.run(_record(options))
     except (OSError, ValueError) as error:

@@ -19,6 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..broker.broker import Broker
+from ..common.descriptors import raise_open_file_limit
 from ..errors import LogCorrupt, LogError, LogLocked
 from ..history.message_history import DEFAULT_LIMIT
 from ..management.hosted_app import ensure_installed
@@ -184,6 +185,7 @@ class BrokerProcess:
 
     def run(self, loop: asyncio.AbstractEventLoop) -> int:
         """Serve until a signal arrives, and return the exit status."""
+        raise_open_file_limit()
         # Until the broker is ready, a signal exits immediately: nothing has been confirmed yet.
         for number in STOP_SIGNALS:
             signal.signal(number, lambda *_: os._exit(0))
