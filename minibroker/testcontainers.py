@@ -14,6 +14,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 from urllib.parse import urlsplit
 
+from .cli.rabbitmq_tools.launchers import tool_command
 from .cli.server_process import ServerProcess
 from .management.hosted_app import ensure_installed
 from .model.profile import DEFAULT, PROFILES
@@ -246,14 +247,14 @@ class RabbitMqContainer:
         running = self._started()
         name, *arguments = shlex.split(command) if isinstance(command, str) else command
         name = PurePosixPath(name).name
-        tool = shutil.which(name, path=running.server.tools) if name in TOOLS else None
-        if tool is None:
+        if name not in TOOLS:
             raise ValueError(
                 f"cannot run {name!r}, because there is no container; the available commands are "
                 f"{', '.join(TOOLS)}"
             )
+        tool = tool_command(running.server.tools, name)
         done = subprocess.run(
-            [tool, *(self._host_argument(running.config, each) for each in arguments)],
+            [*tool, *(self._host_argument(running.config, each) for each in arguments)],
             env=self._environment(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

@@ -19,6 +19,7 @@ from . import serve
 from .accounts import accounts_of
 from .listeners import HTTP_PORT_OFFSETS
 from .options import collect
+from .rabbitmq_tools.launchers import TOOLS, tool_command
 from .remote.api import URL_VARIABLE
 from .run_command import SIGNAL_STATUS, run_command
 from .server_process import ServerProcess, StartupError
@@ -74,6 +75,8 @@ def _run_with_broker(given: Mapping[str, Any], command: list[str]) -> int:
         print(server.log(), end="", file=sys.stderr, flush=True)
         _check_http(values, ready)
         environment = server.with_tools({**os.environ, **_variables(values, ready)})
+        if command[0] in TOOLS:
+            command = [*tool_command(server.tools, command[0]), *command[1:]]
         try:
             status = run_command(command, environment)
         except FileNotFoundError:

@@ -14,6 +14,15 @@ PYTHON_OPTIONS = ("-E", "-P")
 """The caller's `PYTHON*` variables may be meant for another interpreter, so they are ignored."""
 
 
+def tool_command(directory: Path, tool: str) -> list[str]:
+    """Return the command that runs a tool installed in `directory`, bypassing its launcher.
+
+    On Windows the launcher is a batch file, and cmd.exe would interpret `^`, `|`, `&` and `%` in
+    its arguments.
+    """
+    return [sys.executable, *PYTHON_OPTIONS, str(directory / SCRIPT), tool]
+
+
 def install(directory: Path, parent_pid: int | None = None, *, ctl_dir: Path | None = None) -> None:
     """Write the four launchers into a directory. They depend on no environment variable.
 
@@ -43,6 +52,6 @@ def install(directory: Path, parent_pid: int | None = None, *, ctl_dir: Path | N
             line = f'@"{python}" {options} "%~dp0{SCRIPT}" {tool} %*\n'
             (directory / f"{tool}.bat").write_text(line, encoding="oem")
         else:
-            command = shlex.join([sys.executable, *PYTHON_OPTIONS, str(script), tool])
+            command = shlex.join(tool_command(directory, tool))
             (directory / tool).write_bytes(os.fsencode(f'#!/bin/sh\nexec {command} "$@"\n'))
             (directory / tool).chmod(0o755)
