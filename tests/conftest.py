@@ -17,7 +17,9 @@ import gc
 import logging
 import os
 import re
+import socket
 import sys
+import tempfile
 import uuid
 import warnings
 from functools import cache
@@ -189,6 +191,15 @@ def fresh_amqp_server(tmp_path: Path) -> Iterator[AmqpServer]:
     with create_server("minibroker", tmp_path) as server:
         yield server
     assert "Traceback" not in server.log()
+
+
+@pytest.fixture
+def short_tmp_path() -> Iterator[Path]:
+    """Yield a directory for Unix sockets. On macOS, `tmp_path` exceeds their limit of 104 bytes."""
+    if not hasattr(socket, "AF_UNIX"):
+        pytest.skip("Windows has no Unix sockets")
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory).resolve()
 
 
 @pytest.fixture
