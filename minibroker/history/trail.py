@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 
+from ..common.unix_time import utc_datetime
 from ..model.message import Message
 from ..model.naming import describe_queues
 from .records import DeathRecord, PublishRecord
@@ -21,7 +21,7 @@ MAX_INDENT = 8
 
 def format_time(time: int) -> str:
     """Format milliseconds since the epoch as a UTC date and time with milliseconds."""
-    moment = datetime.fromtimestamp(time // 1000, UTC)
+    moment = utc_datetime(time // 1000)
     return f"{moment:%Y-%m-%d %H:%M:%S}.{time % 1000:03d}"
 
 

@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from importlib import import_module
 from typing import Any
 
+from ..common.unix_time import utc_datetime
 from ..errors import AMQPError, ChannelException, MiniBrokerError, PublisherBlocked
 from ..model.message import Message
 from ..wire.amqp import encode_properties, spec
@@ -98,8 +99,8 @@ def _time(seconds: Any) -> Any:
     if not isinstance(seconds, int | float):
         return seconds
     try:
-        return datetime.fromtimestamp(int(seconds), UTC)
-    except (OverflowError, OSError, ValueError):  # such as milliseconds passed as seconds
+        return utc_datetime(int(seconds))
+    except (OverflowError, ValueError):  # such as milliseconds passed as seconds
         return FarTimestamp(seconds)
 
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
+from ..common.unix_time import utc_datetime
 from ..wire.fields import Table
 from ..wire.properties import Properties
 from .body_codec import MAX_DECODED, body_type, decode, decompress, json_text
@@ -121,6 +122,6 @@ def _iso_time(value: object) -> str | None:
 
 def _time_of_milliseconds(value: object) -> str | None:
     if isinstance(value, int | float):
-        with suppress(ValueError, OverflowError, OSError):
-            return datetime.fromtimestamp(value / 1000, UTC).isoformat()
+        with suppress(ValueError, OverflowError):
+            return utc_datetime(value / 1000).isoformat()
     return None

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Hashable, Iterable
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+from ..common.unix_time import utc_datetime
 from ..errors import ResourceError
 from ..wire.fields import FieldValue, Table, sorted_table
 from ..wire.properties import Properties
@@ -286,7 +287,7 @@ def death_table(death: Death) -> Table:
         "queue": death.queue,
     }
     if death.time is not None:
-        row["time"] = datetime.fromtimestamp(death.time // 1000, UTC)
+        row["time"] = utc_datetime(death.time // 1000)
     row["exchange"] = death.exchange
     row["routing-keys"] = list(death.routing_keys)
     if death.original_expiration is not None:

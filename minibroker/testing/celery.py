@@ -16,8 +16,8 @@ from typing import Any
 from unittest.mock import patch
 
 from ..clock import ManualClock
+from ..common.unix_time import EPOCH
 from ..model.queues import Entry
-from ..wire.amqp.table import EPOCH
 from .formatting import section
 from .kit_broker import TestBroker
 from .patches.program_time import as_datetime

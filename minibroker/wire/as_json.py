@@ -24,8 +24,9 @@ from datetime import datetime
 from decimal import Decimal, InvalidOperation
 from typing import Any, TypeAlias, cast
 
+from ..common.unix_time import EPOCH
 from .amqp import encode_properties, encode_table
-from .amqp.table import EPOCH, SECOND, timestamp_of
+from .amqp.table import SECOND, timestamp_of
 from .fields import FarTimestamp, FieldValue, Table
 from .properties import FIELDS, PLAIN, Properties
 from .typed_values import TYPES_BY_LETTER, RawLongString

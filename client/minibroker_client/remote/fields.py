@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
+from minibroker.common.unix_time import utc_datetime
 from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import PLAIN, Properties
@@ -125,8 +126,8 @@ def _parse_timestamp(value: Any) -> datetime | FarTimestamp:
         value = (value if value.tzinfo else value.replace(tzinfo=UTC)).timestamp()
     seconds = int(value)
     try:
-        return datetime.fromtimestamp(seconds, UTC)
-    except (OverflowError, ValueError, OSError):
+        return utc_datetime(seconds)
+    except (OverflowError, ValueError):
         return FarTimestamp(seconds)
 
 

@@ -15,8 +15,8 @@ from enum import Enum
 from typing import Any, TypeAlias
 from uuid import UUID
 
+from minibroker.common.unix_time import EPOCH, utc_datetime
 from minibroker.wire.amqp import encode_properties
-from minibroker.wire.amqp.table import EPOCH
 from minibroker.wire.fields import IMMUTABLE_TYPES, FarTimestamp, copy_table, is_plain
 from minibroker.wire.properties import MAX_TEXT, Properties
 
@@ -131,8 +131,8 @@ def _to_datetime(timestamp: Any) -> Any:
     if not isinstance(timestamp, int):
         return timestamp
     try:
-        return datetime.fromtimestamp(timestamp, UTC)
-    except (OverflowError, OSError, ValueError):  # for example, milliseconds passed as seconds
+        return utc_datetime(timestamp)
+    except (OverflowError, ValueError):  # for example, milliseconds passed as seconds
         return FarTimestamp(timestamp)
 
 

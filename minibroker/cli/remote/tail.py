@@ -8,10 +8,10 @@ import sys
 import time
 from argparse import Namespace
 from contextlib import suppress
-from datetime import datetime
 from typing import Any
 
 from ...common.safe_text import printable, safe_message
+from ...common.unix_time import utc_datetime
 from .api import Api, NotFound, RequestRejected, Unreachable
 from .messages import NO_ARGUMENTS
 from .text import terminal_width, truncate
@@ -152,7 +152,7 @@ class Tail:
 def format_line(row: Any, width: int | None) -> str:
     """Format a message as its publish time, ID, outcome, route and content."""
     seconds, milliseconds = divmod(row["time"], 1000)
-    clock = f"{datetime.fromtimestamp(seconds).astimezone():%H:%M:%S}.{milliseconds:03}"
+    clock = f"{utc_datetime(seconds).astimezone():%H:%M:%S}.{milliseconds:03}"
     parts = [clock, f"#{row['id']}", row["outcome"].ljust(OUTCOME_WIDTH), _route(row)]
     if others := [each for each in row["outcomes"] if each != row["outcome"]]:
         parts.append(f"({', '.join(others)})")

@@ -7,10 +7,10 @@ with additional fields.
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Literal
 
+from ...common.unix_time import utc_datetime
 from ...model.channel import Channel
 from ...model.contents import Moved, Peek, PeekedMessage
 from ...model.explaining import explain
@@ -93,8 +93,8 @@ def _properties(body: JsonObject) -> Properties:
             raise wrong_type(name, type_names[expected], value)
     if (seconds := found.get("timestamp")) is not None:
         try:
-            found["timestamp"] = datetime.fromtimestamp(seconds, UTC)
-        except (OverflowError, ValueError, OSError):
+            found["timestamp"] = utc_datetime(seconds)
+        except (OverflowError, ValueError):
             raise bad_request(
                 f"timestamp: {seconds} is out of range for a Unix time in seconds"
             ) from None

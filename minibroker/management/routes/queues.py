@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import cache, lru_cache, partial
 from operator import attrgetter
 
+from ...common.unix_time import EPOCH
 from ...model.message_size import ENTRY_BYTES
 from ...model.queues import BaseQueue, Consumer, Queue
 from ...model.queues.paged import Page
@@ -153,7 +154,7 @@ def _idle_since(node: Node, queue: BaseQueue) -> str:
         + queue.discarded
     )
     since = timedelta(milliseconds=node.rates.unchanged_since(queue_identity(queue), events))
-    return (datetime.fromtimestamp(0, UTC) + since).isoformat(timespec="milliseconds")
+    return (EPOCH + since).isoformat(timespec="milliseconds")
 
 
 # -- Handlers

@@ -18,12 +18,13 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 from uuid import UUID
 
+from ...common.unix_time import EPOCH
 from ...errors import ResourceError
 from ...model.message import Message, copy_message
 from ...model.queues import Entry
 from ...model.queues.quorum import QuorumEntry
 from ...wire.amqp import encode_properties_cached
-from ...wire.amqp.table import ENCODING_ERRORS, EPOCH, timestamp_of
+from ...wire.amqp.table import ENCODING_ERRORS, timestamp_of
 from ...wire.amqp1 import sections
 from ...wire.amqp1.records import Header, MessageProperties, decode_record
 from ...wire.amqp1.sections import AMQP1Properties, Sections, StoredSections

@@ -6,10 +6,10 @@ All timers that are due have fired by the time a route responds.
 from __future__ import annotations
 
 from contextlib import nullcontext
-from datetime import UTC, datetime
 from typing import cast
 
 from ...clock import parse_duration
+from ...common.unix_time import utc_datetime
 from ...common.urls import read_url
 from ...errors import AMQPError, NotFound, PublisherBlocked
 from ...wire.amqp import encode_properties
@@ -131,8 +131,8 @@ def _properties(request: Request) -> Properties:
     if "timestamp" in values:
         seconds = values["timestamp"]
         try:
-            values["timestamp"] = datetime.fromtimestamp(seconds, UTC)
-        except (OverflowError, ValueError, OSError):
+            values["timestamp"] = utc_datetime(seconds)
+        except (OverflowError, ValueError):
             raise HttpError(
                 400,
                 f"property 'timestamp' must be a valid time in seconds since 1970, got {seconds}",

@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from typing import Any
 
 from ...clock import ManualClock
-from ...wire.amqp.table import EPOCH
+from ...common.unix_time import EPOCH
 
 TIMERS = ("monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns")
 """The clocks that timeouts use. freezegun freezes them, too, so they are restored: otherwise a

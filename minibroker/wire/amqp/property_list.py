@@ -13,12 +13,12 @@ from datetime import datetime
 from functools import lru_cache
 from typing import Any
 
+from ...common.unix_time import EPOCH
 from ...errors import SyntaxInvalid
 from ..fields import FarTimestamp, short
 from ..properties import FIELDS, MAX_OCTET, PERSISTENT, PLAIN, Properties
 from .table import (
     ENCODING_ERRORS,
-    EPOCH,
     OCTETS,
     Reader,
     check_short_string,

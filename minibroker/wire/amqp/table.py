@@ -29,6 +29,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, TypeAlias, cast
 
+from ...common.unix_time import EPOCH, utc_datetime
 from ...errors import SyntaxInvalid
 from ..fields import (
     MAX_DEPTH,
@@ -43,7 +44,6 @@ from ..fields import (
 )
 from ..typed_values import TYPES_BY_LETTER, RawLongString
 
-EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 MAX_SECONDS = (datetime.max.replace(tzinfo=UTC) - EPOCH) // SECOND
 """The latest timestamp that `datetime` can represent: the end of the year 9999."""
@@ -310,7 +310,7 @@ def decode_short_string(data: bytes, at: int) -> tuple[str, int]:
 
 def timestamp_of(seconds: int) -> datetime | FarTimestamp:
     """Convert seconds since 1970 to a UTC datetime, or to a `FarTimestamp` after the year 9999."""
-    return FarTimestamp(seconds) if seconds > MAX_SECONDS else EPOCH + timedelta(seconds=seconds)
+    return FarTimestamp(seconds) if seconds > MAX_SECONDS else utc_datetime(seconds)
 
 
 def decode_timestamp(data: bytes, at: int) -> tuple[datetime | FarTimestamp, int]:
@@ -321,7 +321,7 @@ def decode_timestamp(data: bytes, at: int) -> tuple[datetime | FarTimestamp, int
     seconds = _read_u64(data, at)[0]
     if seconds > MAX_SECONDS:
         return FarTimestamp(seconds), at + 8
-    return datetime.fromtimestamp(seconds, UTC), at + 8
+    return utc_datetime(seconds), at + 8
 
 
 def _decode_fields(data: bytes, at: int, end: int, depth: int) -> dict[str, FieldValue]:

@@ -15,10 +15,11 @@ import base64
 import json
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
+from minibroker.common.unix_time import utc_datetime
 from minibroker.model.arguments import MAX_EXPIRY
 from minibroker.wire.properties import Properties
 
@@ -160,8 +161,8 @@ def _property(name: str, text: str) -> Any:
     if _PROPERTY[name] != "timestamp":
         return number if number < 256 else None
     try:
-        return datetime.fromtimestamp(number, UTC)
-    except (OverflowError, ValueError, OSError):
+        return utc_datetime(number)
+    except (OverflowError, ValueError):
         return None
 
 

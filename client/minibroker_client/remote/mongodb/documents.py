@@ -17,8 +17,9 @@ import secrets
 import threading
 import time
 from collections.abc import Sequence
-from datetime import UTC, datetime
 from typing import Any
+
+from minibroker.common.unix_time import utc_datetime
 
 from ..driver import Leased, Outgoing, QueueInfo
 from ..fields import TEXTS, foreign, message_from_fields, message_to_fields
@@ -240,7 +241,7 @@ class KombuFormat:
 
     def published_before_now_filter(self) -> dict[str, Any]:
         """Return the filter for messages published before now. An `_id` starts with a timestamp."""
-        now = datetime.fromtimestamp(self._clock.now() // 1000, UTC)
+        now = utc_datetime(self._clock.now() // 1000)
         return {"_id": {"$lt": import_optional("bson", "mongodb").ObjectId.from_datetime(now)}}
 
     def ready_filter(self, queue: str) -> dict[str, Any]:

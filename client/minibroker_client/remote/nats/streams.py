@@ -15,9 +15,10 @@ import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote
+
+from minibroker.common.unix_time import utc_datetime
 
 from ..deduplication import deduplication_id
 from ..driver import Outgoing, Refused
@@ -338,7 +339,7 @@ class Streams:
             due = wall_clock() + outgoing.delay
         headers = encode_headers(outgoing, None if stream.supports_schedules else due)
         if due is not None and stream.supports_schedules:
-            at = datetime.fromtimestamp(due / 1000, UTC).isoformat(timespec="milliseconds")
+            at = utc_datetime(due / 1000).isoformat(timespec="milliseconds")
             headers["Nats-Schedule"] = f"@at {at.removesuffix('+00:00')}Z"
             headers["Nats-Schedule-Target"] = subject
             subject = (

@@ -23,8 +23,10 @@ import re
 import string
 import time
 from collections.abc import Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any
+
+from minibroker.common.unix_time import EPOCH
 
 from ...serialization import typed_json
 from ..driver import Leased, Outgoing
@@ -100,7 +102,7 @@ def encode_message(
         # client allows.
         raw.header.time_to_live = min(max(outgoing.expires - now, 1), MAX_TTL_MS)
     if outgoing.delay:
-        due = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=now + outgoing.delay)
+        due = EPOCH + timedelta(milliseconds=now + outgoing.delay)
         raw.annotations = {SCHEDULED.decode(): due}
     return made
 
