@@ -15,7 +15,7 @@ from .azure_queues import Entry, LockLost, Namespace, Queue
 
 __all__ = ["Answer", "answer", "outgoing"]
 
-# Taken as it comes: python-qpid-proton is not among what the checks install.
+# Imported dynamically, because python-qpid-proton is not installed for the static checks.
 proton: Any = importlib.import_module("proton")
 
 MESSAGE_LOCK_LOST = "com.microsoft:message-lock-lost"
@@ -29,12 +29,12 @@ class Answer(NamedTuple):
 
 
 def answer(namespace: Namespace, queue: Queue, operation: str, body: Any) -> Answer:
-    """Carry out one request."""
+    """Handle one management request."""
     try:
         handler = OPERATIONS[operation]
     except KeyError:
         return _status(501, f"not implemented: {operation}")
-    # Keys come as strings of more than one type.
+    # Keys may be AMQP strings or symbols.
     fields = {str(key): value for key, value in (body or {}).items()}
     try:
         return handler(namespace, queue, fields)
@@ -45,7 +45,7 @@ def answer(namespace: Namespace, queue: Queue, operation: str, body: Any) -> Ans
 
 
 def outgoing(entry: Entry) -> bytes:
-    """The encoded message as a receiver sees it."""
+    """Encode a message for delivery to a receiver."""
     message = entry.message
     message.annotations = {
         **(message.annotations or {}),
@@ -60,7 +60,7 @@ def outgoing(entry: Entry) -> bytes:
 
 
 def _header(message: Any, deliveries: int) -> bytes:
-    """The header section (amqp 3.2.1): proton leaves out a count of 0, and the service does not."""
+    """Encode the header section (AMQP 3.2.1). Proton omits a count of 0, unlike the service."""
     lifetime = round(message.ttl * 1000)
     fields = bytes([0x41, 0x50, message.priority])  # durable, and the priority
     fields += b"\x70" + lifetime.to_bytes(4, "big") if lifetime else b"\x40"

@@ -31,16 +31,16 @@ create table if not exists messages (
     message blob, primary key (queue, seq));
 """
 
-# What ends a lock. The management node has these words, and the service spells the third like this.
+# The outcomes that release a lock, in the management node's terms. The service writes "defered".
 Outcome = Literal["completed", "abandoned", "defered", "suspended", "released"]
 
 
 class QueueNotFound(Exception):
-    """Nobody said that there is such a queue."""
+    """The queue does not exist."""
 
 
 class LockLost(Exception):
-    """The lock has expired, or it never was."""
+    """The lock has expired or never existed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,23 +56,23 @@ class Settings:
 
 @dataclass(slots=True, eq=False)
 class Entry:
-    """A message in a queue. Times are in ms since the epoch, 0 is never."""
+    """A message in a queue. Times are in milliseconds since the epoch, and 0 means never."""
 
     seq: int
     message: Any
     enqueued: int
     due: int = 0
-    """When a scheduled message comes into the queue."""
+    """The time at which a scheduled message becomes ready."""
     expires: int = 0
     deliveries: int = 0
     token: uuid.UUID | None = None
-    """The lock, while somebody has it."""
+    """The lock token, while the message is locked."""
     until: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class Queue:
-    """A queue, or the dead letters of one."""
+    """A queue or a dead-letter queue."""
 
     name: str
     settings: Settings
@@ -81,7 +81,7 @@ class Queue:
     accepted_at: dict[Any, int] = field(default_factory=dict)
     """The time at which each message ID was accepted, if the queue detects duplicates."""
     ready: list[tuple[int, Entry]] = field(default_factory=list)
-    """A heap: what is given back takes its old place."""
+    """A heap, so that a requeued message returns to its original position."""
     locked: dict[uuid.UUID, Entry] = field(default_factory=dict)
     scheduled: dict[int, Entry] = field(default_factory=dict)
     deferred: dict[int, Entry] = field(default_factory=dict)
@@ -99,14 +99,14 @@ class Queue:
         return False
 
     def visible(self) -> list[Entry]:
-        """What a peek shows, in order."""
+        """Return the entries that a peek shows, in order."""
         places = (self.locked, self.scheduled, self.deferred)
         entries = [entry for _, entry in self.ready]
         entries += [entry for place in places for entry in place.values()]
         return sorted(entries, key=lambda entry: entry.seq)
 
     def entry_of(self, token: uuid.UUID) -> Entry:
-        """Whose lock this is. Raises LockLost."""
+        """Return the entry with this lock token. Raises LockLost."""
         try:
             return self.locked[token]
         except KeyError:
@@ -114,7 +114,7 @@ class Queue:
 
 
 class Namespace:
-    """All queues. `names` are those there are, and `create` makes others on their first use."""
+    """All queues. `names` exist from the start; with `create`, any queue is created on first use."""
 
     def __init__(
         self,
@@ -135,8 +135,8 @@ class Namespace:
                 self.add(name, self.defaults)
 
     def find(self, address: str) -> Queue:
-        """The queue of an address, or its dead letters. Raises QueueNotFound."""
-        # Senders attach to its path, receivers to amqps://host:port/path.
+        """Return the queue or dead-letter queue at an address. Raises QueueNotFound."""
+        # Senders attach to the queue's path, receivers to amqps://host:port/path.
         name = address.partition("://")[2].partition("/")[2] if "://" in address else address
         name = name.strip("/")
         if name.lower() in self.queues:
@@ -173,7 +173,7 @@ class Namespace:
         queue.last_seq += 1
         self._file.save_queue(queue)
         entry = Entry(queue.last_seq, message, now, expires=now + lifetime if lifetime else 0)
-        # Symbols are equal to the strings of the same letters.
+        # A Proton symbol compares equal to the corresponding string.
         due = int((message.annotations or {}).get(SCHEDULED) or 0)
         if due > now:
             entry.due = due
@@ -184,13 +184,13 @@ class Namespace:
         return entry.seq
 
     def cancel(self, queue: Queue, seq: int) -> None:
-        """Take a scheduled message back."""
+        """Cancel a scheduled message."""
         entry = queue.scheduled.pop(seq, None)
         if entry is not None:
             self._file.forget(queue, entry)
 
     def take(self, queue: Queue, *, lock: bool) -> Entry | None:
-        """The next message, locked; without a lock it is gone at once."""
+        """Return the next message, and either lock it or delete it."""
         while queue.ready:
             _, entry = heapq.heappop(queue.ready)
             if 0 < entry.expires <= now_ms():
@@ -199,7 +199,7 @@ class Namespace:
             if not lock:
                 self._file.forget(queue, entry)
                 return entry
-            # Letters only: python-qpid-proton reads the token of a delivery as text.
+            # ASCII only, because python-qpid-proton decodes a delivery tag as text.
             entry.token = uuid.UUID(bytes_le=uuid.uuid4().hex[:16].encode())
             entry.until = now_ms() + queue.settings.lock
             queue.locked[entry.token] = entry
@@ -208,7 +208,7 @@ class Namespace:
         return None
 
     def renew(self, queue: Queue, token: uuid.UUID) -> int:
-        """Until when the lock holds now. Raises LockLost."""
+        """Renew a lock, and return its new expiry time. Raises LockLost."""
         entry = queue.entry_of(token)
         entry.until = now_ms() + queue.settings.lock
         self._file.save(queue, entry)
@@ -222,7 +222,7 @@ class Namespace:
         reason: str | None = None,
         description: str | None = None,
     ) -> None:
-        """End the lock of an entry."""
+        """Release an entry's lock and apply the outcome."""
         if entry.token is not None:
             del queue.locked[entry.token]
             entry.token, entry.until = None, 0
@@ -246,7 +246,7 @@ class Namespace:
     def dead_letter(
         self, queue: Queue, entry: Entry, reason: str | None, description: str | None = None
     ) -> None:
-        """Move an entry to the dead letters; one that is there already is gone."""
+        """Move an entry to the dead-letter queue, or drop it if it is already there."""
         self._file.forget(queue, entry)
         if queue.name.endswith(DEAD_LETTERS):
             return
@@ -296,7 +296,7 @@ class Namespace:
 
 
 class Store:
-    """Where the entries are kept: each change is a write that a killed process leaves behind."""
+    """SQLite storage for the entries. Each change is written at once, so it survives a kill."""
 
     def __init__(self, path: str) -> None:
         self._database = sqlite3.connect(path, isolation_level=None)
@@ -329,7 +329,7 @@ class Store:
         self._database.execute("delete from messages where queue = ? and seq = ?", key)
 
     def load(self) -> list[tuple[str, Entry]]:
-        """All entries, with the names of their queues."""
+        """Return all entries with their queue names."""
         proton = importlib.import_module("proton")
         found = []
         for row in self._database.execute("select * from messages order by seq"):

@@ -21,7 +21,7 @@ from .azure_management import MESSAGE_LOCK_LOST, answer, outgoing
 from .azure_queues import Entry, Namespace, Queue, QueueNotFound
 from .azure_rest import RestRequest
 
-# Taken as they come: python-qpid-proton is not among what the checks install.
+# Imported dynamically, because python-qpid-proton is not installed for the static checks.
 proton: Any = importlib.import_module("proton")
 handlers: Any = importlib.import_module("proton.handlers")
 reactor: Any = importlib.import_module("proton.reactor")
@@ -34,19 +34,19 @@ TICK = 0.05
 CREDIT = 100
 
 DATA = 0x75
-# How a section of a message starts: as a described type, with the small code of a section.
+# A message section starts as a described type with a one-byte section code.
 SECTIONS = tuple(bytes([0, 0x53, code]) for code in (0x70, 0x71, 0x72, 0x73, 0x74, 0x75, 0x77))
 
 
 def sections(raw: bytes) -> Iterator[tuple[int, bytes]]:
-    """The sections of an encoded message: code and content (amqp 3.2)."""
+    """Yield the code and content of each section of an encoded message (AMQP 3.2)."""
     at = 0
     while at < len(raw):
         if raw[at + 1] == 0x53:
             code, at = raw[at + 2], at + 3
         else:
             code, at = int.from_bytes(raw[at + 2 : at + 10], "big"), at + 10
-        # amqp 1.6: the upper half of a constructor tells how the size is written.
+        # AMQP 1.6: the constructor's upper four bits determine the size encoding.
         match raw[at] >> 4:
             case 0xA | 0xC:
                 head, size = 2, raw[at + 1]
@@ -61,7 +61,7 @@ def sections(raw: bytes) -> Iterator[tuple[int, bytes]]:
 
 
 def messages_in(raw: bytes) -> list[Any]:
-    """A message, or those that a batch of the service has as its data sections."""
+    """Decode a single message, or the messages in a batch's data sections."""
     parts = [content for code, content in sections(raw) if code == DATA]
     if not parts or not all(part.startswith(SECTIONS) for part in parts):
         parts = [raw]
@@ -73,8 +73,8 @@ def messages_in(raw: bytes) -> list[Any]:
     return found
 
 
-class Incoming(handlers.IncomingMessageHandler):  # type: ignore[misc]  # it has no types here
-    """Hands out the bytes: proton decodes only the first data section."""
+class Incoming(handlers.IncomingMessageHandler):  # type: ignore[misc]  # imported dynamically
+    """Passes on a transfer's raw bytes, because Proton decodes only the first data section."""
 
     def on_delivery(self, event: Any) -> None:
         delivery = event.delivery
@@ -106,7 +106,7 @@ class Watcher:
             event.selectable.update()
 
 
-class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no types here
+class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported dynamically
     """The links of all connections to the queues of one namespace."""
 
     def __init__(self, port: int, namespace: Namespace) -> None:
@@ -118,7 +118,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
         self.port = port
         self.namespace = namespace
         self.receivers: dict[Queue, list[Any]] = {}
-        """The links to those who receive from a queue; whose turn it is comes first."""
+        """Each queue's links to receiving clients, in round-robin order."""
         self.answering: list[Any] = []
         """The links on which `$cbs` and `$management` answer."""
         self.attached: list[tuple[Any, Queue | None]] = []
@@ -131,7 +131,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
         listener = socket.create_server(("127.0.0.1", self.port))
         Watcher(self.container, listener, lambda: self._accept(listener))
         self.container.schedule(TICK, self)
-        print("listening", flush=True)  # noqa: T201 -- it tells the test that it is ready
+        print("listening", flush=True)  # noqa: T201 -- the readiness signal
 
     def _accept(self, listener: socket.socket) -> None:
         sock, _ = listener.accept()
@@ -174,11 +174,11 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
             self.pump(queue)
         self.container.schedule(TICK, self)
 
-    # Links, seen from here: a sender is the link of somebody who receives.
+    # Links. Roles are the server's: a sender link leads to a receiving client.
 
     def on_link_opening(self, event: Any) -> None:
         link = event.link
-        # Both, even of one that is refused: the library does not wait for the reason otherwise.
+        # Copy both even for a rejected link, or the SDK does not wait for the error.
         link.source.copy(link.remote_source)
         link.target.copy(link.remote_target)
         try:
@@ -224,10 +224,10 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
     def on_sendable(self, event: Any) -> None:
         self.on_link_flow(event)
 
-    # Transfers to here.
+    # Incoming transfers.
 
     def on_transfer(self, delivery: Any, raw: bytes) -> None:
-        """Called with each transfer that is complete."""
+        """Handle a complete transfer."""
         address = _address(delivery.link)
         try:
             queue = self._queue_of(address)
@@ -257,7 +257,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
             self.pump(queue)
 
     def _judge(self, request: Any) -> dict[str, Any]:
-        """What `$cbs` says to a token: any will do, but the queue has to be there."""
+        """Return the `$cbs` response. Any token is accepted, but the queue must exist."""
         try:
             self.namespace.find(str((request.properties or {}).get("name")))
         except QueueNotFound as error:
@@ -275,10 +275,10 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
         for link in (named or links)[-1:]:
             link.send(proton.Message(body=body, correlation_id=request.id, properties=properties))
 
-    # Transfers from here.
+    # Outgoing transfers.
 
     def pump(self, queue: Queue) -> None:
-        """Deal what is ready to those who have credit, in turn."""
+        """Deliver the ready messages round-robin to the links that have credit."""
         links = self.receivers.get(queue, [])
         while link := next((link for link in links if link.credit > 0 and _is_open(link)), None):
             settled = link.snd_settle_mode == link.SND_SETTLED  # receive-and-delete
@@ -287,7 +287,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
                 break
             links.remove(link)
             links.append(link)
-            # The token of the lock is the tag of the delivery, as in the service.
+            # The lock token is the delivery tag, as in the service.
             tag = entry.token.bytes_le if entry.token is not None else link.delivery_tag()
             delivery = link.delivery(tag)
             link.stream(outgoing(entry))
@@ -339,7 +339,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
         delivery.update(state)
 
     def _queue_of(self, address: str) -> Queue | None:
-        """The queue of a node; none for `$cbs`. Raises QueueNotFound."""
+        """Return a node's queue, or None for `$cbs`. Raises QueueNotFound."""
         return None if address == CBS else self.namespace.find(address.removesuffix(MANAGEMENT))
 
     def _forget_connection(self, connection: Any) -> None:
@@ -355,7 +355,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # it has no 
 
 
 def _address(link: Any) -> str:
-    """The node that a link is about."""
+    """Return the address of the node that a link is attached to."""
     node = link.remote_source if link.is_sender else link.remote_target
     return str(node.address or "")
 
@@ -372,14 +372,14 @@ def _is_open(link: Any) -> bool:
 
 
 def main() -> None:
-    """Serve until the process is ended."""
+    """Serve until the process is terminated."""
     parser = argparse.ArgumentParser(description="a stand-in for Azure Service Bus, for tests")
     parser.add_argument("port", type=int)
-    parser.add_argument("--lock", type=float, default=5, help="seconds that a lock holds")
+    parser.add_argument("--lock", type=float, default=5, help="lock duration in seconds")
     parser.add_argument("--max-deliveries", type=int, default=10)
     parser.add_argument("--queue", action="append", default=[], help="the name of a queue")
-    parser.add_argument("--create", action="store_true", help="make queues on their first use")
-    parser.add_argument("--file", default=":memory:", help="where messages are kept")
+    parser.add_argument("--create", action="store_true", help="create queues on first use")
+    parser.add_argument("--file", default=":memory:", help="the SQLite database file")
     given = parser.parse_args()
     namespace = Namespace(
         given.file,

@@ -13,7 +13,7 @@ from ..support.installed import require_command
 from ..support.servers.backends import SERVERS, BackendServer, RedisServer, servers_of
 
 LISTENING = "0A"
-"""As the kernel's tables of sockets have it."""
+"""The state of a listening socket in /proc/net/tcp."""
 
 
 @pytest.fixture(params=SERVERS, ids=lambda server: server.kind)
@@ -103,7 +103,7 @@ def connected(server: BackendServer) -> socket.socket:
 
 
 def asked(redis: BackendServer, command: str) -> str:
-    """The first line of the answer."""
+    """Send a command, and return the first line of the reply."""
     with connected(redis) as client, client.makefile("rw", newline="\r\n") as file:
         file.write(f"{command}\r\n")
         file.flush()
@@ -111,7 +111,7 @@ def asked(redis: BackendServer, command: str) -> str:
 
 
 def is_over(client: socket.socket) -> bool:
-    """Whether the other side ends the connection, after what it said before."""
+    """Discard received data until the peer closes or resets the connection, then return True."""
     try:
         while client.recv(4096):
             pass
@@ -121,7 +121,7 @@ def is_over(client: socket.socket) -> bool:
 
 
 def listening(pid: int) -> Iterator[tuple[str, int]]:
-    """The addresses that a process accepts connections on, of IPv4 and as they are of IPv6."""
+    """Yield a process's listening addresses. IPv6 addresses also appear as dotted bytes."""
     inodes = set()
     for file in Path(f"/proc/{pid}/fd").iterdir():
         with suppress(FileNotFoundError):

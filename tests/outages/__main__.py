@@ -25,17 +25,19 @@ COLUMNS = (
 
 
 def main() -> int:
-    """Run all pairs; 1 if something was lost, stuck or came in a way that it must not."""
+    """Run all pairs. Return 1 if a reading was lost, stuck, or duplicated with a different ID."""
     parser = argparse.ArgumentParser(prog="python -m tests.outages", description=__doc__)
-    parser.add_argument("--seconds", type=float, default=60, help="of outages, for each pair")
-    parser.add_argument("--seed", type=int, help="by default a random one")
-    parser.add_argument("--pair", action="append", choices=KINDS, help="file:// to this; several")
-    parser.add_argument("--outage", action="append", choices=OUTAGES, help="only this; several")
-    parser.add_argument("--longest", type=float, default=20, help="seconds of an outage")
+    parser.add_argument("--seconds", type=float, default=60, help="duration of outages per pair")
+    parser.add_argument("--seed", type=int, help="random seed (default: a new one)")
+    parser.add_argument("--pair", action="append", choices=KINDS, help="bridge target (repeatable)")
+    parser.add_argument(
+        "--outage", action="append", choices=OUTAGES, help="outage kind (repeatable)"
+    )
+    parser.add_argument("--longest", type=float, default=20, help="longest outage, in seconds")
     parser.add_argument("--at-once", type=int, default=4, help="how many pairs run at a time")
-    parser.add_argument("--rate", type=float, default=100, help="readings a second")
-    parser.add_argument("--idle", type=float, default=60, help="seconds to look on at the end")
-    parser.add_argument("--keep", type=Path, help="a new directory for what the runs leave")
+    parser.add_argument("--rate", type=float, default=100, help="readings per second")
+    parser.add_argument("--idle", type=float, default=60, help="seconds to measure idle traffic")
+    parser.add_argument("--keep", type=Path, help="a new directory for the logs and data")
     options = parser.parse_args()
     seed = SystemRandom().randrange(1 << 32) if options.seed is None else options.seed
     plan = Plan(
@@ -67,7 +69,7 @@ def _text(cell: object) -> str:
 
 
 def table(found: list[Counts]) -> str:
-    """All counts, in Markdown."""
+    """Format the counts as a Markdown table."""
     lines = [
         f"| file:// to | outages | {' | '.join(COLUMNS)} |",
         "| --- " * (len(COLUMNS) + 2) + "|",

@@ -21,28 +21,28 @@ from minibroker_client.bridge import Bridge, BridgeLink
 __all__ = ["body_of", "number_in"]
 
 STEP = 0.1
-"""Seconds between two looks, and between two bursts of readings."""
+"""Seconds between bursts of readings, and between status reports."""
 SIZE = 100
 
 
 def body_of(number: int) -> bytes:
-    """A reading, which nothing but its number tells from others."""
+    """Return the body of a reading: its number, padded to `SIZE` bytes."""
     return (b"%d " % number).ljust(SIZE, b".")
 
 
 def number_in(body: bytes) -> int:
-    """The number of a reading."""
+    """Return the number of a reading."""
     return int(bytes(body).split()[0])
 
 
 def tell(said: dict[str, Any]) -> None:
-    """One line, at once."""
+    """Print one JSON line and flush it."""
     sys.stdout.write(f"{json.dumps(said)}\n")
     sys.stdout.flush()
 
 
 def main() -> None:
-    """Publish and forward, until standard input has said so twice."""
+    """Publish and forward readings until two lines have arrived on standard input."""
     told = json.loads(sys.argv[1])
     link = BridgeLink(**told["link"])
     quiet, ended = threading.Event(), threading.Event()
@@ -57,7 +57,7 @@ def main() -> None:
     first = number = told["first"]
     options = {"confirm_publish": True, "confirm_window": 1000}
     with Connection(link.source, transport_options=options) as own, Bridge(link) as bridge:
-        Queue(link.queue, durable=True)(own.channel()).declare()  # who is first makes it
+        Queue(link.queue, durable=True)(own.channel()).declare()  # may precede the bridge's declare
         publish = own.Producer().publish
         while not ended.wait(STEP):
             if not (is_quiet := quiet.is_set()):

@@ -11,20 +11,20 @@ from typing import Self
 __all__ = ["Network"]
 
 BUFFER = 16 * 1024
-"""Bytes that each socket takes ahead, so that who sends notices that the way is slow."""
+"""The receive buffer size in bytes. It is small so that a slow network blocks the sender."""
 PART = 1024
-"""Bytes that a slow way passes on at once."""
+"""The number of bytes that a slow network forwards at once."""
 
 
 class Way:
-    """A client's connection, and the one to the server that goes on from it."""
+    """A client's connection and the corresponding connection to the server."""
 
     def __init__(self, client: socket.socket, server: socket.socket) -> None:
         self.ends = client, server
         self.forgotten = False
 
     def reset(self) -> None:
-        """End both, as routers do: what was under way is gone."""
+        """Reset both connections, as a router does. Data in transit is lost."""
         for end in self.ends:
             with suppress(OSError):
                 end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -33,16 +33,16 @@ class Way:
 
 
 class Network:
-    """Passes bytes on; `with` ends it."""
+    """A TCP proxy that simulates outages. As a context manager, it closes on exit."""
 
     def __init__(self, port: int) -> None:
         self.target = port
         self.passed = 0
-        """Bytes that went through, both ways."""
+        """The number of bytes forwarded, in both directions."""
         self.away = False
         """Whether new connections are refused."""
         self.speed: float | None = None
-        """Bytes a second, each way."""
+        """The bandwidth limit in each direction, in bytes per second."""
         self._speaks = threading.Event()
         self._speaks.set()
         self._ended = threading.Event()
@@ -59,19 +59,19 @@ class Network:
             way.reset()
 
     def forget(self) -> None:
-        """Swallow what the present connections say, for ever, and tell nobody."""
+        """Silently discard all further data on the existing connections."""
         for way in self._all():
             way.forgotten = True
 
     def silence(self, silent: bool) -> None:
-        """Pass nothing on, or go on with what came meanwhile."""
+        """Pause forwarding, or resume it without losing data."""
         if silent:
             self._speaks.clear()
         else:
             self._speaks.set()
 
     def close(self) -> None:
-        """End it."""
+        """Stop listening and reset all connections."""
         self._ended.set()
         self._speaks.set()
         with suppress(OSError):

@@ -27,61 +27,61 @@ if TYPE_CHECKING:
 __all__ = ["OUTAGES", "Counts", "Plan", "run"]
 
 SLOW = 10 * 1024
-"""Bytes a second of a slow network."""
+"""The bandwidth of a slow network, in bytes per second."""
 OUTAGES = ("cut", "away", "silent", "forgotten", "slow", "killed", "stopped")
-"""What can go wrong with a network and a device."""
+"""The kinds of network and device failure."""
 LIFE = 10_000_000
-"""Readings that a device may number between two kills: it goes on with the next such block."""
+"""The size of the range of reading numbers that a device uses. Each restart begins a new range."""
 TIMEOUT = 120.0
-"""Seconds without a new reading after which the rest is given up."""
+"""Seconds without a new reading after which the run stops waiting."""
 
 
 @dataclass
 class Plan:
-    """What a run is to have."""
+    """The settings of a run."""
 
     seconds: float = 0
-    """Of outages, and at least each kind once."""
+    """The duration of the outage phase. Each kind of outage occurs at least once regardless."""
     longest: float = 20
-    """Seconds of the longest outage."""
+    """The maximum duration of an outage, in seconds."""
     rate: float = 100
-    """Readings a second."""
+    """Readings per second."""
     idle: float = 0
-    """Seconds to look on at the end, while there is nothing to forward."""
+    """Seconds to measure idle traffic at the end."""
     only: Sequence[str] = OUTAGES
 
 
 @dataclass
 class Counts:
-    """What came of one run."""
+    """The results of one run."""
 
     kind: str
     seed: int
     outages: Counter[str] = field(default_factory=Counter)
-    """How many there were of each kind."""
+    """The number of outages of each kind."""
     sent: int = 0
-    """Readings that were safe in the directory."""
+    """Readings that were confirmed as stored in the data directory."""
     lost: int = 0
-    """Of those, the ones that are neither there nor at the target."""
+    """Sent readings that are neither in the data directory nor at the target."""
     stuck: int = 0
-    """Those that are still in the directory when the patience is over."""
+    """Sent readings that are still only in the data directory after the timeout."""
     doubled: int = 0
-    """Further copies of what had arrived, with the same message id."""
+    """Duplicates with the same message ID."""
     unlike: int = 0
-    """Further copies with another id: nobody can tell that they are copies."""
+    """Duplicates with a different message ID, which a consumer cannot detect."""
     disordered: int = 0
-    """First copies that came behind a later reading."""
+    """Readings that first arrived after a later reading."""
     back: tuple[float, str] = (0, "")
-    """The most seconds from the end of an outage until a new reading arrived, and its kind."""
+    """The longest time from an outage's end to a new reading, in seconds, and the outage kind."""
     memory: int = 0
-    """MB of memory that the process of the bridge had at most."""
+    """The bridge process's peak memory, in MB."""
     idle: int | None = None
-    """Bytes a minute, both ways, while there was nothing to forward."""
+    """Idle traffic in both directions, in bytes per minute."""
     stopping: float = 0
-    """Seconds that the longest orderly end of the bridge took."""
+    """The duration of the bridge's slowest graceful shutdown, in seconds."""
 
     def judge(self, kept: set[int], arrived: list[tuple[int, str]], left: set[int]) -> None:
-        """Compare what was safe in the directory with what came, and with what is still there."""
+        """Compare the confirmed readings with the ones that arrived or are still stored."""
         ids: dict[int, str] = {}
         latest = -1
         for number, message_id in arrived:
@@ -99,7 +99,7 @@ class Counts:
 
 
 class Device:
-    """The process that publishes and has the bridge; it can be killed and started again."""
+    """The process that publishes and runs the bridge. It can be killed and restarted."""
 
     def __init__(self, directory: Path, link: dict[str, Any], rate: float) -> None:
         self.told = {"link": {**link, "source": f"file://{directory}/spool"}, "rate": rate}
@@ -114,12 +114,12 @@ class Device:
         self.start()
 
     def start(self) -> None:
-        """Start it, to go on with new numbers, and wait until it does."""
+        """Start the process with a new range of numbers, and wait for its first report."""
         self.begin()
         self._speaks.wait(TIMEOUT)
 
     def begin(self) -> None:
-        """Start it, without waiting."""
+        """Start the process without waiting for it."""
         self._speaks.clear()
         told = {**self.told, "first": self._lives * LIFE}
         self._lives += 1
@@ -135,7 +135,7 @@ class Device:
     def _read(self, process: subprocess.Popen[str]) -> None:
         assert process.stdout is not None
         for line in process.stdout:
-            with suppress(ValueError):  # killed within a line
+            with suppress(ValueError):  # a kill truncated the line
                 said = json.loads(line)
                 if "stopping" in said:
                     self.slowest = max(self.slowest, said["stopping"])
@@ -152,21 +152,21 @@ class Device:
                     self.memory = max(self.memory, int(line.split()[1]) // 1024)
 
     def say(self) -> None:
-        """The first time: publish nothing more; the second time: end."""
+        """Send a line to the process. The first stops publishing, and the second stops the bridge."""
         assert self._process.stdin is not None
         with suppress(BrokenPipeError):
             self._process.stdin.write("\n")
             self._process.stdin.flush()
 
     def end(self) -> None:
-        """An orderly end."""
+        """Shut the process down gracefully."""
         self.say()
         self.say()
         self._process.wait()
         self._gone()
 
     def kill(self) -> None:
-        """An end without a warning."""
+        """Kill the process, as in a crash."""
         self._process.kill()
         self._process.wait()
         self._gone()
@@ -179,7 +179,7 @@ class Device:
 
 
 class Outages:
-    """What can go wrong, drawn from a seed: each kind once, in any order, then each once more."""
+    """Seeded random outages, in rounds that contain each kind once."""
 
     def __init__(self, random: Random, network: Network, device: Device, plan: Plan) -> None:
         self._random, self._network, self._device, self._plan = random, network, device, plan
@@ -187,17 +187,17 @@ class Outages:
         self.done: Counter[str] = Counter()
 
     def one(self) -> str:
-        """Have one, and wait until it is over; its kind."""
+        """Cause the next outage, wait until it ends, and return its kind."""
         if not self._next:
             self._next = self._random.sample(self._plan.only, len(self._plan.only))
         kind = self._next.pop()
-        # Most are short, some are long.
+        # Most outages are short, and a few are long.
         getattr(self, f"_{kind}")(self._plan.longest * self._random.random() ** 3)
         self.done[kind] += 1
         return kind
 
     def pause(self) -> None:
-        """All is well for a while."""
+        """Wait for a random time without an outage."""
         time.sleep(self._plan.longest / 4 * self._random.random())
 
     def _cut(self, _: float) -> None:
@@ -225,7 +225,7 @@ class Outages:
     def _killed(self, seconds: float) -> None:
         self._device.kill()
         time.sleep(seconds / 4)
-        if self._random.random() < 0.3:  # while it starts
+        if self._random.random() < 0.3:  # kill it again during startup
             self._device.begin()
             time.sleep(self._random.random())
             self._device.kill()
@@ -239,7 +239,7 @@ class Outages:
 
 
 def run(kind: str, seed: int, directory: Path, plan: Plan, server: Any = None) -> Counts:
-    """Have outages, wait until all is there, and look on while idle; on a new server if need be."""
+    """Cause outages, wait for all readings, and measure idle traffic. Start a server if needed."""
     counts = Counts(kind, seed)
     with ExitStack() as stack:
         place = place_at(kind, directory / "server", server)
@@ -278,7 +278,7 @@ def run(kind: str, seed: int, directory: Path, plan: Plan, server: Any = None) -
 
 
 def _until(condition: Callable[[], bool], grows: Callable[[], int] = lambda: 0) -> float:
-    """Wait until it holds; how long it took. The patience begins anew whenever the number grows."""
+    """Wait for a condition while `progress` keeps changing, and return the elapsed seconds."""
     began = since = time.monotonic()
     number = grows()
     while not condition() and time.monotonic() < since + TIMEOUT:
@@ -289,7 +289,7 @@ def _until(condition: Callable[[], bool], grows: Callable[[], int] = lambda: 0) 
 
 
 def _left(url: str) -> set[int]:
-    """The numbers that a directory still has."""
+    """Remove the remaining readings from a data directory, and return their numbers."""
     left = set()
     with Connection(url) as connection:
         raw = connection.channel().raw

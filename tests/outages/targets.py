@@ -26,14 +26,13 @@ __all__ = ["KINDS", "Place", "place_at"]
 
 EXTERNAL = {server.kind: server for server in SERVERS}
 KINDS = ["amqp", "minibroker", "rabbitmq", *EXTERNAL]
-"""What a bridge leads to: the first two are MiniBroker, by its two protocols."""
+"""The target kinds. The first two are MiniBroker, over AMQP and over its native protocol."""
 
 
 class Place:
-    """A server with a queue, and all that came there: `(number, message id)`."""
+    """A queue on a server. `arrived` has the number and message ID of each received reading."""
 
     def __init__(self, kind: str, directory: Path, running: Any = None) -> None:
-        """`running` is a server that others use, too."""
         self.queue = f"readings-{secrets.token_hex(4)}"
         self.arrived: list[tuple[int, str]] = []
         self._ended = threading.Event()
@@ -54,11 +53,11 @@ class Place:
         return MiniBrokerServer(directory, "--data", str(directory / "data"))
 
     def url(self, port: int) -> str:
-        """What a client connects to, by another port."""
+        """Return the server's client URL with a different port."""
         return self._server.url.replace(f":{self.port}", f":{port}")
 
     def numbers(self) -> set[int]:
-        """Of all readings that came."""
+        """Return the numbers of all received readings."""
         return {number for number, _ in self.arrived}
 
     def _read(self) -> None:
@@ -82,12 +81,12 @@ class Place:
                 self._connection.drain_events(0.2)
             except TimeoutError:
                 pass
-            except Connection.connection_errors:  # a busy server answers too late
+            except Connection.connection_errors:  # a busy server timed out
                 with suppress(*Connection.connection_errors):
                     self._connect()
 
     def close(self) -> None:
-        """End the server, and who reads."""
+        """Stop the reader."""
         self._ended.set()
         self._reader.join()
         with suppress(*Connection.connection_errors):
@@ -100,14 +99,14 @@ class Place:
 
 
 class NativePlace(Place):
-    """MiniBroker by its own protocol."""
+    """MiniBroker over its native protocol."""
 
     def url(self, port: int) -> str:
         return super().url(port).replace("amqp:", "minibroker:")
 
 
 class ForeignPlace(Place):
-    """Another system."""
+    """A backend such as Redis or SQS."""
 
     def _made(self, kind: str, directory: Path) -> Any:
         return EXTERNAL[kind](directory)
@@ -117,7 +116,7 @@ class ForeignPlace(Place):
 
 
 class MqttPlace(Place):
-    """An MQTT server: who reads has to be there before anything comes."""
+    """An MQTT server. The reader must subscribe before the first publish."""
 
     def _made(self, kind: str, directory: Path) -> Any:
         return Roomy(directory)
@@ -137,7 +136,7 @@ class MqttPlace(Place):
 
 
 def place_at(kind: str, directory: Path, running: Any = None) -> Place:
-    """A place of a kind, on a new server if need be. It skips where that is not installed."""
+    """Yield a target on `server`, or on a new server. Skip if the server is not installed."""
     directory.mkdir(parents=True)
     made = {"amqp": Place, "rabbitmq": Place, "minibroker": NativePlace, "mosquitto": MqttPlace}
     return made.get(kind, ForeignPlace)(kind, directory, running)

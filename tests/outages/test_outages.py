@@ -14,15 +14,15 @@ from .run import OUTAGES, Counts, Plan, run
 
 pytestmark = pytest.mark.integration
 SYSTEMS = {server.backend: server.kind for server in reversed(SERVERS)}
-"""One server for each system."""
+"""One server kind for each backend."""
 SHORT = [name for name in OUTAGES if name != "forgotten"]
-"""Those that are over at once. A connection that is dead and does not say so takes its time."""
+"""The outages with a quick recovery. Detecting a silently dropped connection takes too long."""
 
 
 @pytest.mark.parametrize("kind", ["amqp", "minibroker", "rabbitmq", *SYSTEMS.values()])
 def test_every_message_arrives_after_the_outages(kind, tmp_path, request):
-    may_take_long()  # each wait has an end
-    # That one takes long to start.
+    may_take_long()  # each wait has its own timeout
+    # RabbitMQ is slow to start.
     shared = shared_server(kind) if kind == "rabbitmq" else None
     counts = run(kind, 1, tmp_path, Plan(longest=1, rate=20, only=SHORT), shared)
     assert counts.sent

@@ -21,12 +21,16 @@ ROUNDS = {"leaving": cancelling.run, "threads": threads.run, "tasks": tasks.run}
 
 
 def main() -> int:
-    """Run rounds until the time is over; 1 if any has failed."""
+    """Run rounds for the given time. Return 1 if any round failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.races", description=__doc__)
     parser.add_argument("--seconds", type=float, default=60)
-    parser.add_argument("--on", action="append", choices=BROKERS + SYSTEMS, help="several")
-    parser.add_argument("--round", action="append", choices=ROUNDS, help="only this; several")
-    parser.add_argument("--seed", type=int, help="of every round; by default a new one for each")
+    parser.add_argument(
+        "--on", action="append", choices=BROKERS + SYSTEMS, help="target (repeatable)"
+    )
+    parser.add_argument(
+        "--round", action="append", choices=ROUNDS, help="round to run (repeatable)"
+    )
+    parser.add_argument("--seed", type=int, help="seed for every round (default: a new one each)")
     options = parser.parse_args()
     logging.disable(logging.ERROR)  # each cut is logged
     sys.setswitchinterval(1e-5)

@@ -19,20 +19,20 @@ from ..support.servers.shared import shared_server
 BROKERS = ["memory", "log", "amqp", "minibroker"]
 SYSTEMS = ["redis", "nats"]
 TIMEOUT = 20
-"""Seconds after which what has not happened will not."""
+"""Seconds before a wait fails. It is short so that a stuck round does not use up a stress run."""
 QUICK = {"interval_start": 0.001, "interval_step": 0.001, "interval_max": 0.005}
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
 
 
 @dataclass
 class Place:
-    """It has the queues `a` and `b`; a broker also `full`, which refuses every message."""
+    """A target with the queues `a` and `b`. A broker also has `full`, which rejects all messages."""
 
     where: Any
     options: dict[str, Any]
     proxy: Proxy | None
     keys: list[str]
-    """The routing keys to try: `a` takes a message, `nowhere` returns it, `full` refuses it."""
+    """The routing keys to use: `a` is confirmed, `nowhere` is returned and `full` is nacked."""
 
     def connect(self, **options) -> Connection:
         return Connection(self.where, transport_options={**self.options, **options})

@@ -18,13 +18,13 @@ from .targets import QUICK, TIMEOUT, place_of
 
 
 async def answer_to(channel, key, body) -> str:
-    """The routing key that the broker's answer speaks for."""
+    """Publish a message, and return the routing key that the broker's response corresponds to."""
     try:
         await channel.publish("", key, body, mandatory=key == "nowhere")
     except MessageNacked:
         return "full"
     except MessageReturned as error:
-        assert error.message.body == body, "it is another task's"
+        assert error.message.body == body, "received another task's returned message"
         return "nowhere"
     return "a"
 
@@ -33,7 +33,7 @@ async def publish(channel, keys, name, sent, random):
     for number in range(15):
         key, body = random.choice(keys), b"%d %d" % (name, number)
         answer = await answer_to(channel, key, body)
-        assert answer == key, f"the publish to {key!r} got the answer for {answer!r}"
+        assert answer == key, f"the publish to {key!r} got the response for {answer!r}"
         sent.update([body] * (key == "a"))
         await asyncio.sleep(random.random() * 0.003)
 

@@ -21,17 +21,17 @@ PUBLISHERS = 3
 
 
 def answer_to(producer, key, body) -> str:
-    """The routing key that the broker's answer speaks for."""
+    """Publish a message, and return the routing key that the broker's response corresponds to."""
     connection = producer.connection
     try:
         producer.publish(body, key, mandatory=key == "nowhere")
-    except connection.recoverable_connection_errors:  # `retry` would also repeat what is returned
+    except connection.recoverable_connection_errors:  # `retry` would also resend returned messages
         connection.ensure_connection(**QUICK)
         return answer_to(producer, key, body)
     except MessageNacked:
         return "full"
     except MessageReturned as error:
-        assert error.message.body == body, "it is another thread's"
+        assert error.message.body == body, "received another thread's returned message"
         return "nowhere"
     return "a"
 
@@ -66,7 +66,7 @@ def run(kind, random):
         place.connect(recover=True, **QUICK, **MODES[mode]) as connection,
         ThreadPoolExecutor(PUBLISHERS + 1) as pool,
     ):
-        # What a window has on its way when the connection is lost is only told of.
+        # A confirm window reports its unconfirmed messages on a disconnect, without resending them.
         cuts = 0 if place.proxy is None or mode == "window" else random.choice([0, 3])
         shared = connection.default_channel if random.random() < 0.5 else None
         (shared or connection.channel()).Consumer([Queue("a")], on_message=take).consume()

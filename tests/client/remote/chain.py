@@ -20,13 +20,13 @@ from minibroker_client.exceptions import LeaseLost, MessageNacked
 ERRORS: tuple[type[BaseException], ...] = (*Connection.connection_errors, LeaseLost, MessageNacked)
 PREFETCH = 10
 PAUSE = 0.002
-"""Seconds between two publishes, so that the chain has something to do at each kill."""
+"""Seconds between publishes, so that messages are in flight at each kill."""
 AHEAD = 100
-"""How far the producer may be ahead of the consumer: a slow chain is still through in time."""
+"""The producer's maximum lead over the consumer, so that a slow chain still finishes in time."""
 
 
 def main(role: str, url: str, ledger: str, options: str) -> None:
-    """Play a part until killed, or until there is a file beside the ledger that says `stop`."""
+    """Run a role until the process is killed or a `.stop` file appears next to the ledger."""
     connection = Connection(url, connect_timeout=5, transport_options=json.loads(options))
     with open(ledger, "ab", buffering=0) as file:  # noqa: PTH123 -- unbuffered
         while not stopped(ledger):
@@ -40,12 +40,12 @@ def main(role: str, url: str, ledger: str, options: str) -> None:
 
 
 def stopped(ledger: str) -> bool:
-    """Whether the test has asked for the end."""
+    """Return whether the test has requested a stop."""
     return Path(ledger).with_suffix(".stop").exists()
 
 
 def produce(connection: Connection, file: Any, ledger: str) -> None:
-    """Publish the number behind the last one that was confirmed, and so on."""
+    """Publish consecutive numbers, starting after the last confirmed one."""
     channel = connection.channel()
     channel.raw.call(ConfirmSelect())
     raw = channel.raw
@@ -66,13 +66,13 @@ def produce(connection: Connection, file: Any, ledger: str) -> None:
 
 
 def latest(ledger: str) -> int:
-    """The highest number that the consumer has noted, in the ledger beside the producer's."""
+    """Return the highest number in the consumer's ledger, which is next to the producer's."""
     whole = Path(ledger).with_name("consumer.ledger").read_bytes().rpartition(b"\n")[0]
     return max(map(int, whole.split()), default=0)
 
 
 def consume(connection: Connection, file: Any, ledger: str) -> None:
-    """Note what comes, then ack it."""
+    """Write each message to the ledger, then ack it."""
     channel = connection.channel()
     channel.raw.call(QueueDeclare("last", durable=True))
     channel.qos(PREFETCH)

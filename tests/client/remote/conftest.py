@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
-    """The time of the connections that are made after it."""
+    """Install a manual clock for the connections that are opened afterwards."""
     clock = Clock()
     for module in (remote_connection, shared, remote_channel, registration, ownership, expiry):
         monkeypatch.setattr(module, "time", clock)
@@ -37,14 +37,14 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 @pytest.fixture
 def opened(clock: Clock) -> Iterator[Callable[..., FakeSide]]:
-    """Makes connections to one system."""
+    """Yield a function that opens connections to one in-memory backend."""
     with connected() as opened:
         yield opened
 
 
 @pytest.fixture
 def side(opened: Callable[..., FakeSide]) -> FakeSide:
-    """A connection with a queue `q`; its calls so far are forgotten."""
+    """Return a client that has declared the queue `q`, with no recorded driver calls."""
     side = opened()
     side.channel.call(QueueDeclare("q"))
     side.driver.calls.clear()
@@ -53,7 +53,7 @@ def side(opened: Callable[..., FakeSide]) -> FakeSide:
 
 @pytest.fixture
 def confirming(side: FakeSide) -> FakeSide:
-    """The same in confirm mode."""
+    """Return the `client` fixture in confirm mode."""
     side.confirm()
     side.driver.calls.clear()
     return side
@@ -61,19 +61,19 @@ def confirming(side: FakeSide) -> FakeSide:
 
 @pytest.fixture
 def system(side: FakeSide) -> FakeBackend:
-    """What lies in the system of `side`."""
+    """Return the in-memory backend that `client` is connected to."""
     return side.driver.system
 
 
 @pytest.fixture(params=[HOWTO_KIND, *KINDS])
 def each_kind(request: pytest.FixtureRequest) -> str:
-    """Each system in turn."""
+    """Run the test once for each kind of backend server."""
     kind: str = request.param
     return kind
 
 
 @pytest.fixture
 def each_system(each_kind: str, tmp_path: Path) -> Iterator[Callable[..., Side]]:
-    """Makes connections to one place of each system, with short leases."""
+    """Yield a function that connects to one namespace with short leases, for each backend."""
     with one_place(each_kind, tmp_path) as opened:
         yield opened

@@ -15,7 +15,7 @@ from minibroker_client.transport.base import Address
 
 @contextmanager
 def drivers_at(address: Address, make: Callable[[Address], Any]) -> Iterator[Callable[..., Any]]:
-    """Makes drivers in one place, with options if need be, and closes them."""
+    """Yield a function that opens drivers in one namespace, and close them on exit."""
     drivers: list[Driver] = []
 
     def opened(**options: Any) -> Any:

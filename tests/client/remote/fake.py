@@ -43,7 +43,7 @@ FEATURES = Features(priority=True, strict_order=True, wake_up=True)
 
 @dataclass(slots=True, eq=False)
 class Stored:
-    """A message in the system; `token` is that of its lease, None while it is ready."""
+    """A stored message. `token` identifies its lease, and is None while the message is ready."""
 
     outgoing: Outgoing
     count: int = 0
@@ -54,25 +54,25 @@ class Stored:
 
 @dataclass(slots=True, eq=False)
 class FakeBackend:
-    """What all drivers of a test see."""
+    """The state that all of a test's drivers share."""
 
     topology_entries: dict[str, str] = field(default_factory=dict)
     changes: int = 0
     queues: defaultdict[str, list[Stored]] = field(default_factory=lambda: defaultdict(list))
 
     def bodies(self, queue: str) -> list[bytes]:
-        """What is ready."""
+        """Return the bodies of the ready messages."""
         return [each.outgoing.message.body for each in self.queues[queue] if each.token is None]
 
     def lose_leases(self) -> None:
-        """All leases end."""
+        """Expire all leases."""
         for kept in self.queues.values():
             for each in kept:
                 each.token = None
 
 
 class FakeDriver:
-    """One connection to the system. `calls` are names, with the bodies that they were about."""
+    """A connection to a `FakeBackend`. `calls` records method names and their main arguments."""
 
     lease_seconds = 30.0
 
@@ -82,12 +82,12 @@ class FakeDriver:
         self.topology = self
         self.calls: list[tuple[Any, ...]] = []
         self.fails: set[str] = set()
-        """Methods that find the system lost."""
+        """The methods that raise `DriverError`, as if the backend were lost."""
         self.refuses: set[bytes] = set()
         self.is_full = False
-        """Bodies that the system does not take."""
+        """Whether the bodies in `rejected_bodies` are rejected because the backend is full."""
         self.before: dict[str, Callable[[], object]] = {}
-        """What happens once, just before a method."""
+        """Hooks by method name. Each runs once, just before its method."""
         self.tells = True
         """Whether `put` returns the version."""
 
@@ -98,12 +98,12 @@ class FakeDriver:
             raise DriverError(f"{name} failed")
 
     def taken(self, *names: str) -> list[tuple[Any, ...]]:
-        """The calls of these names so far, which are forgotten with all others."""
+        """Return the recorded calls of these methods, and clear all recorded calls."""
         found = [call for call in self.calls if call[0] in names]
         self.calls.clear()
         return found
 
-    # -- facts
+    # -- topology
 
     def version(self) -> object:
         self._called("version")
@@ -210,7 +210,7 @@ class FakeDriver:
 
 
 class NoRenewer:
-    """Stands for the renewer of a connection, and does nothing in the background."""
+    """A stub lease renewer that records its calls and starts no thread."""
 
     def __init__(self) -> None:
         self.told: list[str] = []
@@ -226,7 +226,7 @@ class NoRenewer:
 
 
 class Clock:
-    """Stands for the module `time`: sleeping moves it on, and is written down."""
+    """A replacement for the `time` module. `sleep` records its argument and advances the clock."""
 
     def __init__(self) -> None:
         self.seconds = 1_000_000.0
@@ -244,13 +244,13 @@ class Clock:
 
 
 class FakeSide(Side):
-    """A side on the system."""
+    """A client of the in-memory backend."""
 
     def __init__(self, driver: FakeDriver, **options: Any) -> None:
         self.driver = driver
         transport = RemoteTransport(lambda _: driver, driver.features)
         super().__init__(transport, Address("fake", options=options))
-        self.remote: RemoteConnection = self.connection.remote  # type: ignore[attr-defined]  # ours
+        self.remote: RemoteConnection = self.connection.remote  # type: ignore[attr-defined]  # a remote transport
         self.renewer = NoRenewer()
         renewer: Any = self.renewer
         self.remote.renewer = renewer
@@ -260,7 +260,7 @@ class FakeSide(Side):
         return tag
 
     def hold(self, count: int) -> None:
-        """Let a consumer of `q` have so many messages, and forget the calls so far."""
+        """Deliver `count` messages to a consumer of `q`, and clear the recorded calls."""
         for number in range(count):
             self.publish("q", b"%d" % number)
         self.consume()
@@ -268,21 +268,21 @@ class FakeSide(Side):
         self.driver.calls.clear()
 
     def hurry(self, queue: str = "q") -> None:
-        """Let as many messages be leased at once as for consumers that took many."""
+        """Grow a queue's lease batch, as if its consumers had received many messages."""
         for _ in range(10):
-            self.remote.vhost.queues[queue].grow_lease_batch([1])  # type: ignore[attr-defined]  # ours
+            self.remote.vhost.queues[queue].grow_lease_batch([1])  # type: ignore[attr-defined]  # a remote queue
 
     def confirm(self) -> None:
-        """Begin with confirms, in the middle of other work."""
+        """Enable publisher confirms, as if the connection had just published."""
         self.channel.call(ConfirmSelect())
         self.remote._put_at = remote_connection.time.monotonic()
 
     def another(self) -> Any:
-        """Another channel of the connection."""
+        """Open another channel on the connection."""
         return self.connection.channel(Listener(self.returned.append, self.cancelled.append))
 
     def drain_all(self) -> list[bytes]:
-        """Deal with all that comes now; the bodies of the new deliveries."""
+        """Handle all pending events, and return the bodies of the new deliveries."""
         count = len(self.deliveries)
         try:
             while True:
@@ -293,7 +293,7 @@ class FakeSide(Side):
 
 @contextmanager
 def connected() -> Iterator[Callable[..., FakeSide]]:
-    """Makes sides of one system, and closes them."""
+    """Yield a function that connects clients to one in-memory backend, and close them on exit."""
     system = FakeBackend()
     sides: list[FakeSide] = []
 

@@ -24,11 +24,11 @@ __all__ = ["SHORT", "Contract", "Peers", "is_quiet", "next_of", "stop_renewing"]
 
 kombu = require_module("kombu")
 SHORT = 1
-"""Seconds of a lease that a test waits for the end of."""
+"""The duration, in seconds, of a lease that a test lets expire."""
 
 
 class Peers:
-    """Both kinds of programs on one place. `theirs` and `ours` are transport options."""
+    """Kombu and MiniBroker clients in one namespace. `theirs` and `ours` are transport options."""
 
     def __init__(
         self, url: str, kombu_url: str, ours: Mapping[str, Any], theirs: Mapping[str, Any]
@@ -41,7 +41,7 @@ class Peers:
         self._stack = ExitStack()
 
     def side(self, **options: Any) -> Side:
-        """A connection of ours that reads and writes envelopes; the queue is declared."""
+        """Connect a MiniBroker client that uses Kombu's envelope, and declare the queue."""
         given = {"envelope": "kombu", **self.ours, **options}
         address = Parameters().with_url(self.url).address(given)
         side = Side(get_transport(address.transport), address)
@@ -50,18 +50,18 @@ class Peers:
         return side
 
     def kombu(self) -> Any:
-        """A connection of Kombu's."""
+        """Return a new Kombu connection."""
         connection = kombu.Connection(self.kombu_url, transport_options=dict(self.theirs))
         self._stack.callback(connection.release)
         return connection
 
     def kombu_queue(self) -> Any:
-        """The queue as a program of Kombu's declares it, bound to an exchange of its name."""
+        """Return the queue as a Kombu program declares it, bound to an exchange of its name."""
         exchange = kombu.Exchange(self.queue, "direct")
         return kombu.Queue(self.queue, exchange, routing_key=self.queue)
 
     def kombu_sends(self, body: Any, **values: Any) -> None:
-        """Publish by Kombu."""
+        """Publish a message with Kombu."""
         queue = self.kombu_queue()
         with self.kombu() as connection, connection.Producer() as producer:
             producer.publish(
@@ -69,7 +69,7 @@ class Peers:
             )
 
     def kombu_gets(self, action: str = "ack", seconds: float = SECONDS) -> Any:
-        """The next message by Kombu, which is acked, or what `action` says."""
+        """Receive the next message with Kombu, and settle it with the method named by `action`."""
         found: list[Any] = []
         with self.kombu() as connection:
             channel = connection.channel()
@@ -82,18 +82,18 @@ class Peers:
         return found[0]
 
     def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         self._stack.close()
 
 
 def stop_renewing(side: Side) -> None:
-    """From now on it is as if its process stood still."""
+    """Stop renewing a client's leases, as if its process were suspended."""
     connection: Any = side.connection
     connection.remote.renewer.stop()
 
 
 def next_of(side: Side, queue: str) -> Any:
-    """The next delivery of a queue to a consumer of ours."""
+    """Return the next delivery from a queue, starting a consumer if none has arrived yet."""
     count = len(side.deliveries)
     if not count:
         side.channel.consume(queue, side.deliveries.append)
@@ -104,7 +104,7 @@ def next_of(side: Side, queue: str) -> Any:
 
 
 def is_quiet(side: Side, seconds: float = 0.0) -> bool:
-    """Whether nothing more is delivered for so long."""
+    """Return whether no further message is delivered within `seconds`."""
     count = len(side.deliveries)
     with suppress(TimeoutError):
         side.connection.drain(seconds)
@@ -112,7 +112,7 @@ def is_quiet(side: Side, seconds: float = 0.0) -> bool:
 
 
 class Contract:
-    """What holds on each system, by the fixture `peers` of the module that has it."""
+    """Tests for every backend. The subclass's module provides the `peers` fixture."""
 
     def test_a_kombu_message_is_received_with_its_properties(self, peers: Peers) -> None:
         side = peers.side()
@@ -141,7 +141,7 @@ class Contract:
         values = {"correlation_id": "c", "reply_to": "r", "priority": 3, "headers": {"h": [1]}}
         json_text = {"content_type": "application/json", "content_encoding": "utf-8"}
         side.publish(peers.queue, b'{"a": 1}', **json_text, **values)
-        assert is_quiet(side)  # which sends what was published
+        assert is_quiet(side)  # flushes the publish
         message = peers.kombu_gets()
         assert message.payload == {"a": 1}
         assert message.headers == {"h": [1]}
@@ -166,7 +166,7 @@ class Contract:
         assert (delivery.message.body, delivery.redelivered) == (b"work", True)
 
     def test_a_lease_hides_a_message_from_kombu_until_it_ends(self, peers: Peers) -> None:
-        dead, other = peers.side(lease=3), peers.side(lease=3)  # time enough to look for it
+        dead, other = peers.side(lease=3), peers.side(lease=3)  # outlasts Kombu's attempt
         peers.kombu_sends("work")
         first = next_of(dead, peers.queue)
         stop_renewing(dead)

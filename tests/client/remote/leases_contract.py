@@ -13,17 +13,17 @@ __all__ = ["LeasesContract"]
 
 
 class LeasesContract:
-    """For a class `Test...` beside a fixture `pair`: two clients of an empty queue `q`."""
+    """Lease tests. Subclasses require a `pair` fixture: two drivers with an empty queue `q`."""
 
     @staticmethod
     def lease(driver: Any, most: int = 100) -> list[Leased]:
-        """What can be leased now, also of leases that have ended."""
+        """Lease the available messages, including messages whose leases have expired."""
         leased: list[Leased] = driver.lease([("q", most)], 0)
         return leased
 
     @staticmethod
     def end_leases(driver: Any) -> None:
-        """Let all leases of the queue have ended by the server's clock."""
+        """Expire all of the queue's leases on the server."""
         raise NotImplementedError
 
     def test_messages_are_leased_in_order_and_only_once(self, pair: Any) -> None:

@@ -38,15 +38,15 @@ _ALL = ["redis", "valkey", "moto", "ministack", "mongodb", "nats", "azureservice
 KINDS = [
     kind for kind in _ALL if kind in os.environ.get("MINIBROKER_TEST_SYSTEMS", kind).split(",")
 ]
-"""Of all, those that the environment names, separated by commas; all without that."""
+"""The server kinds to test: all, or the comma-separated list in MINIBROKER_TEST_SYSTEMS."""
 HOWTO_KIND = "docs/howto-transport.md"
-"""The driver of the documentation, which needs no server."""
+"""The documentation's example driver, which needs no server."""
 SHORT = 2
-"""Seconds of a short lease: the shortest that all systems have."""
+"""The shortest lease that all backends support, in seconds."""
 
 
 def howto_driver() -> str:
-    """Register the driver of the documentation; its URL scheme."""
+    """Register the documentation's example driver, and return its URL scheme."""
     if "howto_sqlite" not in sys.modules:
         code = re.search(r"^```python\n(.*?)^```$", HOWTO.read_text(), re.DOTALL | re.MULTILINE)
         assert code is not None
@@ -59,12 +59,12 @@ def howto_driver() -> str:
 
 @contextmanager
 def place_of(kind: str) -> Iterator[str]:
-    """The URL of a place of its own on the shared server of a kind."""
+    """Yield the client URL of the shared server of this kind."""
     yield url_of(shared_server(kind))
 
 
 def url_of(server: BackendServer) -> str:
-    """The client's URL of a server, whose own may be another library's."""
+    """Return a server's URL in the client's format, which may differ from `server.url`."""
     if server.service:
         return server.service
     if server.backend == "sqs":
@@ -76,8 +76,8 @@ def url_of(server: BackendServer) -> str:
 
 
 def own_database() -> str:
-    """The URL of an empty database of the shared Redis that no place of another test is in."""
-    import redis  # noqa: PLC0415 -- only here
+    """Flush a database of the shared Redis that holds no test's namespace, and return its URL."""
+    import redis  # noqa: PLC0415 -- an optional dependency
 
     server = shared_server("redis")
     with redis.Redis(server.host, server.port, db=9) as client:
@@ -86,14 +86,14 @@ def own_database() -> str:
 
 
 def address_of(url: str, options: dict[str, Any]) -> Address:
-    """The address of a URL, in a place that no other test uses."""
+    """Return the address for a URL, with a prefix that no other test uses."""
     own = {"prefix": f"t{secrets.token_hex(6)}", **options}
     return Parameters().with_url(url).address(own)
 
 
 @contextmanager
 def one_place(kind: str, directory: Path) -> Iterator[Callable[..., Side]]:
-    """Makes connections to one place of a kind, each with leases of `lease` seconds."""
+    """Yield a function that connects clients to one new namespace, and close them on exit."""
     sides: list[Side] = []
     with ExitStack() as stack:
         if kind == HOWTO_KIND:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def gets_at_the_last_moment(side: FakeSide, count: int) -> None:
-    """Another thread waits for messages, and has some when it is interrupted."""
+    """Simulate a waiting thread that leases `count` messages just as it is interrupted."""
     driver: Any = side.driver
     queue: Any = side.remote.vhost.queues["q"]
     driver.interrupt = lambda: side.remote._deliver(side.remote.lease({queue: count}, 0))

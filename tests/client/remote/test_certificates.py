@@ -47,7 +47,7 @@ class Answers(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def server(files: dict[str, str]) -> Iterator[Any]:
-    """HTTPS for those who have a certificate; `seen` has theirs."""
+    """Yield an HTTPS server that requires client certificates and records them in `seen`."""
     made: Any = HTTPServer(("127.0.0.1", 0), Answers)
     made.seen = []
     tls = server_context(files["server"], files["server"], files["ca"])

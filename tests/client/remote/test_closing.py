@@ -209,7 +209,7 @@ def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
 def test_messages_being_leased_are_requeued_when_another_thread_closes(
     side: FakeSide, system: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    """The system has answered, and no consumer has the message yet."""
+    """The backend has returned the message, but no consumer has received it yet."""
     go_on = getattr(side.remote, step)
 
     def closed_before(*arguments: object) -> object:
@@ -246,7 +246,7 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
 def test_a_signal_handlers_close_runs_after_the_current_drain_step(
     side: FakeSide, system: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    """The lock is this thread's, and does not keep it out of a model that is half changed."""
+    """This thread holds the reentrant lock, so the lock does not protect the half-updated model."""
     go_on, closed_within = getattr(side.remote, step), []
 
     def signalled(*arguments: object) -> object:

@@ -90,13 +90,13 @@ def test_a_new_connection_loads_existing_declarations() -> None:
 
 def test_the_capabilities_follow_the_features() -> None:
     poor = Features(delivery_count=False, fenced=False)
-    capabilities = RemoteTransport(FakeDriver, poor).capabilities  # type: ignore[arg-type]  # not made
-    assert capabilities.priority  # by levels
+    capabilities = RemoteTransport(FakeDriver, poor).capabilities  # type: ignore[arg-type]  # never called
+    assert capabilities.priority  # emulated with one queue per level
     assert not capabilities.delivery_count
     assert not capabilities.fenced_ack
     assert not capabilities.wake_up
     rich = replace(poor, priority=True, delivery_count=True, fenced=True, wake_up=True)
-    capabilities = RemoteTransport(FakeDriver, rich).capabilities  # type: ignore[arg-type]  # not made
+    capabilities = RemoteTransport(FakeDriver, rich).capabilities  # type: ignore[arg-type]  # never called
     assert capabilities.priority
     assert capabilities.delivery_count
     assert capabilities.fenced_ack

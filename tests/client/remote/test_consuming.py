@@ -122,7 +122,7 @@ def test_without_consumers_draining_waits_for_events_from_other_threads(
 
     def consume_and_delete() -> None:
         begun.wait(10)
-        with side.remote.lock:  # which whoever waits has given up
+        with side.remote.lock:  # the waiting thread has released it
             tags.append(side.consume())
             side.channel.call(QueueDelete("q"))
 
@@ -134,7 +134,7 @@ def test_without_consumers_draining_waits_for_events_from_other_threads(
         begun.set()
         before(10.0)
 
-    monkeypatch.setattr(side.remote, "_wait_for_credit", wait)  # as the clock stands still
+    monkeypatch.setattr(side.remote, "_wait_for_credit", wait)  # because the clock is manual
     side.connection.drain(1)
     thread.join(10)
     assert side.cancelled == tags
@@ -165,7 +165,7 @@ def test_a_message_leased_from_a_just_deleted_queue_is_requeued(
     def delete() -> None:
         other.channel.call(QueueDelete("q"))
         side.remote.refresh(force=True)
-        side.driver.system.queues["q"] = kept  # it was on its way
+        side.driver.system.queues["q"] = kept  # the message was in transit
 
     side.driver.before["lease"] = delete
     assert side.drain_all() == []

@@ -183,7 +183,7 @@ def test_a_connection_that_consumes_elsewhere_sweeps_queues_without_consumers(
     side.channel.consume("after", side.deliveries.append)
     side.drain_until(lambda: len(side.deliveries) == 5)
     assert bodies(side) == [b"0", b"1", b"2", b"3", b"4"]
-    death = side.deliveries[0].message.properties.headers["x-death"][0]  # type: ignore[index]  # there
+    death = side.deliveries[0].message.properties.headers["x-death"][0]  # type: ignore[index]  # not None
     assert (death["queue"], death["reason"]) == ("step", "expired")
 
 
@@ -225,7 +225,7 @@ def test_a_queue_with_a_consumer_is_not_swept(on_sqlite: Side) -> None:
 def test_expired_messages_are_dead_lettered_under_the_lock(
     on_sqlite: Side, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The thread that renews leases sends what waits at any moment."""
+    """The lease renewal thread may flush pending work at any moment."""
     on_sqlite.publish("step", b"1")
     connection: Any = on_sqlite.connection
     remote, locked = connection.remote, []

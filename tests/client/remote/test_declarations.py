@@ -421,7 +421,7 @@ def test_a_clients_own_change_does_not_hide_a_concurrent_change(
 ) -> None:
     other, side = opened(), opened()
     bound(side)
-    with monkeypatch.context() as patch:  # between its look at the version and its writing
+    with monkeypatch.context() as patch:  # between the version check and the write
         patch.setattr(side.remote, "refresh", lambda _: other.channel.call(QueueDeclare("theirs")))
         side.channel.call(own)
     read(side)

@@ -31,7 +31,7 @@ SECONDS = 100
 
 @pytest.fixture
 def started(tmp_path: Path) -> Iterator[Started]:
-    """Starts servers of the test's own."""
+    """Yield a function that starts a dedicated server of a given kind."""
     servers: list[BackendServer] = []
 
     def started(kind: str) -> BackendServer:
@@ -93,7 +93,7 @@ def test_a_consumer_resumes_after_its_server_was_killed_in_mid_traffic(
     assert set(got) == expected
 
 
-@pytest.mark.skipif("redis" not in KINDS, reason="not one of the systems to test")
+@pytest.mark.skipif("redis" not in KINDS, reason="Redis is not selected")
 def test_a_program_fails_over_to_the_next_url(started: Started) -> None:
     first, second = started("redis"), started("redis")
     urls = f"{url_of(first)};{url_of(second)}"

@@ -22,7 +22,7 @@ BLOCKS = re.findall(r"^```python\n(.*?)^```$", HOWTO.read_text(), re.DOTALL | re
 
 @pytest.fixture
 def module(tmp_path: Path) -> Path:
-    """The directory of `howto_sqlite.py`."""
+    """Write `howto_sqlite.py`, and return its directory."""
     (tmp_path / "howto_sqlite.py").write_text(BLOCKS[0])
     return tmp_path
 

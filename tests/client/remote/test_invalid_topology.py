@@ -1,4 +1,4 @@
-"""A topology entry that another program has damaged raises `ValueError`."""
+"""A topology entry that another program has corrupted raises `ValueError`."""
 
 import pytest
 

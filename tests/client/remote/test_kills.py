@@ -33,9 +33,9 @@ pytestmark = pytest.mark.integration
 logger = logging.getLogger(__name__)
 KILLS = 12
 LEASE = 10
-"""Seconds until what a killed process had comes again. Within them a busy machine has to answer."""
+"""Seconds until a killed process's messages are redelivered. A busy host must renew in time."""
 SECONDS = 240.0
-"""For what is left to arrive, at the end."""
+"""The timeout, in seconds, for the remaining messages to pass through the chain."""
 PROGRAM = Path(__file__).with_name("chain.py")
 CONFIG = """
 [[link]]
@@ -73,7 +73,7 @@ class Chain:
         return self.directory / f"{role}.ledger"
 
     def numbers(self, role: str) -> list[int]:
-        """What a ledger says; a line that a kill cut off does not count."""
+        """Return the numbers in a ledger, ignoring a line that a kill truncated."""
         whole = self.ledger(role).read_bytes().rpartition(b"\n")[0]
         return [int(line) for line in whole.split()]
 
@@ -106,10 +106,10 @@ def until(is_done: Callable[[], object], what: Callable[[], str]) -> None:
         time.sleep(0.02)
 
 
-# Valkey and ministack are reached by the same code as Redis and moto.
+# Valkey and ministack use the same drivers as Redis and moto.
 @pytest.fixture(params=[kind for kind in KINDS if kind not in {"valkey", "ministack"}])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BackendServer]:
-    """A server of this test's own."""
+    """Yield a dedicated server."""
     [made] = [each for each in SERVERS if each.kind == request.param]
     own: dict[str, Any] = {"lock": LEASE, "max_deliveries": 1000}
     server = made(tmp_path, **own) if request.param == "azureservicebus" else made(tmp_path)
@@ -138,7 +138,7 @@ def chain(server: BackendServer, tmp_path: Path) -> Iterator[Chain]:
 def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
     server: BackendServer, chain: Chain
 ) -> None:
-    may_take_long()  # each wait has its own end, and says more
+    may_take_long()  # each wait has its own timeout, with a more useful message
     until(lambda: chain.numbers("consumer"), chain.logs)
     drawn = random.Random(server.kind)
     victims = ["producer", "consumer", "bridge"]
@@ -146,7 +146,7 @@ def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
         victims.append("server")
     killed = []
     for _ in range(KILLS):
-        time.sleep(drawn.uniform(0.05, 0.5))  # a moment of the run like any other
+        time.sleep(drawn.uniform(0.05, 0.5))  # kill at a random point
         victim = drawn.choice(victims)
         killed.append(victim)
         if victim == "server":
@@ -170,6 +170,6 @@ def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
     counts = {victim: killed.count(victim) for victim in victims}
     told = "%s: %d confirmed, %d came again; killed: %s"
     logger.info(told, server.kind, len(confirmed), again, counts)
-    # Of a kill comes again, at most, what was under way in one place: at the consumer, at the
-    # bridge (which had taken as much as it likes from the first queue, once), at the producer one.
+    # A kill duplicates at most the messages in flight in one process: the consumer's, the bridge's
+    # (which leases a batch of any size from the first queue), or the producer's single message.
     assert again <= KILLS * (PREFETCH + 20 + 1) * 3

@@ -17,7 +17,7 @@ kombu = require_module("kombu")
 
 
 class Kept:
-    """Facts in a dict, and a table in a list."""
+    """An in-memory topology store and Kombu binding table."""
 
     def __init__(self) -> None:
         self.entries: dict[str, str] = {}

@@ -55,7 +55,7 @@ messages = st.builds(Message, texts, texts, properties, st.binary(max_size=50))
 
 @pytest.fixture(scope="module")
 def channel() -> Iterator[Any]:
-    """A channel of Kombu's own transport in memory, which encodes as all virtual ones do."""
+    """Yield a channel of Kombu's memory transport, which encodes like all virtual transports."""
     with kombu.Connection("memory://") as connection:
         yield connection.default_channel
 

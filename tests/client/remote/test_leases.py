@@ -26,13 +26,13 @@ def opened(each_system: Opened) -> Opened:
 
 
 def stop_renewing(side: Side) -> None:
-    """From now on it is as if its process stood still."""
+    """Stop renewing a client's leases, as if its process were suspended."""
     connection: Any = side.connection
     connection.remote.renewer.stop()
 
 
 def next_of(side: Side, seconds: float = SECONDS) -> Any:
-    """The next delivery that the side's consumer gets."""
+    """Return the next delivery to the client's consumer."""
     count = len(side.deliveries)
     end = time.monotonic() + seconds
     while len(side.deliveries) == count:
@@ -41,12 +41,12 @@ def next_of(side: Side, seconds: float = SECONDS) -> Any:
 
 
 def outlast(delivery: Any) -> None:
-    """Return when its lease has ended by this clock, too: that decides where a system cannot."""
+    """Sleep until the lease expires by the local clock, which decides if the backend cannot."""
     time.sleep(max(0.0, delivery.deadline - time.monotonic()))
 
 
 def is_quiet(side: Side, seconds: float) -> bool:
-    """Whether nothing is delivered for so long."""
+    """Return whether no message is delivered within `seconds`."""
     count = len(side.deliveries)
     with suppress(TimeoutError):
         side.connection.drain(seconds)

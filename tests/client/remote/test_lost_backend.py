@@ -21,7 +21,7 @@ METHODS = ["version", "load", "add", "declare", "put", "lease", "ack", "nack", "
 
 
 def do_all(side: FakeSide) -> None:
-    """Something that asks each method of the driver."""
+    """Perform operations that call every driver method."""
     side.channel.call(QueueDeclare("other"))
     side.publish("q")
     side.channel.call(QueuePurge("q"))

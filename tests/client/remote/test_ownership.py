@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 pytestmark = FORKS
 UNORDERED = {"moto", "ministack", "azureservicebus"}
-"""Systems that do not promise it."""
+"""The servers that do not guarantee message order."""
 KNOW_THEIR_LEASES = {"redis", "valkey", "mongodb"}
-"""Systems that can say what a client has leased."""
+"""The servers that can list a client's leases."""
 LONG = 60
-"""Seconds of a lease that does not end while a test runs."""
+"""A lease duration, in seconds, that outlasts any test."""
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def opened(each_system: Opened) -> Opened:
 
 @pytest.fixture
 def filled(opened: Opened) -> Side:
-    """A side with a queue of five messages."""
+    """Return a client whose queue `q` has five messages."""
     return fill(opened(LONG))
 
 
@@ -52,8 +52,8 @@ def fill(side: Side) -> Side:
 
 
 def left(opened: Opened, count: int, lease: float = LONG) -> list[bytes]:
-    """What a new consumer gets: so many messages, and what else is there then; sorted."""
-    side = opened(lease)  # some systems ask who wants a message how long leases last
+    """Consume `count` messages and any further ready ones, and return their sorted bodies."""
+    side = opened(lease)  # some backends apply the receiving client's lease duration
     side.channel.consume("q", side.deliveries.append)
     side.drain_until(lambda: len(side.deliveries) >= count)
     with suppress(TimeoutError):
@@ -63,7 +63,7 @@ def left(opened: Opened, count: int, lease: float = LONG) -> list[bytes]:
     return sorted(each.message.body for each in side.deliveries)
 
 
-# -- a consumer that is left
+# -- a cancelled consumer
 
 
 @pytest.mark.parametrize("count", [1, 3])
@@ -99,7 +99,7 @@ def test_a_cancelled_consumers_undelivered_messages_keep_their_position(
     assert order == [b"2", b"3", b"4"]
 
 
-# -- a process that ends at once
+# -- a process that exits abruptly
 
 
 def test_a_completed_publish_survives_the_process(opened: Opened, filled: Side) -> None:
@@ -135,7 +135,7 @@ def test_an_idle_producer_notices_that_its_server_was_restarted(
         pytest.skip("there is no server")
     server = shared_server(each_kind)
     if not server.durable:
-        pytest.skip("it forgets its queues")
+        pytest.skip("the emulator loses its queues on restart")
     server.restart()
     there = {b"0", b"1", b"2", b"3", b"4"}
     for body in (b"5", b"6"):
@@ -176,7 +176,7 @@ def test_a_forked_child_cannot_use_its_parents_connection(opened: Opened, filled
 
 
 def test_a_forked_child_does_not_block_on_its_parents_locks(opened: Opened, filled: Side) -> None:
-    """Another thread uses the connection all the time, and has its locks at any moment."""
+    """Another thread uses the connection continuously, so it may hold the locks at any moment."""
     done = threading.Event()
 
     def publish() -> None:
@@ -199,7 +199,7 @@ def test_a_forked_child_does_not_block_on_its_parents_locks(opened: Opened, fill
 
 @pytest.fixture
 def waiting(filled: Side) -> Side:
-    """A side whose consumer has seen one message, and drains for more in vain."""
+    """Return a client whose consumer has received the only message, so that draining blocks."""
     filled.channel.call(QueuePurge("q"))
     filled.publish("q", b"seen")
     filled.channel.consume("q", filled.deliveries.append)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def asked(side: FakeSide) -> list[Any]:
-    """What the last look for messages asked for."""
+    """Drain events, and return the queues and limits of the last `lease` call."""
     side.drain_all()
     return list(side.driver.taken("lease")[-1][1:])
 

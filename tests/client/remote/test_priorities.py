@@ -27,7 +27,7 @@ LEVELS = ("jobs", "jobs.p1", "jobs.p2")
 
 @pytest.fixture
 def side(opened: Opened) -> FakeSide:
-    """On a system without priorities, with the queues `jobs` and `plain`."""
+    """Return a client of a backend without priorities, with the queues `jobs` and `plain`."""
     side = opened(replace(FEATURES, priority=False))
     side.channel.call(JOBS)
     side.channel.call(QueueDeclare("plain"))
@@ -35,7 +35,7 @@ def side(opened: Opened) -> FakeSide:
 
 
 def publish(side: FakeSide, *priorities: int | None, queue: str = "jobs") -> None:
-    """A message of each priority, which is its body, too."""
+    """Publish one message per priority, with the priority as its body."""
     for priority in priorities:
         properties = side.channel.properties({"priority": priority})
         side.channel.publish("", queue, str(priority).encode(), properties)

@@ -138,7 +138,7 @@ def test_a_batched_publish_reaches_a_queue_whose_binding_is_loaded_later(
     other.channel.call(QueueBind("late", "amq.fanout"))
     side.confirm()
     side.channel.publish("amq.fanout", "", b"1", side.channel.properties({}))
-    side.publish("late", b"2")  # which is not known yet
+    side.publish("late", b"2")  # the client has not loaded this queue yet
     assert side.channel.wait_for_confirms() == []
     assert system.bodies("late") == [b"1", b"2"]
 
@@ -159,7 +159,7 @@ def test_publishes_within_the_confirm_window_are_sent_soon(confirming: FakeSide)
     confirming.publish("q", b"1")
     assert confirming.renewer.told == ["send soon"]
     confirming.publish("q", b"2")
-    assert confirming.renewer.told == ["send soon"]  # which sends both
+    assert confirming.renewer.told == ["send soon"]  # one flush sends both
     confirming.remote.flush_or_log()
     assert confirming.driver.taken("put") == [("put", ("q", b"1"), ("q", b"2"))]
 

@@ -1,4 +1,4 @@
-"""A connection's records in the client registry, and what other clients conclude from them."""
+"""A connection's records in the client registry, and how other clients use them."""
 
 from __future__ import annotations
 

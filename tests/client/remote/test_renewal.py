@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 
 LEASE = FakeDriver.lease_seconds
 LONG = 600.0
-"""Seconds of a lease that needs nothing during a test."""
+"""A lease duration, in seconds, that requires no renewal during a test."""
 SHORT = 0.006
 TIMEOUT = 100
 
 
 class FakeConnection:
-    """A connection as far as its renewer knows it."""
+    """A stub with the connection members that the renewer uses."""
 
     def __init__(self) -> None:
         self.closed = False
@@ -300,7 +300,7 @@ def test_a_lease_taken_while_the_thread_is_exiting_is_renewed() -> None:
     renewer = renewer_of(connection, SHORT)
 
     class Lock:
-        """The renewer's, at which a lease comes in between when the thread is about to end."""
+        """A renewer lock that adds a lease just as the thread is about to exit."""
 
         def __init__(self) -> None:
             self.inner = threading.Lock()

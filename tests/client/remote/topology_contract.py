@@ -11,11 +11,11 @@ from minibroker_client.remote.driver import CountingTopologyStore
 __all__ = ["TopologyContract"]
 
 Opened: TypeAlias = "Callable[..., Any]"
-"""Makes drivers in one place: a fixture of each system's tests."""
+"""The type of each backend's fixture that opens drivers in one namespace."""
 
 
 class TopologyContract:
-    """For a class `Test...` beside a fixture `opened`."""
+    """Topology store tests. Subclasses require an `open_driver` fixture."""
 
     def test_the_first_entry_for_a_key_wins(self, opened: Opened) -> None:
         one, other = opened().topology, opened().topology
@@ -55,7 +55,7 @@ class TopologyContract:
 
     def test_a_counting_store_predicts_its_next_version(self, opened: Opened) -> None:
         facts = opened().topology
-        facts.add("first", "")  # with which a count may begin anywhere
+        facts.add("first", "")  # the counter may start at any value
         for change in (lambda: facts.add("k", "v"), lambda: facts.remove(["k"])):
             before = facts.version()
             change()

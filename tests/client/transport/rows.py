@@ -80,7 +80,7 @@ def external(kind: str) -> Callable[[Servers], Iterator[Address]]:
 
 
 def of_somebody_else(_: Servers) -> Iterator[Address]:
-    """The transport that the environment names, see docs/howto-transport.md."""
+    """Yield an address for the transport in the environment. See docs/howto-transport.md."""
     url = os.environ["MINIBROKER_TEST_URL"]
     register(urlsplit(url).scheme, os.environ["MINIBROKER_TEST_TRANSPORT"])
     yield address_of(url, OPTIONS)

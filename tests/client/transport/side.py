@@ -1,4 +1,4 @@
-"""`Side`, a helper for transport tests: one connection with one channel."""
+"""A client for transport tests: one connection with one channel."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ __all__ = ["MOMENT", "SECONDS", "Side"]
 SECONDS = 100.0
 """How long anything may take that comes over a socket."""
 MOMENT = 0.02
-"""How long one looks there whether anything more comes."""
+"""Seconds to wait for an unexpected further delivery over a socket."""
 
 
 class Side:
-    """A connection with one channel, and all that it was told."""
+    """A connection with one channel that records deliveries, returns and cancellations."""
 
     def __init__(self, transport: Transport, address: Address) -> None:
         self.transport = transport
@@ -48,7 +48,7 @@ class Side:
             self.connection.drain(SECONDS)
 
     def gets(self, *bodies: bytes) -> bool:
-        """Whether exactly these have been delivered so far."""
+        """Wait for `len(bodies)` deliveries, and return whether exactly these bodies arrived."""
         self.drain_until(lambda: len(self.deliveries) >= len(bodies))
         with suppress(TimeoutError):
             self.connection.drain(MOMENT if self.transport.capabilities.heartbeats else 0)

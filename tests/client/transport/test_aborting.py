@@ -28,7 +28,7 @@ SECONDS = 100
 
 
 class Stopping(Proxy):
-    """Reads no more from clients once it is told so."""
+    """A proxy that stops forwarding while `stopped` is set."""
 
     stopped = False
 
@@ -44,7 +44,7 @@ class Stopping(Proxy):
 
 @pytest.fixture(params=["amqp", "minibroker", "amqps", "minibrokers"])
 def through(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Stopping, Any]]:
-    """A connection through a proxy, with TLS or without, and the proxy."""
+    """Yield a proxy and a connection through it, with and without TLS."""
     authority = trustme.CA()
     certificate = authority.issue_cert("localhost")
     files = {name: tmp_path / f"{name}.pem" for name in ("ca", "cert", "key")}

@@ -1,4 +1,4 @@
-"""A broker that shuts down while a client of ours is connected but not reading its socket."""
+"""A broker that shuts down while a MiniBroker client is connected but not reading its socket."""
 
 from __future__ import annotations
 

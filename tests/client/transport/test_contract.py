@@ -142,7 +142,7 @@ def test_unacked_messages_are_requeued_when_their_channel_closes(side: Side, oth
     assert other.channel.get("q") is None
     side.channel.close()
     assert side.channel.closed
-    # RabbitMQ answers before the queue knows that the channel is gone, if nobody consumed on it.
+    # For a channel without consumers, RabbitMQ confirms the close before the queue has requeued.
     other.channel.consume("q", other.deliveries.append)
     other.drain_until(lambda: other.deliveries)
     assert other.deliveries[0].redelivered
@@ -260,7 +260,7 @@ def test_a_hard_error_closes_the_connection(side: Side) -> None:
 def test_an_unknown_tag_is_a_soft_error(side: Side) -> None:
     def ack() -> None:
         side.channel.ack(7)
-        side.drain_until(lambda: False)  # where the answer has to travel
+        side.drain_until(lambda: False)  # over a socket, the error arrives later
 
     with pytest.raises(exceptions.PreconditionFailed, match="unknown delivery tag 7"):
         ack()
@@ -337,7 +337,7 @@ def test_closing_a_connection_deletes_its_exclusive_queues(side: Side, other: Si
     with pytest.raises(exceptions.NotFound):  # noqa: PT012 -- RabbitMQ deletes it a moment later
         while True:
             with suppress(exceptions.ResourceLocked):
-                assert other.connection.channel(Listener(print, print)).get("mine"), "it is free"
+                assert other.connection.channel(Listener(print, print)).get("mine"), "not locked"
 
 
 def test_heartbeats_may_be_checked_at_any_time(side: Side) -> None:
@@ -346,7 +346,7 @@ def test_heartbeats_may_be_checked_at_any_time(side: Side) -> None:
 
 def test_an_unknown_virtual_host_is_rejected(transport: Transport, address: Address) -> None:
     if not transport.capabilities.virtual_hosts:
-        return  # any name is a place of its own
+        return  # every name is a valid namespace
     unknown = replace(address, virtual_host="x")
     with pytest.raises(exceptions.NotAllowed, match="vhost x not found"):
         transport.connect(unknown)

@@ -36,7 +36,7 @@ def connection(url: str) -> Iterator[Connection]:
 
 
 def refused(error: Exception) -> str:
-    """That it is an error of the connection, which says what to do."""
+    """Assert that the error is a connection error with advice, and return "refused"."""
     assert isinstance(error, (*Connection.connection_errors, exceptions.OperationalError))
     text = str(error)
     assert f"process {os.getppid()}" in text

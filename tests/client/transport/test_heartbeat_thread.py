@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class FakeConnection:
-    """Something to look after, which says when it was."""
+    """A stub connection that signals each poll."""
 
     def __init__(self, *, busy: int = 0, fails: bool = False) -> None:
         self.busy = busy

@@ -269,7 +269,7 @@ def test_a_signal_handler_that_closes_just_before_the_wait_ends_it(
 
     def signalled(seconds: float | None) -> bool:
         connection.close()
-        assert (seconds or 600) < 10, "nobody would wake it"
+        assert (seconds or 600) < 10, "this wait would never be interrupted"
         return wait(0)
 
     monkeypatch.setattr(arrived, "wait", signalled)

@@ -11,7 +11,7 @@ JOBS = Queue("jobs")
 
 
 def left_by_a_crash(directory, copy):
-    """How many jobs there are for whoever opens what the operating system has at this moment."""
+    """Return the number of jobs that would survive a crash now, by opening a copy of the data."""
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(directory, copy)
     with Broker(data=copy) as broker:

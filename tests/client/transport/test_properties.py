@@ -103,7 +103,7 @@ def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[
         assert message.headers == {
             "id": TEXT, "in": {"list": ["red", ["a/b"]]}, "n": 3, "f": 0.5, "d": Decimal("1.5"),
         }  # fmt: skip
-    assert headers["id"] is IDENTIFIER  # the program's own
+    assert headers["id"] is IDENTIFIER  # the caller's dict is unchanged
 
 
 @pytest.mark.parametrize(

@@ -44,7 +44,7 @@ class Sink:
 
 
 def made(sink: Sink) -> tuple[ProtocolConnection, Sender]:
-    output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # nobody waits here
+    output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # a stub
     return output, Sender(output, sink.write)
 
 
@@ -145,7 +145,7 @@ def test_a_handler_may_send_or_raise_at_any_point(
     first, second, third = (letter * size for letter in (b"1", b"2", b"h"))
     for moment in range(1, 500):
         pipe = Pipe()
-        output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # nobody waits here
+        output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # a stub
         sending = Sender(output, pipe.write)
         seen = 0
 

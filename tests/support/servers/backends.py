@@ -85,7 +85,7 @@ class BackendServer(Server):
 
 
 class RedisServer(BackendServer):
-    """Debian's Redis, which writes each command to disk before it answers."""
+    """Debian's Redis, which syncs each command to disk before it replies."""
 
     backend = kind = "redis"
     variable = "MINIBROKER_TEST_REDIS_URL"
@@ -104,7 +104,7 @@ class RedisServer(BackendServer):
 
 
 class ValkeyServer(RedisServer):
-    """Valkey of conda-forge."""
+    """Valkey from conda-forge."""
 
     kind = "valkey"
 
@@ -125,7 +125,7 @@ class NatsServer(BackendServer):
 
 
 class MotoServer(BackendServer):
-    """SQS as moto has it, in memory. Its URL is what boto3 calls the endpoint."""
+    """The in-memory SQS emulator moto. Its URL is boto3's `endpoint_url`."""
 
     backend = "sqs"
     kind = "moto"
@@ -144,7 +144,7 @@ class MotoServer(BackendServer):
 
 
 class MinistackServer(MotoServer):
-    """SQS as ministack has it, in memory."""
+    """The in-memory SQS emulator ministack."""
 
     kind = "ministack"
 
@@ -156,7 +156,7 @@ class MinistackServer(MotoServer):
             "BIND_HOST": self.host,
             "GATEWAY_PORT": str(self.port),
             "SERVICES": "sqs",
-            # These two listen on all addresses, on ports of their own.
+            # These two services would listen on all interfaces, on separate ports.
             "IOT_MTLS_ENABLED": "0",
             "SFTP_ENABLED": "0",
             "PYTHONUNBUFFERED": "1",
@@ -164,10 +164,10 @@ class MinistackServer(MotoServer):
 
 
 class MongoServer(BackendServer):
-    """MongoDB of conda-forge as the replica set `one` of one member, with further options.
+    """MongoDB from conda-forge, as a single-member replica set named `one`.
 
-    Without a replica set (`alone`) 8.0.23 confirms some writes before they are in its journal,
-    whatever the write concern: a kill may lose the last one.
+    A `standalone` 8.0.23 server confirms some writes before they are in its journal, regardless
+    of the write concern, so a kill may lose the last write.
     """
 
     backend = kind = "mongodb"
@@ -187,7 +187,7 @@ class MongoServer(BackendServer):
                 members = [{"_id": 0, "host": f"{self.host}:{self.port}"}]
                 client.admin.command("replSetInitiate", {"_id": "one", "members": members})
             self._is_new = False
-            # The server answers when its state is another one than that of the last answer.
+            # With `topologyVersion`, `hello` blocks until the server's state changes.
             state = client.admin.command("hello")
             while not state["isWritablePrimary"]:
                 since = {"topologyVersion": state["topologyVersion"], "maxAwaitTimeMS": 1000}
@@ -198,7 +198,7 @@ class MongoServer(BackendServer):
         place = ["--bind_ip", self.host, "--port", str(self.port), "--nounixsocket"]
         small = ["--quiet", "--wiredTigerCacheSizeGB", "0.25"]
         small += ["--setParameter", "diagnosticDataCollectionEnabled=false"]
-        # It would fill three files of 100 MB for its journal before it needs them.
+        # By default, MongoDB preallocates three journal files of 100 MB.
         small += ["--wiredTigerEngineConfigString", "log=(file_max=10MB,prealloc=false)"]
         return [
             require_external("mongodb", "bin/mongod"),
@@ -214,8 +214,9 @@ class MongoServer(BackendServer):
 
 
 class ServiceBusServer(BackendServer):
-    """The stand-in for Azure Service Bus beside this file. Its URL is a connection string. Without
-    names of `queues` each is made on its first use.
+    """The Azure Service Bus emulator in tests/external. Its URL is a connection string.
+
+    If `queues` is empty, each queue is created on first use.
     """
 
     backend = kind = "azureservicebus"
@@ -247,7 +248,7 @@ class ServiceBusServer(BackendServer):
 
     def _url(self) -> str:
         key = "SharedAccessKeyName=test;SharedAccessKey=test"
-        # The last setting turns TLS off and lets the port be another one.
+        # The last setting disables TLS and allows a custom port.
         return f"Endpoint=sb://{self.host}:{self.port};{key};UseDevelopmentEmulator=true;"
 
     def _service_port(self) -> int:
@@ -255,7 +256,7 @@ class ServiceBusServer(BackendServer):
 
 
 class MosquittoServer(BackendServer):
-    """Debian's Mosquitto, which saves itself after each change, but not before it answers."""
+    """Debian's Mosquitto, which saves its state after each change, but replies first."""
 
     backend = "mqtt"
     kind = "mosquitto"
@@ -268,7 +269,7 @@ class MosquittoServer(BackendServer):
         lines = [
             f"listener {self.port} {self.host}",
             "allow_anonymous true",
-            "user root",  # not the one of Debian, who may not write here
+            "user root",  # Debian's default user cannot write to this directory
             "persistence true",
             f"persistence_location {self.directory}/",
             "autosave_on_changes true",
@@ -291,6 +292,6 @@ SERVERS: Sequence[type[BackendServer]] = (
 
 
 def servers_of(backend: str) -> list[type[BackendServer]]:
-    """The servers to test a transport with: a single one where it is a real service."""
+    """Return a backend's server classes, or only the first if a real service is used."""
     found = [server for server in SERVERS if server.backend == backend]
     return found[:1] if os.environ.get(found[0].variable) else found

@@ -50,7 +50,7 @@ def opened(address: Address) -> Iterator[Opened]:
 
 @pytest.fixture
 def driver(opened: Opened) -> MongoDriver:
-    """One with a queue `q`."""
+    """Return a driver that has declared the queue `q`."""
     driver = opened()
     declare(driver)
     return driver
@@ -58,7 +58,7 @@ def driver(opened: Opened) -> MongoDriver:
 
 @pytest.fixture
 def pair(opened: Opened) -> tuple[MongoDriver, MongoDriver]:
-    """Two clients of a queue `q`."""
+    """Return two drivers that have declared the queue `q`."""
     one, other = opened(), opened()
     for each in (one, other):
         declare(each)
@@ -66,5 +66,5 @@ def pair(opened: Opened) -> tuple[MongoDriver, MongoDriver]:
 
 
 def end_leases(driver: MongoDriver) -> None:
-    """Let all leases have ended, as the server's documents say."""
+    """Expire all leases by editing their documents."""
     driver.messages.update_many({"token": {"$ne": ""}}, {"$set": {"until": 1}})

@@ -10,17 +10,17 @@ from minibroker_client.remote.mongodb import documents as module
 from minibroker_client.remote.mongodb.documents import ServerClock
 
 HERE = 1_700_000_000_000
-"""Milliseconds on this machine, at which its clock stands still."""
+"""The local time at the start of a test, in milliseconds."""
 
 
 class Time:
-    """The clock of this machine: a question takes 200 ms."""
+    """A fake local clock, on which the request to the server takes 200 ms."""
 
     def __init__(self) -> None:
         self.asked = [HERE, HERE + 200]
 
         self.step = 0
-        """Milliseconds by which it was set since."""
+        """Milliseconds by which the clock has been adjusted since that request."""
         self.monotonic_seconds = 0.0
 
     def time_ns(self) -> int:

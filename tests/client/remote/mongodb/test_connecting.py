@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def said(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """The URL and the options that pymongo gets; it connects to the shared server."""
+    """Record the URL and options passed to pymongo, and connect to the shared server instead."""
     told: list[Any] = []
     there = shared_server("mongodb").url
 
@@ -45,7 +45,7 @@ def said(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 
 
 class Listener(CommandListener):
-    """What is asked of a server, by the collection."""
+    """Records the commands that operate on a collection."""
 
     def __init__(self) -> None:
         self.commands: list[tuple[str, dict[str, Any]]] = []
@@ -55,10 +55,10 @@ class Listener(CommandListener):
             self.commands.append((event.command_name, dict(event.command)))
 
     def succeeded(self, event: Any) -> None:
-        """Nothing to note."""
+        """Ignore the event."""
 
     def failed(self, event: Any) -> None:
-        """Nothing to note."""
+        """Ignore the event."""
 
 
 def test_both_schemes_select_this_transport() -> None:

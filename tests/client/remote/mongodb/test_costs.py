@@ -24,7 +24,7 @@ MANY = 200
 
 @pytest.fixture
 def address(address: Address) -> Address:
-    """In a database of its own, which is what the server keeps a profile of."""
+    """Return an address in a separate database, because MongoDB profiles per database."""
     return replace(address, virtual_host=f"t{secrets.token_hex(6)}")
 
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.integration
 RETRY = {"interval_start": 0.05, "interval_step": 0, "max_retries": 1000}
 USERS = {"admin": ("boss", "root"), "jobs": ("worker", "readWrite")}
-"""Name and role, by the database that has the user. The password is `p@ss`."""
+"""Each user's name and role, by authentication database. The password is `p@ss`."""
 
 
 def url_of(server: MongoServer, user: str, database: str = "jobs", password: str = "p%40ss") -> str:
@@ -64,7 +64,7 @@ def admin(server: MongoServer) -> Iterator[Any]:
 
 
 def fail_next(admin: Any, command: str, **how: Any) -> None:
-    """Let the next command of a kind fail, as it does when the primary changes."""
+    """Make the next command with this name fail, as it does when the primary changes."""
     data = {"failCommands": [command], **how}
     admin.command("configureFailPoint", "failCommand", mode={"times": 1}, data=data)
 

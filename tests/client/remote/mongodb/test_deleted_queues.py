@@ -34,7 +34,7 @@ def options() -> dict[str, Any]:
 
 @pytest.fixture
 def sides(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, Any]]:
-    """One that has published to `kept` and to `q`, and one that had deleted `q` before."""
+    """Yield a client that published to `kept` and `q`, and one that had already deleted `q`."""
     own = {**options, "messages_collection": f"t{secrets.token_hex(6)}"}
     address = replace(address, options={**address.options, **own})
     late: Any = Side(transport, address)
@@ -74,7 +74,7 @@ def test_nothing_is_removed_from_a_redeclared_queue(sides: Any) -> None:
 
 @pytest.mark.parametrize("options", [{"envelope": "kombu"}])
 def test_late_messages_stay_if_kombu_may_have_redeclared_the_queue(sides: Any) -> None:
-    """That leaves nothing behind to tell it by."""
+    """A Kombu declaration leaves no trace in the database."""
     late, other = sides
     late.channel.declare_queue("kept")
     late.connection.close()

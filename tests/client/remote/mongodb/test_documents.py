@@ -17,7 +17,7 @@ NOW = 1_700_000_000_000
 
 
 def taken(document: dict[str, Any], count: int = 1) -> dict[str, Any]:
-    """The document as it is after leasing."""
+    """Return the document as it is after leasing."""
     return {**document, "token": "mine", "count": count}
 
 

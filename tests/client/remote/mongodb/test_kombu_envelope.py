@@ -17,13 +17,13 @@ from ..kombu_peers import Contract, Peers, is_quiet, next_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # Kombu's warnings
 theirs = require_module("kombu.transport.mongodb")
 
 
 @pytest.fixture
 def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """The clients of Kombu, which it does not close."""
+    """Close Kombu's MongoDB clients after the test, because Kombu does not."""
     made: list[Any] = []
 
     def client(**named: Any) -> Any:
@@ -52,7 +52,7 @@ def database(peers: Peers) -> Iterator[Any]:
 
 
 class TestOnMongoDB(Contract):
-    """What holds on each system."""
+    """The Kombu interoperability tests, on MongoDB."""
 
     def test_the_highest_priority_comes_first(self, peers: Peers) -> None:
         side = peers.side()

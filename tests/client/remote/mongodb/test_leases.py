@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class TestLeasesInMongoDB(LeasesContract):
-    """Those of the contract."""
+    """The lease contract, on MongoDB."""
 
     end_leases = staticmethod(end_leases)
 

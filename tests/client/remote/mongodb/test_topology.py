@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class TestTopologyInMongoDB(TopologyContract):
-    """Those of the contract."""
+    """The topology contract, on MongoDB."""
 
 
 def test_a_key_may_exceed_the_index_key_limit(opened: Opened) -> None:

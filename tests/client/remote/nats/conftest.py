@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class Stranger:
-    """A program that knows NATS only, through nats-py."""
+    """A plain nats-py client with a blocking interface."""
 
     def __init__(self, url: str) -> None:
         nats = pytest.importorskip("nats")
@@ -53,10 +53,10 @@ class Stranger:
 
 
 class ConfiguredServer(NatsServer):
-    """A server with a file of settings."""
+    """A server with a configuration file."""
 
     def configure(self, **settings: Any) -> None:
-        # Its format is a superset of JSON.
+        # The NATS configuration format is a superset of JSON.
         (self.directory / "nats.conf").write_text(json.dumps(settings), encoding="utf-8")
 
     def _command(self) -> list[Any]:
@@ -89,7 +89,7 @@ def opened(address: Address) -> Iterator[Opened]:
 
 @pytest.fixture
 def driver(opened: Opened) -> NatsDriver:
-    """One with a queue `q`."""
+    """Return a driver that has declared the queue `q`."""
     driver = opened()
     declare(driver, "q")
     return driver

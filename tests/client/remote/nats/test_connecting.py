@@ -119,7 +119,7 @@ def test_only_a_message_over_the_servers_limit_is_rejected(
 def test_a_reset_with_unsent_data_is_detected_immediately(
     driver: NatsDriver,
 ) -> None:
-    """The library fails in the middle of closing then, and calls nobody."""
+    """In this case nats-py fails while closing, and invokes no callback."""
     client, lost = driver._client, threading.Event()
 
     async def reset() -> None:

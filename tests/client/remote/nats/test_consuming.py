@@ -30,7 +30,7 @@ def waiting_pulls(stranger: Stranger, driver: NatsDriver, queue: str = "q") -> i
 
 
 def begin(driver: NatsDriver, wanted: list[tuple[str, int]], wait: float) -> tuple[Any, Any]:
-    """Lease in another thread: the thread, and what it got."""
+    """Call `lease` in a new thread. Return the thread and a list for the leases or the error."""
     got: list[Any] = []
 
     def lease() -> None:
@@ -74,7 +74,7 @@ def test_a_lease_expires_locally_before_the_server_redelivers(
 
 
 def wake_up_by_one_of_two(driver: NatsDriver, stranger: Stranger) -> None:
-    """Afterwards a pull of `q` is open that nobody waits for."""
+    """End a wait on two queues through the other queue, which leaves the pull on `q` open."""
     declare(driver, "other")
     thread, got = begin(driver, [("q", 9), ("other", 9)], 60)
     until_waiting(stranger, driver, "q")
@@ -114,7 +114,7 @@ def test_an_unclaimed_late_message_is_requeued_on_close(
     driver.put([outgoing(b"2")])
     while driver.size("q"):
         pass  # until it has come late
-    driver.topology.version()  # and all that was sent with it
+    driver.topology.version()  # a round trip, so that the message has reached the client
     driver.close()
     assert bodies(opened().lease([("q", 9)], 4)) == [b"2"]
 
@@ -163,7 +163,7 @@ def test_an_interrupted_lease_call_leaves_nothing_leased(
         signal.signal(signal.SIGUSR1, before)
         thread.join(10)
     driver.put([outgoing(b"1")])
-    assert bodies(opened().lease([("q", 9)], 4)) == [b"1"]  # well before a lease's end
+    assert bodies(opened().lease([("q", 9)], 4)) == [b"1"]  # well before the lease expires
     assert driver.lease([("q", 9)], 0) == []
 
 

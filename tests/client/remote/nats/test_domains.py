@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def leaf(server: ConfiguredServer, tmp_path: Path) -> Iterator[ConfiguredServer]:
-    """A leaf node of `server`, which has the domain `hub`."""
+    """Yield a leaf node of `server`, and give `server` the domain `hub`."""
     [port] = free_ports(1)
     server.configure(jetstream={"domain": "hub"}, leafnodes={"listen": f"127.0.0.1:{port}"})
     server.start()

@@ -25,7 +25,7 @@ ODD = ["a.b", "a b", "a*", ">", "/etc", "..", "a\\b", "\n\t\0", "é€", "_", "q
 
 
 def leased_within(driver: NatsDriver, seconds: float) -> list[Any]:
-    """What comes of the queue `q`, as far as it is due, and how often it was looked."""
+    """Lease from `q` until a message is due, requeueing early ones. Return [] on timeout."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         leased = driver.lease([("q", 9)], end - time.monotonic())
@@ -149,7 +149,7 @@ def test_a_locally_expired_lease_is_not_settled(opened: Opened) -> None:
 
 
 def test_a_renewed_lease_does_not_expire(opened: Opened) -> None:
-    driver = opened(lease=3)  # a busy machine may stand still for most of it
+    driver = opened(lease=3)  # a busy machine may stall for most of the lease
     declare(driver, "q")
     driver.put([outgoing()])
     leased = driver.lease([("q", 9)], 1)
@@ -183,7 +183,7 @@ def test_a_delayed_message_is_delivered_when_due(
     opened: Opened, stranger: Stranger, holds: bool
 ) -> None:
     driver = opened()
-    if not holds:  # as older servers make it
+    if not holds:  # the stream as older servers create it
         stream, subject = f"{driver.prefix}+q", f"{driver.prefix}.q"
         made = stranger.stream.add_stream(name=stream, subjects=[subject], retention="workqueue")
         stranger.call(made)
@@ -246,7 +246,7 @@ def test_a_message_that_reenters_its_queue_is_not_a_duplicate(opened: Opened) ->
     driver.put([Outgoing("q", message(message_id=name)), dead, dead])
     assert driver.size("q") == 3
     leased = driver.lease([("q", 3)], 1)
-    driver.put([Outgoing("q", message(message_id=name))])  # by its consumer, which acks it then
+    driver.put([Outgoing("q", message(message_id=name))])  # as a consumer does before its ack
     driver.ack(leased)
     assert driver.size("q") == 1
 

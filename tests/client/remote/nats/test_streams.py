@@ -36,7 +36,7 @@ def test_a_streams_rejection_includes_the_reason(opened: Opened, stranger: Stran
     names = {"name": f"{driver.prefix}+q", "subjects": [f"{driver.prefix}.q"]}
     limited = {"max_msgs": 1, "discard": "new", "retention": "workqueue"}
     stranger.call(stranger.stream.add_stream(**names, **limited))
-    declare(driver, "q")  # as its administrator likes it
+    declare(driver, "q")  # keeps the administrator's settings
     [refused] = driver.put([outgoing(), outgoing()]).refused
     assert "maximum messages exceeded" in refused.reason
 

@@ -27,7 +27,7 @@ def test_a_new_connection_loads_existing_entries(opened: Opened) -> None:
 def test_a_new_connection_waits_for_entries_that_follow_the_end_marker(
     opened: Opened, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """nats-py then says "that is all" before the first of them."""
+    """nats-py can yield its end marker before the first entry."""
     watcher = pytest.importorskip("nats.js.kv").KeyValue.KeyWatcher
     updates, told = watcher.updates, set()
 

@@ -43,7 +43,7 @@ def layout(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def pair(opened: Opened, layout: str) -> tuple[RedisDriver, RedisDriver]:
-    """Two clients of a queue `q` of each layout."""
+    """Return two drivers that have declared the queue `q`, for each layout."""
     one, other = opened(), opened()
     for each in (one, other):
         declare(each, arguments={"x-redis-layout": layout})
@@ -75,18 +75,18 @@ def limited_user(admin: RedisDriver, address: Address, rules: str) -> Iterator[O
 
 
 def lease(driver: RedisDriver, most: int = 100) -> list[Leased]:
-    """What can be leased now, also of leases that have ended."""
+    """Lease the available messages, including messages whose leases have expired."""
     driver.layouts["q"].last_expiry_check = 0.0
     return driver.lease([("q", most)], 0)
 
 
 def key(driver: RedisDriver, part: str = "") -> str:
-    """A key of the queue."""
+    """Return one of the Redis keys of the queue `q`."""
     return f"{driver.prefix}:{{q}}{part}"
 
 
 def end_leases(driver: RedisDriver) -> None:
-    """Let all leases of the queue have begun long ago, by the server's clock."""
+    """Expire all of the queue's leases on the server."""
     client = driver.client
     if client.exists(key(driver)):
         for row in client.xpending_range(key(driver), "minibroker", "-", "+", 100):
@@ -98,7 +98,7 @@ def end_leases(driver: RedisDriver) -> None:
 
 
 def empty(driver: RedisDriver) -> None:
-    """Delete all that is in the place."""
+    """Delete every key under the driver's prefix."""
     found = list(driver.client.scan_iter(f"{driver.prefix}:*"))
     if found:
         driver.client.delete(*found)

@@ -156,7 +156,7 @@ def test_an_ack_that_the_server_rejects_raises_later(opened: Opened, address: Ad
 
 
 class Gone:
-    """A client, its pool and its connection, which is lost before the first answer."""
+    """A stub client, pool and connection in one. The connection is reset before the first reply."""
 
     def __init__(self) -> None:
         self.connection_pool = self

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def said(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """What redis-py is told; it does not connect."""
+    """Record the arguments passed to redis-py, and prevent it from connecting."""
     told: dict[str, Any] = {}
 
     class Recorder(redis.Redis):
@@ -49,14 +49,14 @@ def said(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
 
 
 class SocketRedis(RedisServer):
-    """Redis that listens at a file, too."""
+    """Redis that also listens on a Unix socket."""
 
     def _command(self) -> Sequence[str | Path]:
         return [*super()._command(), "--unixsocket", self.directory / "r.sock"]
 
 
 class Sentinel(RedisServer):
-    """What knows which server is written to."""
+    """A Redis Sentinel that monitors the given masters, each a name with a port."""
 
     ready = "Sentinel ID is"
     watched: dict[str, int]
@@ -92,7 +92,7 @@ def server(other_programs: None, tmp_path: Path) -> Iterator[SocketRedis]:
 
 
 def there_and_back(url: str, **options: Any) -> Any:
-    """What comes of a message, and whether it lies in the server's database 3."""
+    """Publish and consume a message, and return its payload."""
     with Connection(url, transport_options=options) as connection:
         queue = connection.SimpleQueue("q")
         queue.put("hello")
@@ -194,7 +194,7 @@ def test_sentinel_selects_the_master(server: SocketRedis, tmp_path: Path) -> Non
         url = f"sentinel://{one.host}:{one.port}"
         assert there_and_back(f"{url}/3") == "hello"
         assert there_and_back(url, master_name="main", sentinel_kwargs={}) == "hello"
-        # The next one is asked when nobody answers.
+        # If a Sentinel does not respond, the client tries the next one.
         assert there_and_back(f"sentinel://{one.host}:1;{url}") == "hello"
         with pytest.raises(OperationalError, match="No master found for 'other'"):
             there_and_back(url, master_name="other", max_retries=0)

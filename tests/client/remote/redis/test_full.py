@@ -26,7 +26,7 @@ KINDS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "sorted": ({}, {"x-max-priority": 5}),
     "kombu": ({"envelope": "kombu"}, {}),
 }
-"""The options and arguments that make a queue one of each layout."""
+"""The transport options and queue arguments that select each layout."""
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from ..kombu_peers import Contract, Peers, is_quiet, next_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # Kombu's and Celery's warnings
 celery = require_module("celery")
 
 
@@ -40,13 +40,13 @@ def client(other_programs: None) -> Iterator[Any]:
 
 
 def keys(client: Any, peers: Peers) -> list[str]:
-    """What is in the place of the test, without its prefix."""
+    """Return the keys in the test's namespace, without the prefix."""
     prefix = peers.ours["global_keyprefix"]
     return sorted(key.decode().removeprefix(prefix) for key in client.keys(f"{prefix}*"))
 
 
 class TestOnRedis(Contract):
-    """What holds on each system."""
+    """The Kombu interoperability tests, on Redis."""
 
     @pytest.mark.parametrize("sender", ["ours", "kombu"])
     @pytest.mark.parametrize("receiver", ["ours", "kombu"])

@@ -56,7 +56,6 @@ def lease(driver: RedisDriver, most: int = 100, wait: float = 0) -> list[Leased]
 
 
 def ended(driver: RedisDriver) -> None:
-    """Let all leases end now."""
     layout = driver.layouts[Q]
     leases = layout.keys[-4]
     for member in driver.client.zrange(leases, 0, -1):

@@ -32,13 +32,13 @@ if TYPE_CHECKING:
 
 
 def consumers(driver: RedisDriver) -> set[bytes]:
-    """The names that the queue's group knows, but for the one of what was given back."""
+    """Return the consumer names in the queue's group, except the owner of requeued messages."""
     found = driver.client.xinfo_consumers(key(driver), "minibroker")
     return {each["name"] for each in found} - {b"-"}
 
 
 class TestLeasesInRedis(LeasesContract):
-    """Those of the contract."""
+    """The lease contract, on Redis."""
 
     lease = staticmethod(lease)
     end_leases = staticmethod(end_leases)

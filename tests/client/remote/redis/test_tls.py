@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class SecureRedis(RedisServer):
-    """Redis that speaks TLS alone, with a certificate of an authority of its own."""
+    """Redis that accepts only TLS, with a certificate from a private CA."""
 
     def _command(self) -> Sequence[str | Path]:
         authority = trustme.CA()

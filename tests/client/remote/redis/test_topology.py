@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class TestTopologyInRedis(TopologyContract):
-    """Those of the contract."""
+    """The topology contract, on Redis."""
 
 
 def test_put_returns_the_same_version(opened: Opened) -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 LOCK = 2
-"""Seconds."""
+"""The lock duration, in seconds."""
 
 
 def message(body: bytes = b"body", headers: Any = None, **values: Any) -> Message:
@@ -27,7 +27,7 @@ def message(body: bytes = b"body", headers: Any = None, **values: Any) -> Messag
 
 
 class Place:
-    """A server, and on it a place that no other test uses."""
+    """A queue name prefix on a server that no other test uses, with its open clients."""
 
     def __init__(self, server: ServiceBusServer) -> None:
         self.server = server
@@ -57,21 +57,21 @@ class Place:
         return self.ends[-1]
 
     def name(self, queue: str) -> str:
-        """What a queue is called there."""
+        """Return a queue's name in Service Bus."""
         return f"{self.prefix}-{queue}"
 
     def sdk(self) -> Any:
-        """The library, as another program uses it."""
+        """Return a plain Azure SDK client."""
         bus = pytest.importorskip("azure.servicebus")
         self.ends.append(bus.ServiceBusClient.from_connection_string(self.server.url))
         return self.ends[-1]
 
     def foreign(self, queue: str = "q", **options: Any) -> Any:
-        """A receiver of the library."""
+        """Return an Azure SDK receiver for a queue."""
         return self.sdk().get_queue_receiver(self.name(queue), **options)
 
     def send(self, *messages: Any, queue: str = "q") -> None:
-        """Send messages by the library."""
+        """Send messages with the Azure SDK."""
         with self.sdk().get_queue_sender(self.name(queue)) as sender:
             sender.send_messages(list(messages))
 
@@ -105,7 +105,7 @@ def driver(place: Place) -> ServiceBusDriver:
 
 @pytest.fixture
 def own_place(other_programs: None, tmp_path: Path) -> Iterator[Callable[..., Place]]:
-    """Places on servers of their own, which may be killed."""
+    """Yield a function that creates a sandbox on a dedicated server, which the test may kill."""
     pytest.importorskip("azure.servicebus")
     places: list[Place] = []
 

@@ -99,7 +99,7 @@ def test_an_unresponsive_server_ends_the_connection(
     calls: list[Callable[[], Any]] = [
         lambda: driver.put([Outgoing("q", message())]),
         lambda: driver.ack([first]),
-        lambda: driver.lease([("q", 1)], 1),  # which connects anew
+        lambda: driver.lease([("q", 1)], 1),  # opens a new connection
     ]
     for call in calls:
         with pytest.raises(DriverError, match="Service Bus"):

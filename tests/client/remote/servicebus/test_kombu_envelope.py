@@ -61,7 +61,7 @@ def test_a_message_without_an_envelope_is_unchanged() -> None:
 
 
 class Management:
-    """What Kombu asks over HTTPS, which the stand-in does not have: queues come by themselves."""
+    """A stub for Kombu's HTTPS management client. The emulator creates queues on first use."""
 
     def create_queue(self, **named: Any) -> None:
         pass
@@ -85,6 +85,6 @@ def peers(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pee
     made.close()
 
 
-@pytest.mark.filterwarnings("default")  # theirs
+@pytest.mark.filterwarnings("default")  # Kombu's warnings
 class TestOnServiceBus(Contract):
-    """What holds on each system."""
+    """The Kombu interoperability tests, on Service Bus."""

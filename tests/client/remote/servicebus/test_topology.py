@@ -82,7 +82,7 @@ def test_a_sent_record_that_never_appears_is_an_error(
 
 
 def log_of(place: Place) -> list[Any]:
-    """What lies in the log."""
+    """Return the records in the topology queue."""
     found: list[Any] = place.foreign("minibroker-facts").peek_messages(250)
     return found
 
@@ -99,7 +99,7 @@ def test_compaction_shortens_the_log_and_preserves_the_topology(
     other.topology.version()
     assert len(log_of(place)) == 10
     assert driver.topology.load() == {"stays": "1"}
-    assert len(log_of(place)) == 2  # a removal stays as long as what it removed is there
+    assert len(log_of(place)) == 2  # a removal record stays while its entry's record does
     assert (
         driver.topology.load()
         == {"stays": "1"}
@@ -131,7 +131,7 @@ def test_concurrent_compaction_loses_nothing(place: Place, monkeypatch: pytest.M
 
 
 def end_all(place: Place, of: int = 250) -> None:
-    """Let the messages that are in the log have lived for as long as they may."""
+    """Dead-letter the records in the topology queue, as if their TTL had expired."""
     with place.foreign("minibroker-facts", max_wait_time=1) as receiver:
         left = min(of, len(log_of(place)))
         while left:
@@ -149,7 +149,7 @@ def test_readers_keep_declarations_from_expiring(
     driver.topology.remove(["gone"])
     assert len(log_of(place)) == 3
     driver.topology.version()
-    assert len(log_of(place)) == 3  # they are new
+    assert len(log_of(place)) == 3  # the records are still recent
     monkeypatch.setattr(topology_log, "RESEND_AGE", -1)
     driver.topology.version()
     monkeypatch.undo()

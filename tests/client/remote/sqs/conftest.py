@@ -34,14 +34,14 @@ def opened(address: Address) -> Iterator[Opened]:
 
 @pytest.fixture
 def driver(opened: Opened) -> SQSDriver:
-    """One with a queue `q`."""
+    """Return a driver that has declared the queue `q`."""
     driver = opened()
     declare(driver)
     return driver
 
 
 def requests(driver: SQSDriver, operation: str) -> list[dict[str, Any]]:
-    """Where what is asked of an operation is written down from now on."""
+    """Return a list that receives the parameters of each later request for an operation."""
     found: list[dict[str, Any]] = []
     for client in (driver.client, driver._polling):
         client.meta.events.register(

@@ -47,7 +47,7 @@ def test_a_message_that_reenters_a_fifo_queue_is_not_a_duplicate(address: Addres
     with Connection(url, transport_options=address.options) as connection:
         queue = connection.SimpleQueue("q.fifo", queue_args=arguments)
         queue.put("x", message_id="one")
-        queue.put("x", message_id="one")  # which its publisher does when it got no answer
+        queue.put("x", message_id="one")  # a publisher's retry after a lost response
         message = queue.get(timeout=5)
         message.reject()
         message = queue.get(timeout=5)

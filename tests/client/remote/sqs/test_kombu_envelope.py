@@ -25,7 +25,7 @@ from ..places import url_of
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # Kombu's warnings
 FORM = KombuFormat()
 
 
@@ -33,14 +33,14 @@ FORM = KombuFormat()
 def peers(other_programs: None) -> Iterator[Peers]:
     url = url_of(shared_server("moto"))
     prefix = {"queue_name_prefix": f"t{secrets.token_hex(4)}.", "region": "us-east-1"}
-    # Without pauses: a visibility timeout of Kombu's is not waited for.
+    # Kombu polls without pauses. No test waits for its visibility timeout.
     made = Peers(url, url, prefix, {**prefix, "wait_time_seconds": 1, "polling_interval": 0})
     yield made
     made.close()
 
 
 class TestOnSQS(Contract):
-    """What holds on each system."""
+    """The Kombu interoperability tests, on SQS."""
 
     def test_kombu_may_write_the_envelope_without_base64(self, peers: Peers) -> None:
         side = peers.side()
@@ -91,7 +91,7 @@ def test_a_fifo_queue_uses_groups_and_no_native_delay() -> None:
     entry = FORM.encode_entry(outgoing("q.fifo", 1_000), 1_000)
     assert "DelaySeconds" not in entry
     assert decode_message("q.fifo", received(entry["MessageBody"])).due == 2_000
-    assert entry["MessageGroupId"] != "default"  # whose messages would wait for it
+    assert entry["MessageGroupId"] != "default"  # it would block that group's messages
     assert FORM.encode_entry(outgoing("q.fifo"), 1_000)["MessageGroupId"] == "default"
 
 

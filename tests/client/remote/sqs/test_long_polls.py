@@ -1,4 +1,4 @@
-"""Long polls that outlive the `lease` call. The tests decide when SQS answers them."""
+"""Long polls that continue after `lease` returns. The tests decide when SQS answers them."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ def url(address):
 
 @pytest.fixture
 def sent(monkeypatch):
-    """The group and deduplication ID of each message that is sent to SQS."""
+    """Record the group and deduplication ID of each message that is sent to SQS."""
     found, call = [], BaseClient._make_api_call
 
     def record(client, operation, arguments):

@@ -34,7 +34,7 @@ PROPERTIES = st.builds(
 
 
 def received(entry: dict[str, Any], count: int = 1) -> dict[str, Any]:
-    """What SQS answers for what was sent."""
+    """Return the message that SQS would deliver for a sent entry."""
     return {
         "MessageId": "of SQS",
         "ReceiptHandle": "handle",

@@ -184,7 +184,7 @@ def test_a_request_stays_within_the_sqs_size_limit(driver: SQSDriver) -> None:
         sent.append(len(Entries))
         return {}
 
-    driver.client.send_message_batch = answer  # moto takes less than SQS
+    driver.client.send_message_batch = answer  # moto's size limit is lower than SQS's
     driver.put([outgoing(b"x" * (MAX_BATCH_BYTES // 3)) for _ in range(5)])
     assert sent == [2, 2, 1]
     answered = driver.put(

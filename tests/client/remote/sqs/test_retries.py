@@ -21,7 +21,7 @@ DELETE = "delete_message_batch"
 
 
 class Service:
-    """A client of boto3 that is told what SQS answers."""
+    """A boto3 client with stubbed SQS responses."""
 
     def __init__(self) -> None:
         keys = {"aws_access_key_id": "k", "aws_secret_access_key": "s"}

@@ -41,7 +41,7 @@ def test_no_topology_queue_exists_before_the_first_entry(opened: Opened) -> None
 
 def test_a_long_entry_spans_several_tags(opened: Opened) -> None:
     driver = opened()
-    value = secrets.token_hex(MAX_TAG_LENGTH)  # which cannot be compressed to one tag
+    value = secrets.token_hex(MAX_TAG_LENGTH)  # too random to compress into one tag
     driver.topology.add("k", value)
     [name] = fact_queues(driver)
     url = driver.client.get_queue_url(QueueName=name)["QueueUrl"]

@@ -46,7 +46,7 @@ def add_as_earlier_version(driver, key):
 
 
 def hide_tags(driver, times=1000):
-    """Make the next reads of the tags return what they return now."""
+    """Make the next `times` reads return the current tags, even after the tags change."""
     read = driver.client.list_queue_tags
     stale = iter([read(QueueUrl=url_of(driver))] * times)
     driver.client.list_queue_tags = lambda **asked: next(stale, None) or read(**asked)
