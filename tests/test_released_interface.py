@@ -41,7 +41,7 @@ from minibroker_client.settings.options import OPTIONS
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-# Faults are set here and never happen, which a test broker warns of when it is closed.
+# These tests inject faults that never fire, which makes a test broker warn when it closes.
 pytestmark = pytest.mark.filterwarnings("ignore:faults")
 
 LINE = re.compile(r"(?P<path>[^( ]+)(?:\((?P<parameters>.*)\))?(?: is (?P<bases>.+))?")
@@ -49,7 +49,7 @@ LINE = re.compile(r"(?P<path>[^( ]+)(?:\((?P<parameters>.*)\))?(?: is (?P<bases>
 
 @dataclass
 class Released:
-    """One line of the list."""
+    """One entry of `released_interface.txt`."""
 
     path: str
     signature: inspect.Signature | None
@@ -64,12 +64,12 @@ class Released:
 
     @property
     def parameters(self) -> list[inspect.Parameter]:
-        """All but `*args` and `**kwargs`."""
+        """The parameters other than `*args` and `**kwargs`."""
         every = self.signature.parameters.values()
         return [each for each in every if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
 
     def calls(self, values: dict[str, Any]) -> list[tuple[list[Any], dict[str, Any]]]:
-        """The ways to pass `values`: by keyword, and by position as far as that was allowed."""
+        """Return two (args, kwargs) pairs for `values`: by keyword, and by position if allowed."""
         by_position, by_keyword = [], dict(values)
         for parameter in self.parameters:
             if parameter.kind is parameter.KEYWORD_ONLY or parameter.name not in values:
@@ -83,7 +83,7 @@ RELEASED = [Released.parse(line) for line in LINES if line.startswith(("minibrok
 
 
 class Objects(ExitStack):
-    """What the list calls `<name>`: the objects that a program is handed, each made when needed.
+    """Lazily created instances for the `<name>` entries of `released_interface.txt`.
 
     The broker has the exchanges "orders" and "copies", the queue "jobs" with ten messages, the
     virtual host "shop", the user "guest" and a policy. One message was dead-lettered.
@@ -112,7 +112,7 @@ class Objects(ExitStack):
         return broker
 
     def result_of(self, returned: Any) -> Any:
-        """What a call gives, once it is awaited where it has to be."""
+        """Return a call's result, awaiting it if necessary."""
 
         async def wait() -> Any:
             return await returned
@@ -121,7 +121,7 @@ class Objects(ExitStack):
 
     loop = cached_property(lambda self: self.enter_context(asyncio.Runner()))
 
-    # -- the broker
+    # -- Broker
 
     clock = cached_property(lambda _: ManualClock())
     broker = cached_property(lambda self: self.filled(Broker(clock=self.clock)))
@@ -136,7 +136,7 @@ class Objects(ExitStack):
 
     @cached_property
     def channel(self) -> Any:
-        """It holds delivery 1, and has the consumer "worker"."""
+        """A channel with the consumer "worker" and unacked delivery 1."""
         channel = self.connection.channel()
         channel.qos(1)
         channel.consume("jobs", tag="worker")
@@ -156,7 +156,7 @@ class Objects(ExitStack):
     def hosted_app(self) -> Any:
         return self.enter_context(management.serve(self.broker, port=0))
 
-    # -- the test kit
+    # -- Test kit
 
     test_broker = cached_property(lambda self: self.filled(TestBroker()))
     test_vhost = cached_property(lambda self: TestVHost(self.test_broker, "/"))
@@ -177,7 +177,7 @@ class Objects(ExitStack):
         self.test_broker.connect().channel().publish("", "jobs", b"sweep")
         return cases[0]
 
-    # -- recording
+    # -- Recording
 
     topology = cached_property(lambda _: recording.Topology())
     event = cached_property(lambda _: recording.events.Unblocked(1, 0, "server", 0.0, "/"))
@@ -199,7 +199,7 @@ class Objects(ExitStack):
 
     header_line = cached_property(lambda self: Path(self.trace.path).read_bytes().splitlines()[0])
 
-    # -- the client
+    # -- Client
 
     client = cached_property(lambda self: self.enter_context(client.Connection(self.broker)))
     exchange = cached_property(lambda self: client.Exchange("orders", durable=False)(self.client))
@@ -215,7 +215,7 @@ class Objects(ExitStack):
 
     @cached_property
     def client_channel(self) -> Any:
-        """It holds delivery 1, and has the consumer "worker"."""
+        """A channel with the consumer "worker" and unacked delivery 1."""
         channel = self.client.channel()
         channel.qos(1)
         channel.consume("jobs", ignore, tag="worker")
@@ -271,7 +271,7 @@ class Objects(ExitStack):
     token_bucket = cached_property(lambda _: create("utils.limits:TokenBucket", 1))
     kombu_property = cached_property(lambda _: create("utils.objects:cached_property", ignore))
 
-    # -- the client for asyncio
+    # -- Asyncio client
 
     aio_queue = cached_property(lambda self: self.result_of(self.aio_channel.declare_queue("jobs")))
     aio_producer = cached_property(lambda self: self.result_of(self.aio.producer("", "jobs")))
@@ -284,7 +284,7 @@ class Objects(ExitStack):
 
     @cached_property
     def aio_channel(self) -> Any:
-        """It holds delivery 1."""
+        """A channel with unacked delivery 1."""
         channel = self.result_of(self.aio.channel(confirm=False))
         self.result_of(channel.get("jobs"))
         return channel
@@ -296,7 +296,7 @@ def create(name: str, *args: Any) -> Any:
 
 
 def ignore(*_: object, **__: object) -> None:
-    """A callback that does nothing."""
+    """Do nothing."""
 
 
 @pytest.fixture
@@ -329,7 +329,7 @@ def test_each_error_keeps_its_base_classes(objects: Objects) -> None:
 
 
 def changes(released: Released, today: inspect.Signature) -> Iterator[str]:
-    """Where a call that the release took is refused today, or means something else."""
+    """Yield each way in which the current signature rejects or reinterprets a released call."""
     everything = {each.name: each.name for each in released.parameters}
     required = {each.name: each.name for each in released.parameters if each.default is each.empty}
     for args, kwargs in released.calls(required) + released.calls(everything):
@@ -357,7 +357,7 @@ def test_each_function_accepts_its_released_arguments(objects: Objects) -> None:
     assert not changed, "\n".join(sorted(changed))
 
 
-# -- commands, routes and options
+# -- Commands, routes and options
 
 
 def entries(kind: str) -> list[list[str]]:
@@ -407,9 +407,9 @@ def test_the_pytest_plugin_keeps_its_options_and_fixtures(request: pytest.Fixtur
             assert request._fixturemanager.getfixturedefs(name, request.node), name
 
 
-# -- calling them
+# -- Calling the released functions
 
-# What a required parameter is given, by its name. "<name>" is one of the `Objects`.
+# Values for required parameters, by parameter name. "<name>" is an attribute of `Objects`.
 ARGUMENTS: dict[str, Any] = {
     "body": b"sweep",
     "broker": "<broker>",
@@ -454,7 +454,7 @@ ARGUMENTS: dict[str, Any] = {
     "user": "guest",
 }
 MESSAGE = Message("", "jobs", Properties(), b"sweep")
-# Other arguments, also optional ones, by a pattern of the path.
+# Overrides, which may include optional parameters, by path pattern.
 ARGUMENTS_OF: dict[str, dict[str, Any]] = {
     "*.cancel": {"tag": "worker"},
     "*.declare_exchange": {"name": "orders"},
@@ -546,7 +546,7 @@ ARGUMENTS_OF: dict[str, dict[str, Any]] = {
     "minibroker_client.remote.fields:message_of": {"fields": texts_of(MESSAGE)},
     "minibroker_client.serialization:prepare_accept_content": {"content_types": ["json"]},
 }
-# What has to be done before a call, by a pattern of the path.
+# Setup to run before a call, by path pattern.
 BEFORE: dict[str, Any] = {
     "<channel>.tx_[cr]*": lambda objects: objects.channel.tx_select(),
     "<client_channel>.tx_[cr]*": lambda objects: objects.client_channel.tx_select(),
@@ -560,9 +560,9 @@ BEFORE: dict[str, Any] = {
     "<fault>.lose_ack": lambda objects: setattr(objects, "fault", objects.faults.on("ack")),
     "<fault>.out_of_order": lambda objects: setattr(objects, "fault", objects.faults.on("requeue")),
 }
-# What a broker in memory is not enough for, or what would change the whole process.
+# Functions that need more than an in-memory broker, or that change process-wide state.
 NOT_CALLED = [
-    "<broker>.snapshot",  # needs a log
+    "<broker>.snapshot",  # needs a data directory
     "<fault_now>.half_open",  # needs a socket
     "minibroker_client.bridge:Bridge",  # takes no named parameter; `Objects.bridge` calls it
     "minibroker.server.tls:*",  # need certificates
@@ -594,7 +594,7 @@ def matching(table: dict[str, Any], path: str) -> list[Any]:
 
 
 def arguments_for(released: Released, objects: Objects) -> dict[str, Any]:
-    """The examples above, and the released default for every other parameter."""
+    """Return the example values for a call, with released defaults for the other parameters."""
     special = {}
     for arguments in matching(ARGUMENTS_OF, released.path):
         special |= arguments
@@ -602,7 +602,7 @@ def arguments_for(released: Released, objects: Objects) -> dict[str, Any]:
     for parameter in released.parameters:
         name = parameter.name
         if name in special or parameter.default is parameter.empty:
-            # A record takes anything: its fields are given their own names.
+            # Records accept any value, so each field defaults to its own name.
             value = (ARGUMENTS | special).get(name, name)
             is_object = isinstance(value, str) and value.startswith("<")
             values[name] = objects.find(value) if is_object else value
@@ -611,7 +611,7 @@ def arguments_for(released: Released, objects: Objects) -> dict[str, Any]:
     return values
 
 
-# What a call may return that has to be closed.
+# Return types that must be closed.
 OPENED = (
     Broker,
     Server,

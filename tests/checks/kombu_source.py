@@ -93,7 +93,7 @@ def _is_public(name: str) -> bool:
 
 
 def _statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
-    """Yield a block's statements, including those in every branch of `if` and `try`."""
+    """Yield a block's statements, descending into every branch of `if` and `try`."""
     for statement in body:
         if isinstance(statement, ast.If) and ast.unparse(statement.test) != "TYPE_CHECKING":
             yield from _statements([*statement.body, *statement.orelse])

@@ -124,7 +124,7 @@ def test_a_slow_search_does_not_match_and_is_logged_once(pattern, caplog):
 
 
 class Machine:
-    """Stands in for the clocks and the engine, on which a search needs `seconds` of CPU time."""
+    """Fake clocks and a fake regex engine, on which a search takes `seconds` of CPU time."""
 
     def __init__(self, monkeypatch):
         self.cpu = self.idle = self.seconds = 0.0

@@ -12,11 +12,11 @@ from urllib.parse import urlsplit
 
 @dataclass
 class Answer:
-    """What came back."""
+    """An HTTP response."""
 
     status: int
     headers: dict[str, str]
-    """With names in lower case."""
+    """Header names are in lower case."""
     content: bytes
 
     @property
@@ -29,7 +29,7 @@ class Answer:
 
 
 class ApiClient:
-    """Asks one server as one user."""
+    """A client that sends requests to one server as one user."""
 
     def __init__(self, url: str, user: str | None = "guest", password: str = "guest") -> None:
         self.url = url
@@ -39,7 +39,7 @@ class ApiClient:
             self.headers["Authorization"] = f"Basic {said}"
 
     def __call__(self, method: str, path: str, body: object = None, **headers: str) -> Answer:
-        """Ask for a path below `/api`; a body that is no text is sent as JSON."""
+        """Send a request to a path under `/api`. A body that is not str or bytes becomes JSON."""
         parts = urlsplit(self.url)
         connection = http.client.HTTPConnection(parts.hostname, parts.port, timeout=100)
         content = body if body is None or isinstance(body, str | bytes) else json.dumps(body)
@@ -53,7 +53,7 @@ class ApiClient:
             connection.close()
 
     def get(self, path: str) -> Any:
-        """What a path gives, which has to be there."""
+        """Send a GET request, assert status 200, and return the decoded JSON."""
         answer = self("GET", path)
         assert answer.status == 200, answer
         return answer.json

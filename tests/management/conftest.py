@@ -30,7 +30,7 @@ def broker(clock: ManualClock) -> Iterator[Broker]:
 
 
 class Switch:
-    """An application that is another one for each test: a server of its own takes longer."""
+    """An ASGI application that delegates to the current test's, so tests can share a server."""
 
     now: ASGIApp
 
@@ -58,13 +58,13 @@ def url(broker: Broker, hosted: tuple[Switch, HostedApp]) -> str:
 
 @pytest.fixture
 def ask(url: str) -> ApiClient:
-    """Asks as `guest`."""
+    """Return an API client that logs in as `guest`."""
     return ApiClient(url)
 
 
 @pytest.fixture
 def as_user(broker: Broker, url: str) -> Callable[..., ApiClient]:
-    """`as_user(name, tags)`: asks as a new user, who has permissions in no virtual host."""
+    """Return a function that adds a user without permissions and returns an API client for it."""
 
     def make(name: str, tags: str = "management") -> ApiClient:
         broker.add_user(name, tags, password="secret")

@@ -1,4 +1,4 @@
-"""Calls any registered resource in the calling thread, on a broker with some of everything."""
+"""Calls any registered resource in the calling thread, on a broker with objects of every kind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An HTTP client gets a fixed budget of time, bytes and connections, above all before its login."""
+"""Limits on an HTTP client's time, bytes and connections, especially before it logs in."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ def port(broker, stack):
 
 @pytest.fixture
 def flood(broker, stack):
-    """A port that answers every request with more than the kernel buffers."""
+    """Return a port whose responses are larger than the kernel's socket buffers."""
     large = Response(bytes(32 << 20))
     return Port(HostedApp(lambda: large, broker.model.on_error, settings=SETTINGS), stack)
 

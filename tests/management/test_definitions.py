@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from .api_client import ApiClient
 
 OF_RABBITMQ_3_10 = read_definitions((Path(__file__).parent / "rabbitmq-3.10.json").read_bytes())
-"""As a running RabbitMQ 3.10.8 wrote it."""
+"""Definitions exported by RabbitMQ 3.10.8."""
 
 
 def without_what_is_new(definitions: dict[str, Any]) -> dict[str, list[Any]]:
-    """The lists in an order of their own, and alike where 3.10 says less than 4 does."""
+    """Sort each list, and remove the differences between RabbitMQ 3.10's and 4's exports."""
     lists = {name: deepcopy(each) for name, each in definitions.items() if isinstance(each, list)}
     lists["vhosts"] = [{"name": each["name"]} for each in lists["vhosts"]]
     for each in lists["queues"]:
@@ -52,7 +52,7 @@ def test_a_rabbitmq_export_round_trips(profile: str) -> None:
         assert "queue 'jobs' in vhost 'shop'" in changes.created
         exported = export_definitions(broker)
         assert without_what_is_new(exported) == without_what_is_new(OF_RABBITMQ_3_10)
-        assert not import_definitions(broker, exported), "the second time nothing changes"
+        assert not import_definitions(broker, exported), "a second import must change nothing"
 
 
 def test_users_log_in_with_the_passwords_that_they_had_in_rabbitmq(broker: Broker) -> None:
@@ -368,7 +368,7 @@ def test_after_an_import_only_users_with_permissions_may_connect(broker: Broker)
         broker.connect(user="ann")
 
 
-# -- over HTTP
+# -- HTTP API
 
 
 def test_the_api_exports_and_imports_definitions(broker: Broker, ask: ApiClient) -> None:

@@ -1,4 +1,4 @@
-"""A user sees only those parts of the message history that the user could have read."""
+"""The message history shows a user only the messages that the user has permission to read."""
 
 import json
 
@@ -25,7 +25,7 @@ def channel(broker):
 
 @pytest.fixture
 def ann(broker, as_user):
-    """An administrator who may read only the queues and exchanges whose names start with `open`."""
+    """Return a client for an administrator with read permission only for names matching `^open`."""
     client = as_user("ann", "administrator")
     broker.set_permissions("ann", "/", read="^open")
     return client

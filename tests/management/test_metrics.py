@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from minibroker import Broker, ManualClock
 
 OF_RABBITMQ = (Path(__file__).parent / "rabbitmq-4.2-metrics.txt").read_text()
-"""A sample of each name that a running RabbitMQ 4.2.5 had at `/metrics`, without Erlang's."""
+"""One sample of each metric that RabbitMQ 4.2.5 serves at `/metrics`, except the Erlang metrics."""
 DASHBOARD = """
     queue_messages_ready queue_messages_unacked connections channels queues process_open_fds
     process_max_fds process_resident_memory_bytes resident_memory_limit_bytes
@@ -41,18 +41,18 @@ DASHBOARD = """
     global_messages_get_empty_total global_messages_redelivered_total
     global_messages_acknowledged_total message_size_bytes_bucket
 """
-"""What RabbitMQ's own dashboard "RabbitMQ-Overview" asks."""
+"""The metrics that RabbitMQ's "RabbitMQ-Overview" dashboard queries."""
 
 
 class Scrape:
-    """What Prometheus reads."""
+    """A parsed Prometheus metrics response."""
 
     def __init__(self, text: str) -> None:
         self.families = list(text_string_to_metric_families(text))
         self.samples = [sample for family in self.families for sample in family.samples]
 
     def __call__(self, name: str, **labels: str) -> float:
-        """The one number of this name with these labels, and perhaps others."""
+        """Return the value of the only sample with this name and at least these labels."""
         (found,) = [
             each.value
             for each in self.samples
@@ -159,9 +159,10 @@ def test_published_message_sizes_are_a_histogram(
 ) -> None:
     with broker.listen() as server, Connection(server.url) as connection:
         producer = connection.Producer()
-        for size in (0, 100, 101, 200_000):  # the last one in several frames
+        for size in (0, 100, 101, 200_000):  # the largest body spans several frames
             producer.publish(bytes(size), routing_key="nowhere")
-        connection.default_channel.queue_declare("behind")  # its answer comes when they are there
+        # A round trip, so the broker has received the messages.
+        connection.default_channel.queue_declare("behind")
     samples = [each for each in scrape().samples if each.name.startswith("rabbitmq_message_size")]
     buckets = {each.labels["le"]: each.value for each in samples if "le" in each.labels}
     assert (buckets["100"], buckets["1000"], buckets["100000"]) == (2, 3, 3)

@@ -32,14 +32,14 @@ SPEAKS_MQTT = "Sec-WebSocket-Protocol: mqtt\r\n"
 
 @pytest.fixture
 def place(tmp_path: Path) -> Iterator[tuple[str, int]]:
-    """Host and port of the page of a broker with a log."""
+    """Yield the host and HTTP port of a broker with a data directory."""
     require_module("wsproto")
     with Broker(data=tmp_path) as broker, serve(broker, "127.0.0.1", 0) as hosted:
         yield "127.0.0.1", urlsplit(hosted.url).port or 0
 
 
 def greeted(place: tuple[str, int], more: str) -> tuple[socket.socket, bytes]:
-    """A socket that asked for a WebSocket, and the first line of the answer."""
+    """Request a WebSocket upgrade, and return the socket and the response's status line."""
     client = socket.create_connection(place, timeout=SECONDS)
     client.sendall(GREETING.format(host=f"{place[0]}:{place[1]}", more=more).encode())
     answer = b""
@@ -49,7 +49,10 @@ def greeted(place: tuple[str, int], more: str) -> tuple[socket.socket, bytes]:
 
 
 def connected(place: tuple[str, int], version: int, **headers: str) -> tuple[Any, Queue[Any]]:
-    """A client of paho, and what it heard: first whether it may connect."""
+    """Connect a Paho client, and return it with a queue of its events.
+
+    The first event is whether the connection was rejected.
+    """
     paho = require_module("paho.mqtt.client")
     heard: Queue[Any] = Queue()
     client = paho.Client(

@@ -18,7 +18,7 @@ Q = "/queues/%2F/a"
 
 @pytest.fixture(autouse=True)
 def _two_queues(broker: Broker) -> None:
-    """`a` with two messages, and `b`."""
+    """Declare queue `a` with two messages, and an empty queue `b`."""
     with broker.connect() as connection:
         channel = connection.channel()
         for queue in ("a", "b"):

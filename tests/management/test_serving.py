@@ -58,7 +58,7 @@ def test_clients_that_connect_during_shutdown_are_closed_too():
         shutdown = server.shutdown
 
         async def at_the_last_moment(sockets):
-            for _ in range(4):  # each has come another part of its way
+            for _ in range(4):  # leaves each connection at a different stage of being accepted
                 address = sockets[0].getsockname()
                 came.append(clients.enter_context(socket.create_connection(address, 20)))
                 await asyncio.sleep(0)

@@ -17,7 +17,7 @@ def published(
     exchange: str = "e", key: str = "k", body: bytes | None = b"body", at: float = 12.5,
     properties: Properties | None = None, channel: int = 2, vhost: str = "/",
 ) -> events.Published:  # fmt: skip
-    """A message that was published."""
+    """Return a `Published` event."""
     return events.Published(
         1, channel, "client", at, vhost, exchange, key, True, 7, len(body or b"1234"),
         properties or Properties(), body,

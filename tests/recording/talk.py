@@ -28,12 +28,12 @@ def content(
     channel: int = 1,
     frame_max: int = 4096,
 ) -> bytes:
-    """A method with its content, as frames."""
+    """Encode a method and its content as frames."""
     return b"".join(content_frames(channel, method, encode_properties(properties), body, frame_max))
 
 
 def greeting(vhost: str = "/", frame_max: int = 4096) -> tuple[bytes, bytes]:
-    """What a client says until its connection is open, and what the broker says to it."""
+    """Return the client's bytes and the broker's bytes of a connection handshake."""
     said = [
         spec.ConnectionStartOk({"product": "Test", "password": "x"}, "PLAIN", SECRET),
         spec.ConnectionSecureOk(SECRET),
@@ -55,7 +55,7 @@ def greeting(vhost: str = "/", frame_max: int = 4096) -> tuple[bytes, bytes]:
 
 
 class Talk:
-    """Feeds a recorder, whose time goes on by a millisecond with each event."""
+    """Feeds frames to a recorder whose clock advances by one millisecond per event."""
 
     def __init__(self, bodies: Bodies = "all") -> None:
         self.events: list[Event] = []
@@ -64,7 +64,7 @@ class Talk:
         )
 
     def open(self, vhost: str = "/") -> Talk:
-        """Open the connection and channel 1, and forget the events of that."""
+        """Open the connection and channel 1, and discard the resulting events."""
         client, server = greeting(vhost)
         self.recorder.received("client", client)
         self.recorder.received("server", server)
@@ -73,30 +73,29 @@ class Talk:
         return self
 
     def client(self, *methods: MethodRecord, channel: int = 1) -> None:
-        """The client sends methods."""
+        """Send methods from the client."""
         for method in methods:
             self.recorder.received("client", method_frame(channel, method))
 
     def server(self, *methods: MethodRecord, channel: int = 1) -> None:
-        """The broker sends methods."""
+        """Send methods from the broker."""
         for method in methods:
             self.recorder.received("server", method_frame(channel, method))
 
     def call(self, method: MethodRecord, answer: MethodRecord) -> None:
-        """The client asks, and the broker answers."""
+        """Send a request from the client and its reply from the broker."""
         self.client(method)
         self.server(answer)
 
     def publish(
         self, exchange: str, key: str, body: bytes = b"", properties: Properties = PLAIN
     ) -> None:
-        """The client publishes."""
         self.recorder.received(
             "client", content(spec.BasicPublish(exchange, key), body, properties)
         )
 
     def last(self, kind: type[E]) -> E:
-        """The last event, which is of this kind."""
+        """Return the last event, and assert its type."""
         event = self.events[-1]
         assert isinstance(event, kind), self.events
         return event

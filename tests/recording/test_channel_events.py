@@ -38,7 +38,7 @@ SERVER: Origin = (1, 1, "server", 0.0, "/")
 
 
 def one(method: MethodRecord, answer: MethodRecord | None = None) -> Event:
-    """What a request amounts to, once it is answered."""
+    """Return the single event for a request, and assert that it is not emitted before the reply."""
     talk = Talk().open()
     talk.client(method)
     if answer is not None:
@@ -99,7 +99,7 @@ def test_remaining_request_types_are_recorded() -> None:
 
 def test_server_generated_queue_name_replaces_empty_names() -> None:
     talk = Talk().open()
-    # All at once, before any answer: the name is not known yet.
+    # The requests are pipelined, so the client does not have the queue's name yet.
     talk.client(
         spec.QueueDeclare(exclusive=True),
         spec.QueueBind("", "e", "k"),
@@ -115,7 +115,7 @@ def test_server_generated_queue_name_replaces_empty_names() -> None:
     assert isinstance(first, Bound)
     assert (first.destination, first.routing_key) == ("amq.gen-1", "k")
     assert isinstance(second, Bound)
-    # Neither name nor key: both are the queue's.
+    # An empty queue name and an empty routing key both default to the last declared queue.
     assert (second.destination, second.routing_key) == ("amq.gen-1", "amq.gen-1")
     assert isinstance(consuming, Consuming)
     assert (consuming.queue, consuming.consumer_tag) == ("amq.gen-1", "t")

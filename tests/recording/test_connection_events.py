@@ -42,7 +42,7 @@ def test_close_has_its_code_text_and_failed_method(sender: str) -> None:
     talk = Talk().open()
     send = talk.client if sender == "client" else talk.server
     send(spec.ConnectionClose(540, "no", 60, 40), channel=0)
-    assert talk.events == [Closed(1, 0, sender, 0.0, "/", 540, "no", "basic.publish")]  # type: ignore[arg-type]  # one of both
+    assert talk.events == [Closed(1, 0, sender, 0.0, "/", 540, "no", "basic.publish")]  # type: ignore[arg-type]  # a valid literal
     talk.recorder.ended("client", "gone")
     assert len(talk.events) == 1
 
@@ -99,13 +99,13 @@ def test_the_frame_size_is_limited_as_it_was_negotiated() -> None:
 def test_bodies_are_kept_as_configured(
     bodies: str, published: bytes | None, delivered: bytes | None
 ) -> None:
-    talk = Talk(bodies).open()  # type: ignore[arg-type]  # one of the three
+    talk = Talk(bodies).open()  # type: ignore[arg-type]  # a valid literal
     talk.publish("e", "k", b"x")
     talk.recorder.received("server", content(spec.BasicReturn(312, "NO_ROUTE", "e", "k"), b"x"))
     first, second = talk.events
     assert isinstance(first, Published)
-    assert (first.body, second.body) == (published, delivered)  # type: ignore[attr-defined]  # a return
-    assert (first.size, second.size) == (1, 1)  # type: ignore[attr-defined]  # a return
+    assert (first.body, second.body) == (published, delivered)  # type: ignore[attr-defined]  # `Returned`
+    assert (first.size, second.size) == (1, 1)  # type: ignore[attr-defined]  # `Returned`
 
 
 def test_the_broker_cannot_open_a_channel() -> None:

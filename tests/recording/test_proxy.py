@@ -37,7 +37,7 @@ class Line:
         self.events = events
 
     async def say(self, chunks: list[bytes], sender: str) -> bytes:
-        """Send chunks, end that direction, and return what comes out of the other end."""
+        """Send chunks followed by EOF, and return the bytes that the other end receives."""
         source, target = (
             (self.client, self.server) if sender == "client" else (self.server, self.client)
         )
@@ -54,7 +54,7 @@ class Line:
 
 @asynccontextmanager
 async def line(**given: Any) -> AsyncIterator[Line]:
-    """Both ends of a connection through a proxy."""
+    """Yield both ends of a connection through a proxy."""
     accepted: asyncio.Queue[Ends] = asyncio.Queue()
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -176,7 +176,7 @@ def test_client_abort_is_recorded_with_code_0_and_reaches_the_broker() -> None:
             await ends.server[0].readexactly(len(client))
             ends.server[1].write(server)
             await ends.client[0].readexactly(len(server))
-            linger = struct.pack("ii", 1, 0)  # a reset instead of an end
+            linger = struct.pack("ii", 1, 0)  # close with RST instead of FIN
             sock: socket.socket = ends.client[1].get_extra_info("socket")
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
             ends.client[1].transport.abort()
@@ -322,13 +322,13 @@ def test_port_in_use_raises_os_error() -> None:
 
 
 def closed_port() -> int:
-    """A port that nobody listens on."""
+    """Return a loopback port without a listener."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port: int = taken.getsockname()[1]
     return port
 
 
-# -- the URL of the broker
+# -- Broker URLs
 
 
 @pytest.mark.parametrize(

@@ -80,8 +80,8 @@ def test_credentials_are_not_decoded() -> None:
 @pytest.mark.parametrize(
     "login",
     [
-        method_frame(0, spec.ConnectionStartOk({}, "PLAIN", SECRET))[:-1] + b"x",  # no end
-        # A table that is cut short by its own length.
+        method_frame(0, spec.ConnectionStartOk({}, "PLAIN", SECRET))[:-1] + b"x",  # bad frame end
+        # A table whose declared length exceeds the frame.
         b"\x01\x00\x00" + struct.pack(">IHHI", 8 + len(SECRET), 10, 11, 99) + SECRET + b"\xce",
     ],
 )
@@ -106,7 +106,7 @@ def test_credentials_do_not_appear_in_errors(login: bytes) -> None:
         ),
         (PROTOCOL_HEADER + b"\x03\x00\x05\x00\x00\x00\x01x\xce", "without a method on channel 5"),
         (
-            # A publish that another method has cut short.
+            # A publish whose content is interrupted by another method.
             PROTOCOL_HEADER
             + method_frame(1, PUBLISH)
             + method_frame(1, spec.ChannelClose())

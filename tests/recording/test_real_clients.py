@@ -36,7 +36,7 @@ E = TypeVar("E", bound=Event)
 
 
 class Recorded:
-    """A proxy in front of a broker, and what it has told."""
+    """A proxy in front of a broker, and the events that it has recorded."""
 
     def __init__(self, url: str, **given: Any) -> None:
         self.events: list[Event] = []

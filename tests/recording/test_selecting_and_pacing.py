@@ -71,7 +71,7 @@ def test_a_channel_that_closes_ends_its_transaction() -> None:
 
 
 class Time:
-    """A clock that goes on while it is waited."""
+    """A clock that advances only in `wait`."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -84,7 +84,7 @@ class Time:
 
 
 def played(speed: float | None, slow: float = 0.0) -> tuple[list[float], list[float]]:
-    """When each message was due, in seconds since the first, and what was waited."""
+    """Return each message's replay time, in seconds after the first, and the wait durations."""
     time, times = Time(), []
     for _ in paced([ONE, TWO, THREE], speed, lambda: time.now, time.wait):
         times.append(round(time.now - 100, 6))

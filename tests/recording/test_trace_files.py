@@ -134,7 +134,7 @@ def test_full_disk_raises_and_the_written_part_stays_readable(path: Path) -> Non
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
         signal.signal(signal.SIGXFSZ, before)
     writer.write(SAMPLES[1])
-    writer.close()  # there is room again, but the line before was not finished
+    writer.close()  # disk space is available again, but the previous line is incomplete
     trace = read_trace(path)
     assert list(trace) == SAMPLES[:1]
     assert trace.torn == 3

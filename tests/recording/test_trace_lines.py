@@ -65,7 +65,7 @@ def test_bodies_can_be_left_out() -> None:
     )
     assert b"secret" not in line
     read = decode_event(line)
-    assert (read.body, read.size) == (None, 6)  # type: ignore[attr-defined]  # it was published
+    assert (read.body, read.size) == (None, 6)  # type: ignore[attr-defined]  # a `Published` event
 
 
 def test_deliveries_and_returns_only_refer_to_the_published_message() -> None:
@@ -102,7 +102,7 @@ def test_unknown_keys_are_ignored_and_optional_keys_may_be_missing() -> None:
     found = json.loads(encode_event(SAMPLES[0]))
     del found["client"]
     found["colour"] = "red"
-    assert decode_event(json.dumps(found).encode()) == replace(SAMPLES[0], client="")  # type: ignore[call-arg]  # of Opened
+    assert decode_event(json.dumps(found).encode()) == replace(SAMPLES[0], client="")  # type: ignore[call-arg]  # an `Opened` event
 
 
 GOOD = json.loads(encode_event(published()))
@@ -163,7 +163,7 @@ def test_invalid_header_is_rejected(line: bytes, said: str) -> None:
         Header.parse(line)
 
 
-# -- the kinds of events
+# -- Event types
 
 
 def test_each_kind_of_event_has_a_name_in_a_trace() -> None:

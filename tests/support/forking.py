@@ -15,18 +15,21 @@ FORKS = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system"),
     pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
 ]
-"""The marks of a module with such tests."""
+"""The `pytestmark` for a module whose tests fork."""
 
 
 def in_a_child(say: Callable[[], object]) -> str:
-    """What a forked process says, or the error that it meets; it has 10 seconds for it."""
+    """Call `function` in a forked child, and return its result or exception as a string.
+
+    The child is killed after 10 seconds.
+    """
     reader, writer = os.pipe()
     child = os.fork()
     if not child:  # pragma: no cover -- in another process
         signal.alarm(10)
         try:
             told = str(say())
-        except BaseException as error:  # noqa: BLE001 -- it goes to the parent
+        except BaseException as error:  # noqa: BLE001 -- reported to the parent
             told = f"{type(error).__name__}: {error}"
         os.write(writer, told.encode())
         os._exit(0)

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 __all__ = ["Watch", "may_take_long"]
 
 TIMEOUT = 300
-"""Seconds for a test."""
+"""The time limit for one test, in seconds."""
 
-# Waits of a second are counted, not the time: a virtual machine may stand still for minutes.
+# Count one-second waits instead of elapsed time: a virtual machine may be paused for minutes.
 WATCHING = """
 import os, select, signal, sys
 watched, patience = map(int, sys.argv[1:])
@@ -45,10 +45,10 @@ if os.getppid() == watched:
 
 
 class Watch:
-    """A plugin of pytest that tells the watching process when a test begins and ends."""
+    """A pytest plugin that notifies the watchdog process when a test starts and ends."""
 
     current: Watch | None = None
-    """That of this process, if it has one."""
+    """This process's instance, if it has one."""
 
     def __init__(self, patience: int = TIMEOUT) -> None:
         self._process = subprocess.Popen(
@@ -72,14 +72,14 @@ class Watch:
         self._process.wait()
 
     def say(self, what: bytes) -> None:
-        """`+` begins to count, `-` ends it."""
+        """Send `+` to start the watchdog's timer, or `-` to stop it."""
         assert self._process.stdin is not None
         with suppress(OSError):
             self._process.stdin.write(what)
 
 
 def may_take_long() -> None:
-    """For a test that may take minutes, each of whose waits has an end: it is left alone."""
+    """Disable the watchdog for the current test, whose waits must all have their own timeouts."""
     faulthandler.cancel_dump_traceback_later()
     if Watch.current is not None:
         Watch.current.say(b"-")

@@ -49,16 +49,16 @@ VALUES: dict[str, FieldValue] = {
 }
 INTEGERS = "byte unsignedbyte short unsignedshort signedint unsignedint long"
 EQUAL = ("longstr binary", "array table")
-"""Those that are equal in each version. Any other but a number is equal to itself alone."""
+"""Groups that are equal in every version. Any other non-numeric value equals only itself."""
 
 
 def matching(wanted: str, version: str) -> set[str]:
-    """The headers that satisfy a binding with the value of this name."""
+    """Return the names of the header values that match a binding with the named value."""
     if wanted == "void":
         return set(VALUES)
     if version == "3.10":
         numbers = [f"{INTEGERS} float double timestamp"]
-    else:  # the time of a message is in milliseconds, that of a binding in seconds
+    else:  # a message's timestamp is compared in milliseconds, a binding's in seconds
         numbers = [INTEGERS, "float double", "thousand timestamp"]
         wanted = "long" if wanted == "timestamp" else wanted
     equal = (set(names.split()) for names in (*EQUAL, *numbers))

@@ -12,7 +12,7 @@ __all__ = ["Proxy", "answering"]
 
 
 class Proxy:
-    """Passes bytes on between clients and one port on loopback; `with` ends it."""
+    """A TCP proxy to one loopback port. As a context manager, it closes on exit."""
 
     def __init__(self, port: int) -> None:
         self.target = port
@@ -22,18 +22,18 @@ class Proxy:
         self._lock = threading.Lock()
         self.accepted = 0
         self.deaf = False
-        """Whether bytes are swallowed instead of passed on, both ways."""
+        """Whether to discard data in both directions instead of forwarding it."""
         self.cut_after: int | None = None
-        """Bytes from clients after which their connection is reset: within a frame, most often."""
+        """Reset the connection after this many bytes from clients, usually in mid-frame."""
         self.cut_back_after: int | None = None
-        """The same for bytes from the broker."""
+        """Reset the connection after this many bytes from the broker."""
         self.refusing = False
-        """Whether connections are closed as soon as they are made."""
+        """Whether to close new connections immediately."""
         self._accepting = threading.Thread(target=self._accept, daemon=True)
         self._accepting.start()
 
     def url(self, scheme: str = "amqp") -> str:
-        """Where a client reaches it."""
+        """Return the URL that clients connect to."""
         return f"{scheme}://127.0.0.1:{self.port}/"
 
     def _accept(self) -> None:
@@ -51,7 +51,8 @@ class Proxy:
             except OSError:
                 client.close()
                 continue
-            for each in (client, server):  # or a call after a publish waits 40 ms
+            # Nagle's algorithm delays a call after a publish by 40 ms.
+            for each in (client, server):
                 with suppress(OSError):  # reset already
                     each.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             with self._lock:
@@ -107,15 +108,15 @@ class Proxy:
             self._reset(pair)
 
     def cut_and_hear(self) -> None:
-        """Reset all connections while it is deaf, and pass on the bytes of new ones."""
-        with self._lock:  # which a new connection waits for
+        """Reset all connections, then stop discarding data so that new connections work."""
+        with self._lock:  # delays new connections until forwarding has resumed
             pairs, self._pairs = self._pairs, []
             for pair in pairs:
                 self._reset(pair)
             self.deaf = False
 
     def close(self) -> None:
-        """End it."""
+        """Stop listening and reset all connections."""
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
@@ -130,7 +131,7 @@ class Proxy:
 
 
 def answering(answer: bytes) -> tuple[socket.socket, int]:
-    """A listener whose first client gets these bytes."""
+    """Start a listener that replies to its first client with `answer`. Return it and its port."""
     listener = socket.create_server(("127.0.0.1", 0))
 
     def serve() -> None:

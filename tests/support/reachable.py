@@ -9,9 +9,9 @@ SHARED = (type, ModuleType, CodeType, FrameType, Logger)
 
 
 def references(root):
-    """How many references lead to each type, from `root` on; not through modules and classes."""
+    """Count the references reachable from `root` by type, without entering modules or classes."""
     found, seen, waiting = Counter(), {id(root)}, [root]
-    for each in waiting:  # which grows meanwhile
+    for each in waiting:  # the list grows during the loop
         is_function = isinstance(each, FunctionType)
         for other in (each.__closure__ or ()) if is_function else gc.get_referents(each):
             found[type(other).__name__] += 1
@@ -22,7 +22,7 @@ def references(root):
 
 
 def left_behind(root, cycle, times=40):
-    """The types of which `root` keeps more and more while `cycle(name)` is repeated."""
+    """Repeat `cycle(name)`, and return the growth of each type that `root` accumulates."""
     counts = []
     for start in (0, times):
         for number in range(start, start + times):

@@ -25,36 +25,34 @@ filterwarnings =
     ignore:BlockingConnection is deprecated:DeprecationWarning
 """
 WRITTEN = ("conftest", "test_")
-"""What the names of modules begin with that belong to one run."""
+"""Name prefixes of the modules that belong to a single nested run."""
 
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """The broker's time; a folder or a file may have another one."""
+    """Return the broker's clock. Some folders and modules override this fixture."""
     return ManualClock()
 
 
 @pytest.fixture
 def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    """A broker of its own."""
     with TestBroker(clock=clock) as made:
         yield made
 
 
 @pytest.fixture
 def vhost(broker: TestBroker) -> VHost:
-    """Its virtual host."""
     return broker.vhosts["/"]
 
 
 @pytest.fixture
 def channel(broker: TestBroker) -> Channel:
-    """Channel 1 of connection 1."""
+    """Return channel 1 of connection 1."""
     return broker.connect().channel()
 
 
 class Project:
-    """A folder with a configuration, and the runs of pytest in it."""
+    """A temporary directory with a pytest configuration, for nested pytest runs."""
 
     def __init__(self, pytester: pytest.Pytester, imported: dict[str, ModuleType]) -> None:
         self._pytester = pytester
@@ -62,18 +60,18 @@ class Project:
         self.configure()
 
     def configure(self, *lines: str) -> None:
-        """Write the configuration, with further lines."""
+        """Write `pytest.ini` with additional lines."""
         self._pytester.makefile(".ini", pytest="\n".join([CONFIG, *lines]))
 
     def run(self, tests: str, *arguments: str) -> pytest.RunResult:
-        """Run tests in this process: a new one would take most of its time to begin."""
+        """Run tests in this process, which avoids the start-up time of a subprocess."""
         self._pytester.makepyfile(dedent(tests))
         result = self._pytester.runpytest_inprocess(*arguments, plugins=[self])
         sys.modules.update(self._imported)
         return result
 
     def run_alone(self, tests: str, *arguments: str) -> pytest.RunResult:
-        """Run tests in a process of their own, for what changes the whole process."""
+        """Run tests in a subprocess. Use this for tests that change process-wide state."""
         self._pytester.makepyfile(dedent(tests))
         return self._pytester.runpytest_subprocess(*arguments)
 
@@ -82,16 +80,14 @@ class Project:
         self._pytester.makeconftest(code)
 
     def pytest_sessionfinish(self) -> None:
-        """A hook of pytest: what the run imported is still there."""
+        """Record the modules that the nested run imported, before pytester unloads them."""
         loaded = sys.modules.items()
         self._imported.update({n: each for n, each in loaded if not n.startswith(WRITTEN)})
 
 
 @pytest.fixture
 def imported() -> Iterator[dict[str, ModuleType]]:
-    """Modules that stay, though pytester takes out at its end what a run has imported: otherwise
-    there would be two of a class.
-    """
+    """Restore the modules that pytester unloads, so that their classes are not defined twice."""
     modules: dict[str, ModuleType] = {}
     yield modules
     sys.modules.update(modules)
@@ -101,6 +97,6 @@ def imported() -> Iterator[dict[str, ModuleType]]:
 def project(
     imported: dict[str, ModuleType], pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> Project:
-    """An empty project. All other plugins take longer to load than a run takes."""
+    """Return an empty project. Other plugins are disabled, because loading them is slow."""
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     return Project(pytester, imported)

@@ -31,7 +31,7 @@ def test_system_clock_can_be_used() -> None:
 
 
 class SetClock:
-    """A clock that goes by itself, as far as a broker can tell."""
+    """A settable clock that is not a `ManualClock`, so the broker treats it as real time."""
 
     def __init__(self) -> None:
         self.time = 1_767_225_600_000
@@ -44,7 +44,7 @@ def test_missed_heartbeats_close_a_connection_unless_the_clock_is_manual() -> No
     for clock, is_gone in ((SetClock(), True), (ManualClock(), False)):
         with TestBroker(clock=clock) as broker:
             connection = pika.BlockingConnection(pika.URLParameters(f"{broker.url}?heartbeat=1"))
-            for _ in range(4):  # as the thread that keeps time does
+            for _ in range(4):  # as the timer thread does
                 if isinstance(clock, ManualClock):
                     clock.advance("1s")
                 else:
@@ -186,7 +186,7 @@ def test_unresponsive_client_does_not_prevent_closing() -> None:
     broker.close()
     with pytest.raises(pika.exceptions.AMQPConnectionError):
         connection.process_data_events(time_limit=5)
-    broker.close()  # again does nothing
+    broker.close()  # closing twice does nothing
 
 
 def test_open_client_delays_closing_by_only_milliseconds() -> None:
@@ -196,11 +196,12 @@ def test_open_client_delays_closing_by_only_milliseconds() -> None:
         begun = time.perf_counter()
         broker.close()
         took = time.perf_counter() - begun
-        with pytest.raises(pika.exceptions.ConnectionClosedByBroker):  # it is told all the same
+        # The client is still notified.
+        with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
             connection.process_data_events(time_limit=5)
         return took
 
-    assert any(seconds_to_close() < 0.05 for _ in range(50))  # a busy machine takes its time
+    assert any(seconds_to_close() < 0.05 for _ in range(50))  # retries allow for a busy machine
 
 
 @pytest.mark.parametrize(("heartbeat", "leap"), [(1, "1h"), (60, "2d")])
@@ -215,7 +216,7 @@ def test_client_with_heartbeats_survives_a_clock_jump(heartbeat: int, leap: str)
         connection.close()
 
 
-# -- one virtual host of a broker under test
+# -- `TestVHost`
 
 
 def test_closing_a_virtual_host_removes_its_connections_and_history() -> None:
@@ -228,7 +229,7 @@ def test_closing_a_virtual_host_removes_its_connections_and_history() -> None:
         assert connection.closed
         assert "shop" not in broker.vhosts
         assert broker.recorder.publications("/") == []
-        vhost.close()  # again does nothing
+        vhost.close()  # closing twice does nothing
 
 
 def test_virtual_host_url_contains_the_quoted_name() -> None:
@@ -238,7 +239,7 @@ def test_virtual_host_url_contains_the_quoted_name() -> None:
         assert isinstance(vhost, TestVHost)
 
 
-# -- the names of the test kit, which are imported when they are wanted
+# -- Lazy imports of the test kit's names
 
 
 def test_every_public_name_can_be_imported() -> None:
@@ -254,7 +255,7 @@ def test_released_names_remain_as_aliases() -> None:
 
 def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="has no attribute 'Borker'"):
-        testing.Borker  # noqa: B018 -- the look itself is tested
+        testing.Borker  # noqa: B018 -- tests the attribute lookup
 
 
 def test_fork_keeps_strict_and_plugins() -> None:

@@ -21,7 +21,7 @@ ORDERS, DONE = Queue("orders"), Queue("done")
 
 @pytest.fixture(params=["own", "real"])
 def broker(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
-    """One of the tests' own, and one behind a URL."""
+    """Yield a `TestBroker` or a `RealBroker`."""
     if request.param == "own":
         with TestBroker() as made:
             yield made
@@ -46,7 +46,7 @@ def place(broker: TestBroker | RealBroker, order: object) -> None:
 
 
 def work(url: str) -> None:
-    """Runs for ever, as long as it has its connection."""
+    """Consume orders until the connection closes."""
     with Connection(url) as connection:
         producer = connection.Producer()
 

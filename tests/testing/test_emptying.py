@@ -13,7 +13,7 @@ BACK = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
 
 @pytest.fixture
 def application(broker: TestBroker) -> LocalConnection:
-    """It is started once, and consumes."""
+    """Return a long-lived connection that has declared its topology and consumes from `jobs`."""
     connection = broker.connect()
     channel = connection.channel()
     channel.declare_queue("jobs")

@@ -38,7 +38,7 @@ arguments = st.tuples(tables, st.none() | st.sampled_from(MODES)).map(
 
 
 class Way(NamedTuple):
-    """A binding to be made."""
+    """A binding to create."""
 
     source: str
     destination: str
@@ -48,7 +48,7 @@ class Way(NamedTuple):
 
 
 class Made(NamedTuple):
-    """An exchange to be made."""
+    """An exchange to declare."""
 
     type: str
     inner: str
@@ -101,7 +101,7 @@ def build(channel: Channel, made: list[Made], bound: list[Way]) -> None:
 
 
 def state(broker: TestBroker) -> object:
-    """Everything that asking might change."""
+    """Return all state that `explain` could change by mistake."""
     vhost = broker.vhosts["/"]
     vhost._check()
     inner = [
@@ -177,7 +177,7 @@ def test_explanation_predicts_the_routed_queues_and_changes_nothing(
 
 
 def assert_coherent(told: Explanation) -> None:
-    """The records say the same as the result."""
+    """Assert that an explanation's hops, queues and text agree."""
     matched = {
         binding.destination
         for hop in told.hops

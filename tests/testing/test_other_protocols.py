@@ -50,7 +50,7 @@ def broker() -> Iterator[TestBroker]:
 
 @pytest.fixture
 def amqp(broker: TestBroker) -> Client:
-    """Publishes to `jobs`, and consumes from there one message at a time."""
+    """Return a client that publishes to `jobs` and consumes from it one message at a time."""
     made = Client(broker).login()
     made.sender("/queues/jobs")
     made.receiver("/queues/jobs", credit=1)
@@ -60,7 +60,7 @@ def amqp(broker: TestBroker) -> Client:
 
 @pytest.fixture
 def display(broker: TestBroker) -> Device:
-    """Subscribed to a topic, for an hour longer than it is there."""
+    """Return an MQTT subscriber whose session expires an hour after it disconnects."""
     made = Device(broker, MQTT5)
     made.connect("display", clean=False, session_expiry=3600)
     made.subscribe("sensors/+/temp")
@@ -74,7 +74,7 @@ def sensor(broker: TestBroker) -> Device:
     return made
 
 
-# -- settle
+# -- `settle`
 
 
 def test_settle_waits_for_an_amqp_1_0_client(broker: TestBroker, amqp: Client) -> None:
@@ -94,7 +94,7 @@ def test_settle_waits_for_an_mqtt_client(
     broker.settle(drive=display.bodies)
 
 
-# -- the clock
+# -- Clock
 
 
 def test_clock_expires_an_amqp_1_0_message(broker: TestBroker, amqp: Client) -> None:
@@ -116,7 +116,7 @@ def test_clock_expires_an_mqtt_session(broker: TestBroker, sensor: Device, displ
     assert SESSION not in broker.vhosts["/"].queues
 
 
-# -- faults
+# -- Faults
 
 
 def test_publish_can_be_nacked_in_each_protocol(
@@ -170,7 +170,7 @@ def test_connection_can_be_closed_in_each_protocol(
     assert [error.code for error in broker.errors()] == [320, 320]
 
 
-# -- explain, journey and lint
+# -- `explain`, `journey` and `lint`
 
 
 def test_journey_names_the_clients(
@@ -202,7 +202,7 @@ def test_lint_reports_leaks_of_each_protocol(
     assert [code for code, _ in found].count("leaked-connection") == 3
 
 
-# -- over sockets
+# -- Over TCP
 
 
 def port_of(url: str) -> int:
@@ -210,7 +210,7 @@ def port_of(url: str) -> int:
 
 
 def to_amqp_1(broker: TestBroker) -> tuple[int, bytes]:
-    """The port, and all that a client says up to its first message."""
+    """Return the AMQP port, and the bytes that log in and publish one AMQP 1.0 message."""
     records = (
         Open("socket", idle_time_out=10_000),
         Begin(None, 0, 1000, 1000),
@@ -224,7 +224,7 @@ def to_amqp_1(broker: TestBroker) -> tuple[int, bytes]:
 
 
 def to_mqtt(broker: TestBroker) -> tuple[int, bytes]:
-    """The same: its keep alive is ten seconds."""
+    """Return the MQTT port, and the bytes that connect with a 10 s keep-alive and publish once."""
     server = broker.listen(mqtt=0)
     assert server.mqtt_url is not None
     login = mqtt.text("MQTT") + b"\4\2\0\x0a" + mqtt.text("socket")

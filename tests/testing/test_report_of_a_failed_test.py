@@ -100,4 +100,4 @@ def test_virtual_host_shows_only_its_own_activity(broker: TestBroker, channel: C
 def test_summary_of_a_deleted_virtual_host_is_empty(broker: TestBroker) -> None:
     with broker.fresh_vhost() as vhost:
         broker.reset()
-        assert vhost._summary() == ""  # an error in its hook would end the run of pytest
+        assert vhost._summary() == ""  # an error in the report hook would abort pytest

@@ -11,7 +11,7 @@ from minibroker.testing import AsyncBrokerTestCase, BrokerTestCase, TestBroker
 
 
 class Sample(BrokerTestCase):
-    """Run below, not collected."""
+    """A test case that the tests below run. Pytest does not collect it."""
 
     __test__ = False
     broker_settings: ClassVar = {"profile": "rabbitmq-3.10"}
@@ -33,7 +33,7 @@ class Sample(BrokerTestCase):
 
 
 class AsyncSample(AsyncBrokerTestCase):
-    """Run below, not collected."""
+    """An asyncio test case that the tests below run. Pytest does not collect it."""
 
     __test__ = False
 

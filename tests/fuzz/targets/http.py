@@ -151,9 +151,7 @@ async def converse(data):
     port = HttpConnections(server._new_protocol, 10)
     connection = HttpConnection(port)
     connection.connection_made(socket := Socket(connection))
-    for piece in data.split(
-        b"\r\n\r\n\0"
-    ):  # a client that waits for the response before it goes on
+    for piece in data.split(b"\r\n\r\n\0"):  # simulates a client that waits for each response
         rest = memoryview(piece + b"\r\n\r\n" * (not data.endswith(piece)))
         while rest and socket.reading and not socket.closed:
             buffer = connection.get_buffer(-1)

@@ -22,7 +22,7 @@ TIMEOUT = 20_000
 # Playwright keeps an event loop running, which would break the asyncio tests of other modules.
 @pytest.fixture(scope="module")
 def chromium(other_programs: None) -> Iterator[Any]:
-    """One browser for all tests of a module."""
+    """Launch one browser for all tests of a module."""
     program = shutil.which("chromium")
     if program is None:
         missing("chromium")

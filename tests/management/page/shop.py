@@ -120,7 +120,7 @@ class Shop:
         self._unindexed.append(method.delivery_tag)
 
     def _charge(self, channel, method, properties, body):
-        """Reject some charges once, and park those that fail on every attempt."""
+        """Reject some charges once, and park the charges that fail on every attempt."""
         order = json.loads(body)["order"]
         attempt = 1 + properties.headers.get("x-death", [{"count": 0}])[0]["count"]
         if order % 29 == 0 and attempt == MAX_ATTEMPTS:

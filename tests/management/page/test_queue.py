@@ -26,14 +26,14 @@ BIG = 1541815603606036481
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    """A broker without a history, so that a queue's view always lists its waiting messages."""
+    """Yield a broker without a history, so that a queue's view always lists its ready messages."""
     with Broker() as broker:
         yield broker
 
 
 @pytest.fixture
 def queue(opened: Callable[..., Any], url: str, channel: Any) -> Any:
-    """The web UI, showing the empty queue `jobs`."""
+    """Open the web UI at the empty queue `jobs`."""
     channel.declare_queue("jobs")
     return opened(f"{url}/#/queues/%2F/jobs")
 

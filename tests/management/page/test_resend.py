@@ -1,4 +1,4 @@
-"""Editing and resending a message in the web UI changes only what the user edits."""
+"""Editing and resending a message in the web UI changes only the edited fields."""
 
 from __future__ import annotations
 

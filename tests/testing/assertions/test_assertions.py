@@ -28,7 +28,7 @@ DEAD = (
 
 @pytest.fixture
 def orders(channel: Channel) -> Channel:
-    """Two orders in a queue whose dead letters come to `dead`."""
+    """Publish two orders to a queue that dead-letters to `dead`."""
     arguments: Table = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("dead")
     channel.declare_queue("orders", arguments=arguments)
@@ -41,13 +41,13 @@ def orders(channel: Channel) -> Channel:
 
 
 def accept(value: object) -> bool:
-    """A function that says yes to the second order."""
+    """Match only the second order."""
     return value == {"n": 2}
 
 
 @pytest.mark.usefixtures("orders")
 class TestPublished:
-    """Questions of what was published."""
+    """Queries and assertions about published messages."""
 
     @pytest.mark.parametrize(
         "body",
@@ -179,7 +179,7 @@ def test_mandatory_flag_can_be_matched_like_a_property(
 
 @pytest.mark.usefixtures("orders")
 class TestQueues:
-    """Questions of what is in the queues."""
+    """Queries and assertions about queue contents."""
 
     def test_assert_queue_passes_for_matching_state(self, broker: TestBroker) -> None:
         broker.assert_queue("orders")
@@ -284,11 +284,11 @@ def test_dropped_message_is_listed_but_does_not_count_as_dead_lettered(
 
 
 class TestIncompleteHistory:
-    """Of three orders only the last two are known."""
+    """The history holds only the last two of three orders."""
 
     @pytest.fixture(autouse=True)
     def forgotten(self, broker: TestBroker, channel: Channel) -> None:
-        """The first one is forgotten."""
+        """Publish three orders, which evicts the first from the history."""
         broker.recorder.limit = 2
         channel.declare_queue("orders", arguments={"x-max-length": 1})
         for number in range(3):

@@ -88,11 +88,11 @@ def test_celery_eta_task_suggests_follow_clock(broker, channel):
         assert "follow_clock" not in broker._summary()
 
 
-# -- the texts of failed assertions
+# -- Failure messages
 
 
 def refuse(value: object) -> bool:
-    """A function that says no."""
+    """Match no value."""
     return value is refuse
 
 

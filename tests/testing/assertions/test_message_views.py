@@ -20,14 +20,14 @@ JSON = Properties(content_type="application/json", message_id="m1", headers={"te
 
 @pytest.fixture
 def broker() -> Iterator[TestBroker]:
-    """A broker of its own, at a time of its own."""
+    """Yield a broker whose clock starts at a fixed time."""
     with TestBroker(clock=ManualClock(1_000_000)) as made:
         yield made
 
 
 @pytest.fixture
 def channel(broker: TestBroker) -> Channel:
-    """Channel 1 of connection 1, with queues for orders and their dead letters."""
+    """Return channel 1 of connection 1, with queues for orders and their dead letters."""
     channel = broker.connect().channel()
     channel.declare_queue("dead")
     channel.declare_queue(
@@ -52,7 +52,7 @@ class TestPublishedMessage:
         seen = published(broker)
         assert (seen.exchange, seen.routing_key) == ("", "orders")
         assert (seen.raw, seen.body) == (b'{"n": 1}', {"n": 1})
-        assert seen.body is seen.body, "it is decoded once"
+        assert seen.body is seen.body, "the body must be decoded only once"
         assert (seen.properties, seen.headers, seen.message_id) == (JSON, {"tenant": "a"}, "m1")
         assert (seen.time, seen.by) == (1_000_000, "channel 1 of connection 1")
         assert (seen.queues, seen.unroutable, seen.mandatory) == (("orders",), False, False)

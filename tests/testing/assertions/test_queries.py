@@ -13,7 +13,7 @@ from minibroker.testing import TestBroker
 
 
 def expired(broker: TestBroker) -> object:
-    """Move the clock, and see what it led to."""
+    """Advance the clock, and assert that a message has expired."""
     broker.clock.advance("1s")
     return broker.assert_dead_lettered(reason="expired")
 
@@ -41,7 +41,7 @@ def test_query_sees_data_that_a_client_has_just_sent(
         channel.queue_declare("q", arguments=dead)
         broker.server.call_soon(
             lambda _: threading.Event().wait(0.05)
-        )  # it is busy, and reads later
+        )  # keeps the server busy, so that it reads the publish late
         channel.basic_publish("", "q", b"1", pika.BasicProperties(message_id="7"))
         assert ask(broker) is not False
 

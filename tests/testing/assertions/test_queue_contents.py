@@ -90,4 +90,4 @@ def test_original_message_is_recovered_from_a_delivery(
     assert delivery.message.headers == {"x-stream-offset": 0}
     assert original_of(delivery).headers == {}
     channel.publish("", "s", b"2")
-    assert original_of(delivery) is delivery.message, "the stream has let go of it"
+    assert original_of(delivery) is delivery.message, "the stream has discarded it"

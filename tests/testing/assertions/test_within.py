@@ -14,7 +14,7 @@ DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
 def poll(url: str, stop: threading.Event) -> None:
-    """A worker that looks now and then, and says that it is done before it is."""
+    """Poll for orders with auto-ack, so that each one is acked before it is processed."""
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
         while not stop.wait(0.01):

@@ -20,7 +20,7 @@ celery: Any = pytest.importorskip("celery")
 
 
 class Application:
-    """A Celery application with one task, and what that has done, by the broker's clock."""
+    """A Celery application with one task, which records its runs with the broker's time."""
 
     def __init__(self, broker: TestBroker, clock: ManualClock, url: str) -> None:
         self.broker = broker
@@ -37,7 +37,7 @@ class Application:
 
     @contextmanager
     def worker(self, **options: Any) -> Iterator[Any]:
-        """A worker in a thread of this process."""
+        """Run a worker in a thread of this process."""
         testing: Any = import_module("celery.contrib.testing.worker")
         options = {"perform_ping_check": False, "loglevel": "ERROR", **options}
         with testing.start_worker(self.app, **options) as started:
@@ -50,18 +50,18 @@ class Application:
 
 @pytest.fixture(scope="module", autouse=True)
 def _no_sockets_for_others(leaves_sockets: None) -> None:
-    """Celery leaves them to the collector."""
+    """Collect the sockets that Celery leaves open."""
 
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """What the test moves: midnight, the first of January 2030, in UTC."""
+    """Return a manual clock set to 2030-01-01 00:00 UTC."""
     return ManualClock(1_893_456_000_000)
 
 
 @pytest.fixture
 def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    """A broker of that time."""
+    """Yield a test broker, and make Kombu's in-process transport use it."""
     with TestBroker(clock=clock) as made, use(made):
         yield made
 
@@ -70,13 +70,13 @@ def broker(clock: ManualClock) -> Iterator[TestBroker]:
 def application(
     broker: TestBroker, clock: ManualClock, request: pytest.FixtureRequest
 ) -> Iterator[Application]:
-    """An application on that broker."""
+    """Yield an application that connects to the broker in-process or over TCP."""
     state: Any = import_module("celery._state")
     pools: Any = import_module("kombu.pools")
     url = "minibroker+memory://" if request.param == "in process" else broker.url
     made = Application(broker, clock, url)
     yield made
     made.app.close()
-    pools.reset()  # the next application with the same URL would get closed ones
+    pools.reset()  # or the next application with this URL would get closed connections
     state._deregister_app(made.app)
     state._set_current_app(None)

@@ -15,7 +15,7 @@ from minibroker.testing.celery import follow_clock
 if TYPE_CHECKING:
     from .conftest import Application
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # Celery's own warnings are not errors
 
 
 @pytest.mark.parametrize("pool", ["solo", "threads"])
@@ -40,7 +40,7 @@ def test_countdown_ends_when_the_clock_is_advanced(
 def test_a_worker_without_an_event_loop_follows_the_clock_too(
     application: Application, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Such a worker sends its acks, and sees that it is to end, after a wait of two seconds.
+    # By default, this worker waits two seconds before it sends acks or checks for shutdown.
     monkeypatch.setattr(
         "minibroker.kombu.Transport.drain_events", lambda _, own, **__: own.drain_events(0.01)
     )

@@ -16,7 +16,7 @@ from minibroker.testing.waiting.settling import NotSettled
 if TYPE_CHECKING:
     from .conftest import Application
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # Celery's own warnings are not errors
 
 
 def test_settle_waits_for_tasks_that_were_acked_early(
@@ -45,7 +45,7 @@ def test_clock_timeout_names_the_stuck_task(
     application: Application, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     started, gate = threading.Event(), threading.Event()
-    # However long it takes until the task runs: its time begins then.
+    # Freeze the deadline's clock until the task has started, however long that takes.
     monkeypatch.setattr(
         deadline, "monotonic", lambda: time.monotonic() if started.is_set() else 0.0
     )
@@ -78,7 +78,7 @@ def test_clock_waits_for_a_task_sent_just_before_another_ends(
     channel.consume("q")
     to_send = [Properties(headers={"task": "next"})]
 
-    def running(_: object) -> list[str]:  # the last one ends while the clock looks
+    def running(_: object) -> list[str]:  # the last task ends during this check
         while to_send:
             channel.publish("", "q", b"", to_send.pop())
         return []

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 def broker() -> Iterator[TestBroker]:
     with TestBroker() as made:
         yield made
-        made.faults.take_unused()  # many tests only look at a fault
+        made.faults.take_unused()  # many tests inspect a fault without triggering it
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ __all__ = ["Caller"]
 
 
 class Caller:
-    """One connection to an endpoint. `with` closes it."""
+    """One HTTP connection to the control API. As a context manager, it closes on exit."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -28,35 +28,35 @@ class Caller:
         body: bytes | None = None,
         headers: Mapping[str, str] | None = None,
     ) -> tuple[int, Any]:
-        """Status and JSON of an answer; nothing is added to what is sent."""
+        """Send a request exactly as given, and return the status and the decoded JSON."""
         self.connection.request(method, path, body, dict(headers or {}))
         answer = self.connection.getresponse()
         assert answer.getheader("Content-Type") == "application/json"
         return answer.status, json.loads(answer.read())
 
     def call(self, method: str, path: str, **fields: object) -> tuple[int, Any]:
-        """The same with fields, in the query or in the body."""
+        """Send fields in a POST body or a query string, and return the status and the JSON."""
         if method == "POST":
             body = json.dumps(fields).encode()
             return self.raw(method, path, body, {"Content-Type": "application/json"})
         return self.raw(method, f"{path}?{urlencode(fields)}" if fields else path)
 
     def get(self, path: str, **fields: object) -> Any:
-        """What a GET answers."""
+        """Send a GET request, assert status 200, and return the decoded JSON."""
         return self.done("GET", path, **fields)
 
     def post(self, path: str, **fields: object) -> Any:
-        """What a POST answers."""
+        """Send a POST request, assert status 200, and return the decoded JSON."""
         return self.done("POST", path, **fields)
 
     def done(self, method: str, path: str, **fields: object) -> Any:
-        """What is answered, if it is no error."""
+        """Send a request, assert status 200, and return the decoded JSON."""
         status, answer = self.call(method, path, **fields)
         assert status == 200, (status, answer)
         return answer
 
     def refused(self, method: str, path: str, status: int, **fields: object) -> str:
-        """What is said where it is refused, with this status."""
+        """Send a request, assert that it fails with `status`, and return the error message."""
         got, answer = self.call(method, path, **fields)
         assert got == status, (got, answer)
         said = answer["error"]

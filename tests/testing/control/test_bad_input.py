@@ -1,4 +1,4 @@
-"""Bad input is a client error on every route, and silent clients cannot keep others out."""
+"""Bad input is a client error on every route, and idle clients cannot block other clients."""
 
 from __future__ import annotations
 

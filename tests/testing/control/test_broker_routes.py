@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(broker: TestBroker) -> Iterator[Any]:
-    """A channel of a real client."""
+    """Yield a pika channel."""
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     yield connection.channel()
     if connection.is_open:
@@ -53,7 +53,7 @@ def test_queue_list_includes_a_clients_latest_changes(ask: Caller, channel: Any)
     assert [each["body"] for each in messages["unacked"]] == ["one"]
     assert (messages["ready_count"], messages["unacked_count"]) == (2, 1)
     assert len(ask.get("/queues/orders/messages", limit=1)["messages"]) == 1
-    assert ask.get("/queues/orders")["ready"] == 2  # nothing was taken
+    assert ask.get("/queues/orders")["ready"] == 2  # no message was consumed
 
 
 def test_a_queue_is_purged(ask: Caller, channel: Any) -> None:
@@ -135,7 +135,7 @@ def test_consumer_receives_a_message_published_over_http(ask: Caller, channel: A
     channel.queue_declare("q")
     channel.basic_consume("q", lambda *args: got.append(args[3]), auto_ack=True)
     ask.post("/publish", routing_key="q", body="x")
-    channel.connection.process_data_events(0)  # it was written before that was answered
+    channel.connection.process_data_events(0)  # the delivery precedes the HTTP response
     assert got == [b"x"]
 
 

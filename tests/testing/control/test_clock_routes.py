@@ -43,7 +43,7 @@ def test_half_an_hour_passes_and_a_message_expires_and_is_dead_lettered(
                 "x-dead-letter-routing-key": "dead",
             },
         )
-        # No confirm: it need not have been read when time is asked to pass.
+        # Without a confirm, the broker may not have read the publish when the clock advances.
         channel.basic_publish("", "q", b"late")
         assert ask.post("/clock/advance", by="29m")["now"] == START + 29 * 60_000
         assert channel.basic_get("dead", auto_ack=True)[0] is None

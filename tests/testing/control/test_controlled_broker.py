@@ -98,7 +98,7 @@ def test_settle_without_a_virtual_host_waits_for_all_of_them(target: Target, ask
         assert "holds 1 unacked from queue 'q': b'held'" in said["error"]
 
 
-# -- a server that somebody else runs
+# -- Borrowed servers
 
 
 def test_borrowed_server_runs_calls_in_its_loop_and_is_not_closed() -> None:
@@ -114,7 +114,7 @@ def test_borrowed_server_runs_calls_in_its_loop_and_is_not_closed() -> None:
             )
             assert found == (server, threading.get_ident())
             await asyncio.to_thread(broker.settle, 1.0)
-            broker.close()  # which closes what it hosts
+            broker.close()  # also closes its servers
             _, writer = await asyncio.open_connection("127.0.0.1", int(server.url[17:]))
             writer.close()
             await server.close()

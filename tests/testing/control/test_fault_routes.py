@@ -23,7 +23,7 @@ PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 @pytest.fixture
 def channel(broker: TestBroker) -> Iterator[Any]:
-    """A channel of a real client that wants confirms, and a durable queue `q`."""
+    """Yield a pika channel in confirm mode, with a durable queue `q`."""
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     made = connection.channel()
     made.confirm_delivery()
@@ -148,7 +148,7 @@ def test_all_faults_can_be_removed(ask: Caller, broker: TestBroker, channel: Any
     ask.post("/faults/now", do="half_open")
     assert ask.done("DELETE", "/faults") == {"killed": False, "waiting": [], "happened": []}
     assert broker.faults.clients.split is None
-    ask.post("/reset")  # which cuts what is half open
+    ask.post("/reset")  # aborts half-open connections
     with pytest.raises(pika.exceptions.StreamLostError):
         channel.connection.process_data_events(20)
 

@@ -23,11 +23,11 @@ HEARTBEAT = bytes([8, 0, 0, 0, 0, 0, 0, 0xCE])
 HEADER_AND_BODY = struct.pack(">BHIHHQHB", 2, 1, 14, 60, 0, 1, 0, 0xCE) + struct.pack(
     ">BHIsB", 3, 1, 1, b"x", 0xCE
 )
-"""The content of a message of one byte, on channel 1."""
+"""The content frames of a one-byte message on channel 1."""
 
 
 class Wanting(Client):
-    """A client that asks for heartbeats, as many do whatever is proposed."""
+    """A client that requests heartbeats regardless of the broker's proposal, as many do."""
 
     def send(self, channel: int, method: MethodRecord) -> None:
         if isinstance(method, spec.ConnectionTuneOk):
@@ -50,7 +50,7 @@ def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> No
 
 
 def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) -> None:
-    """One is what aiormq takes for the answer to `connection.open`, and gives up."""
+    """The aiormq client mistakes a heartbeat for the reply to `connection.open`, and fails."""
     port = urlsplit(target.server.url).port
     assert port is not None
     looked = []
@@ -58,9 +58,9 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
     class Opening(Wanting):
         def send(self, channel: int, method: MethodRecord) -> None:
             if isinstance(method, spec.ConnectionOpen):
-                target.barrier()  # the broker knows by now what it wants
+                target.barrier()  # the broker has now read the heartbeat interval
                 target.server.call_in_loop(lambda server: send_heartbeats(server, 3600))
-                target.barrier()  # and has written all that it has to
+                target.barrier()  # the broker has now flushed its output
                 self.socket.setblocking(False)
                 with pytest.raises(BlockingIOError):
                     self.socket.recv(1)

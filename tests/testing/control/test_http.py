@@ -145,7 +145,7 @@ def test_invalid_http_closes_the_connection(endpoint: Endpoint, sent: bytes, sta
         made.sendall(sent.replace(b"{host}", parts.netloc.encode()))
         answer = b"".join(iter(lambda: made.recv(65536), b""))
     head, _, body = answer.partition(b"\r\n\r\n")
-    if status:  # HTTP/0.9, which a line without a version that is known is, has no head
+    if status:  # an unknown version is treated as HTTP/0.9, whose responses have no headers
         assert head.startswith(b"HTTP/1.1 %d " % status)
         assert b"Connection: close" in head
     assert b'{"error": ' in (body or head)

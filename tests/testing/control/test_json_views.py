@@ -60,7 +60,7 @@ def test_time_is_shown_in_milliseconds_up_to_the_year_9999() -> None:
 
 @pytest.fixture
 def connection() -> Iterator[LocalConnection]:
-    """A message on its way: published by the exchange `e`, held by a consumer of the queue `q`."""
+    """Yield a connection with an unacked message, routed from exchange `e` to queue `q`."""
     with TestBroker() as broker, broker.connect() as made:
         channel = made.channel()
         channel.declare_exchange("e", "topic", durable=True)

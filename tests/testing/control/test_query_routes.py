@@ -31,7 +31,7 @@ def connection(broker: TestBroker) -> Iterator[LocalConnection]:
 
 
 def publish(connection: LocalConnection, body: bytes, **properties: object) -> None:
-    made = Properties(**properties)  # type: ignore[arg-type]  # as each test has them
+    made = Properties(**properties)  # type: ignore[arg-type]  # varies by test
     connection.channels[0].publish("", "orders", body, made)
 
 

@@ -59,7 +59,7 @@ def test_unknown_path_method_or_field_is_named(
     assert said in str(caught.value)
 
 
-# -- all routes together
+# -- The route table
 
 
 def test_index_lists_all_routes(ask: Caller) -> None:

@@ -16,7 +16,7 @@ PREFIX = "test0001-"
 
 @pytest.fixture
 def serve() -> Iterator[Callable[[str], Address]]:
-    """`serve(profile)`: where a new broker listens."""
+    """Yield a function that starts a broker with a given profile and returns its address."""
     with ExitStack() as stack:
 
         def start(profile: str) -> Address:
@@ -28,13 +28,12 @@ def serve() -> Iterator[Callable[[str], Address]]:
 
 @pytest.fixture
 def address(serve: Callable[[str], Address]) -> Address:
-    """A broker like RabbitMQ 3.10."""
+    """Return the address of a broker with the RabbitMQ 3.10 profile."""
     return serve("rabbitmq-3.10")
 
 
 @pytest.fixture
 def observer(address: Address) -> Iterator[Observer]:
-    """A look at that broker."""
     observer = Observer(address, "test")
     yield observer
     observer.close()
@@ -42,7 +41,7 @@ def observer(address: Address) -> Iterator[Observer]:
 
 @pytest.fixture
 def link(address: Address) -> Iterator[RawConnection]:
-    """A connection to it."""
+    """Yield a raw connection to the broker at `address`."""
     link = RawConnection(address)
     yield link
     link.close()

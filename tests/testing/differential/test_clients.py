@@ -27,7 +27,7 @@ def client(address: Address) -> Iterator[Client]:
 
 
 def do(client: Client, method: str, channel: int = 1, **fields: Any) -> list[Json]:
-    """The events that an operation leads to, on its channel and on channel 0."""
+    """Perform an operation, and return the resulting events on its channel and on channel 0."""
     content = {name: fields.pop(name) for name in ("body", "raw", "times") if name in fields}
     assert client.perform(Operation(0, channel, method, fields, **content))
     for _ in range(3):
@@ -122,7 +122,7 @@ def test_missing_reply_is_recorded(client: Client) -> None:
     assert client.connection is None
 
 
-# -- what a client knows of a channel
+# -- Client-side channel state
 
 
 def deliver(view: ChannelView, consumer: str, *tags: int) -> None:
@@ -150,7 +150,7 @@ def test_deliveries_are_counted_queue_by_queue(view: ChannelView) -> None:
     assert [view.resolve(tag, False) for tag in (1, 2, 3, 99)] == [2, 1, 3, 99]
     assert view.resolve(["oldest", 0], False) == 2
     assert view.resolve(["newest", 0], False) == 3
-    assert view.resolve(["oldest", 0], True) == 3, "up to where the order is any"
+    assert view.resolve(["oldest", 0], True) == 3, "must cover all unordered deliveries"
 
 
 def test_tag_without_a_matching_delivery_resolves_to_none(view: ChannelView) -> None:

@@ -35,12 +35,12 @@ PROGRAM = Program(
         Operation(0, 1, "queue.purge", {"queue": "~q"}),
     ]
 )
-"""An unknown type of exchange closes the connection in 3.10, the channel in 4.2."""
+"""An unknown exchange type closes the connection in 3.10, but only the channel in 4.2."""
 
 
 @pytest.fixture
 def compare_profiles(serve: Callable[[str], Address]) -> Iterator[Callable[..., Comparison]]:
-    """`compare_profiles(measure, target)`, by profile."""
+    """Yield a function that starts two brokers with given profiles and returns their comparison."""
     with ExitStack() as stack:
 
         def start(measure: str = "rabbitmq-3.10", target: str = "rabbitmq-3.10") -> Comparison:
@@ -78,12 +78,12 @@ def test_no_socket_is_leaked_when_the_second_broker_is_unreachable(address: Addr
 
 
 Answer = Callable[[int], Json]
-"""What a broker that only the test knows answers the n-th time."""
+"""A function that returns a stubbed broker's result for the n-th run."""
 
 
 @pytest.fixture
 def answers(serve: Callable[[str], Address]) -> Iterator[Comparison]:
-    """A comparison that asks nobody, once the test has set what is answered."""
+    """Yield a comparison whose broker results the test replaces with stubs."""
     with closing(Comparison(serve("rabbitmq-3.10"), serve("rabbitmq-3.10"))) as made:
         yield made
 
@@ -157,7 +157,7 @@ def test_thorough_limits_are_used_only_after_a_difference(
     assert [each.pause for each in seen] == [0.0, 0.0]
 
 
-# -- where two records differ
+# -- Locating the difference between two records
 
 
 DESCRIBED = Program([Operation(0, 1, "tx.select"), Operation(0, 1, "tx.commit")], seed=3)

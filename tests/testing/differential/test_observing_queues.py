@@ -37,7 +37,7 @@ def test_exclusive_queue_is_counted_through_its_own_connection(
     expected = {"every": (1, 0), "mine": (1, 0), "none": None}
     assert observer.counts(wanted, clients) == expected
     assert observer.counts(wanted, clients) == expected
-    assert observer.counts(["mine"], clients[:2]) == {}, "nobody may look"
+    assert observer.counts(["mine"], clients[:2]) == {}, "only the owner can inspect the queue"
     for client in clients:
         client.perform(Operation(0, 0, "connection.drop"))
 
@@ -100,7 +100,7 @@ def test_unreachable_broker_raises_cannot_connect() -> None:
             observer.exists("amq.topic")
 
 
-# -- counts
+# -- Counts
 
 
 def test_counts_continue_after_a_missing_queue(address: Address, observer: Observer) -> None:

@@ -85,7 +85,7 @@ def test_messages_can_be_published_one_by_one() -> None:
     assert Program(PROGRAM.operations[:3]).split_publishes() == Program(PROGRAM.operations[:3])
 
 
-# -- symbols
+# -- Symbols
 
 
 def test_names_become_symbols_at_any_depth() -> None:

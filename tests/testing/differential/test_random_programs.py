@@ -69,7 +69,7 @@ def test_busy_channel_is_mostly_a_receiving_one(builder: ProgramBuilder) -> None
     assert [builder.busy_channel() for _ in range(MANY)].count((2, 9)) > 0.9 * MANY
 
 
-# -- queues and exchanges
+# -- Queues and exchanges
 
 
 @pytest.mark.parametrize("flavour", ["classic", "quorum", "brief"])
@@ -100,7 +100,7 @@ def test_server_named_queue_is_exclusive_so_that_it_is_cleaned_up() -> None:
 
 def test_all_topology_operations_are_generated(builder: ProgramBuilder) -> None:
     builder._unbind()
-    assert builder.operations == [], "there is nothing to take back"
+    assert builder.operations == [], "there is no binding to remove"
     for _ in range(MANY):
         for operation in TOPOLOGY:
             operation(builder)
@@ -135,12 +135,12 @@ def test_unbind_mostly_matches_an_earlier_bind(builder: ProgramBuilder) -> None:
     assert unbound.count({"queue": "~q1", "exchange": "amq.topic"}) > 0.7 * MANY
 
 
-# -- messages and channels
+# -- Messages and channels
 
 
 def test_all_message_operations_are_generated(builder: ProgramBuilder) -> None:
     builder._cancel()
-    assert builder.operations == [], "there is nobody to cancel"
+    assert builder.operations == [], "there is no consumer to cancel"
     for _ in range(MANY):
         for operation in TRAFFIC:
             operation(builder)
@@ -175,7 +175,7 @@ def test_consumer_tags_are_hardly_ever_used_twice(builder: ProgramBuilder) -> No
     assert 0.9 * len(tags) < len(set(tags)) < len(tags)
 
 
-# -- whole programs
+# -- Complete programs
 
 
 WITHOUT_METHOD = {"connection.drop", "pause"}
@@ -242,7 +242,7 @@ def test_millisecond_ttls_are_followed_by_a_pause(programs) -> None:
         assert {each.method for each in program.operations[1::2]} == {"pause"}
 
 
-# -- their values
+# -- Generated values
 
 
 def sent(table: Json) -> None:

@@ -87,7 +87,7 @@ def test_silent_server_raises_cannot_connect(monkeypatch: pytest.MonkeyPatch) ->
         RawConnection(Address("127.0.0.1", silent.getsockname()[1], "guest", "guest", "/"))
 
 
-# -- addresses
+# -- Addresses
 
 
 def test_an_address_has_five_parts() -> None:
@@ -106,7 +106,7 @@ def test_other_addresses_are_refused(url: str) -> None:
         Address.parse(url)
 
 
-# -- what came, as JSON
+# -- Received commands as JSON
 
 
 def test_methods_have_names() -> None:

@@ -108,7 +108,7 @@ def test_competing_channels_are_closed_one_at_a_time(run: Any) -> None:
         op("connection.close", 1, 0),
     )
     assert "1.1 from ~q" in records[2]
-    # It comes back from the first one to the second one, and there it is not acked.
+    # The message is requeued from the first consumer to the second, which uses auto-ack.
     assert records[4]["queues"] == {"~q": [0, 0]}
     assert records[4]["1.1"] == [{"method": "channel.close-ok"}]
 

@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(channel: Channel) -> Channel:
-    """A channel with a queue `q`."""
+    """Return a channel with a queue `q`."""
     channel.declare_queue("q")
     return channel
 
 
 @pytest.fixture
 def sentence(channel: Channel, vhost: VHost) -> Callable[..., str]:
-    """`sentence(type, binding key, routing key, arguments, headers)`: of the one binding."""
+    """Return a function that creates one binding and returns its explanation for a message."""
 
     def ask(
         type: str,
@@ -147,7 +147,7 @@ def test_hash_binding_names_the_owner_of_the_bucket(channel: Channel, vhost: VHo
     exchange = vhost.exchanges["x"]
     assert isinstance(exchange, ConsistentHashExchange)
     told = explain(vhost, "x", "k")
-    assert not exchange._limits, "the exchange was asked, and remembers"
+    assert not exchange._limits, "explain must not fill the exchange's cache"
     (winner,) = told.queues
     loser = {"q": "r", "r": "q"}[winner]
     buckets = {"q": 2, "r": 3}

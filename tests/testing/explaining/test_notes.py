@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(channel: Channel) -> Channel:
-    """A channel with a queue `jobs` and an exchange `events`."""
+    """Return a channel with a queue `jobs` and an exchange `events`."""
     channel.declare_queue("jobs")
     channel.declare_exchange("events", "direct")
     return channel

@@ -193,7 +193,7 @@ def test_direct_reply_to_address_is_distinguished_from_a_queue(profile: str) -> 
         told = explain(vhost, "", address)
         assert told.hops[0].bindings[0].kind == "reply"
         route = vhost.router.plan(vhost.exchanges[""], got.entry.message)
-        assert route.queues  # the address was asked about, nothing was sent to it
+        assert route.queues  # explaining the address sent no message to it
         assert (told.replies or told.queues) == (address,)
         assert bool(told.replies) == vhost.profile.replies_leave_at_once
         channel.close()
@@ -205,4 +205,4 @@ def test_direct_reply_to_address_is_distinguished_from_a_queue(profile: str) -> 
 
 def test_non_string_name_raises_type_error(vhost: VHost) -> None:
     with pytest.raises(TypeError, match="routing key must be a str, not 1"):
-        explain(vhost, "", 1)  # type: ignore[arg-type]  # what the test is about
+        explain(vhost, "", 1)  # type: ignore[arg-type]  # invalid on purpose

@@ -34,7 +34,7 @@ def test_text_shows_50_unmatched_bindings_and_the_dict_has_all() -> None:
     assert "    - 10 more bindings do not match" in lines
     assert "    + queue 'last' by 'k': yes" in lines
     table = told(hop).as_dict()
-    assert len(table["hops"][0]["bindings"]) == 61  # type: ignore[index]  # as JSON has it
+    assert len(table["hops"][0]["bindings"]) == 61  # type: ignore[index]  # untyped JSON
 
 
 def test_chain_of_1000_exchanges_does_not_recurse() -> None:

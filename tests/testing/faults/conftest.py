@@ -19,27 +19,25 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """The broker's time: midnight of the first of January 2024, in UTC."""
+    """Return a manual clock set to 2024-01-01 00:00 UTC."""
     return ManualClock(1_704_067_200_000)
 
 
 @pytest.fixture
 def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    """A broker of its own."""
     with TestBroker(clock=clock) as made:
         yield made
-        made.faults.take_unused()  # many tests only look at a fault
+        made.faults.take_unused()  # many tests inspect a fault without triggering it
 
 
 @pytest.fixture
 def faults(broker: TestBroker) -> Faults:
-    """What goes wrong with it."""
     return broker.faults
 
 
 @pytest.fixture
 def channel(broker: TestBroker) -> Channel:
-    """Channel 1 of connection 1, in confirm mode, with a queue `q`."""
+    """Return channel 1 of connection 1, in confirm mode, with a queue `q`."""
     made = broker.connect().channel()
     made.confirm_select()
     made.declare_queue("q", durable=True)
@@ -48,7 +46,7 @@ def channel(broker: TestBroker) -> Channel:
 
 @pytest.fixture
 def dial(broker: TestBroker) -> Iterator[Callable[..., Any]]:
-    """`dial(name)`: a connection of pika to the broker, which may know it by a name."""
+    """Yield a function that opens a pika connection, optionally with a connection name."""
     made: list[Any] = []
 
     def connect(name: str | None = None) -> Any:
@@ -59,7 +57,7 @@ def dial(broker: TestBroker) -> Iterator[Callable[..., Any]]:
         return made[-1]
 
     yield connect
-    broker.close()  # those that do not know that they are lost would wait for an answer
+    broker.close()  # otherwise, closing a half-open connection would wait for a reply
     for each in made:
         if each.is_open:
             with suppress(pika.exceptions.AMQPError):

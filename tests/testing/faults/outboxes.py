@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 
 
 def confirms(channel: Channel) -> list[tuple[int, bool]]:
-    """Tag and success of the confirms that lie in the outbox, which is empty then."""
+    """Drain the delivery queue, and return (tag, ok) for each confirm."""
     found = [item for item in drained(channel) if isinstance(item, Confirmed)]
     assert not any(item.multiple for item in found)
     return [(item.tag, item.ok) for item in found]
 
 
 def drained(channel: Channel) -> list[object]:
-    """Everything that lies in the outbox of its connection."""
+    """Remove and return all items in the delivery queue of a channel's connection."""
     outbox = channel.connection.delivery_queue
     items: list[object] = []
     while outbox:
@@ -29,10 +29,10 @@ def drained(channel: Channel) -> list[object]:
 
 
 def deliveries(channel: Channel) -> list[Entry]:
-    """The deliveries among it."""
+    """Drain the delivery queue, and return its deliveries."""
     return [item for item in drained(channel) if isinstance(item, Entry)]
 
 
 def bodies(broker: TestBroker, queue: str = "q") -> list[bytes]:
-    """What is ready in a queue."""
+    """Return the bodies of a queue's ready messages."""
     return [message.raw for message in broker.messages(queue)]

@@ -25,7 +25,7 @@ def publish(channel: Channel, *some: bytes, queue: str = "q") -> None:
         channel.publish("", queue, body)
 
 
-# -- the end of something
+# -- Closing connections and channels
 
 
 def test_a_connection_is_closed_after_the_publish_and_before_its_confirm(
@@ -37,7 +37,7 @@ def test_a_connection_is_closed_after_the_publish_and_before_its_confirm(
         publish(channel, b"3")
     assert bodies(broker) == [b"1", b"2", b"3"]
     assert confirms(channel) == [(1, True), (2, True)]
-    publish(channel, b"4")  # whoever speaks for the client closes: the model goes on
+    publish(channel, b"4")  # the model leaves closing the connection to the protocol layer
     assert confirms(channel) == [(4, True)]
 
 
@@ -73,7 +73,7 @@ def test_close_faults_work_for_each_kind_of_client_request(
     with pytest.raises(Exception, match="an injected fault") as raised:
         channel.get("q")
     assert raised.value.reply_code == 404  # type: ignore[attr-defined]  # an AMQPError
-    assert list(channel.unacked) == [1]  # it was taken out before
+    assert list(channel.unacked) == [1]  # the message was dequeued before the fault
     faults.after(ack=1).close_connection(541)
     with pytest.raises(Exception, match="an injected fault"):
         channel.ack(1)
@@ -98,7 +98,7 @@ def test_delivery_is_received_before_its_channel_or_connection_closes(
     faults.after(delivery=2).close_channel(406)
     channel.consume("q")
     outbox = channel.connection.delivery_queue
-    assert not channel.closed, "nothing ends before the client has it"
+    assert not channel.closed, "the client must receive the delivery first"
     outbox.popleft()
     assert not channel.closed
     taken = outbox.popleft()
@@ -116,7 +116,7 @@ def test_delivery_is_received_before_its_channel_or_connection_closes(
     assert bodies(broker) == [b"1", b"2", b"3"]
 
 
-# -- publishes
+# -- Publishes
 
 
 def test_nack_discards_the_message_and_nacks_in_confirm_mode(
@@ -186,7 +186,7 @@ def test_delayed_confirm_is_not_sent_on_a_closed_channel(faults: Faults, channel
     assert confirms(channel) == []
 
 
-# -- deliveries
+# -- Deliveries
 
 
 def test_deliver_twice_at_a_publish_enqueues_twice(
@@ -285,7 +285,7 @@ def test_out_of_order_shuffles_requeued_messages(
     assert order(1) == order(1)
     assert order(1) != order(2)
     assert sorted(order(3)) == usual
-    assert order(3)[-1] == b"5", "it was not out"
+    assert order(3)[-1] == b"5", "the undelivered message must stay last"
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
@@ -309,7 +309,7 @@ def test_out_of_order_moves_a_single_message_behind_the_next(
     assert bodies(broker, "o") == [b"alone"]
 
 
-# -- the rest
+# -- Other actions
 
 
 def test_block_notifies_publishers_and_ends_when_the_clock_advances(
@@ -358,7 +358,7 @@ def test_actions_can_be_chained(broker: TestBroker, faults: Faults, channel: Cha
     ]  # fmt: skip
 
 
-# -- mistakes
+# -- Invalid usage
 
 
 def actions(fault: Fault) -> list[str]:
@@ -398,7 +398,7 @@ def test_fault_repr(faults: Faults) -> None:
     assert repr(faults.on("ack")) == "<Fault at ack 1: no actions>"
 
 
-# -- what faults hit, in words, and what becomes of it
+# -- Descriptions and outcomes of the affected operations
 
 
 def test_hooks_run_before_and_after_the_event(channel: Channel) -> None:
@@ -466,7 +466,7 @@ def test_case_str(channel: Channel) -> None:
     ]
 
 
-# -- reply codes, and what they close
+# -- Reply codes and their scope
 
 
 def test_reply_code_gives_the_brokers_own_error_class() -> None:
@@ -498,7 +498,7 @@ def test_unknown_reply_code_error_lists_the_valid_codes(code: int) -> None:
         error_for_code("channel", code)
 
 
-# -- another order for what goes back, with places that stay consistent
+# -- Reordering requeued messages with consistent sequence numbers
 
 
 def test_reordering_copies_entries_and_leaves_the_originals_unchanged(
@@ -527,4 +527,4 @@ def test_reordering_swaps_a_single_entry_with_the_next(channel: Channel) -> None
     (made,) = reordered(queue, [got.entry], [0])
     assert (made.seq, got.entry.seq) == (2, 1)
     assert [(entry.seq, entry.message.body) for entry in queue.ready] == [(1, b"1"), (3, b"2")]
-    channel.ack(got.entry.tag)  # the other one has its place now
+    channel.ack(got.entry.tag)  # the new entry has replaced this one

@@ -37,7 +37,7 @@ def test_blocking_again_restarts_the_duration(
     assert not channel.flow_control.blocked
     faults.block()
     clock.advance("30d")
-    assert channel.flow_control.blocked, "there is no end but release"
+    assert channel.flow_control.blocked, "only release() may unblock the broker"
     faults.release()
     assert not channel.flow_control.blocked
     faults.release()

@@ -41,7 +41,7 @@ def test_multiple_confirm_is_split_if_a_fault_affects_it(tmp_path: Path) -> None
         for number in range(1, 6):
             channel.publish("", "q", b"%d" % number, PERSISTENT)
         channel.publish("", "q", b"6")
-        assert confirms(channel) == [(4, False), (6, True)], "nobody had to wait for the disk"
+        assert confirms(channel) == [(4, False), (6, True)], "these confirms need no fsync"
         broker.sync()
         assert confirms(channel) == [(1, True), (5, True)]
         broker.faults.release()
@@ -78,7 +78,7 @@ def test_empty_get_and_ack_without_a_delivery_do_not_count(
     with pytest.raises(PreconditionFailed):
         channel.ack(9)
     channel.ack(0, multiple=True)
-    assert list(channel.unacked) == [1], "it is an ack of the last one, and lost"
+    assert list(channel.unacked) == [1], "the ack for the last delivery must be lost"
     channel.ack(0, multiple=True)
     channel.ack(0, multiple=True)
     assert not channel.unacked
@@ -134,7 +134,7 @@ def test_publish_in_a_transaction_triggers_at_commit(broker: TestBroker, faults:
     assert bodies(broker) == [b"1", b"3", b"3", b"5", b"6"]
 
 
-# -- deliveries that are hit, and when what happens happens
+# -- Delivery faults and their timing
 
 
 def test_delivery_fault_takes_effect_when_the_delivery_is_popped(
@@ -147,7 +147,7 @@ def test_delivery_fault_takes_effect_when_the_delivery_is_popped(
     outbox = channel.connection.delivery_queue
     assert isinstance(outbox, FaultyDeliveryQueue)
     assert done == []
-    outbox.popleft()  # the confirm comes behind the delivery
+    outbox.popleft()  # the confirm follows the delivery
     assert done == ["delivery from queue 'q' to consumer 'c' on channel 1 of connection 1"]
 
 

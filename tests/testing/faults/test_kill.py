@@ -65,7 +65,7 @@ def test_restart_listens_on_every_address_again(
 
 
 def test_confirmed_messages_survive_repeated_kills(tmp_path: Path) -> None:
-    """By a thread that does not ask the publishers, and with a log that has a thread, too."""
+    """The kills are not synchronized with the publishers or with the storage thread."""
     with TestBroker(data=tmp_path, clock=SystemClock()) as broker:
         url = pika.URLParameters(broker.url)
         with broker.connect() as connection:
@@ -208,7 +208,7 @@ def test_restart_completes_a_triggered_kill_with_a_data_directory(tmp_path: Path
         assert bodies(broker) == [b"2"]
 
 
-# -- a broker that can be killed, and what it says to those who come then
+# -- Killing a broker, and using it while it is down
 
 
 def test_every_connection_supports_faults(broker: TestBroker) -> None:
@@ -277,12 +277,12 @@ def test_kill_is_rejected_in_a_fault_callback(
     broker: TestBroker, faults: Faults, channel: Channel
 ) -> None:
     for function in (broker.kill, broker.restart):
-        faults.after(publish=1).call(lambda _, function=function: function())  # type: ignore[misc]  # each its own
+        faults.after(publish=1).call(lambda _, function=function: function())  # type: ignore[misc]  # binds the loop variable
         with pytest.raises(
             RuntimeError, match=r"would deadlock in a fault callback: use faults\.after"
         ):
             channel.publish("", "q", b"1")
-    broker.kill()  # the test itself can
+    broker.kill()  # allowed outside a fault callback
 
 
 @pytest.mark.parametrize("logged", [False, True])

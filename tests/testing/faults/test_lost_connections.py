@@ -46,11 +46,11 @@ def test_half_open_socket_is_not_read(
     other = dial().channel()
     assert other.queue_declare("q", passive=True).method.message_count == 1
     channel.basic_publish("", "q", b"3")
-    broker.settle()  # nobody is going to read it
+    broker.settle()  # must not wait for data that will never be read
 
 
 def greeted(url: str) -> bytes:
-    """What a server says to somebody who begins to speak AMQP; nothing if it hangs up."""
+    """Send the AMQP protocol header. Return the reply's first byte, or b"" on a disconnect."""
     parts = urlsplit(url)
     with socket.create_connection((parts.hostname, parts.port or 0), timeout=20) as made:
         try:
@@ -63,7 +63,7 @@ def greeted(url: str) -> bytes:
 def test_client_that_connects_to_a_killed_broker_is_dropped(broker: TestBroker) -> None:
     url = broker.url
     assert greeted(url) == b"\x01"
-    broker.faults.clients.down = True  # as between the end of a broker and that of its listeners
+    broker.faults.clients.down = True  # the broker is down, but its listeners are still open
     assert greeted(url) == b""
     broker.faults.clients.down = False
     assert greeted(url) == b"\x01"
@@ -90,7 +90,7 @@ def test_server_in_the_tests_event_loop_also_drops_its_clients(broker: TestBroke
     asyncio.run(main())
 
 
-# -- which socket a connection has, and how it is lost
+# -- Finding and dropping a connection's socket
 
 
 def test_socket_is_known_when_a_connect_fault_fires(
@@ -147,7 +147,7 @@ def test_reset_aborts_half_open_connections(
         other.process_data_events(20)
 
 
-# -- what is done to connections at once
+# -- Immediate faults on connections
 
 
 def test_now_closes_only_the_selected_connections(broker: TestBroker, faults: Faults) -> None:

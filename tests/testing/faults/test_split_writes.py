@@ -14,21 +14,21 @@ from minibroker.testing.faults.faulty_socket import FaultyTransport, Split
 
 
 class Far:
-    """The other end of a wire, which reads what a turn of the loop has brought."""
+    """The remote end of a socket pair, which reads once per event-loop iteration."""
 
     def __init__(self, made: socket.socket) -> None:
         self.socket = made
         made.setblocking(False)
 
     def read(self) -> bytes | None:
-        """What is there; None: nothing yet."""
+        """Return the available bytes, or None if there are none yet."""
         try:
             return self.socket.recv(1000)
         except BlockingIOError:
             return None
 
     async def pieces(self, count: int) -> list[bytes]:
-        """What comes in one turn after the other until there are so many bytes."""
+        """Read `count` bytes, and return the chunk received in each event-loop iteration."""
         found: list[bytes] = []
         while sum(map(len, found)) < count:
             found += [each] if (each := self.read()) is not None else []
@@ -37,7 +37,7 @@ class Far:
 
 
 class Near(asyncio.Protocol):
-    """Keeps what comes through a wire."""
+    """A protocol that stores the bytes that it receives."""
 
     def __init__(self) -> None:
         self.got = b""
@@ -124,7 +124,7 @@ def test_freeze_or_abort_discards_unsent_pieces(monkeypatch) -> None:
             for _ in range(3):
                 await asyncio.sleep(0)
             assert wire.get_write_buffer_size() == 0
-            monkeypatch.setattr(wire, "_send", pytest.fail)  # it does not go round for ever
+            monkeypatch.setattr(wire, "_send", pytest.fail)  # the send loop must have stopped
             for _ in range(3):
                 await asyncio.sleep(0)
 

@@ -32,7 +32,7 @@ KINDS: dict[str, dict[str, Any]] = {
 
 
 def fill(broker: TestBroker) -> Channel:
-    """Queues and exchanges of all kinds, with messages that are persistent, or held, or unacked."""
+    """Declare queues and exchanges of all types, with persistent, delayed and unacked messages."""
     broker.add_user("ann", password="secret")
     for vhost in ("/", "shop"):
         broker.add_vhost(vhost)
@@ -63,7 +63,7 @@ def fill(broker: TestBroker) -> Channel:
 
 
 def state(broker: TestBroker) -> dict[str, Any]:
-    """Everything in a broker that a client could find out."""
+    """Return all broker state that a client can observe."""
     broker._check()
     found: dict[str, Any] = {"users": [repr(each) for each in broker.users.by_name]}
     for name, vhost in broker.vhosts.items():
@@ -85,7 +85,7 @@ def state(broker: TestBroker) -> dict[str, Any]:
 
 
 def after_a_kill(broker: TestBroker, clock: ManualClock) -> list[dict[str, Any]]:
-    """What is there at once, and later, when things have fallen due."""
+    """Kill a populated broker, and return its state at once and after each clock advance."""
     with broker:
         fill(broker)
         broker.kill()

@@ -203,7 +203,7 @@ def test_invalid_trigger_arguments_are_rejected(faults: Faults) -> None:
     with pytest.raises(ValueError, match=r"^after\(publish=0\): events are numbered from 1$"):
         faults.after(publish=0)
     with pytest.raises(ValueError, match="unknown kind of event 'publishes'"):
-        faults.on("publishes")  # type: ignore[arg-type]  # that is the point
+        faults.on("publishes")  # type: ignore[arg-type]  # invalid on purpose
     with pytest.raises(ValueError, match="the queue filter does not apply to connect events"):
         faults.after(connect=1, queue="q")
     with pytest.raises(ValueError, match=r"chance=1.5: the probability must be between 0 and 1"):
@@ -240,7 +240,7 @@ def test_fault_count_is_exact_with_many_threads(
     assert (len(bodies(broker)), len(faults.happened)) == (100, 100)
 
 
-# -- when faults happen, and which things count
+# -- Triggers and filters
 
 
 @pytest.fixture
@@ -256,7 +256,7 @@ def case(connection: Connection) -> Case:
 
 
 def hits(trigger: Trigger, case: Case, count: int = 10) -> list[int]:
-    """Which of so many are hit."""
+    """Repeat an operation `count` times, and return the repetitions that fire the trigger."""
     return [number for number in range(1, count + 1) if trigger.hits(case)]
 
 
@@ -343,7 +343,7 @@ def test_unknown_kind_of_event_is_rejected() -> None:
         checked_kind("publishes")
 
 
-# -- what faults did, for asserts and for reading
+# -- Fault history
 
 
 def test_fault_record_str_includes_the_time() -> None:
@@ -352,7 +352,7 @@ def test_fault_record_str_includes_the_time() -> None:
     assert made == FaultRecord(1_704_067_201_500, "nack", "nack() at publish to exchange 'x'")
 
 
-# -- logins that are refused although everything is right
+# -- Rejecting valid logins
 
 
 def test_refused_user_fails_verification_with_the_correct_password() -> None:
@@ -375,7 +375,7 @@ def test_delivery_is_not_visible_until_its_faults_are_matched(
 ) -> None:
     taken, hit = [], []
 
-    def while_a_consumer_looks(_: str) -> bool:  # it needs no lock for that
+    def while_a_consumer_looks(_: str) -> bool:  # consumers read without the lock
         taken.extend(deliveries(channel))
         return True
 

@@ -12,7 +12,7 @@ from minibroker.testing.lint import RULES, lint
 
 @pytest.fixture
 def found(broker: TestBroker) -> Callable[..., list[str]]:
-    """`found(code)`: the findings of one rule; `found()`: all findings of those not optional."""
+    """Return a function that lists the findings of one rule, or of all non-optional rules."""
 
     def ask(code: str | None = None, ignore: Iterable[str] = ()) -> list[str]:
         vhost = broker.vhosts["/"]

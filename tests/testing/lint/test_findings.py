@@ -107,7 +107,7 @@ def test_every_rule_has_a_description() -> None:
     )
 
 
-# -- what a rule looks at: only what happened in its own virtual host
+# -- Rules inspect only their own virtual host
 
 
 def test_rules_see_only_their_own_virtual_host(broker: TestBroker) -> None:

@@ -45,7 +45,7 @@ def test_pending_client_data_is_read_before_linting(
     channel.queue_declare(
         "jobs", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     )
-    for _ in range(20):  # half of them were found when nobody listened
+    for _ in range(20):  # regression: without a listener, only half of these were found
         channel.basic_publish("", "jobs", bytes(500_000))
         method, _, _ = channel.basic_get("jobs")
         assert method is not None

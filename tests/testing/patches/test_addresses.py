@@ -24,7 +24,7 @@ from minibroker_client import Connection
 
 @pytest.fixture
 def taken() -> Iterator[socket.socket]:
-    """A port of this machine at which another program listens."""
+    """Yield a listening loopback socket that represents another program."""
     with socket.create_server(("127.0.0.1", 0)) as made:
         made.setblocking(False)
         yield made
@@ -108,7 +108,7 @@ def test_other_addresses_are_not_redirected(taken: socket.socket) -> None:
 
 
 def test_leftover_thread_is_refused(taken: socket.socket) -> None:
-    """A worker that connects again and again, each time from a new thread."""
+    """Simulate a worker that keeps reconnecting, each time from a new thread."""
     ended, told = threading.Event(), []
 
     def connect() -> None:
@@ -137,7 +137,7 @@ def test_virtual_host_and_user_of_the_url_are_created() -> None:
     with TestBroker() as broker, broker.instead_of(url):
         by_pika(url)
         broker.at("orders").assert_queue("q", ready=0)
-        broker.connect("/").close()  # guest may still come
+        broker.connect("/").close()  # guest can still log in
         by_pika(broker.url)
 
 
@@ -147,7 +147,7 @@ def test_thread_of_a_later_test_can_use_a_formerly_redirected_port() -> None:
         with TestBroker() as ended, ended.instead_of(url):
             pass
         with later.instead_of("amqp://rabbitmq.invalid/"):
-            by_pika(url)  # it resolves the name in a thread
+            by_pika(url)  # pika resolves the name in a thread
         later.assert_queue("q", ready=0)
 
 
@@ -195,4 +195,4 @@ def test_existing_user_gets_access_to_a_recreated_virtual_host() -> None:
             with broker.instead_of(url):
                 by_pika(url)
             broker.connect("orders").close()
-            broker.reset()  # users stay
+            broker.reset()  # a reset preserves users

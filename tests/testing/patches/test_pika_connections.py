@@ -75,7 +75,7 @@ def test_no_sockets_are_left_to_the_garbage_collector(closed_by: str) -> None:
                 pass
     thread = connection._ioloop_thread
     thread.join(20)
-    with TestBroker() as another:  # whose end comes after that of the thread, however late that was
+    with TestBroker() as another:  # this broker is certain to close after the thread has ended
         assert another.url
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")

@@ -19,7 +19,7 @@ Connect = Callable[[], Connection]
 
 @pytest.fixture
 def there() -> Iterator[Broker]:
-    """The broker itself; its user is bob, with the password hunter22."""
+    """Yield the broker that acts as the real one, with user bob and password hunter22."""
     with Broker() as made:
         made.users.add("bob")
         bob = made.users.get("bob")
@@ -30,14 +30,14 @@ def there() -> Iterator[Broker]:
 
 @pytest.fixture
 def there_url(there: Broker) -> Iterator[str]:
-    """Its URL."""
+    """Yield the upstream broker's URL, with credentials."""
     with there.listen(port=0) as server:
         yield server.url.replace("//", "//bob:hunter22@", 1)
 
 
 @pytest.fixture
 def server(there_url: str) -> Iterator[RealServer]:
-    """The same as a run of tests knows it."""
+    """Yield the run-wide handle for the upstream broker."""
     made = RealServer(there_url)
     yield made
     made.close()
@@ -45,14 +45,14 @@ def server(there_url: str) -> Iterator[RealServer]:
 
 @pytest.fixture
 def broker(server: RealServer) -> Iterator[RealBroker]:
-    """The same for one test."""
+    """Yield the per-test handle for the upstream broker."""
     with RealBroker(server) as made:
         yield made
 
 
 @pytest.fixture
 def connect(broker: RealBroker) -> Iterator[Connect]:
-    """Makes connections through its proxy."""
+    """Yield a function that opens a connection through the test's proxy."""
     made: list[Connection] = []
 
     def connecting() -> Connection:

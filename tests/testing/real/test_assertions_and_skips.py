@@ -28,7 +28,7 @@ LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 @pytest.fixture(params=["real", "own"])
 def either(request: pytest.FixtureRequest) -> Iterator[RealBroker | TestBroker]:
-    """A real broker, and one of the tests' own: what holds of one holds of the other."""
+    """Yield a `RealBroker` or a `TestBroker`, which must behave alike."""
     if request.param == "real":
         yield request.getfixturevalue("broker")
     else:
@@ -38,14 +38,14 @@ def either(request: pytest.FixtureRequest) -> Iterator[RealBroker | TestBroker]:
 
 @pytest.fixture
 def raw(either: RealBroker | TestBroker) -> Iterator[Any]:
-    """A channel to it, through a socket, with two orders in a queue."""
+    """Yield a raw channel over TCP, with two messages in the queue `orders`."""
     with Connection(either.url) as connection:
         raw = connection.channel().raw
         raw.call(QueueDeclare("dead"))
         raw.call(QueueDeclare("orders", arguments=LETTERS))
         for body in (b'{"n": 1}', b'{"n": 2}'):
             raw.publish("", "orders", body, raw.properties(JSON))
-        raw.call(QueueDeclare("orders", passive=True))  # now they are there
+        raw.call(QueueDeclare("orders", passive=True))  # waits until both are enqueued
         yield raw
 
 
@@ -68,7 +68,7 @@ def test_empty_clears_the_broker_while_clients_stay_connected(
 def failure(call: Any, *arguments: object, **named: object) -> str:
     at_once = patch(
         "minibroker.testing.real.real_broker.ASSERTION_TIMEOUT", 0
-    )  # it will not come true
+    )  # the assertion will never pass, so do not wait
     with at_once, pytest.raises(AssertionError) as failed:
         call(*arguments, **named)
     return str(failed.value)
@@ -183,12 +183,12 @@ def test_an_assertion_of_a_queue_may_take_a_moment_to_come_true(
                 there.connect(user="bob").channel().publish("", "q", b"1")
             return state(queue)
 
-        server.control.state = late  # type: ignore[method-assign]  # it publishes at that moment
+        server.control.state = late  # type: ignore[method-assign]  # publishes during the check
         broker.assert_queue("q", ready=1)
     assert len(asked) >= 3
 
 
-# -- what a failed test is told of its broker
+# -- The broker summary in a failed test's report
 
 
 def test_summary_lists_published_messages_and_queues(broker: RealBroker, connect: Connect) -> None:

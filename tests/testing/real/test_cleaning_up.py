@@ -12,7 +12,7 @@ from minibroker_client.exceptions import AccessRefused
 
 
 def names(there: Broker) -> tuple[list[str], list[str]]:
-    """Queues, and exchanges but for those that are always there."""
+    """Return the names of the queues and of the exchanges that are not predeclared."""
     vhost = there.vhosts["/"]
     return list(vhost.queues), [each for each in vhost.exchanges if each[:4] not in {"", "amq."}]
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def control(there_url: str) -> Iterator[ControlConnection]:
-    """Connected when it is first needed."""
+    """Yield a control connection, which connects on first use."""
     made = ControlConnection(there_url)
     yield made
     made.close()
@@ -27,7 +27,7 @@ def control(there_url: str) -> Iterator[ControlConnection]:
 
 @pytest.fixture
 def channel(there: Broker) -> Channel:
-    """The broker's own."""
+    """Return an in-process channel on the upstream broker."""
     return there.connect(user="bob").channel()
 
 
@@ -102,6 +102,6 @@ def test_control_connection_reconnects_after_a_lost_connection(
     for vhost in there.vhosts.values():
         for connection in list(vhost.connections):
             connection.close(ConnectionForced("by the test"))
-    with suppress(OSError):  # the call that hears of it may fail
+    with suppress(OSError):  # the call that detects the lost connection may fail
         control.has("queue", "q")
     assert not control.has("queue", "q")

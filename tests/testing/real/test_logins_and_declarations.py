@@ -20,7 +20,6 @@ from minibroker_client import Connection
 
 @pytest.fixture
 def proxy(server: RealServer) -> Iterator[RealProxy]:
-    """In front of the broker."""
     made = RealProxy(server)
     yield made
     made.clean_up()
@@ -55,7 +54,7 @@ def test_non_amqp_data_is_forwarded_to_the_broker(proxy: RealProxy) -> None:
         assert raw.recv(100).startswith(b"AMQP")
 
 
-# -- logins that are changed on their way
+# -- Login rewriting
 
 
 TUNE = method_frame(0, spec.ConnectionTuneOk())
@@ -68,7 +67,7 @@ def sent(mechanism: str, response: bytes) -> bytes:
 
 
 async def passed_on(data: bytes, size: int = 1000) -> bytes:
-    """What the broker gets of bytes that come in pieces of this size."""
+    """Feed `data` to the proxy's reader in chunks of `size`, and return the forwarded bytes."""
     client = asyncio.StreamReader()
     reader = ClientReader(client, ("bob", "hunter22"), pytest.fail)
 

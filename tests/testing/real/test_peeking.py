@@ -63,7 +63,7 @@ def test_republished_dead_letter_is_not_a_new_death(broker: RealBroker, raw) -> 
 def test_a_dead_letter_counts_once_also_if_it_is_redelivered_when_first_seen(
     broker: RealBroker, raw, there
 ) -> None:
-    """So is one that goes from a quorum queue to a quorum queue of RabbitMQ 4."""
+    """RabbitMQ 4 marks a message as redelivered when it dead-letters it between quorum queues."""
     raw.publish("", "orders", b"1", raw.properties({}))
     raw.reject(raw.get("orders").delivery.tag, requeue=False)
     broker.assert_queue("dead", ready=1)

@@ -10,7 +10,7 @@ from ..conftest import Project
 
 pytestmark = (
     pytest.mark.integration
-)  # what they show of the plugin, tests of the quick part show without a real broker
+)  # the quick tests cover the same plugin features without a real broker
 
 pytest_plugins = ["pytester"]
 

@@ -33,7 +33,7 @@ def test_each_reason_refers_to_a_test_broker_feature() -> None:
                 assert hasattr(broker, what.removeprefix("broker."))
 
 
-# -- the clock of a real broker
+# -- Clock of a real broker
 
 
 def test_real_clock_returns_the_system_time() -> None:
@@ -49,7 +49,7 @@ def test_unknown_clock_attribute_raises_attribute_error() -> None:
     assert not hasattr(RealClock(), "rewind")
 
 
-# -- what is known of messages, and what is not
+# -- Available and unavailable message details
 
 
 def test_published_message_has_everything_except_its_routing() -> None:

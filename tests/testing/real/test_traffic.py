@@ -33,13 +33,12 @@ ON = "channel 1 of connection 1"
 
 @pytest.fixture
 def seen() -> Traffic:
-    """Of the virtual host "/"."""
     return Traffic("/")
 
 
 @pytest.fixture
 def tell(seen: Traffic) -> Tell:
-    """`tell(Kind, ...)`: an event on channel 1 of connection 1."""
+    """Return a function that emits an event, by default on channel 1 of connection 1."""
 
     def telling(kind: type[Event], *values: Any, channel: int = 1, vhost: str = "/") -> None:
         seen.on_event(kind(1, channel, "client", 0.0, vhost, *values))

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from minibroker.testing.snapshots import Snapshot
 
 LATER = 1_900_000_000_123
-"""Where the clock of a fork begins."""
+"""The start time of a fork's clock."""
 
 
 @pytest.fixture
 def make(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
-    """`make(**kwargs)`: brokers, checked and closed when the test is over."""
+    """Yield a broker factory. Each broker is checked and closed after the test."""
     brokers: list[Broker] = []
 
     def made(**kwargs: Any) -> Broker:
@@ -36,19 +36,18 @@ def make(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
 
 @pytest.fixture
 def broker(make: Callable[..., Broker]) -> Broker:
-    """The broker that is taken."""
+    """Return the broker to take snapshots of."""
     return make()
 
 
 @pytest.fixture
 def channel(broker: Broker) -> Channel:
-    """A channel of it."""
     return broker.connect().channel()
 
 
 @pytest.fixture
 def fork(make: Callable[..., Broker], broker: Broker) -> Callable[..., Broker]:
-    """`fork()`: another broker that is what `broker` is now; `fork(snapshot)`: what that is."""
+    """Return a function that creates a broker from a snapshot, by default a new one of `broker`."""
 
     def forked(snapshot: Snapshot | None = None, **kwargs: Any) -> Broker:
         snapshot = take(broker) if snapshot is None else snapshot

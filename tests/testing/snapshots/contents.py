@@ -20,7 +20,7 @@ __all__ = ["bodies", "contents"]
 
 
 def contents(broker: Broker) -> dict[str, Any]:
-    """What is there, durable or not. Times are relative to the broker's own clock."""
+    """Return a broker's durable and transient state, with times relative to its clock."""
     now = broker.clock.now()
     found: dict[str, Any] = {
         "limits": repr(broker.model.limits),
@@ -89,7 +89,7 @@ def _queue(queue: BaseQueue, now: int) -> dict[str, Any]:
 
 
 def entries(queue: BaseQueue) -> list[Entry]:
-    """What is ready, in the order in which it goes out."""
+    """Return a queue's ready entries in delivery order."""
     if isinstance(queue, Stream):
         return [queue.offsets.at(each) for each in range(queue.offsets.first, queue.offsets.next)]
     assert isinstance(queue, Queue)
@@ -97,7 +97,7 @@ def entries(queue: BaseQueue) -> list[Entry]:
 
 
 def bodies(broker: Broker, queue: str, vhost: str = "/") -> list[bytes]:
-    """The bodies of what is ready, in the order in which it goes out."""
+    """Return the bodies of a queue's ready messages in delivery order."""
     return [each.message.body for each in entries(broker.vhosts[vhost].queues[queue])]
 
 

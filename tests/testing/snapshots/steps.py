@@ -106,7 +106,7 @@ class Driver:
         self.count = 0
 
     def take(self, step: Step) -> object:
-        """Take one step, and tell what came of it."""
+        """Run one step, and return its result or the repr of its error."""
         name, *rest = step
         method: Callable[..., object] = getattr(self, "do_" + name.replace(" ", "_"))
         try:
@@ -115,7 +115,7 @@ class Driver:
             return repr(error)
 
     def delivered(self) -> list[tuple[Any, ...]]:
-        """What arrived for the client since the last time."""
+        """Drain the delivery queue, and return its items as comparable values."""
         found: list[tuple[Any, ...]] = []
         while self.connection.delivery_queue:
             item = self.connection.delivery_queue.popleft()
@@ -130,7 +130,7 @@ class Driver:
     def do_publish(
         self, exchange: str, key: str, priority: int | None, expiration: str | None, delay: Any
     ) -> None:
-        """A new body each time; its headers tell it apart for a headers exchange."""
+        """Publish a unique body, with the routing key also in a header for headers exchanges."""
         self.count += 1
         headers = {"h": key} if delay is None else {"h": key, "x-delay": delay}
         properties = Properties(
@@ -142,7 +142,6 @@ class Driver:
         self.channels[0].publish(exchange, key, b"%d" % self.count, properties)
 
     def do_get(self, number: int, queue: str, no_ack: bool) -> object:
-        """Take the head."""
         got = self.channels[number].get(queue, no_ack)
         if got is None:
             return None
@@ -151,17 +150,15 @@ class Driver:
         return values, entry.redelivered, entry.tag, got.message_count
 
     def do_consume(self, number: int, queue: str, prefetch: int, no_ack: bool) -> object:
-        """A consumer, whose tag is the name of the queue."""
+        """Start a consumer whose tag is the queue's name."""
         channel = self.channels[number]
         channel.qos(max(prefetch, 1) if "stream" in queue or queue == "old" else prefetch)
         return channel.consume(queue, tag=queue, no_ack=no_ack)
 
     def do_cancel(self, number: int, queue: str) -> None:
-        """End a consumer."""
         self.channels[number].cancel(queue)
 
     def do_recover(self, number: int) -> None:
-        """All back."""
         self.channels[number].recover()
 
     def _nth(self, number: int, index: int) -> int:
@@ -169,64 +166,60 @@ class Driver:
         return tags[index % len(tags)] if tags else 99
 
     def do_ack(self, number: int, index: int) -> None:
-        """Settle one of those that are out."""
         self.channels[number].ack(self._nth(number, index))
 
     def do_nack(self, number: int, index: int) -> None:
-        """Put one back, or several."""
+        """Requeue one delivery, or several if `index` is 3."""
         self.channels[number].nack(self._nth(number, index), multiple=index == 3)
 
     def do_reject(self, number: int, index: int) -> None:
-        """Put one back."""
+        """Requeue one delivery."""
         self.channels[number].reject(self._nth(number, index))
 
     def do_drop(self, number: int, index: int) -> None:
-        """Dead-letter one."""
+        """Dead-letter one delivery."""
         self.channels[number].reject(self._nth(number, index), requeue=False)
 
     def do_declare(self, name: str) -> None:
-        """A queue, as it always is."""
+        """Declare a queue with its arguments from `QUEUES`."""
         flags = FLAGS.get(name, {})
         self.channels[0].declare_queue(name, durable=True, arguments=QUEUES[name], **flags)
 
     def do_delete(self, name: str) -> object:
-        """The queue goes."""
         return self.channels[0].delete_queue(name)
 
     def do_purge(self, name: str) -> object:
-        """Its ready messages go."""
         return self.channels[0].purge_queue(name)
 
     def do_bind(self, queue: str, exchange: str, key: str, off: bool) -> object:
-        """A binding comes or goes."""
+        """Bind a queue, or unbind it if `off` is true."""
         channel = self.channels[0]
         headers = {"h": key} if exchange == "heads" else {}
         call = channel.unbind_queue if off else channel.bind_queue
         return call(queue, exchange, key, headers)
 
     def do_bind_exchange(self, destination: str, source: str, key: str, off: bool) -> object:
-        """A binding between exchanges comes or goes."""
+        """Bind an exchange, or unbind it if `off` is true."""
         channel = self.channels[0]
         call = channel.unbind_exchange if off else channel.bind_exchange
         return call(destination, source, key)
 
     def do_policy(self, name: str, index: int, operator: bool) -> None:
-        """A policy for all names with this letter."""
+        """Set a policy for all names that contain a letter from a to l."""
         definition = POLICIES[index]
         self.broker.set_policy(name, "[a-l]", definition, operator=operator)
 
     def do_no_policy(self, name: str) -> object:
-        """It goes."""
+        """Delete a policy."""
         return self.broker.delete_policy(name)
 
     def do_advance(self, milliseconds: int) -> object:
-        """Time passes."""
         clock: Any = self.broker.clock
         return clock.advance(f"{milliseconds}ms")
 
 
 def topology(driver: Driver) -> None:
-    """All queues and exchanges, and a few bindings."""
+    """Declare all queues and exchanges, with some bindings and messages."""
     channel = driver.channels[0]
     for name, (kind, arguments) in EXCHANGES.items():
         channel.declare_exchange(name, kind, arguments=arguments, auto_delete=name == "brief")

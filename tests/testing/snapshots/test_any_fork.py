@@ -44,7 +44,7 @@ def test_fork_behaves_like_the_broker_without_its_connections(
 
 
 def compared(broker: Broker, fork: Broker, steps: list[Step]) -> Iterator[None]:
-    """Take the same steps on both."""
+    """Run each step on both brokers, assert that they agree, and yield."""
     one, other = Driver(broker), Driver(fork)
     for step in steps:
         assert one.take(step) == other.take(step)

@@ -22,7 +22,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def flags(broker: Broker, queue: str = "q") -> list[tuple[bytes, bool]]:
-    """The ready bodies, and whether they were delivered before."""
+    """Return (body, redelivered) for each ready message."""
     found = entries(broker.vhosts["/"].queues[queue])
     return [(each.message.body, each.redelivered) for each in found]
 
@@ -230,7 +230,7 @@ def test_queue_that_only_loses_a_consumer_checks_its_head(
     channel.qos(1, global_=True)
     for name in ("other", "q"):
         channel.consume(name)
-    publish(channel, b"1", queue="other")  # and now the channel takes no more
+    publish(channel, b"1", queue="other")  # reaches the channel's prefetch limit
     channel.publish("", "q", b"low", Properties(expiration="1000"))
     channel.publish("", "q", b"high", Properties(priority=5, expiration="100"))
     made = fork()

@@ -21,7 +21,6 @@ from .contents import bodies, contents, entries
 
 
 def passed(broker: Broker, duration: str) -> None:
-    """Move a broker's own clock."""
     assert isinstance(broker.clock, ManualClock)
     broker.clock.advance(duration)
 
@@ -358,7 +357,7 @@ def test_message_expiring_with_its_queue_is_dead_lettered_if_its_timer_was_first
     assert bodies(made, "dead") == [b"1"]
 
 
-# -- a snapshot by itself
+# -- The `Snapshot` object
 
 
 def test_snapshot_repr_shows_counts(broker: Broker, channel: Channel) -> None:

@@ -25,12 +25,12 @@ from ...support.platforms import requires
 
 
 def back(queue: str) -> dict[str, str]:
-    """Arguments of a queue whose dead letters go to another one."""
+    """Return the queue arguments that dead-letter messages to `queue`."""
     return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
 
 
 def declare_retries(broker: TestBroker) -> None:
-    """What is rejected from "jobs" comes back after a minute."""
+    """Declare queues that redeliver a message one minute after it is rejected from `jobs`."""
     with broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("jobs", arguments=back("wait"))
@@ -38,7 +38,7 @@ def declare_retries(broker: TestBroker) -> None:
 
 
 def publish(broker: TestBroker, queue: str, body: bytes = b"7") -> None:
-    """From nowhere."""
+    """Publish on a temporary in-process connection."""
     with broker.connect() as connection:
         connection.channel().publish("", queue, body)
 
@@ -47,7 +47,7 @@ def publish(broker: TestBroker, queue: str, body: bytes = b"7") -> None:
 def blocking_worker(
     url: str, queue: str, handle: Callable[[Any, Any, bytes], object], **consume: bool
 ) -> Iterator[None]:
-    """A `BlockingConnection` with a consumer in a thread of its own."""
+    """Run a `BlockingConnection` consumer in a thread."""
     connection = pika.BlockingConnection(pika.URLParameters(url))
     channel = connection.channel()
     channel.basic_consume(
@@ -65,7 +65,7 @@ def blocking_worker(
 
 @pytest.fixture
 def broker() -> Iterator[TestBroker]:
-    """With queues for retries."""
+    """Yield a broker with retry queues."""
     with TestBroker() as made:
         declare_retries(made)
         yield made
@@ -123,7 +123,7 @@ def test_consumer_that_sleeps_while_working_is_waited_for(broker: TestBroker) ->
     tries = []
 
     def fail(channel: Any, method: Any, body: bytes) -> None:
-        time.sleep(0.02)  # another system answers
+        time.sleep(0.02)  # simulates a call to an external service
         tries.append(body)
         channel.basic_reject(method.delivery_tag, False)
 
@@ -291,14 +291,14 @@ def test_consumer_in_another_process_gets_a_grace_period(
         broker.settle(60, consumed=["jobs"])
         monkeypatch.setattr(
             clock_waits, "EXTERNAL_CONSUMER_GRACE", 60.0
-        )  # however busy the machine is
+        )  # long enough for a busy machine
         publish(broker, "jobs")
         broker.clock.advance("3m")
         broker.assert_queue("tries", ready=4)
         monkeypatch.setattr(clock_waits, "EXTERNAL_CONSUMER_GRACE", 0.0)
         publish(broker, "jobs", b"hold")
         broker.clock.advance("1s")
-        broker.settler.wait_for_change = pytest.fail  # type: ignore[method-assign]  # not again
+        broker.settler.wait_for_change = pytest.fail  # type: ignore[method-assign]  # must not wait again
         broker.clock.advance("1s")
     finally:
         worker.kill()
@@ -332,14 +332,14 @@ def test_consumers_of_brokers_that_share_a_clock_work_in_time_order() -> None:
 
 @pytest.fixture
 def waits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
-    """Fails when the clock waits for somebody who sleeps."""
+    """Fail the test if the clock waits for a consumer."""
     monkeypatch.setattr("minibroker.testing.waiting.settling.Settler.wait_for_change", pytest.fail)
 
 
 @requires("list of the sockets of a process")
 @pytest.mark.usefixtures("waits")
 def test_consumer_that_only_holds_a_delivery_is_not_waited_for(broker: TestBroker) -> None:
-    """In this thread, in another one that is back at its socket, or for ever until told."""
+    """The consumer is in this thread, idle on its socket, or blocked without a timeout."""
     told = threading.Event()
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as own:
         channel = own.channel()
@@ -385,7 +385,7 @@ def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
 def test_consumer_can_query_the_broker_and_advance_the_clock(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What it adds to the time comes after the call that waits for it."""
+    """The consumer's `advance` takes effect after the `advance` that is waiting for it."""
     start, seen = broker.clock.now(), []
 
     def handle(channel: Any, method: Any, _: bytes) -> None:

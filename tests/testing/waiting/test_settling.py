@@ -210,7 +210,7 @@ def test_deliveries_can_be_drained_during_a_check(broker: TestBroker) -> None:
     channel.consume("q", no_ack=True)
 
     class Meanwhile:
-        """Lets the consumer go on when it is looked at, as another thread does by chance."""
+        """Consumes a delivery when it is inspected, to simulate a race with another thread."""
 
         @property
         def __class__(self):
@@ -249,4 +249,4 @@ def test_sockets_are_checked_after_running_work(broker: TestBroker, monkeypatch)
     monkeypatch.setattr(settling, "unread_by", lambda _: looks.append("sockets"))
     with broker.settler.customized(lambda _: False, lambda: looks.append("work") or []):
         broker.settle()
-    assert looks[:2] == ["work", "sockets"]  # what a task sends last lies in one
+    assert looks[:2] == ["work", "sockets"]  # a task's last message may be in a socket

@@ -33,7 +33,10 @@ LONG = 20.0
 
 @contextmanager
 def standing(call: Callable[[], object], line: int) -> Iterator[bool]:
-    """A thread makes a call, and stands at that line of the kit; whether it came to so many."""
+    """Run `call` in a thread, and suspend it at the n-th line that it executes in the test kit.
+
+    Yield whether the call reached that line.
+    """
     stands, go_on, lines = threading.Event(), threading.Event(), count()
 
     def trace(frame, event, _):
@@ -114,7 +117,7 @@ def test_wait_for_a_server_times_out_while_holding_the_broker_lock(monkeypatch) 
     with TestBroker() as broker:
         server = broker.server
         with broker.model.lock:
-            server.call_soon(lambda _: broker.published())  # it needs the lock
+            server.call_soon(lambda _: broker.published())  # the query needs the broker lock
             began = time.monotonic()
             with pytest.raises(AssertionError, match="is not responding"):
                 broker.settle(0.01)
@@ -139,7 +142,7 @@ def test_incremental_work_progresses_even_if_the_lock_is_slow(monkeypatch) -> No
     assert next(steps, "done") == "done"
 
 
-# -- where the other threads stand
+# -- Inspecting other threads' stacks
 
 
 @pytest.fixture

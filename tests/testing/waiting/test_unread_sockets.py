@@ -87,7 +87,7 @@ def test_closed_servers_are_skipped(broker: TestBroker) -> None:
 
 @requires("readable listening sockets in its event loop")
 def test_client_that_is_not_yet_accepted_is_waited_for(broker: TestBroker) -> None:
-    def connect(server: Server) -> bool:  # in the loop, which lets nobody in meanwhile
+    def connect(server: Server) -> bool:  # runs in the loop, which cannot accept meanwhile
         clients.append(socket.create_connection(("127.0.0.1", urlsplit(server.urls[0]).port)))
         return has_unread(server)
 
@@ -101,7 +101,10 @@ def test_client_that_is_not_yet_accepted_is_waited_for(broker: TestBroker) -> No
 
 @pytest.fixture
 def publish_unread(broker: TestBroker, monkeypatch: pytest.MonkeyPatch) -> Iterator[Publish]:
-    """Publishes what lies in its socket until somebody asks the server, as on a busy machine."""
+    """Yield a publish function whose data stays unread until the server's next `call_in_loop`.
+
+    This simulates a busy machine.
+    """
     server, asked = broker.server, threading.Event()
     ask = server.call_in_loop
     monkeypatch.setattr(server, "call_in_loop", lambda *question: (asked.set(), ask(*question))[1])

@@ -15,11 +15,10 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """The broker's time: midnight of the first of January 2024, in UTC."""
+    """Return a manual clock set to 2024-01-01 00:00 UTC."""
     return ManualClock(1_704_067_200_000)
 
 
 @pytest.fixture
 def recorder(broker: TestBroker) -> Recorder:
-    """What it remembers."""
     return broker.recorder

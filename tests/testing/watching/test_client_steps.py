@@ -18,7 +18,7 @@ from minibroker.wire.properties import Properties
 
 @pytest.fixture(autouse=True)
 def queue(channel: Channel) -> None:
-    """A queue for what is published."""
+    """Declare the queue `q`."""
     channel.declare_queue("q")
 
 
@@ -42,7 +42,7 @@ def test_every_channel_is_recorded(broker: TestBroker) -> None:
     assert channel.recorder is broker.recorder
 
 
-# -- publishing
+# -- Publishing
 
 
 def test_publish_records_the_target_queues(
@@ -72,7 +72,7 @@ def test_message_routed_to_no_queue_is_unroutable(channel: Channel, recorder: Re
 
 @pytest.fixture
 def later(channel: Channel) -> str:
-    """An exchange that holds messages."""
+    """Declare a delayed-message exchange bound to `q`, and return its name."""
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("later", "x-delayed-message", arguments={**arguments})
     channel.bind_queue("q", "later", "k")
@@ -136,7 +136,7 @@ def test_delayed_message_is_dropped_with_its_exchange(
     ]
 
 
-# -- transactions
+# -- Transactions
 
 
 def test_publish_in_a_transaction_is_recorded_at_commit(
@@ -202,7 +202,7 @@ def test_ack_in_a_transaction_is_recorded_at_commit(channel: Channel, recorder: 
     assert whats(recorder)[-1] == "acked"
 
 
-# -- settling
+# -- Settling
 
 
 def test_acked_delivery_leaves_its_queue(channel: Channel, recorder: Recorder) -> None:
@@ -303,7 +303,7 @@ def test_auto_ack_get_ends_the_journey(channel: Channel, recorder: Recorder) -> 
     assert list(recorder.read) == [("/", "q")]
 
 
-# -- what the broker makes another object of
+# -- Messages that the broker copies
 
 
 def test_direct_reply_is_published_before_it_is_delivered_in_every_profile() -> None:
@@ -375,7 +375,7 @@ def test_paged_out_message_keeps_its_trail(tmp_path: Path) -> None:
         assert [[step.what for step in each.steps] for each in trails] == whole
 
 
-# -- what is put into the outbox of a connection is told, and comes out as ever
+# -- The delivery queue reports its items without changing them
 
 
 def test_every_connection_has_a_recording_delivery_queue(broker: TestBroker) -> None:

@@ -12,7 +12,7 @@ CLIENT = "Pika Python Client Library"
 
 
 def got(broker):
-    """Code, and whether a call waited for it, of each error."""
+    """Return (reply code, awaited) for each recorded error."""
     return [(each.code, each.awaited) for each in broker.recorder.errors.for_vhost("/")]
 
 
@@ -23,7 +23,7 @@ def findings(broker, *also, but=()):
 
 @pytest.fixture
 def remote(broker):
-    """A channel of pika."""
+    """Yield a pika channel."""
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     yield connection.channel()
     if connection.is_open:
@@ -65,7 +65,7 @@ def test_reconnecting_counts_as_handling_an_error(broker, remote):
     remote.basic_ack(7)
     broker.settle()
     with pika.BlockingConnection(pika.URLParameters(broker.url)):
-        assert findings(broker) == ["unhandled-error"], "another one beside it"
+        assert findings(broker) == ["unhandled-error"], "a parallel connection is no reconnect"
     remote.connection.close()
     assert findings(broker) == ["unhandled-error"]
     with pika.BlockingConnection(pika.URLParameters(broker.url)):
@@ -90,7 +90,7 @@ def test_consumer_timeout_is_recorded_and_reported(broker, channel):
         "406 PRECONDITION_FAILED - delivery acknowledgement on channel 1 timed" in broker._summary()
     )
     assert findings(broker) == ["unhandled-error"]
-    assert broker.errors(406), "the test knows of it"
+    assert broker.errors(406), "the test must be able to query the error"
     assert findings(broker) == []
 
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(autouse=True)
 def queue(channel: Channel) -> None:
-    """A queue for what is published."""
+    """Declare the queue `q`."""
     channel.declare_queue("q")
 
 
@@ -45,7 +45,7 @@ def test_every_change_notifies_waiting_threads(
     assert seen == [before + 1, before + 2]
 
 
-# -- the limits
+# -- Limits
 
 
 def test_oldest_messages_are_evicted_beyond_the_limit(channel: Channel, recorder: Recorder) -> None:
@@ -70,7 +70,7 @@ def test_large_messages_are_evicted_earlier(channel: Channel, recorder: Recorder
     assert len(recorder.publications("/")) == 9
     assert recorder.size < recorder.max_bytes
     channel.publish("", "q", bytes(2_000_000))
-    assert bodies(recorder) == [bytes(2_000_000)]  # the last one always stays
+    assert bodies(recorder) == [bytes(2_000_000)]  # the newest message is never evicted
 
 
 def test_endlessly_requeued_message_keeps_both_ends_of_its_trail(
@@ -127,7 +127,7 @@ def test_eviction_leaves_nothing_behind(broker: TestBroker, recorder: Recorder) 
     assert (len(recorder.trails), len(recorder._aliases), recorder.size) == (0, 0, 0)
 
 
-# -- what is said of it
+# -- Reporting an incomplete history
 
 
 def test_history_gap_is_described_per_virtual_host(
@@ -147,7 +147,7 @@ def test_history_gap_is_described_per_virtual_host(
     assert recorder.history_gap("/") == ""
 
 
-# -- forgetting on purpose
+# -- Clearing the history
 
 
 def test_forget_clears_only_one_virtual_host(

@@ -37,13 +37,13 @@ connection 1
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """The broker's time: midnight, in UTC."""
+    """Return a manual clock set to midnight UTC."""
     return ManualClock(MIDNIGHT)
 
 
 @pytest.fixture
 def channel(broker: TestBroker) -> Channel:
-    """A channel, with a queue that retries what is rejected after half an hour."""
+    """Return a channel with a queue that retries rejected messages after 30 minutes."""
     channel = broker.connect().channel()
     channel.declare_exchange("orders")
     channel.declare_queue(
@@ -62,7 +62,7 @@ def channel(broker: TestBroker) -> Channel:
 
 
 def retried(broker: TestBroker, channel: Channel, clock: ManualClock) -> Journey:
-    """A message is rejected, waits for half an hour, comes back, and is acked."""
+    """Return the journey of a message that is rejected, retried after 30 minutes and acked."""
     channel.publish("orders", "new", b"1", Properties(message_id="m1"))
     clock.advance("1s500ms")
     channel.consume("work", tag="worker")

@@ -22,7 +22,7 @@ TO_DEAD: dict[str, FieldValue] = {
 
 @pytest.fixture(autouse=True)
 def dead(channel: Channel) -> None:
-    """A queue for dead letters."""
+    """Declare the dead-letter queue."""
     channel.declare_queue("dead")
 
 
@@ -45,7 +45,7 @@ def reject(channel: Channel, queue: str, requeue: bool = False) -> None:
     channel.reject(got.entry.tag, requeue=requeue)
 
 
-# -- deaths
+# -- Dead letters
 
 
 def test_expiration_is_recorded_with_its_time_and_target_queue(
@@ -200,7 +200,7 @@ def test_delayed_dead_letter_is_tracked_after_its_release(
     ]
 
 
-# -- refusals
+# -- Rejected publishes
 
 
 def test_overflow_rejection_is_recorded_with_its_time(
@@ -231,7 +231,7 @@ def test_full_queue_can_dead_letter_a_rejected_publish(
     ]
 
 
-# -- removed
+# -- Removed messages
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ MIDNIGHT = 1_704_067_200_000
 
 
 def trail(*steps: tuple[int, str]) -> Trail:
-    """One with steps of these numbers and texts."""
+    """Return a trail with a step for each (number, text) pair."""
     made = Trail(Message("", "q", PLAIN, b""), "/")
     for number, text in steps:
         made.add(Step(MIDNIGHT, "published", text, number=number))
@@ -22,7 +22,7 @@ def trail(*steps: tuple[int, str]) -> Trail:
 
 @pytest.fixture
 def family() -> tuple[Trail, Trail, Trail]:
-    """A message in two queues, its dead letter from one of them, and the dead letter of that."""
+    """Return the trails of a message in two queues and of its two successive dead letters."""
     first = trail((1, "one"), (2, "two"), (6, "six"))
     second, third = trail((3, "three"), (4, "four")), trail((5, "five"))
     first.adopt(second)

@@ -24,12 +24,12 @@ SHORT_TEXTS = st.text(max_size=255).filter(_fits) | st.text(max_size=8)
 
 
 def numbers(bits: int) -> st.SearchStrategy[int]:
-    """Unsigned numbers, the largest ones often."""
+    """Generate unsigned integers, with a bias towards the boundary values."""
     return st.integers(0, 2**bits - 1) | st.sampled_from([0, 1, 2**bits - 1])
 
 
 def domains(tables: st.SearchStrategy[Any]) -> dict[str, st.SearchStrategy[Any]]:
-    """A strategy for the values of each domain of AMQP."""
+    """Return a strategy for each AMQP domain."""
     return {
         "bit": st.booleans(),
         "octet": numbers(8),
@@ -45,6 +45,6 @@ def domains(tables: st.SearchStrategy[Any]) -> dict[str, st.SearchStrategy[Any]]
 def records(
     record: type[MethodRecord], by_domain: Mapping[str, st.SearchStrategy[Any]]
 ) -> st.SearchStrategy[MethodRecord]:
-    """Methods of one kind."""
+    """Generate methods of one type."""
     fields = [word for word, reserved in LAYOUTS[record][2]._fields if not reserved]
     return st.builds(record, *(by_domain[word] for word in fields))

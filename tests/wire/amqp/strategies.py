@@ -13,8 +13,8 @@ from minibroker import Properties
 from minibroker.wire.properties import FIELDS
 
 ZONES = st.integers(-23, 23).map(lambda hours: timezone(timedelta(hours=hours)))
-# A day from the ends, so that every zone can say them. The year 2106 is where pamqp begins to take
-# seconds for milliseconds.
+# The bounds leave a day's margin, so that the values are valid in every time zone. From the year
+# 2106, pamqp interprets timestamps as milliseconds.
 MOMENTS = st.datetimes(datetime(1970, 1, 2), datetime(9999, 12, 30), timezones=ZONES)  # noqa: DTZ001 -- the zones are added
 NEAR_MOMENTS = st.datetimes(datetime(1970, 1, 2), datetime(2106, 1, 1), timezones=ZONES)  # noqa: DTZ001 -- the zones are added
 
@@ -24,7 +24,7 @@ NAMES = st.text(max_size=5)
 
 
 def decimals(least: int, scales: int) -> st.SearchStrategy[Decimal]:
-    """From `least` digits to 31 bits of them, with up to `scales` places behind the point."""
+    """Generate decimals with an unscaled value from `least` to 2**31 - 1 and a limited scale."""
     return st.builds(
         lambda number, scale: Decimal(f"{number}E-{scale}"),
         st.integers(least, 2**31 - 1),
@@ -33,7 +33,7 @@ def decimals(least: int, scales: int) -> st.SearchStrategy[Decimal]:
 
 
 def tables(*leaves: st.SearchStrategy[Any]) -> st.SearchStrategy[Any]:
-    """Tables of such values, with tables and arrays in them."""
+    """Generate tables of the given values, with nested tables and arrays."""
     values = st.recursive(
         st.one_of(*leaves),
         lambda inner: st.lists(inner, max_size=2) | st.dictionaries(NAMES, inner, max_size=2),
@@ -59,7 +59,7 @@ def properties(
     moments: st.SearchStrategy[datetime],
     texts: st.SearchStrategy[str],
 ) -> st.SearchStrategy[Properties]:
-    """Properties of which any may be absent."""
+    """Generate properties in which any field may be absent."""
     kinds: dict[str, st.SearchStrategy[Any]] = {
         "headers": headers,
         "delivery_mode": st.sampled_from([1, 2]),
@@ -71,7 +71,7 @@ def properties(
 
 
 def carried(value: Any) -> Any:
-    """What is read after `value` was written."""
+    """Return the expected result of encoding and decoding `value`."""
     if isinstance(value, datetime):
         return value.astimezone(UTC).replace(microsecond=0)
     if isinstance(value, Mapping):
@@ -83,7 +83,7 @@ def carried(value: Any) -> Any:
 
 @st.composite
 def damaged(draw: st.DrawFn, encoded: st.SearchStrategy[bytes]) -> bytes:
-    """An encoding with some bytes changed, cut out or put in."""
+    """Generate an encoding with some bytes replaced, deleted or inserted."""
     data = bytearray(draw(encoded))
     for _ in range(draw(st.integers(1, 3))):
         at = draw(st.integers(0, len(data)))

@@ -33,7 +33,7 @@ def test_pamqp_reads_the_tables_that_are_written(values: dict[str, Any]) -> None
     assert pamqp_decode.field_table(encoded) == (len(encoded), carried(values))
 
 
-# pamqp writes floats in 32 bits and cuts names of over 128 bytes; it does not write bytes.
+# pamqp writes 32-bit floats, truncates names to 128 bytes and cannot encode bytes.
 @given(
     tables(
         SIMPLE,
@@ -48,7 +48,7 @@ def test_the_tables_that_pamqp_writes_are_read(values: dict[str, Any]) -> None:
     assert decode_table(encoded) == (carried(values), len(encoded))
 
 
-# A letter that pamqp reads otherwise is not here: it takes the octet 0 for a void as well.
+# Type letters that pamqp reads differently are omitted: it also treats octet 0 as void.
 @pytest.mark.parametrize("value", [
     b"t\x01", b"b\xf0", b"B\xf0", b"s\xf0\x01", b"u\xf0\x01", b"I\xf0\x00\x00\x01",
     b"i\xf0\x00\x00\x01", b"l\xf0\x00\x00\x00\x00\x00\x00\x01",
@@ -60,8 +60,8 @@ def test_pamqp_gives_the_letters_the_same_meaning(value: bytes) -> None:
     assert pamqp_decode.field_table(encoded)[1] == decode_table(encoded)[0]
 
 
-# pamqp calls the type `message_type` and leaves out empty texts; it takes timestamps after 2106 for
-# milliseconds and writes floats in 32 bits. It rejects a cluster ID.
+# pamqp calls the type `message_type`, omits empty strings, reads timestamps after 2106 as
+# milliseconds and writes 32-bit floats. It rejects a cluster ID.
 NAMES = {
     name: "message_type" if name == "type" else name for name in FIELDS if name != "cluster_id"
 }

@@ -39,7 +39,7 @@ class Price(Decimal):
 
 
 class Claimed(bytes):
-    """Says that it is larger than AMQP allows, for a test has no 4 GiB to spend."""
+    """Bytes that report a length above AMQP's limit, without allocating 4 GiB."""
 
     def __len__(self) -> int:
         return 1 << 32
@@ -50,19 +50,19 @@ def table(body: bytes) -> bytes:
 
 
 def field(value: bytes, name: bytes = b"k") -> bytes:
-    """A table with one field."""
+    """Encode a table with one field."""
     return table(bytes((len(name),)) + name + value)
 
 
 def read(value: bytes) -> Any:
-    """The value whose letter and octets are given, read from a table and from an array."""
+    """Decode a type letter and its octets, and assert that a table and an array agree."""
     alone = decode_table(field(value))[0]["k"]
     array = decode_table(field(b"A" + table(value)))[0]["k"]
     assert repr(array) == repr([alone])
     return alone
 
 
-# Value, letter and octets: written so, and read back.
+# Values and their encodings, which round-trip unchanged.
 WRITTEN = [
     (True, b"t\x01"),
     (False, b"t\x00"),
@@ -91,7 +91,7 @@ WRITTEN = [
     (None, b"V"),
 ]
 
-# Written as something simpler than they are.
+# Values that are encoded as a simpler type.
 SIMPLIFIED = [
     (bytearray(b"a"), b"x\x00\x00\x00\x01a"),
     ((None, True), b"A\x00\x00\x00\x03Vt\x01"),
@@ -106,7 +106,7 @@ SIMPLIFIED = [
     (ChainMap({"a": None}), b"F\x00\x00\x00\x03\x01aV"),
 ]
 
-# Read, but never written.
+# Encodings that are accepted but never produced.
 ONLY_READ = [
     (b"t\x02", True),
     (b"b\xff", -1),
@@ -152,7 +152,7 @@ def test_subclasses_and_finer_values_are_encoded_as_the_closest_amqp_type(
 def test_the_other_letters_are_read_as_rabbitmq_reads_them(octets: bytes, value: Any) -> None:
     assert read(octets) == value
     assert isinstance(read(octets), type(value))
-    # As `L` is the same as `l`, that is what it is written as.
+    # `L` is equivalent to `l`, so it is encoded as `l`.
     assert encode_table({"k": read(octets)}) == field(
         octets.replace(b"L", b"l").replace(b"t\x02", b"t\x01")
     )
@@ -207,7 +207,7 @@ def nested(depth: int) -> dict[str, Any]:
 
 
 def boxes(depth: int) -> bytes:
-    """Arrays within arrays, encoded."""
+    """Encode a table with arrays nested to the given depth."""
     body = b""
     for _ in range(depth):
         body = b"A" + table(body)
@@ -240,7 +240,7 @@ def test_tables_and_arrays_round_trip_up_to_the_depth_limit() -> None:
         ({"n": [-(2**63) - 1]}, ValueError, ["'n[0]'", "64 bits"]),
         ({"k" * 256: 1}, ValueError, ["kkk", "longer than 255 bytes"]),
         ({"é" * 128: 1}, ValueError, ["longer than 255 bytes"]),
-        ({"when": datetime(2026, 1, 1)}, ValueError, ["'when'", "no time zone"]),  # noqa: DTZ001 -- a naive one is the point
+        ({"when": datetime(2026, 1, 1)}, ValueError, ["'when'", "no time zone"]),  # noqa: DTZ001 -- naive on purpose
         ({"d": Decimal("NaN")}, ValueError, ["'d'", "NaN", "decimal"]),
         ({"d": Decimal("-Infinity")}, ValueError, ["'d'", "Infinity", "decimal"]),
         ({"d": Decimal("1E-256")}, ValueError, ["'d'", "decimal"]),
@@ -284,7 +284,7 @@ DOUBTFUL = st.one_of(
     st.decimals(-(10**11), 10**11, allow_nan=False),
     st.integers(-(2**64), 2**64),
     st.integers(1, 3).map(lambda number: {number}),
-    st.datetimes(datetime(1970, 1, 2)),  # noqa: DTZ001 -- naive ones are to be refused
+    st.datetimes(datetime(1970, 1, 2)),  # noqa: DTZ001 -- naive values must be rejected
     st.just("\udc00"),
 )
 
@@ -346,7 +346,7 @@ def test_a_truncated_table_is_rejected(values: dict[str, Any], data: st.DataObje
 
 
 def survives(data: bytes) -> None:
-    """Reads, or refuses; and what was read can be written."""
+    """Assert that `data` is either rejected or decoded to a table that can be encoded again."""
     try:
         values, end = decode_table(data)
     except SyntaxInvalid:

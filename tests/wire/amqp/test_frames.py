@@ -13,7 +13,7 @@ from minibroker.wire.amqp.frames import body_frames, content_frames, header_fram
 
 
 def sizes(data: bytes) -> list[int]:
-    """The bytes of each body in frames of channel 5."""
+    """Return the payload size of each body frame, and assert that it is on channel 5."""
     found, at = [], 0
     while at < len(data):
         kind, channel, size = struct.unpack_from(">BHI", data, at)

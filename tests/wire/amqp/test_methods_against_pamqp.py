@@ -29,34 +29,34 @@ if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
 
 NAMES = st.text("abcXYZ019-_.:@#,/+ ", max_size=127)
-"""The names that pamqp takes."""
+"""The names that pamqp accepts."""
 
 
 def in_order(value: Any) -> Any:
-    """The same with the names of all tables in order, as pamqp writes them."""
+    """Sort the keys of all nested tables, as pamqp does when it encodes them."""
     if isinstance(value, dict):
         return {name: in_order(value[name]) for name in sorted(value)}
     return [in_order(each) for each in value] if isinstance(value, list) else value
 
 
 EQUAL = tables(st.booleans(), st.text(max_size=8)).map(in_order)
-"""Tables that both write with the same bytes: pamqp has its own widths for numbers."""
+"""Tables that both codecs encode identically. pamqp uses different widths for numbers."""
 TABLES = tables(SIMPLE)
 KNOWN = [record for record, ids in LAYOUTS.items() if ids[0] != 30]
-"""The methods that pamqp knows: all but those of class access."""
+"""The methods that pamqp supports: all except the `access` class."""
 WITH_TABLES = [record for record in KNOWN if ("table", False) in LAYOUTS[record][2]._fields]
 NAMED = {"exchange", "queue", "destination", "source", "virtual_host", "routing_key"}
 RENAMED = {("ExchangeDeclare", "type"): "exchange_type"}
 FILLED = {spec.ChannelOpen, spec.ChannelOpenOk}
-"""Where pamqp writes something into a reserved field."""
+"""The methods in which pamqp writes a value into a reserved field."""
 CHANNELS = numbers(16)
 
 
-@cache  # Hypothesis takes longer to look through a new strategy than to draw from it
+@cache  # Hypothesis takes longer to validate a new strategy than to draw from it
 def methods(
     record: type[MethodRecord], the_tables: st.SearchStrategy[Any]
 ) -> st.SearchStrategy[Any]:
-    """Methods with fields that pamqp takes: octets and tags are signed."""
+    """Generate methods that pamqp accepts. It treats octets and delivery tags as signed."""
     narrow = {
         "octet": st.integers(0, 127),
         "longlong": numbers(63),
@@ -69,7 +69,7 @@ def methods(
 
 
 def theirs(method: MethodRecord) -> Any:
-    """The same method as pamqp has it."""
+    """Convert a method to the equivalent pamqp object."""
     class_id, method_id, _ = LAYOUTS[type(method)]
     kind = commands.INDEX_MAPPING[class_id << 16 | method_id]
     fields: dict[str, Any] = method._asdict()  # type: ignore[attr-defined]  # a NamedTuple
@@ -84,7 +84,7 @@ def _read(value: Any) -> Any:
 
 
 def values(method: MethodRecord, peer: Any) -> tuple[list[Any], list[Any]]:
-    """Our values, as they come back, and pamqp's."""
+    """Return a method's expected field values after a round trip, and the pamqp object's values."""
     name = type(method).__name__
     fields: tuple[str, ...] = method._fields  # type: ignore[attr-defined]  # a NamedTuple
     return (

@@ -42,7 +42,7 @@ EVERY_ENCODED = (
     b"\x0560000\x01m" + NOON_SECONDS + b"\x01t\x05guest\x02\xc3\xa9\x02id"
 )
 
-# One property and its encoding: the bits of AMQP 0-9-1 section 4.2.6.1, from the highest.
+# Each property and its encoding, from the highest flag bit down (AMQP 0-9-1 section 4.2.6.1).
 SINGLE: list[tuple[str, Any, bytes]] = [
     ("content_type", "a", b"\x80\x00\x01a"),
     ("content_encoding", "a", b"\x40\x00\x01a"),

@@ -36,7 +36,7 @@ BODIES = {
 
 
 def bare(kept: StoredSections, body: bytes) -> bytes:
-    """The bare message and its footer, put together again."""
+    """Reassemble the bare message and its footer."""
     return kept.before + (b"" if kept.holds_body else body) + kept.after
 
 

@@ -78,7 +78,7 @@ VALUES = st.recursive(
 
 
 def types_of(value: object) -> object:
-    """The types in a value, in its shape."""
+    """Return the types of a value and of its nested items, in the same structure."""
     if isinstance(value, dict):
         return [(types_of(key), types_of(each)) for key, each in value.items()]
     if isinstance(value, list | Described):

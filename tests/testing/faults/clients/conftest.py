@@ -28,11 +28,11 @@ class Blocking:
         self.got: list[tuple[bytes, bool]] = []
 
     def publish(self, body: bytes) -> None:
-        """Return when it is confirmed; raise what pika raises."""
+        """Publish a message and wait for its confirm. Errors from pika propagate."""
         self.channel.basic_publish("", "q", body, PERSISTENT)
 
     def consume(self, ack: bool = True) -> None:
-        """Put body and redelivered of everything that comes into `got`."""
+        """Start a consumer that appends (body, redelivered) to `received`."""
 
         def take(channel: Any, method: Any, _: object, body: bytes) -> None:
             self.got.append((body, method.redelivered))
@@ -42,35 +42,38 @@ class Blocking:
         self.channel.basic_consume("q", take)
 
     def wait(self, count: int) -> list[tuple[bytes, bool]]:
-        """The first so many that came; raises what ends the connection or the channel."""
+        """Process events until `count` messages have arrived, and return the messages.
+
+        If the connection or the channel closes first, its error is raised.
+        """
         while len(self.got) < count:
             self.connection.process_data_events(TIMEOUT)
             self.ask()
         return self.got
 
     def consume_until_the_end(self) -> None:
-        """Raise what ends the connection or the channel."""
+        """Consume until the connection or the channel closes, and raise its error."""
         self.consume()
         while True:
             self.handle()
             self.ask()
 
     def handle(self) -> None:
-        """Let callbacks of the connection have what has come."""
+        """Run the callbacks for the frames received so far."""
         self.connection.process_data_events(0)
 
     def close(self) -> None:
-        """Close it, however it is."""
+        """Close the connection, even if it has already failed."""
         with suppress(pika.exceptions.AMQPError):
             self.connection.close()
 
     def ask(self) -> None:
-        """Ask for something that has an answer; raises what ended the channel."""
+        """Send a synchronous request, which raises the channel's error if it has closed."""
         self.channel.queue_declare("q", passive=True)
 
 
 class ThreadSafe(Blocking):
-    """The same with `pika.Connection`, whose callbacks run in threads of its own."""
+    """`pika.Connection`, which runs callbacks in its own threads, with a confirm channel."""
 
     def __init__(self, parameters: Any) -> None:
         failed: list[Any] = []
@@ -93,7 +96,7 @@ class ThreadSafe(Blocking):
 
     def publish(self, body: bytes) -> None:
         super().publish(body)
-        self.ask()  # this one raises what ended them
+        self.ask()  # raises if the channel or the connection has closed
         answer = self.confirms.get(timeout=TIMEOUT)
         if isinstance(answer, Exception):
             raise answer
@@ -106,10 +109,10 @@ class ThreadSafe(Blocking):
         return self.got
 
     def handle(self) -> None:
-        """Threads do."""
+        """Do nothing, because pika's threads run the callbacks."""
 
     def ask(self) -> None:
-        """As above; where the end had come before, pika says only that it is over."""
+        """Send a synchronous request. Raise the close reason instead of pika's generic error."""
         try:
             super().ask()
         except pika.exceptions.ChannelWrongStateError:
@@ -118,12 +121,12 @@ class ThreadSafe(Blocking):
     def close(self) -> None:
         super().close()
         self.connection._ioloop_thread.join()
-        self.connection._connection.ioloop.close()  # as above
+        self.connection._connection.ioloop.close()  # pika leaves the loop open
 
 
 @pytest.fixture(params=[Blocking, ThreadSafe], ids=["BlockingConnection", "Connection"])
 def dial(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Callable[..., Blocking]]:
-    """`dial()`: one more client of pika, of either kind; keywords are parameters of pika's."""
+    """Yield a factory for pika clients of each class. Keywords set connection parameters."""
     made: list[Blocking] = []
 
     def connect(**options: Any) -> Blocking:
@@ -141,7 +144,7 @@ def dial(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Callabl
 
 @pytest.fixture
 def client(broker: TestBroker, dial: Callable[..., Blocking]) -> Blocking:
-    """A client, and a durable queue `q`."""
+    """Return a client with a durable queue `q`."""
     made = dial()
     made.channel.queue_declare("q", durable=True)
     return made

@@ -30,7 +30,7 @@ class Worker:
         self.got: asyncio.Queue[tuple[bytes, bool]] = asyncio.Queue()
 
     async def consume(self) -> None:
-        """Ack everything, and remember it."""
+        """Start a consumer that records and acks every message."""
         queue = await self.channel.declare_queue("q", durable=True)
         await queue.consume(self._take)
 
@@ -39,13 +39,13 @@ class Worker:
         await message.ack()
 
     async def publish(self, body: bytes) -> None:
-        """Return when it is confirmed."""
+        """Publish a message and wait for its confirm."""
         mode = aio_pika.DeliveryMode.PERSISTENT
         message = aio_pika.Message(body, delivery_mode=mode)
         await self.channel.default_exchange.publish(message, "q")
 
     async def next(self) -> tuple[bytes, bool]:
-        """What comes next."""
+        """Wait for the next message, and return its body and redelivered flag."""
         return await asyncio.wait_for(self.got.get(), TIMEOUT)
 
 

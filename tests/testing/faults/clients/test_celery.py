@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 celery: Any = pytest.importorskip("celery")
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # Celery's own warnings are not errors
 
 
 class Application:
-    """A Celery application over the broker's URL, whose task waits until the test lets it go on."""
+    """A Celery application that connects over TCP, and whose tasks block until `gate` is set."""
 
     def __init__(self, url: str) -> None:
         self.begun = threading.Semaphore(0)
@@ -48,7 +48,7 @@ class Application:
 
     @contextmanager
     def worker(self, pool: str = "threads") -> Iterator[None]:
-        """A worker in a thread of this process."""
+        """Run a worker in a thread of this process."""
         testing: Any = import_module("celery.contrib.testing.worker")
         options = {"pool": pool, "concurrency": 3, "perform_ping_check": False}
         with testing.start_worker(self.app, loglevel="CRITICAL", **options):
@@ -62,17 +62,17 @@ def application(broker: TestBroker) -> Iterator[Application]:
     made = Application(broker.url)
     yield made
     made.app.close()
-    pools.reset()  # the next application with the same URL would get closed ones
+    pools.reset()  # or the next application with this URL would get closed connections
     state._deregister_app(made.app)
     state._set_current_app(None)
     del made
-    with warnings.catch_warnings():  # Celery leaves sockets of answers to the collector
+    with warnings.catch_warnings():  # Celery leaves the result backend's sockets open
         warnings.simplefilter("ignore", ResourceWarning)
         gc.collect()
 
 
 def close_worker(broker: TestBroker) -> None:
-    """Close the connection of whoever consumes tasks."""
+    """Close the connection of the worker's task consumer."""
     (consumer,) = broker.vhosts["/"].queues["celery"].consumers.all
     broker.faults.now(consumer.channel.connection).close_connection(320, "maintenance")
 
@@ -81,7 +81,7 @@ def close_worker(broker: TestBroker) -> None:
 def test_worker_reconnects_after_a_close_during_a_task(
     broker: TestBroker, faults: Faults, application: Application, task: str, times: int
 ) -> None:
-    """What it acks when it is done comes again; what it had acked before does not."""
+    """A task with `acks_late` is redelivered. A task that was acked early is not."""
     acked = threading.Event()
     faults.after(ack=1, queue="celery").call(lambda _: acked.set())
     with application.worker():
@@ -90,7 +90,7 @@ def test_worker_reconnects_after_a_close_during_a_task(
         assert task == "late" or acked.wait(TIMEOUT)
         close_worker(broker)
         second = application.early.delay(2)
-        for _ in range(times):  # the other task, and the same once more
+        for _ in range(times):  # the second task, and any redelivery of the first
             assert application.begun.acquire(timeout=TIMEOUT)
         application.gate.set()
         assert (first.get(timeout=TIMEOUT), second.get(timeout=TIMEOUT)) == (1, 2)
@@ -119,7 +119,7 @@ def test_task_runs_again_after_a_lost_ack(
 def test_last_ack_arrives_and_the_worker_stops_promptly(
     broker: TestBroker, application: Application, pool: str
 ) -> None:
-    """Celery looks for both only when something comes, or after ten seconds: heartbeats do."""
+    """Celery acks and checks for shutdown only on input, such as heartbeats, or after 10 s."""
     application.gate.set()
     with application.worker(pool):
         assert application.late.delay(1).get(timeout=TIMEOUT) == 1

@@ -29,7 +29,7 @@ LOST = errors.StreamLostError
 
 
 def start(function: Callable[[], object]) -> tuple[threading.Thread, list[object]]:
-    """Call it in a thread, and what comes of it: `None`, or the type of pika's error."""
+    """Call `function` in a thread. Return the thread, and a list for its result or error type."""
     found: list[object] = []
 
     def run() -> None:
@@ -43,7 +43,7 @@ def start(function: Callable[[], object]) -> tuple[threading.Thread, list[object
     return thread, found
 
 
-# -- at a publish
+# -- Faults on publish
 
 
 @pytest.mark.parametrize(
@@ -130,11 +130,11 @@ def test_blocked_publisher_is_notified(
 
 
 def is_blocked(server: Server) -> bool:
-    """Whether a client has sent what the broker does not take now."""
+    """Return whether the server is holding back data from a blocked publisher."""
     return any(each.protocol.held is not None for each in server.connections)
 
 
-# -- at a delivery, an ack, and what goes back
+# -- Faults on delivery, ack and requeue
 
 
 def test_a_consumer_gets_a_delivery_twice(
@@ -210,7 +210,7 @@ def test_requeued_messages_are_reordered(
     assert sorted(came) == [b"%d" % number for number in range(6)]
 
 
-# -- at anything else
+# -- Faults on other operations
 
 
 def test_close_fault_works_for_each_kind_of_client_request(
