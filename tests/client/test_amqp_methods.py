@@ -19,14 +19,14 @@ METHODS = [
     name for name in dir(amqp.Channel)
     if name.startswith(("basic_", "confirm_", "exchange_", "queue_", "tx_")) or name == "flow"
 ]  # fmt: skip
-ONLY_THERE = {"argsig", "args", "kwargs"}
+PY_AMQP_ONLY = {"argsig", "args", "kwargs"}
 
 
 @pytest.mark.parametrize("name", [name for name in METHODS if name != "basic_publish_confirm"])
 def test_arguments_are_in_the_same_order_as_in_py_amqp(name: str) -> None:
     theirs = inspect.signature(getattr(amqp.Channel, name)).parameters
     ours = inspect.signature(getattr(Channel, name)).parameters
-    assert list(ours) == [each for each in theirs if each not in ONLY_THERE]
+    assert list(ours) == [each for each in theirs if each not in PY_AMQP_ONLY]
 
 
 def test_a_message_goes_from_exchange_to_queue(connection: Connection) -> None:
@@ -94,8 +94,10 @@ def test_exchanges_are_bound_to_exchanges(channel: Channel) -> None:
 
 
 def test_options_of_a_queue_are_written_as_its_arguments(channel: Channel) -> None:
-    said = channel.prepare_queue_arguments({"x-a": 1}, expires=2, message_ttl=0.5, max_length=None)
-    assert said == {"x-a": 1, "x-expires": 2000, "x-message-ttl": 500}
+    prepared = channel.prepare_queue_arguments(
+        {"x-a": 1}, expires=2, message_ttl=0.5, max_length=None
+    )
+    assert prepared == {"x-a": 1, "x-expires": 2000, "x-message-ttl": 500}
     with pytest.raises(TypeError, match="max_lenght"):
         channel.prepare_queue_arguments(None, max_lenght=1)
 

@@ -16,7 +16,7 @@ from minibroker_client.transport.dialling import tls_context
 
 class Embedded:
     def connect(self, vhost: str = "/", user: str = "guest") -> None:
-        """A stand-in: it is only named here."""
+        """Do nothing. The tests only require this method to exist."""
 
 
 def test_parse_url_returns_kombus_keys() -> None:
@@ -185,7 +185,7 @@ def test_failover_urls_may_share_one_scheme() -> None:
     assert connection.as_uri(include_password=True) == "amqp://me:a@one.example//"
     connection.maybe_switch_next()
     assert connection.as_uri(include_password=True) == "amqp://you:b@two.example:1//"
-    connection.maybe_switch_next()  # a name alone is completed with what the first one says
+    connection.maybe_switch_next()  # a bare hostname inherits the rest from the first URL
     assert connection.as_uri(include_password=True) == "amqp://me:a@three//"
 
 

@@ -23,6 +23,6 @@ def test_a_message_stays_within_its_call_budget(broker, confirm, budget):
         with connection.Consumer(Queue("q"), on_message=on_message):
             for _ in range(3):  # fill the caches
                 round_trip()
-            made = [name for name in calls(round_trip) if not name.startswith("test_")]
+            called = [name for name in calls(round_trip) if not name.startswith("test_")]
     assert len(acked) == 4
-    assert len(made) <= budget, made
+    assert len(called) <= budget, called

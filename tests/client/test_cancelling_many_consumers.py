@@ -1,4 +1,4 @@
-"""Cancelling a consumer takes time for its own prefetched messages, not for those of the others."""
+"""The cost of cancelling a consumer depends only on its own prefetched messages."""
 
 from functools import partial
 

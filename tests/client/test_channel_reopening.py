@@ -57,7 +57,7 @@ def channel(connection: Connection) -> Channel:
     return channel
 
 
-def break_it(channel: Channel) -> None:
+def cause_channel_error(channel: Channel) -> None:
     with pytest.raises(NotFound):
         channel.declare_queue("nowhere", passive=True)
 
@@ -85,11 +85,11 @@ def test_messages_unconfirmed_when_the_channel_closed_are_reported(
 
 def test_the_default_channel_stays_the_same(connection: Connection) -> None:
     channel = connection.default_channel
-    break_it(channel)
+    cause_channel_error(channel)
     assert channel.is_open
     assert connection.default_channel is channel
     channel.declare_queue(exclusive=True)
-    break_it(channel)
+    cause_channel_error(channel)
     channel.close()
     assert not channel.is_open
 
@@ -97,9 +97,9 @@ def test_the_default_channel_stays_the_same(connection: Connection) -> None:
 def test_a_pooled_channel_stays_usable_after_an_error(connection: Connection) -> None:
     with connection.ChannelPool(limit=1) as pool:
         with pool.acquire() as channel:
-            break_it(channel)
+            cause_channel_error(channel)
             channel.declare_queue(exclusive=True)
-            break_it(channel)
+            cause_channel_error(channel)
         with pool.acquire() as after:
             assert after.declare_queue(exclusive=True).message_count == 0
 
@@ -109,7 +109,7 @@ def test_a_pooled_connection_does_not_raise_its_previous_users_error(
 ) -> None:
     with connection.Pool(limit=1) as pool:
         one = pool.acquire()
-        break_it(one.default_channel)
+        cause_channel_error(one.default_channel)
         one.release()
         again = pool.acquire()
         assert again is one
@@ -136,7 +136,7 @@ def test_wait_for_confirms_reports_confirms_lost_with_a_failed_channel(
     channel.confirm_select()
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     channel.publish("", channel.declare_queue(exclusive=True, arguments=full).queue, b"1")
-    break_it(channel)
+    cause_channel_error(channel)
     with pytest.raises(RecoverableConnectionError, match="1 messages were not confirmed"):
         connection.wait_for_confirms(SECONDS)
 

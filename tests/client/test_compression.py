@@ -45,7 +45,7 @@ MIB = 1024 * 1024
 
 
 def available(name: str) -> str:
-    """The name, or a skipped test when its package is missing here."""
+    """Return `name`, or skip the test if that codec's package is not installed."""
     try:
         get_encoder(name)
     except CompressionNotInstalled as exc:
@@ -58,7 +58,7 @@ def kind(request: pytest.FixtureRequest) -> str:
     return available(request.param)
 
 
-def kombu_knows(name: str) -> bool:
+def kombu_supports(name: str) -> bool:
     return bool(name in kombu._aliases)
 
 
@@ -83,7 +83,7 @@ def test_compression_round_trips(body: bytes) -> None:
 @pytest.mark.semantics(129)
 def test_each_name_has_kombus_content_type_and_format(name: str) -> None:
     available(name)
-    if not kombu_knows(name):
+    if not kombu_supports(name):
         pytest.skip(f"Kombu has no {name} here")
     body = b"spam and eggs " * 5000
     packed, content_type = compress(body, name)
@@ -109,7 +109,7 @@ def test_codecs_are_looked_up_by_name() -> None:
     assert get_decoder(content_type)(bz2.compress(b"y")) == b"y"
 
 
-# --- damaged -------------------------------------------------------------------------------------
+# --- corrupt bodies ------------------------------------------------------------------------------
 
 
 def test_a_body_truncated_at_any_byte_is_rejected(kind: str) -> None:
@@ -144,16 +144,16 @@ def error_of(call: Callable[[], object]) -> DecodeError | None:
 
 def test_a_body_that_is_not_bytes_raises_a_codec_error(kind: str) -> None:
     with pytest.raises(DecodeError, match="cannot decompress"):
-        decompress(5, kind)  # type: ignore[arg-type]  # the mistake tested
+        decompress(5, kind)
     with pytest.raises(EncodeError, match="cannot compress as application/"):
-        compress(5, kind)  # type: ignore[arg-type]  # the mistake tested
+        compress(5, kind)
 
 
 # --- bombs ---------------------------------------------------------------------------------------
 
 
 def streamed(kind: str, size: int) -> bytes:
-    """Zeroes, compressed without telling the size in advance where the format could."""
+    """Compress `size` zero bytes, omitting the optional content size from a zstd header."""
     if kind != "zstd":
         return compress(bytes(size), kind)[0]
     zstandard = pytest.importorskip("zstandard")
@@ -163,7 +163,7 @@ def streamed(kind: str, size: int) -> bytes:
 
 @pytest.fixture(scope="module")
 def bombs() -> dict[str, bytes]:
-    """20 MiB of zeroes each."""
+    """Return a cache of compressed bodies by codec. Each expands to 20 MiB of zeros."""
     return {}
 
 
@@ -171,10 +171,10 @@ def test_a_decompression_bomb_is_rejected_without_allocating_its_size(
     kind: str, bombs: dict[str, bytes]
 ) -> None:
     bomb = bombs.setdefault(kind, streamed(kind, 20 * MIB))
-    assert peak_of_refusal(partial(decompress, bomb, kind, max_size=MIB)) < 12 * MIB
+    assert peak_memory_of_rejection(partial(decompress, bomb, kind, max_size=MIB)) < 12 * MIB
 
 
-def peak_of_refusal(call: Callable[[], object]) -> int:
+def peak_memory_of_rejection(call: Callable[[], object]) -> int:
     tracemalloc.start()
     try:
         with pytest.raises(
@@ -238,7 +238,7 @@ def test_a_zstd_window_larger_than_any_result_is_not_allocated() -> None:
         decompress(frame, "zstd", max_size=MIB)
 
 
-# --- the package zstandard -----------------------------------------------------------------------
+# --- the zstandard package -----------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -254,13 +254,13 @@ def test_the_zstandard_package_enforces_the_same_rules(
     packed = zstandard.compress(body)
     assert decode(packed, len(body)) == body
     assert decode(memoryview(packed), DEFAULT_MAX_SIZE) == body
-    for damaged in (packed[:-1], packed + b"\0", packed + packed, packed + b"x" * 9000):
+    for corrupt in (packed[:-1], packed + b"\0", packed + packed, packed + b"x" * 9000):
         with pytest.raises(
             ValueError, match=r"the compressed data (is truncated|has trailing bytes)"
         ):
-            decode(damaged, DEFAULT_MAX_SIZE)
+            decode(corrupt, DEFAULT_MAX_SIZE)
     bomb = bombs.setdefault("zstd", streamed("zstd", 20 * MIB))
-    assert peak_of_refusal(partial(decode, bomb, MIB)) < 12 * MIB
+    assert peak_memory_of_rejection(partial(decode, bomb, MIB)) < 12 * MIB
 
 
 def test_the_older_zstd_package_is_used_when_it_is_the_only_one(

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(params=["memory", "amqp", "minibroker"])
 def windowed(request: pytest.FixtureRequest, broker: Broker) -> Iterator[Connection]:
-    """A connection whose channels may have four publishes unconfirmed."""
+    """Yield a connection whose channels allow four unconfirmed publishes."""
     options = {"confirm_publish": True, "confirm_window": 4}
     if request.param == "memory":
         with Connection(broker, transport_options=options) as connection:
@@ -65,10 +65,10 @@ def test_publish_with_confirm_timeout_waits_despite_the_window(
     channel.declare_queue("q")
     channel.publish("", "q", b"x", confirm_timeout=20)
     assert channel.raw.unconfirmed == 0
-    told: list[Any] = []
-    channel.events["basic_return"].add(lambda *what: told.append(what))
+    reported: list[Any] = []
+    channel.events["basic_return"].add(lambda *what: reported.append(what))
     channel.publish("", "nowhere", b"x", mandatory=True, confirm_timeout=20)
-    assert told[0][2] == "nowhere"
+    assert reported[0][2] == "nowhere"
 
 
 def test_without_confirms_there_is_nothing_to_wait_for(broker: Broker) -> None:
@@ -154,7 +154,7 @@ def test_publish_waits_for_confirms_again_after_overlapping_batches(
     with Connection(broker, transport_options={"confirm_publish": True}) as connection:
         one = connection.Producer()
         other = connection.Producer(None if one_channel else connection.channel())
-        batches = [one.batch().__enter__(), other.batch().__enter__()]  # as two threads may
+        batches = [one.batch().__enter__(), other.batch().__enter__()]  # simulates two threads
         for batch in batches:
             batch.__exit__(None)
         for producer in (one, other, connection.Producer(connection.channel())):

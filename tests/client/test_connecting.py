@@ -21,44 +21,44 @@ SILENT = float("inf")
 
 
 class Network:
-    """A time that only passes by waiting, and hosts that refuse, are silent, or are there."""
+    """A simulated clock and hosts that refuse connections, time out or accept them."""
 
     def __init__(self) -> None:
         self.now = 0.0
         self.tried: list[tuple[str | None, float]] = []
-        """Which host, and when."""
-        self.takes: dict[str | None, float] = {}
-        """Seconds until a host refuses; the others are there."""
-        self.until = float("inf")
-        """When all of them are there."""
+        """The hostname and time of each connection attempt."""
+        self.fails_after: dict[str | None, float] = {}
+        """Seconds until an attempt fails, by hostname. Unlisted hosts accept connections."""
+        self.available_at = float("inf")
+        """The time from which all hosts accept connections."""
 
     def sleep(self, seconds: float) -> None:
         self.now += seconds
 
     def connection(self, url: str = "memory://a", **settings: Any) -> Connection:
-        """A connection over it."""
+        """Return a connection that uses this network."""
         connection = Connection(url, **settings)
-        self.over(connection)
+        self.attach(connection)
         return connection
 
-    def over(self, connection: Connection) -> None:
-        """Let it be over this network."""
+    def attach(self, connection: Connection) -> None:
+        """Make an existing connection use this network and its clock."""
         connection.sleep = self.sleep
         connection.monotonic = lambda: self.now
         own: Any = type(connection).transport_of
-        reached: Any = partial(_Reached, self)
-        connection.transport_of = lambda scheme: reached(own(scheme))
+        simulated: Any = partial(_SimulatedTransport, self)
+        connection.transport_of = lambda scheme: simulated(own(scheme))
         connection._transport = connection.transport_of("memory")
 
-    def took(self, call: Callable[[], Any]) -> float:
-        """How long a call took that fails for want of a broker."""
+    def time_to_fail(self, call: Callable[[], Any]) -> float:
+        """Assert that a call fails to connect, and return its duration in simulated seconds."""
         start = self.now
         with pytest.raises((OperationalError, OSError)):
             call()
         return round(self.now - start, 3)
 
 
-class _Reached:
+class _SimulatedTransport:
     def __init__(self, network: Network, real: Any) -> None:
         self.network, self.real = network, real
         self.capabilities = real.capabilities
@@ -66,12 +66,12 @@ class _Reached:
     def connect(self, address: Address) -> Any:
         network = self.network
         network.tried.append((address.hostname, round(network.now, 3)))
-        takes = network.takes.get(address.hostname)
-        if takes is None or network.now >= network.until:
+        fails_after = network.fails_after.get(address.hostname)
+        if fails_after is None or network.now >= network.available_at:
             return self.real.connect(address)
         assert address.connect_timeout is not None
-        network.now += min(takes, address.connect_timeout)
-        raise TimeoutError("silent") if takes else ConnectionRefusedError("refused")
+        network.now += min(fails_after, address.connect_timeout)
+        raise TimeoutError("silent") if fails_after else ConnectionRefusedError("refused")
 
 
 @pytest.fixture
@@ -81,7 +81,7 @@ def network() -> Network:
 
 @pytest.fixture
 def down(network: Network) -> Network:
-    network.takes["a"] = REFUSED
+    network.fails_after["a"] = REFUSED
     return network
 
 
@@ -99,35 +99,35 @@ def test_a_retry_policy_applies_to_the_first_connection(
 ) -> None:
     connection = down.connection()
     producer = connection.Producer()
-    assert seconds == down.took(
+    assert seconds == down.time_to_fail(
         lambda: producer.publish(1, routing_key="q", retry=True, retry_policy=policy)
     )
     assert len(down.tried) == policy["max_retries"] + 1
-    assert seconds == down.took(connection.autoretry(print, **policy))
+    assert seconds == down.time_to_fail(connection.autoretry(print, **policy))
 
 
 def test_transport_options_configure_connection_retries(down: Network) -> None:
-    def took(**options: Any) -> float:
-        return down.took(lambda: down.connection(transport_options=options).default_channel)
+    def time_to_fail(**options: Any) -> float:
+        return down.time_to_fail(lambda: down.connection(transport_options=options).default_channel)
 
-    often = {"max_retries": 10, "interval_start": 1, "interval_step": 0}
-    assert took(**often) == 10
-    assert took(**often, connect_retries_timeout=3) == 3
-    assert took(connect_retries_timeout=12) == 12
-    assert took(interval_start=0.1) == took() == 5
+    many_retries = {"max_retries": 10, "interval_start": 1, "interval_step": 0}
+    assert time_to_fail(**many_retries) == 10
+    assert time_to_fail(**many_retries, connect_retries_timeout=3) == 3
+    assert time_to_fail(connect_retries_timeout=12) == 12
+    assert time_to_fail(interval_start=0.1) == time_to_fail() == 5
 
 
 def test_connect_timeout_applies_per_attempt_and_by_default_overall(
     network: Network,
 ) -> None:
-    network.takes["a"] = SILENT
+    network.fails_after["a"] = SILENT
     for seconds in (0.5, 7):
         connection = network.connection(connect_timeout=seconds)
-        assert network.took(lambda: connection.default_channel) == seconds  # noqa: B023 -- called before the loop goes on
-        assert network.took(connection.connect) == seconds
+        assert network.time_to_fail(lambda: connection.default_channel) == seconds  # noqa: B023 -- called in this iteration
+        assert network.time_to_fail(connection.connect) == seconds
     policy: dict[str, Any] = {"max_retries": 2, "interval_start": 1, "interval_step": 0}
     connection = network.connection(connect_timeout=2)
-    assert network.took(lambda: connection.ensure_connection(**policy)) == 2 + 1 + 2 + 1 + 2
+    assert network.time_to_fail(lambda: connection.ensure_connection(**policy)) == 2 + 1 + 2 + 1 + 2
 
 
 @pytest.mark.parametrize("how", [REFUSED, SILENT])
@@ -136,10 +136,12 @@ def test_connect_timeout_applies_per_attempt_and_by_default_overall(
 def test_the_timeout_of_a_publish_bounds_the_first_connection(
     network: Network, how: float, seconds: float, retry: bool
 ) -> None:
-    network.takes["a"] = how
+    network.fails_after["a"] = how
     producer = network.connection().Producer()
-    took = network.took(lambda: producer.publish(1, routing_key="q", timeout=seconds, retry=retry))
-    assert seconds <= took <= seconds + 0.25
+    time_to_fail = network.time_to_fail(
+        lambda: producer.publish(1, routing_key="q", timeout=seconds, retry=retry)
+    )
+    assert seconds <= time_to_fail <= seconds + 0.25
 
 
 def test_connection_time_is_deducted_from_the_publish_timeout(
@@ -147,29 +149,29 @@ def test_connection_time_is_deducted_from_the_publish_timeout(
 ) -> None:
     given: list[Any] = []
     monkeypatch.setattr(Channel, "publish_record", lambda _, *args: given.append(args[-2]))
-    down.until = 3
+    down.available_at = 3
     with down.connection(transport_options={"interval_start": 4}) as connection:
         connection.Producer().publish(1, routing_key="q", timeout=10)
     assert given == [6]
 
 
 def test_a_broker_that_starts_during_retries_gets_the_message_once(down: Network) -> None:
-    down.until = 7
+    down.available_at = 7
     policy = {"max_retries": 20, "interval_start": 1, "interval_step": 0}
     with down.connection() as connection:
-        told: list[float] = []
+        delays: list[float] = []
         producer = connection.Producer()
         producer.publish(
             "late", routing_key="q", declare=[Queue("q")], retry=True,
-            retry_policy={**policy, "errback": lambda _, wait: told.append(wait)},
+            retry_policy={**policy, "errback": lambda _, wait: delays.append(wait)},
         )  # fmt: skip
-        assert told == [1] * 7
+        assert delays == [1] * 7
         assert connection.SimpleQueue("q").qsize() == 1
 
 
 @pytest.mark.parametrize("how", [REFUSED, SILENT])
 def test_each_alternate_is_tried_within_the_policy(network: Network, how: float) -> None:
-    network.takes.update(a=how, b=how)
+    network.fails_after.update(a=how, b=how)
     uses: tuple[Callable[[Connection], Any], ...] = (
         lambda connection: connection.default_channel,
         lambda connection: connection.connect(),
@@ -192,29 +194,31 @@ def test_producers_from_a_pool_and_simple_queues_connect_by_the_same_rules(
 ) -> None:
     policy = {"max_retries": 2, "interval_start": 0.5, "interval_step": 0}
     connection = down.connection()
-    made = ConnectionPool.new
+    real_new = ConnectionPool.new
 
     def new(pool: ConnectionPool) -> Connection:
-        made_now = made(pool)
-        down.over(made_now)
-        return made_now
+        created = real_new(pool)
+        down.attach(created)
+        return created
 
     monkeypatch.setattr(ConnectionPool, "new", new)
     with pools.producers[connection].acquire(block=True) as producer:
         assert (
-            down.took(lambda: producer.publish(1, routing_key="q", retry=True, retry_policy=policy))
+            down.time_to_fail(
+                lambda: producer.publish(1, routing_key="q", retry=True, retry_policy=policy)
+            )
             == 1
         )
     pools.reset()
-    down.until = down.now
+    down.available_at = down.now
     with connection.SimpleQueue("q") as queue:
         connection._drop()
-        down.until = float("inf")
-        assert down.took(lambda: queue.put(1, retry=True, retry_policy=policy)) == 1
+        down.available_at = float("inf")
+        assert down.time_to_fail(lambda: queue.put(1, retry=True, retry_policy=policy)) == 1
 
 
 @pytest.fixture(autouse=True)
-def _no_pools_left() -> Iterator[None]:
+def _reset_pools() -> Iterator[None]:
     yield
     pools.reset()
 

@@ -76,7 +76,7 @@ def test_qos_semantics_depend_on_the_broker_version(
     connection: Connection, version: str, matches: bool
 ) -> None:
     connection.connect()
-    connection.lifecycle.transport = SimpleNamespace(  # type: ignore[assignment]  # only this is asked
+    connection.lifecycle.transport = SimpleNamespace(
         server_properties={"product": "RabbitMQ", "version": version}, closed=False,
         close=connection.transport_connection.close,
     )  # fmt: skip
@@ -128,7 +128,7 @@ def test_the_manager_needs_its_package_and_a_management_api(
     with pytest.raises(ImportError, match="pip install pyrabbit"):
         _ = Connection("amqp://").manager
     package = ModuleType("pyrabbit")
-    package.Client = lambda *said: said  # type: ignore[attr-defined]  # all that is used
+    package.Client = lambda *said: said
     monkeypatch.setitem(sys.modules, "pyrabbit", package)
     connection = Connection("amqp://ann:secret@there", transport_options={"manager_port": 80})
     assert connection.manager == ("there:80", "ann", "secret")

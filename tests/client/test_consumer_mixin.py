@@ -18,18 +18,18 @@ if TYPE_CHECKING:
 
 
 class Worker(ConsumerMixin):
-    """Consumes from `q` until it has seen "stop", with a clock that only sleeping moves."""
+    """A worker that consumes `q` until it receives "stop". Only `sleep` advances its clock."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
         self.bodies: list[Any] = []
-        self.told: list[str] = []
+        self.events: list[str] = []
         self.now = 0.0
         self.monotonic = lambda: self.now
         self.sleep = self._sleep
 
     def _sleep(self, seconds: float) -> None:
-        self.told.append(f"slept {seconds}")
+        self.events.append(f"slept {seconds}")
         self.now += seconds
 
     def get_consumers(
@@ -45,20 +45,20 @@ class Worker(ConsumerMixin):
         if body == "stop":
             self.should_stop = True
         if body == "break":
-            message.channel.get("nowhere")  # type: ignore[union-attr]  # it was received
+            message.channel.get("nowhere")
 
     def on_connection_revived(self) -> None:
-        self.told.append("revived")
+        self.events.append("revived")
 
     def on_consume_ready(
         self, connection: Connection, channel: Channel, consumers: Sequence[Consumer], **kwargs: Any
     ) -> None:
         super().on_consume_ready(connection, channel, consumers, **kwargs)
-        self.told.append(f"ready {len(consumers)} {kwargs}")
+        self.events.append(f"ready {len(consumers)} {kwargs}")
 
     def on_consume_end(self, connection: Connection, channel: Channel) -> None:
         super().on_consume_end(connection, channel)
-        self.told.append("end")
+        self.events.append("end")
 
 
 @pytest.fixture
@@ -76,9 +76,9 @@ def test_run_consumes_until_should_stop(connection: Connection, worker: Worker) 
     send(connection, {"a": 1}, "stop", "late")
     worker.run(option=1)
     assert worker.bodies == [{"a": 1}, "stop"]
-    assert worker.told == ["revived", "ready 1 {'option': 1}", "end"]
+    assert worker.events == ["revived", "ready 1 {'option': 1}", "end"]
     worker.run()
-    assert worker.told[3:] == []
+    assert worker.events[3:] == []
 
 
 def test_a_closed_channel_is_replaced_after_a_second(
@@ -87,8 +87,8 @@ def test_a_closed_channel_is_replaced_after_a_second(
     send(connection, "break", "stop")
     worker.run()
     assert worker.bodies == ["break", "stop"]
-    assert [told for told in worker.told if told.startswith("slept")] == ["slept 1.0"]
-    assert worker.told.count("revived") == 2
+    assert [event for event in worker.events if event.startswith("slept")] == ["slept 1.0"]
+    assert worker.events.count("revived") == 2
     assert [record.levelno for record in caplog.records] == [logging.WARNING]
 
 
@@ -197,7 +197,7 @@ def test_run_continues_after_a_late_ack(connection: Connection, worker: Worker) 
             if not self.bodies:
                 self.bodies.append("closed")
                 with suppress(*self.channel_errors):
-                    message.channel.get("nowhere")  # type: ignore[union-attr]  # it was received
+                    message.channel.get("nowhere")
             super().on_task(body, message)
 
     careless = Careless(connection)
@@ -213,7 +213,7 @@ def test_a_subclass_can_override_restart_limit_and_create_connection(
         restart_limit = TokenBucket(1000, capacity=1000)
 
         def create_connection(self) -> Connection:
-            self.told.append("made")
+            self.events.append("made")
             return super().create_connection()
 
     own = Own(connection)
@@ -222,5 +222,5 @@ def test_a_subclass_can_override_restart_limit_and_create_connection(
     send(connection, "break", "stop")
     own.run()
     assert own.bodies == ["break", "stop"]
-    assert own.told.count("made") == 2
-    assert not any(each.startswith("slept") for each in own.told)
+    assert own.events.count("made") == 2
+    assert not any(each.startswith("slept") for each in own.events)

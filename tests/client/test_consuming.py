@@ -26,7 +26,7 @@ RAW: dict[str, Any] = {"content_type": "application/data", "content_encoding": "
 
 
 class Received(list[tuple[Any, Message]]):
-    """A callback that keeps what it is called with."""
+    """A consumer callback that records its arguments."""
 
     def __call__(self, body: Any, message: Message) -> None:
         self.append((body, message))
@@ -389,8 +389,8 @@ def test_a_consumer_without_a_channel_can_do_nothing() -> None:
         consumer.consume()
 
 
-def leave(consumer: Consumer, error: BaseException | None) -> None:
-    """Leave a `with` block of the consumer with this error."""
+def exit_block(consumer: Consumer, error: BaseException | None) -> None:
+    """Enter the consumer's `with` block and exit it, raising `error` if one is given."""
     with consumer:
         if error is not None:
             raise error
@@ -402,7 +402,7 @@ def test_a_consumer_is_cancelled_whatever_exception_ends_its_block(
 ) -> None:
     consumer = Consumer(connection, Queue("q"))
     with pytest.raises(type(error)):
-        leave(consumer, error)
+        exit_block(consumer, error)
     assert not consumer.consuming_from("q")
     assert connection.default_channel.declare_queue("q", passive=True).consumer_count == 0
 
@@ -423,9 +423,9 @@ def test_an_error_during_cancel_is_raised(connection: Connection) -> None:
             raise ChannelError("no")
 
     with pytest.raises(ChannelError, match="no"):
-        leave(Stubborn(connection, Queue("q")), None)
+        exit_block(Stubborn(connection, Queue("q")), None)
     with pytest.raises(KeyError):
-        leave(Stubborn(connection, Queue("r")), KeyError())
+        exit_block(Stubborn(connection, Queue("r")), KeyError())
 
 
 @pytest.mark.parametrize("error", [StopIteration, ValueError, KeyboardInterrupt])
@@ -507,7 +507,7 @@ def test_messages_of_a_cached_content_type_are_still_checked_individually(
 
 def test_a_subclass_can_set_accept(channel: Channel) -> None:
     class Strict(Consumer):
-        accept = {"json"}  # noqa: RUF012 -- as programs write it
+        accept = {"json"}  # noqa: RUF012 -- typical application code
 
     assert Strict(channel).accept == {"application/json"}
     assert Strict(channel, accept=["msgpack"]).accept == {"application/x-msgpack"}

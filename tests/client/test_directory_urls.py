@@ -91,7 +91,7 @@ def test_data_at_the_truncated_path_causes_a_warning(longer: str) -> None:
         Connection(longer) as connection,
     ):
         connection.connect()
-    with Connection(longer) as connection:  # it is there now
+    with Connection(longer) as connection:  # the directory now exists
         connection.connect()
 
 

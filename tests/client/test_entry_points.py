@@ -27,7 +27,7 @@ JSON = turned, turned, "application/json"
 COMPRESSION = turned, turned, "application/x-turned", ["turned"]
 MATCHER = (lambda name, pattern: turned(name) == pattern,)
 """
-POINTS = f"""
+ENTRY_POINTS = f"""
 [kombu.serializers]
 turned = turned_package:SERIALIZER
 json = turned_package:JSON
@@ -47,7 +47,7 @@ def _a_package_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     metadata = tmp_path / "turned_package-1.dist-info"
     metadata.mkdir()
     (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: turned-package\nVersion: 1\n")
-    (metadata / "entry_points.txt").write_text(POINTS)
+    (metadata / "entry_points.txt").write_text(ENTRY_POINTS)
     monkeypatch.syspath_prepend(tmp_path)
     extensions.load_entry_points.cache_clear()
     yield
@@ -55,27 +55,31 @@ def _a_package_is_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     sys.modules.pop("turned_package", None)
 
 
-def new() -> SerializerRegistry:
-    made = SerializerRegistry("kombu.serializers")
-    made.register("json", str, str, "application/json")
-    return made
+def new_registry() -> SerializerRegistry:
+    created = SerializerRegistry("kombu.serializers")
+    created.register("json", str, str, "application/json")
+    return created
 
 
 @pytest.mark.filterwarnings("ignore::minibroker.common.advice.UsageWarning")
 def test_a_serializer_is_discovered_on_first_use() -> None:
-    sent = new().dumps("abc", "turned")
+    sent = new_registry().dumps("abc", "turned")
     assert sent == ("application/x-turned", "utf-8", "cba")
-    assert new().loads(b"cba", *sent[:2]) == "abc"
-    assert new().loads(b"cba", *sent[:2], accept=["turned"]) == "abc"
-    assert new().type_of("turned") == "application/x-turned"
-    assert new().dumps([1], "json") == ("application/json", "utf-8", "[1]")  # not theirs
+    assert new_registry().loads(b"cba", *sent[:2]) == "abc"
+    assert new_registry().loads(b"cba", *sent[:2], accept=["turned"]) == "abc"
+    assert new_registry().type_of("turned") == "application/x-turned"
+    assert new_registry().dumps([1], "json") == (
+        "application/json",
+        "utf-8",
+        "[1]",
+    )  # not the plugin's
     with pytest.raises(SerializerNotInstalled, match=r"available: .*json, raw, text, turned\)"):
-        new().dumps("abc", "other")
+        new_registry().dumps("abc", "other")
 
 
 @pytest.mark.filterwarnings("ignore::minibroker.common.advice.UsageWarning")
 def test_disable_all_but_also_disables_entry_point_serializers() -> None:
-    registry = new()
+    registry = new_registry()
     registry.disable_all_but(["json"])
     with pytest.raises(SerializerNotInstalled, match="disabled content of type turned"):
         registry.loads(b"cba", "application/x-turned", "utf-8")
@@ -85,7 +89,7 @@ def test_disable_all_but_also_disables_entry_point_serializers() -> None:
 
 def test_an_entry_point_that_fails_to_load_causes_a_warning() -> None:
     with pytest.warns(UsageWarning, match=r"cannot load entry point 'broken' .* kombu.serializers"):
-        assert new().type_of("turned")
+        assert new_registry().type_of("turned")
 
 
 def test_compression_codecs_and_matchers_are_discovered() -> None:

@@ -138,8 +138,12 @@ def test_an_error_has_py_amqps_attributes() -> None:
     assert (error.message, error.method_name, error.method_sig) == (
         "NOT_FOUND - x", "Queue.declare", (50, 10),
     )  # fmt: skip
-    made = exceptions.ChannelError("text", (50, 10), reply_code=312)
-    assert (made.code, made.reply_text, made.method) == (312, "text", "queue.declare")
+    constructed = exceptions.ChannelError("text", (50, 10), reply_code=312)
+    assert (constructed.code, constructed.reply_text, constructed.method) == (
+        312,
+        "text",
+        "queue.declare",
+    )
     assert exceptions.ChannelError("text").method_sig is None
 
 

@@ -23,7 +23,7 @@ ENTRIES = [
     "minibroker_client.utils",
 ]  # fmt: skip
 
-WATCHED = """
+TRACE_IMPORT_LOCKS = """
 import importlib, importlib._bootstrap as bootstrap, json, sys
 
 held, loaded, waits, load = [], set(), set(), bootstrap._find_and_load
@@ -49,14 +49,14 @@ for entry in sys.argv[1:]:
 print(json.dumps(sorted(waits)))
 """
 
-TOGETHER = """
+IMPORT_CONCURRENTLY = """
 import importlib, sys, threading, time
 
 class Slow:
     @staticmethod
     def find_spec(name, path=None, target=None):
         if name.startswith("minibroker"):
-            time.sleep(0.001)  # lets the other thread go on here
+            time.sleep(0.001)  # lets the other thread run
 
 def run(name):
     barrier.wait()
@@ -74,7 +74,7 @@ print(sorted(done) == sorted(sys.argv[1:]))
 """
 
 
-def ran(program: str, *arguments: str) -> str:
+def run_program(program: str, *arguments: str) -> str:
     command = [sys.executable, "-c", program, *arguments]
     return subprocess.run(command, check=True, capture_output=True, text=True, timeout=120).stdout
 
@@ -82,13 +82,13 @@ def ran(program: str, *arguments: str) -> str:
 def test_no_two_modules_wait_for_each_other() -> None:
     if not hasattr(importlib_bootstrap(), "_find_and_load"):
         pytest.skip("this Python imports in another way")
-    waits = {tuple(each) for each in json.loads(ran(WATCHED, *ENTRIES))}
+    waits = {tuple(each) for each in json.loads(run_program(TRACE_IMPORT_LOCKS, *ENTRIES))}
     assert len(waits) > 100
     assert sorted(each for each in waits if each[::-1] in waits) == []
 
 
 def importlib_bootstrap() -> object:
-    import importlib._bootstrap  # noqa: PLC0415 -- CPython's own
+    import importlib._bootstrap  # noqa: PLC0415 -- specific to CPython
 
     return importlib._bootstrap
 
@@ -102,9 +102,9 @@ def importlib_bootstrap() -> object:
     ],
 )
 def test_two_threads_import_at_the_same_time(names: tuple[str, str]) -> None:
-    assert ran(TOGETHER, *names) == "True\n"
+    assert run_program(IMPORT_CONCURRENTLY, *names) == "True\n"
 
 
 def test_a_broker_without_a_server_starts_without_asyncio() -> None:
     program = "import sys; from minibroker import Broker; Broker().close(); print(*sys.modules)"
-    assert {"asyncio", "ssl", "minibroker.server"}.isdisjoint(ran(program).split())
+    assert {"asyncio", "ssl", "minibroker.server"}.isdisjoint(run_program(program).split())

@@ -193,38 +193,38 @@ def test_insured_retries_with_a_pooled_connection(connection: Connection) -> Non
 # -- prefetch
 
 
-class Told:
-    """Takes a prefetch count as `Consumer.qos` does."""
+class RecordingQos:
+    """A fake `Consumer.qos` that records each prefetch count."""
 
-    def __init__(self, told: list[int]) -> None:
-        self.told = told
+    def __init__(self, counts: list[int]) -> None:
+        self.counts = counts
 
     def __call__(self, prefetch_count: int) -> None:
-        self.told.append(prefetch_count)
+        self.counts.append(prefetch_count)
 
 
 def test_qos_changes_are_sent_on_update() -> None:
-    told: list[int] = []
-    qos = QoS(Told(told), 10, max_prefetch=12)
+    counts: list[int] = []
+    qos = QoS(RecordingQos(counts), 10, max_prefetch=12)
     qos.update()
     qos.update()
     assert qos.increment_eventually() == 11
     assert qos.increment_eventually(5) == 12
     assert qos.decrement_eventually(2) == 10
-    assert told == [10]
+    assert counts == [10]
     assert qos.increment_eventually(-5) == 10
     assert qos.decrement_eventually(50) == 1
     qos.update()
-    assert told == [10, 1]
+    assert counts == [10, 1]
 
 
 def test_no_limit_stays_no_limit() -> None:
-    told: list[int] = []
-    qos = QoS(Told(told), 0)
+    counts: list[int] = []
+    qos = QoS(RecordingQos(counts), 0)
     assert (qos.increment_eventually(), qos.decrement_eventually()) == (0, 0)
     assert qos.set(common.PREFETCH_COUNT_MAX + 1) == common.PREFETCH_COUNT_MAX + 1
-    assert told == [0]
-    unbounded = QoS(Told(told), 1)
+    assert counts == [0]
+    unbounded = QoS(RecordingQos(counts), 1)
     assert unbounded.increment_eventually(100) == 101
 
 

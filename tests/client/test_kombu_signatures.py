@@ -31,10 +31,11 @@ QUEUE_KEYWORDS = {
     "auto_delete", "no_ack", "alias", "no_declare", "expires", "message_ttl", "max_length",
     "max_length_bytes", "max_priority",
 }  # fmt: skip
-# What only old brokers and other transports need.
-CONNECTION_GONE = {"insist", "uri_prefix", "credential_provider"}
+# Parameters that only old brokers and Kombu's other transports need.
+CONNECTION_OMITTED = {"insist", "uri_prefix", "credential_provider"}
 
-# Ours, Kombu's, what only Kombu has, what only we have. Kombu's `**kwargs` are spelled out here.
+# Each case has our function, Kombu's function, the Kombu-only parameters and our extra parameters.
+# Our signatures spell out Kombu's `**kwargs`.
 CASES: list[tuple[Callable[..., Any], Callable[..., Any], set[str], set[str]]] = [
     (
         minibroker_client.Producer.publish,
@@ -72,7 +73,7 @@ CASES: list[tuple[Callable[..., Any], Callable[..., Any], set[str], set[str]]] =
     (
         minibroker_client.Connection.__init__,
         kombu.Connection.__init__,
-        {*CONNECTION_GONE, "kwargs"},
+        {*CONNECTION_OMITTED, "kwargs"},
         set(),
     ),
     (
@@ -112,12 +113,12 @@ CASES: list[tuple[Callable[..., Any], Callable[..., Any], set[str], set[str]]] =
 ]
 
 
-def named(value: Any) -> str:
-    """The same in each process."""
+def case_id(value: Any) -> str:
+    """Return a test ID that is identical in every pytest-xdist worker."""
     return value.__qualname__ if callable(value) else " ".join(sorted(value))[:60]
 
 
-@pytest.mark.parametrize(("ours", "theirs", "gone", "new"), CASES, ids=named)
+@pytest.mark.parametrize(("ours", "theirs", "gone", "new"), CASES, ids=case_id)
 def test_parameters_match_kombus_except_for_deliberate_differences(
     ours: Callable[..., Any], theirs: Callable[..., Any], gone: set[str], new: set[str]
 ) -> None:

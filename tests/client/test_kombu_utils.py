@@ -25,7 +25,7 @@ from minibroker_client.utils.objects import cached_property
 
 pytest.importorskip("kombu")
 
-SAME = {
+EXPRESSIONS = {
     "clocks": """
         [LamportClock(3).forward(), LamportClock(3).adjust(7), str(LamportClock(2))]
         LamportClock().sort_heap([(1, "b"), (2, "a")])
@@ -101,7 +101,11 @@ SAME = {
 
 @pytest.mark.parametrize(
     ("module", "expression"),
-    [(name, line.strip()) for name, lines in SAME.items() for line in lines.strip().splitlines()],
+    [
+        (name, line.strip())
+        for name, lines in EXPRESSIONS.items()
+        for line in lines.strip().splitlines()
+    ],
 )
 def test_an_expression_has_the_value_that_it_has_with_kombu(module: str, expression: str) -> None:
     ours, kombus = (
@@ -134,7 +138,7 @@ def test_lru_cache_evicts_the_least_recently_used_key() -> None:
     cache["c"] = 3
     cache["c"] = 4
     assert (list(cache), list(cache.items())) == (["a", "c"], [("a", 1), ("c", 4)])
-    for key in cache:  # what is looked at moves
+    for key in cache:  # reading a key changes the order
         _ = cache[key]
     cache["n"] = 1
     assert (cache.incr("n"), cache["n"]) == (2, "2")

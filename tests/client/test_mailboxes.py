@@ -31,7 +31,7 @@ def broker() -> Iterator[Broker]:
 
 @contextmanager
 def listening(connection: Any, *nodes: Any) -> Iterator[None]:
-    """Let nodes carry out commands in a thread, each on its own channel."""
+    """Handle the nodes' commands in a background thread, with one channel per node."""
     end = threading.Event()
     consumers = [node.listen(channel=connection.channel()) for node in nodes]
 
@@ -68,7 +68,7 @@ def node_of(mailbox: Any, name: str) -> Any:
 
 
 def calls(mailbox: Any) -> list[Any]:
-    """What the ways to call give, by the names of the nodes."""
+    """Call the nodes in each supported way, and return the replies keyed by node name."""
     by_pattern = mailbox._broadcast(
         "greet", {"who": "you"}, reply=True, timeout=0.3, pattern="tw*", matcher="glob"
     )
@@ -106,14 +106,14 @@ def test_calls_work_with_kombu_on_either_side(
 ) -> None:
     (box, connection), (other_box, other) = caller(broker), called(broker)
     with connection, other:
-        there = other_box("app", type="fanout")(other)
-        with listening(other, node_of(there, "one"), node_of(there, "two")):
+        other_mailbox = other_box("app", type="fanout")(other)
+        with listening(other, node_of(other_mailbox, "one"), node_of(other_mailbox, "two")):
             assert calls(box("app", type="fanout")(connection)) == ANSWERS
 
 
 def test_cast_does_not_wait_for_replies(broker: Broker) -> None:
     seen: list[str] = []
-    came = threading.Event()
+    arrived = threading.Event()
     with Connection(broker) as connection, Connection(broker) as other:
         mailbox = Mailbox("app", type="fanout")
         node = mailbox(other).Node("one")
@@ -122,13 +122,13 @@ def test_cast_does_not_wait_for_replies(broker: Broker) -> None:
         def note(_: Any, text: str) -> None:
             seen.append(text)
             if len(seen) == 2:
-                came.set()
+                arrived.set()
 
         with listening(other, node):
             mailbox(connection).cast(["one"], "note", {"text": "a"})
             mailbox(connection).cast(["two"], "note", {"text": "b"})
             mailbox(connection).abcast("note", {"text": "c"})
-            assert came.wait(5)
+            assert arrived.wait(5)
     assert seen == ["a", "c"]
 
 
@@ -153,7 +153,7 @@ def test_invalid_mailbox_usage_raises_a_helpful_error() -> None:
     with pytest.raises(TypeError, match=r"call mailbox\(connection\)"):
         Mailbox("app").abcast("x")
     with pytest.raises(ValueError, match="destination must be a list .* got 'one'"):
-        Mailbox("app").call("one", "x")  # type: ignore[arg-type]  # on purpose
+        Mailbox("app").call("one", "x")
 
 
 def test_late_replies_are_discarded(broker: Broker) -> None:

@@ -30,20 +30,20 @@ if TYPE_CHECKING:
 
 ALL = [0, 1, 2, 3, 4]
 JOBS = Queue("jobs")
-WAYS: list[Callable[[Connection, list[int]], object]] = []
+SCENARIOS: list[Callable[[Connection, list[int]], object]] = []
 
 
-def way(function: Callable[[Connection, list[int]], object]) -> Any:
+def scenario(function: Callable[[Connection, list[int]], object]) -> Any:
     """Register a way to stop consuming. It appends the bodies that it has handled to the list."""
-    WAYS.append(function)
+    SCENARIOS.append(function)
     return function
 
 
 @pytest.fixture(params=["memory", "file", "amqp", "minibroker", "rabbitmq"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     if request.param == "memory":
-        with Connection("memory://owners") as keeps_it:
-            keeps_it.connect()
+        with Connection("memory://owners") as keepalive:
+            keepalive.connect()
             yield "memory://owners"
     elif request.param == "file":
         yield f"file://{tmp_path}/queues"
@@ -66,16 +66,16 @@ def connection(url: str) -> Iterator[Connection]:
 
 
 def fill(connection: Connection, queue: Queue = JOBS, bodies: Sequence[Any] = ALL) -> None:
-    """Put messages into a queue: they are there when this returns. The first are more urgent."""
+    """Publish messages in descending order of priority, and wait for their confirms."""
     with connection.clone(transport_options={"confirm_publish": True}) as other:
-        for place, body in enumerate(bodies):
-            urgency = max(5 - place, 0)
+        for position, body in enumerate(bodies):
+            priority = max(5 - position, 0)
             other.Producer().publish(
-                body, routing_key=queue.name, declare=[queue], priority=urgency
+                body, routing_key=queue.name, declare=[queue], priority=priority
             )
 
 
-def left(url: str) -> list[int]:
+def take_remaining(url: str) -> list[int]:
     """Remove and return the bodies that another connection finds in the queue."""
     found = []
     with Connection(url) as other:
@@ -86,7 +86,7 @@ def left(url: str) -> list[int]:
     return found
 
 
-def handling(handled: list[int]) -> Callable[[int, Message], None]:
+def acking(handled: list[int]) -> Callable[[int, Message], None]:
     def handle(body: int, message: Message) -> None:
         handled.append(body)
         message.ack()
@@ -94,26 +94,26 @@ def handling(handled: list[int]) -> Callable[[int, Message], None]:
     return handle
 
 
-# -- ways to leave
+# -- ways to stop consuming
 
 
-class Wrong(Exception):
-    """The application's own."""
+class ApplicationError(Exception):
+    """An error that application code raises."""
 
 
-@way
+@scenario
 def the_block_ends(connection: Connection, handled: list[int]) -> None:
-    with connection.Consumer(JOBS, callbacks=[handling(handled)]):
+    with connection.Consumer(JOBS, callbacks=[acking(handled)]):
         connection.drain_events(timeout=5)
 
 
-@way
-def the_block_ends_without_acks(connection: Connection, handled: list[int]) -> None:
-    with connection.Consumer(JOBS, callbacks=[handling(handled)], no_ack=True):
+@scenario
+def an_auto_ack_block_ends(connection: Connection, handled: list[int]) -> None:
+    with connection.Consumer(JOBS, callbacks=[acking(handled)], no_ack=True):
         connection.drain_events(timeout=5)
 
 
-def fail_in_the_second(
+def fail_on_second_message(
     connection: Connection,
     handled: list[int],
     error: BaseException,
@@ -121,7 +121,7 @@ def fail_in_the_second(
     **options: Any,
 ) -> None:
     def fail(body: int, message: Message) -> None:
-        handling(handled)(body, message)
+        acking(handled)(body, message)
         if body == 1:
             raise error
 
@@ -130,50 +130,50 @@ def fail_in_the_second(
             connection.drain_events(timeout=5)
 
 
-@way
+@scenario
 def a_callback_fails(connection: Connection, handled: list[int]) -> None:
-    with suppress(Wrong):
-        fail_in_the_second(connection, handled, Wrong())
+    with suppress(ApplicationError):
+        fail_on_second_message(connection, handled, ApplicationError())
     assert handled == [0, 1]
 
 
-@way
+@scenario
 def a_callback_does_not_find_a_file(connection: Connection, handled: list[int]) -> None:
     with suppress(FileNotFoundError):
-        fail_in_the_second(connection, handled, FileNotFoundError())
+        fail_on_second_message(connection, handled, FileNotFoundError())
 
 
-@way
+@scenario
 def a_callback_is_interrupted(connection: Connection, handled: list[int]) -> None:
     with suppress(KeyboardInterrupt):
-        fail_in_the_second(connection, handled, KeyboardInterrupt())
+        fail_on_second_message(connection, handled, KeyboardInterrupt())
 
 
-@way
-def a_callback_fails_without_acks(connection: Connection, handled: list[int]) -> None:
-    with suppress(Wrong):
-        fail_in_the_second(connection, handled, Wrong(), no_ack=True)
+@scenario
+def an_auto_ack_callback_fails(connection: Connection, handled: list[int]) -> None:
+    with suppress(ApplicationError):
+        fail_on_second_message(connection, handled, ApplicationError(), no_ack=True)
     assert handled == ALL
 
 
-@way
+@scenario
 def a_callback_fails_while_the_block_ends(connection: Connection, handled: list[int]) -> None:
     def fail(body: int, message: Message) -> None:
-        handling(handled)(body, message)
+        acking(handled)(body, message)
         if body == 2:
-            raise Wrong
+            raise ApplicationError
 
     consumer = connection.Consumer(JOBS, callbacks=[fail])
     consumer.consume()
     connection.drain_events(timeout=5)
-    with pytest.raises(Wrong):
+    with pytest.raises(ApplicationError):
         consumer.cancel()
 
 
-@way
+@scenario
 def a_callback_cancels_its_consumer(connection: Connection, handled: list[int]) -> None:
     def once(body: int, message: Message) -> None:
-        handling(handled)(body, message)
+        acking(handled)(body, message)
         consumer.cancel()
 
     consumer = connection.Consumer(JOBS, callbacks=[once])
@@ -182,82 +182,82 @@ def a_callback_cancels_its_consumer(connection: Connection, handled: list[int]) 
     assert handled == [0]
 
 
-@way
-def nobody_was_to_be_called(connection: Connection, _: list[int]) -> None:
+@scenario
+def a_consumer_has_no_callbacks(connection: Connection, _: list[int]) -> None:
     with connection.Consumer(JOBS, callbacks=[]):
         pass
 
 
-@way
+@scenario
 def a_queue_is_cancelled(connection: Connection, handled: list[int]) -> None:
-    consumer = connection.Consumer([JOBS, Queue("other")], callbacks=[handling(handled)])
+    consumer = connection.Consumer([JOBS, Queue("other")], callbacks=[acking(handled)])
     consumer.consume()
     connection.drain_events(timeout=5)
     consumer.cancel_by_queue("jobs")
 
 
-@way
+@scenario
 def a_message_cannot_be_decoded(connection: Connection, handled: list[int]) -> None:
-    consumer = connection.Consumer(JOBS, callbacks=[handling(handled)], accept=["msgpack"])
+    consumer = connection.Consumer(JOBS, callbacks=[acking(handled)], accept=["msgpack"])
     with pytest.raises(ContentDisallowed), consumer:
         connection.drain_events(timeout=5)
 
 
-@way
-def a_consumer_goes_on_elsewhere(connection: Connection, handled: list[int]) -> None:
-    consumer = connection.Consumer(JOBS, callbacks=[handling(handled)])
+@scenario
+def a_consumer_moves_to_another_channel(connection: Connection, handled: list[int]) -> None:
+    consumer = connection.Consumer(JOBS, callbacks=[acking(handled)])
     consumer.consume()
     connection.drain_events(timeout=5)
     consumer.revive(connection.channel())
     connection.drain_events(timeout=5)
     assert handled == [0, 1]
-    with suppress(Wrong), consumer:
-        raise Wrong
+    with suppress(ApplicationError), consumer:
+        raise ApplicationError
 
 
-@way
+@scenario
 def a_consumer_of_a_queue_is_cancelled(connection: Connection, handled: list[int]) -> None:
     queue = JOBS(connection.channel())
-    tag = queue.consume(callback=lambda message: handling(handled)(message.payload, message))
+    tag = queue.consume(callback=lambda message: acking(handled)(message.payload, message))
     connection.drain_events(timeout=5)
     queue.cancel(tag)
 
 
-@way
+@scenario
 def a_prefetch_limit_holds_some(connection: Connection, handled: list[int]) -> None:
-    with suppress(Wrong):
-        fail_in_the_second(connection, handled, Wrong(), prefetch_count=2)
+    with suppress(ApplicationError):
+        fail_on_second_message(connection, handled, ApplicationError(), prefetch_count=2)
 
 
-@way
+@scenario
 def a_simple_queue_has_messages_in_its_buffer(connection: Connection, handled: list[int]) -> None:
-    with suppress(Wrong), connection.SimpleQueue(JOBS) as queue:
+    with suppress(ApplicationError), connection.SimpleQueue(JOBS) as queue:
         queue.consumer.qos(prefetch_count=100)
         message = queue.get(timeout=5)
-        handling(handled)(message.payload, message)
+        acking(handled)(message.payload, message)
         for _ in range(2):
             connection.drain_events(timeout=5)
         assert [each.payload for each in queue.buffer] == [1, 2]
         message = queue.get_nowait()
-        handling(handled)(message.payload, message)
-        raise Wrong
+        acking(handled)(message.payload, message)
+        raise ApplicationError
 
 
-@way
+@scenario
 def simple_queues_are_forgotten(connection: Connection, handled: list[int]) -> None:
     for _ in range(3):
         message = connection.SimpleQueue(JOBS).get(timeout=5)
-        handling(handled)(message.payload, message)
+        acking(handled)(message.payload, message)
 
 
-@way
+@scenario
 def a_loop_over_messages_has_its_limit(connection: Connection, handled: list[int]) -> None:
     for body, message in drain_consumer(connection.Consumer(JOBS), limit=3, timeout=5):
-        handling(handled)(body, message)
+        acking(handled)(body, message)
     assert handled == [0, 1, 2]
 
 
-@way
+@scenario
 def a_loop_over_replies_breaks(connection: Connection, handled: list[int]) -> None:
     for body in collect_replies(connection, None, JOBS, limit=None, timeout=5):
         handled.append(body)
@@ -278,31 +278,31 @@ class Worker(ConsumerMixin):
         return [Consumer(queues=[JOBS], callbacks=[self.handle])]
 
     def handle(self, body: int, message: Message) -> None:
-        handling(self.handled)(body, message)
+        acking(self.handled)(body, message)
         if body == 1:
             self.should_stop = True
             if self.error:
-                raise Wrong
+                raise ApplicationError
 
 
-@way
+@scenario
 def a_worker_stops(connection: Connection, handled: list[int]) -> None:
     Worker(connection, handled).run()
     assert handled == [0, 1]
 
 
-@way
+@scenario
 def a_worker_fails(connection: Connection, handled: list[int]) -> None:
-    with pytest.raises(Wrong):
+    with pytest.raises(ApplicationError):
         Worker(connection, handled, error=True).run()
     assert handled == [0, 1]
 
 
-@way
+@scenario
 def the_channel_goes_back_to_its_pool(connection: Connection, handled: list[int]) -> None:
     pool = connection.ChannelPool(limit=2)
     channel = pool.acquire()
-    connection.Consumer(JOBS, channel, callbacks=[handling(handled)]).consume()
+    connection.Consumer(JOBS, channel, callbacks=[acking(handled)]).consume()
     connection.drain_events(timeout=5)
     channel.release()
     with suppress(TimeoutError):
@@ -310,30 +310,30 @@ def the_channel_goes_back_to_its_pool(connection: Connection, handled: list[int]
     assert pool.acquire() is channel
 
 
-@way
+@scenario
 def the_connection_goes_back_to_its_pool(connection: Connection, handled: list[int]) -> None:
     with connection.Pool(limit=1) as pool:
         with pool.acquire() as pooled:
-            pooled.Consumer(JOBS, callbacks=[handling(handled)]).consume()
+            pooled.Consumer(JOBS, callbacks=[acking(handled)]).consume()
             pooled.drain_events(timeout=5)
-        found = left(connection.as_uri(include_password=True))
+        found = take_remaining(connection.as_uri(include_password=True))
         assert handled + found == ALL
         handled += found
 
 
-@pytest.mark.parametrize("leave", WAYS, ids=lambda leave: leave.__name__)
+@pytest.mark.parametrize("leave", SCENARIOS, ids=lambda leave: leave.__name__)
 def test_each_message_was_handled_or_is_in_its_queue(
     url: str, connection: Connection, leave: Callable[[Connection, list[int]], object]
 ) -> None:
     fill(connection)
     handled: list[int] = []
     leave(connection, handled)
-    assert handled + left(url) == ALL
+    assert handled + take_remaining(url) == ALL
     connection.release()
-    assert left(url) == []
+    assert take_remaining(url) == []
 
 
-# -- what else is on the channel
+# -- other consumers and messages on the same channel
 
 
 def test_other_consumers_on_the_channel_keep_their_messages(
@@ -348,12 +348,12 @@ def test_other_consumers_on_the_channel_keep_their_messages(
         other, channel, callbacks=[lambda _, message: got.append(message)]
     )
     keeping.consume()
-    with suppress(Wrong), connection.Consumer(JOBS, channel, callbacks=[handling([])]):
+    with suppress(ApplicationError), connection.Consumer(JOBS, channel, callbacks=[acking([])]):
         connection.drain_events(timeout=5)
-        raise Wrong
+        raise ApplicationError
     while len(got) < 3:
         connection.drain_events(timeout=5)
-    assert left(url) == ALL
+    assert take_remaining(url) == ALL
     got[1].ack(multiple=True)
     got[2].ack()
     channel.close()
@@ -381,7 +381,7 @@ def test_messages_settled_with_multiple_are_not_requeued(
             channel.tx_rollback()
     if how == "undone":
         channel.tx_commit()
-    assert sorted(left(url)) == (ALL[2:] if how == "ack" else ALL)
+    assert sorted(take_remaining(url)) == (ALL[2:] if how == "ack" else ALL)
     assert not channel.closed
 
 
@@ -393,13 +393,13 @@ def test_unseen_messages_are_requeued_when_a_transaction_ends(
     channel = connection.channel()
     channel.tx_select()
     handled: list[int] = []
-    with suppress(Wrong):
-        fail_in_the_second(connection, handled, Wrong(), channel=channel)
+    with suppress(ApplicationError):
+        fail_on_second_message(connection, handled, ApplicationError(), channel=channel)
     getattr(channel, end)()
     if end == "tx_rollback":
         channel.ack(2, multiple=True)
         channel.tx_commit()
-    assert handled + left(url) == ALL
+    assert handled + take_remaining(url) == ALL
 
 
 def test_a_quorum_queue_counts_at_most_one_delivery_and_keeps_the_order(
@@ -407,8 +407,8 @@ def test_a_quorum_queue_counts_at_most_one_delivery_and_keeps_the_order(
 ) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum"})
     fill(connection, queue)
-    with suppress(Wrong), connection.Consumer(queue, callbacks=[handling([])]):
-        raise Wrong
+    with suppress(ApplicationError), connection.Consumer(queue, callbacks=[acking([])]):
+        raise ApplicationError
     found = queue(connection.channel())
     messages = [found.get() for _ in ALL]
     assert [message.payload for message in messages if message] == ALL
@@ -417,17 +417,17 @@ def test_a_quorum_queue_counts_at_most_one_delivery_and_keeps_the_order(
     assert counts == {0 if in_process else 1}
 
 
-def one_of_a_simple_queue(connection: Connection, queue: Queue) -> Message:
+def get_from_simple_queue(connection: Connection, queue: Queue) -> Message:
     with connection.SimpleQueue(queue) as simple:
         return simple.get(timeout=5)
 
 
-def one_of_a_loop(connection: Connection, queue: Queue) -> Message:
+def get_from_itermessages(connection: Connection, queue: Queue) -> Message:
     [(_, message)] = itermessages(connection, None, queue, limit=1, timeout=5)
     return message
 
 
-@pytest.mark.parametrize("take", [one_of_a_simple_queue, one_of_a_loop])
+@pytest.mark.parametrize("take", [get_from_simple_queue, get_from_itermessages])
 def test_a_quorum_queue_drops_no_unseen_message(
     connection: Connection, take: Callable[[Connection, Queue], Message]
 ) -> None:
@@ -445,7 +445,7 @@ def test_cancelling_fetches_no_message_that_would_exceed_its_delivery_limit(
     queue = Queue("jobs", queue_arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
     fill(connection, queue)
     assert len(list(itermessages(connection, None, queue, limit=2, timeout=100))) == 2
-    assert left(url) == ALL[2:]
+    assert take_remaining(url) == ALL[2:]
 
 
 @pytest.mark.parametrize("seen", [0, QUORUM_PREFETCH + 1])
@@ -467,7 +467,7 @@ def test_workers_that_stop_do_not_use_up_the_deliveries_of_the_next_message(
         connection.drain_events(timeout=100)
     for channel in workers:
         channel.stop_consumer("t", dispatch=not seen)
-    assert unseen in left(url)
+    assert unseen in take_remaining(url)
 
 
 def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None:
@@ -491,8 +491,10 @@ def test_a_stream_consumer_can_be_cancelled(url: str, connection: Connection) ->
     fill(connection, queue)
     for _ in range(2):
         handled: list[int] = []
-        with suppress(Wrong):
-            fail_in_the_second(connection, handled, Wrong(), queue=queue, prefetch_count=10)
+        with suppress(ApplicationError):
+            fail_on_second_message(
+                connection, handled, ApplicationError(), queue=queue, prefetch_count=10
+            )
         assert handled == [0, 1]
 
 
@@ -502,7 +504,7 @@ def test_a_stream_consumer_resumes_at_possibly_unacked_messages(
 ) -> None:
     queue = Queue("jobs", queue_arguments={"x-queue-type": "stream"}, consumer_arguments=begin)
     handled: list[int] = []
-    with connection.Consumer(queue, callbacks=[handling(handled)], prefetch_count=2):
+    with connection.Consumer(queue, callbacks=[acking(handled)], prefetch_count=2):
         fill(connection, queue)
         while handled != ALL:
             connection.drain_events(timeout=100)
@@ -517,21 +519,21 @@ def test_a_stream_consumer_resumes_at_possibly_unacked_messages(
 def test_a_consumer_cancelled_by_the_broker_can_be_closed(url: str, connection: Connection) -> None:
     fill(connection)
     handled: list[int] = []
-    with connection.Consumer(JOBS, callbacks=[handling(handled)]):
+    with connection.Consumer(JOBS, callbacks=[acking(handled)]):
         connection.drain_events(timeout=5)
         with Connection(url) as other:
             other.default_channel.delete_queue("jobs")
         JOBS(connection.channel()).declare()
     assert handled == ALL
-    assert left(url) == []
+    assert take_remaining(url) == []
 
 
 def test_requeuing_to_a_priority_queue_preserves_order(url: str, connection: Connection) -> None:
     queue = Queue("jobs", max_priority=5)
     fill(connection, queue)
-    with suppress(Wrong), connection.Consumer(queue, callbacks=[handling([])]):
-        raise Wrong
-    assert left(url) == ALL
+    with suppress(ApplicationError), connection.Consumer(queue, callbacks=[acking([])]):
+        raise ApplicationError
+    assert take_remaining(url) == ALL
 
 
 def test_a_buffer_that_ends_with_its_consumer_can_still_be_emptied(connection: Connection) -> None:

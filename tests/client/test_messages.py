@@ -200,9 +200,9 @@ def test_a_body_that_cannot_be_decompressed_is_an_error_of_the_message(channel: 
         message.decode()
     with pytest.raises(DecodeError):
         message._reraise_error()
-    told: list[object] = []
-    message._reraise_error(lambda *args: told.append(args))
-    assert told == [(message, message.errors[0][1])]
+    reported: list[object] = []
+    message._reraise_error(lambda *args: reported.append(args))
+    assert reported == [(message, message.errors[0][1])]
 
 
 def test_accept_restricts_decoding(channel: Channel) -> None:
@@ -280,9 +280,11 @@ def test_a_compressed_message_is_published_compressed(channel: Channel) -> None:
     assert [channel.get("packed").body for _ in range(2)] == [b"text", b"text"]
 
 
-@pytest.mark.parametrize("said", [["gzip"], {"by": "gzip"}, 7])
-def test_a_non_string_compression_header_is_a_body_error(channel: Channel, said: object) -> None:
-    message = received(channel, b"x", headers={"compression": said})
+@pytest.mark.parametrize("header_value", [["gzip"], {"by": "gzip"}, 7])
+def test_a_non_string_compression_header_is_a_body_error(
+    channel: Channel, header_value: object
+) -> None:
+    message = received(channel, b"x", headers={"compression": header_value})
     assert message.body == b"x"
     with pytest.raises(CompressionNotInstalled, match="unknown compression"):
         message.decode()

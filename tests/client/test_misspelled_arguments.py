@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize(
-    ("make", "wrong", "said"),
+    ("make", "wrong", "suggestion"),
     [
         (lambda **given: Queue("q", **given), "durabel", "did you mean 'durable'"),
         (lambda **given: Broadcast("b", **given), "exclusve", "did you mean 'exclusive'"),
@@ -27,16 +27,18 @@ if TYPE_CHECKING:
         (lambda **given: Connection("memory://", **given), "credential_provider", "a function"),
     ],
 )  # fmt: skip
-def test_the_error_suggests_a_replacement(make: Callable[..., Any], wrong: str, said: str) -> None:
-    with pytest.raises(TypeError, match=f"unexpected keyword argument '{wrong}'.*{said}"):
+def test_the_error_suggests_a_replacement(
+    make: Callable[..., Any], wrong: str, suggestion: str
+) -> None:
+    with pytest.raises(TypeError, match=f"unexpected keyword argument '{wrong}'.*{suggestion}"):
         make(**{wrong: True})
 
 
 def test_other_type_errors_are_unchanged() -> None:
     with pytest.raises(TypeError, match="missing 1 required positional argument: 'channel'"):
-        Producer()  # type: ignore[call-arg]  # on purpose
+        Producer()
     with pytest.raises(TypeError, match="not iterable"):
-        Queue("q", bindings=3)  # type: ignore[arg-type]  # on purpose
+        Queue("q", bindings=3)
 
 
 def test_the_wrapper_keeps_the_constructors_signature() -> None:

@@ -62,7 +62,7 @@ def test_a_missing_module_error_lists_the_available_ones(
 @pytest.mark.integration
 def test_a_frozen_program_reaches_every_broker(tmp_path: Path) -> None:
     pytest.importorskip("PyInstaller")
-    may_take_long()  # half a minute, on a busy machine more
+    may_take_long()  # the build takes 30 seconds, or more on a busy machine
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)
     environment = {**os.environ, "PYTHONPATH": f"{PROJECT}:{PROJECT}/client"}
@@ -87,5 +87,5 @@ def test_the_all_extra_includes_every_driver_and_format() -> None:
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = project["optional-dependencies"]
     [named] = extras["all"]
-    brought = set(re.findall(r"\w+", named)) - {"minibroker"}
-    assert brought == extras.keys() - FOR_DEVELOPERS - {"all", "speed"}
+    included = set(re.findall(r"\w+", named)) - {"minibroker"}
+    assert included == extras.keys() - FOR_DEVELOPERS - {"all", "speed"}

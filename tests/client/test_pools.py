@@ -20,7 +20,7 @@ from minibroker_client.resource import Resource
 
 
 @pytest.fixture(autouse=True)
-def _fresh() -> Iterator[None]:
+def _reset_pools() -> Iterator[None]:
     pools.reset()
     yield
     pools.reset()
@@ -225,40 +225,40 @@ def test_a_channel_that_was_closed_is_replaced(connection: Connection) -> None:
     assert not again.closed
 
 
-class Thing:
+class FakeResource:
     closed = False
 
     def close(self) -> None:
         self.closed = True
 
 
-class Things(Resource[Thing]):
-    made = 0
+class FakePool(Resource[FakeResource]):
+    created = 0
     broken = False
 
-    def new(self) -> Thing:
-        self.made += 1
-        return Thing()
+    def new(self) -> FakeResource:
+        self.created += 1
+        return FakeResource()
 
-    def prepare(self, resource: Thing) -> Thing:
+    def prepare(self, resource: FakeResource) -> FakeResource:
         if self.broken:
             raise OSError("broken")
         return resource
 
 
 def test_the_most_recently_released_resource_is_reused_first() -> None:
-    pool = Things(limit=2)
+    pool = FakePool(limit=2)
     one, two = pool.acquire(), pool.acquire()
     pool.release(one)
     pool.release(two)
     assert pool.acquire() is two
     assert pool.acquire() is one
-    assert pool.made == 2
+    assert pool.created == 2
 
 
 def test_an_unlimited_pool_creates_and_closes_resources_on_demand() -> None:
     for limit in (None, 0):
-        pool = Things(limit)
+        pool = FakePool(limit)
         one, two = pool.acquire(), pool.acquire()
         pool.release(one)
         assert one.closed
@@ -267,7 +267,7 @@ def test_an_unlimited_pool_creates_and_closes_resources_on_demand() -> None:
 
 
 def test_an_exhausted_pool_raises() -> None:
-    pool = Things(limit=1)
+    pool = FakePool(limit=1)
     pool.acquire()
     with pytest.raises(LimitExceeded, match="1"):
         pool.acquire()
@@ -276,9 +276,9 @@ def test_an_exhausted_pool_raises() -> None:
 
 
 def test_a_blocking_acquire_waits_for_a_release() -> None:
-    pool = Things(limit=1)
+    pool = FakePool(limit=1)
     one = pool.acquire()
-    got: list[Thing] = []
+    got: list[FakeResource] = []
     waiter = threading.Thread(target=lambda: got.append(pool.acquire(block=True)))
     waiter.start()
     pool.release(one)
@@ -287,7 +287,7 @@ def test_a_blocking_acquire_waits_for_a_release() -> None:
 
 
 def test_releasing_twice_does_nothing() -> None:
-    pool = Things(limit=2)
+    pool = FakePool(limit=2)
     one = pool.acquire()
     pool.release(one)
     pool.release(one)
@@ -295,7 +295,7 @@ def test_releasing_twice_does_nothing() -> None:
 
 
 def test_a_resource_that_cannot_be_prepared_frees_its_slot() -> None:
-    pool = Things(limit=1)
+    pool = FakePool(limit=1)
     pool.broken = True
     for _ in range(2):
         with pytest.raises(OSError, match="broken"):
@@ -305,7 +305,7 @@ def test_a_resource_that_cannot_be_prepared_frees_its_slot() -> None:
 
 
 def test_a_defective_resource_is_replaced() -> None:
-    pool = Things(limit=1)
+    pool = FakePool(limit=1)
     one = pool.acquire()
     pool.replace(one)
     assert one.closed
@@ -314,7 +314,7 @@ def test_a_defective_resource_is_replaced() -> None:
 
 
 def test_closing_a_pool_closes_all() -> None:
-    with Things(limit=2) as pool:
+    with FakePool(limit=2) as pool:
         one, two = pool.acquire(), pool.acquire()
         pool.release(two)
     assert (one.closed, two.closed) == (True, True)
@@ -325,7 +325,7 @@ def test_closing_a_pool_closes_all() -> None:
 
 
 def test_closing_all_can_leave_the_pool_open() -> None:
-    pool = Things(limit=1)
+    pool = FakePool(limit=1)
     one = pool.acquire()
     pool.force_close_all(close_pool=False)
     assert one.closed
@@ -333,7 +333,7 @@ def test_closing_all_can_leave_the_pool_open() -> None:
 
 
 def test_a_pool_can_grow() -> None:
-    pool = Things(limit=1)
+    pool = FakePool(limit=1)
     pool.acquire()
     pool.limit = 2
     pool.acquire()
@@ -341,7 +341,7 @@ def test_a_pool_can_grow() -> None:
 
 
 def test_shrinking_closes_the_free_ones_over_the_limit() -> None:
-    pool = Things(limit=3)
+    pool = FakePool(limit=3)
     things = [pool.acquire() for _ in range(3)]
     for thing in things:
         pool.release(thing)
@@ -350,7 +350,7 @@ def test_shrinking_closes_the_free_ones_over_the_limit() -> None:
 
 
 def test_a_pool_in_use_shrinks_only_with_force_or_ignore_errors() -> None:
-    pool = Things(limit=3)
+    pool = FakePool(limit=3)
     one = pool.acquire()
     with pytest.raises(RuntimeError, match="from 3 to 2"):
         pool.resize(2)
@@ -364,7 +364,7 @@ def test_a_pool_in_use_shrinks_only_with_force_or_ignore_errors() -> None:
 
 
 def test_a_resource_released_over_the_limit_is_closed() -> None:
-    pool = Things(limit=2)
+    pool = FakePool(limit=2)
     one, two = pool.acquire(), pool.acquire()
     pool.resize(1, ignore_errors=True)
     pool.release(one)
@@ -375,14 +375,14 @@ def test_a_resource_released_over_the_limit_is_closed() -> None:
 @pytest.mark.parametrize("limit", [True, -1, "3"])
 def test_a_limit_is_a_number(limit: object) -> None:
     with pytest.raises(TypeError, match="pool limit"):
-        Things(limit)  # type: ignore[arg-type]  # on purpose
+        FakePool(limit)
 
 
 def test_new_must_be_implemented() -> None:
-    pool = Resource[Thing](limit=1)
+    pool = Resource[FakeResource](limit=1)
     with pytest.raises(NotImplementedError, match="Resource must implement new"):
         pool.acquire()
-    assert pool.prepare(Thing()) is not None
+    assert pool.prepare(FakeResource()) is not None
 
 
 @pytest.mark.parametrize("kind", ["Pool", "ChannelPool"])

@@ -37,7 +37,7 @@ def queue(channel: Channel) -> Queue:
     return queue
 
 
-def only(queue: Queue) -> Message:
+def only_message(queue: Queue) -> Message:
     message, none = queue.get(no_ack=True), queue.get()
     assert message is not None
     assert none is None
@@ -56,10 +56,10 @@ def test_expiration_is_seconds(channel: Channel, queue: Queue, clock: ManualCloc
 def test_bodies_can_be_compressed(channel: Channel, queue: Queue) -> None:
     publisher = Producer(channel, "e", "k")
     publisher.publish(b"x" * 100, compression="bzip2")
-    assert only(queue).payload == b"x" * 100
+    assert only_message(queue).payload == b"x" * 100
     publisher.compression = "zlib"
     publisher.publish(b"x" * 100, **RAW)
-    message = only(queue)
+    message = only_message(queue)
     assert publisher.compression == "zlib"
     assert message.headers == {"compression": "application/x-gzip"}
     assert message.payload == b"x" * 100
@@ -97,12 +97,12 @@ def test_one_message_can_go_to_another_exchange(channel: Channel, queue: Queue) 
     transient = Exchange("e", delivery_mode=1)
     publisher.publish(b"1", **RAW)
     publisher.publish(b"2", exchange=transient, **RAW)
-    message = only(queue)
+    message = only_message(queue)
     assert (message.body, message.properties["delivery_mode"]) == (b"2", 1)
     publisher.publish(b"3", exchange="e", **RAW)
-    assert only(queue).properties["delivery_mode"] == 2
+    assert only_message(queue).properties["delivery_mode"] == 2
     publisher.publish(b"4", routing_key="q", **RAW)
-    assert only(queue).delivery_info["exchange"] == ""
+    assert only_message(queue).delivery_info["exchange"] == ""
 
 
 def test_another_default_exchange_takes_effect_at_once(channel: Channel, queue: Queue) -> None:
@@ -112,13 +112,13 @@ def test_another_default_exchange_takes_effect_at_once(channel: Channel, queue: 
     publisher.publish(b"2", **RAW)
     publisher.publish(b"3", **RAW)
     assert publisher.exchange.name == "e"
-    assert [queue.get(no_ack=True).properties["delivery_mode"] for _ in range(2)] == [1, 1]  # type: ignore[union-attr]  # there are two
+    assert [queue.get(no_ack=True).properties["delivery_mode"] for _ in range(2)] == [1, 1]
 
 
 def test_entities_can_be_declared_before_the_message(channel: Channel) -> None:
     queue = Queue("new", Exchange("new"), "k")
     Producer(channel).publish(b"x", "k", exchange="new", declare=[queue])
-    assert only(queue(channel)).body == b"x"
+    assert only_message(queue(channel)).body == b"x"
 
 
 def test_immediate_is_rejected(channel: Channel) -> None:
@@ -127,13 +127,13 @@ def test_immediate_is_rejected(channel: Channel) -> None:
 
 
 def test_a_returned_message_goes_to_on_return(connection: Connection) -> None:
-    told: list[tuple[Any, ...]] = []
-    publisher = Producer(connection, on_return=lambda *args: told.append(args))
+    returns: list[tuple[Any, ...]] = []
+    publisher = Producer(connection, on_return=lambda *args: returns.append(args))
     publisher.publish(b"x", "nowhere", mandatory=True, **RAW)
     publisher.publish(b"x", "nowhere", mandatory=True, **RAW)
     connection.drain_events(timeout=0)
     connection.drain_events(timeout=0)
-    assert [(str(error)[:14], key) for error, _, key, _ in told] == [
+    assert [(str(error)[:14], key) for error, _, key, _ in returns] == [
         ("(312) NO_ROUTE", "nowhere")
     ] * 2
 
@@ -176,7 +176,7 @@ def test_retry_reconnects_after_a_connection_loss(connection: Connection) -> Non
     publisher = Producer(connection, Exchange("e"))
     revived: list[Channel] = []
     publisher.publish(b"1", **RAW)
-    connection.lifecycle.transport.close()  # type: ignore[union-attr]  # behind its back
+    connection.lifecycle.transport.close()  # without notifying the connection
     with pytest.raises(RecoverableConnectionError):
         publisher.publish(b"2", **RAW)
     publisher.publish(b"3", retry=True, retry_policy={"on_revive": revived.append}, **RAW)
@@ -251,7 +251,7 @@ def test_values_invalid_in_amqp_are_detected_in_every_message(
     publisher.publish(b"x", headers={"a": 1}, correlation_id="x", message_id="y")
     with warnings.catch_warnings(action="error"), pytest.raises(UsageWarning):
         publisher.publish(b"x", **own)
-    assert only(queue).headers == {"a": 1}
+    assert only_message(queue).headers == {"a": 1}
 
 
 def test_entities_are_declared_once_on_a_connection(channel: Channel) -> None:
@@ -269,14 +269,14 @@ def test_a_with_block_releases_the_producer(connection: Connection) -> None:
     assert repr(publisher).startswith("<Producer: <Channel 1")
 
 
-WAYS: dict[str, dict[str, Any]] = {
+PUBLISH_OPTIONS: dict[str, dict[str, Any]] = {
     "plain": {},
     "retry": {"retry": True, "retry_policy": {"max_retries": 1}},
     "declare": {"declare": [Queue("q", Exchange("e"), "k")]},
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", PUBLISH_OPTIONS)
 @pytest.mark.parametrize(
     ("name", "value", "arrives"),
     [
@@ -292,21 +292,21 @@ def test_a_property_arrives_the_same_however_and_how_often_it_is_published(
 ) -> None:
     publisher = Producer(channel, "e", "k")
     for _ in range(3):
-        publisher.publish(b"x", **{name: value}, **WAYS[way])
-        assert only(queue).properties[name] == arrives
+        publisher.publish(b"x", **{name: value}, **PUBLISH_OPTIONS[way])
+        assert only_message(queue).properties[name] == arrives
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", PUBLISH_OPTIONS)
 def test_a_body_with_a_content_type_has_to_be_bytes_or_text(
     channel: Channel, queue: Queue, way: str
 ) -> None:
     publisher = Producer(channel, "e", "k")
     for _ in range(2):
         with pytest.raises(TypeError, match="int"):
-            publisher.publish(5, **RAW, **WAYS[way])
+            publisher.publish(5, **RAW, **PUBLISH_OPTIONS[way])
         for body in (array("B", b"ab"), [97, 98]):
-            publisher.publish(body, **RAW, **WAYS[way])
-            assert only(queue).body == b"ab"
+            publisher.publish(body, **RAW, **PUBLISH_OPTIONS[way])
+            assert only_message(queue).body == b"ab"
 
 
 def test_reply_to_is_the_name_that_a_queue_gets_when_the_publish_declares_it(
@@ -316,7 +316,7 @@ def test_reply_to_is_the_name_that_a_queue_gets_when_the_publish_declares_it(
     for _ in range(2):
         answers = Queue("", exclusive=True)
         publisher.publish(b"x", reply_to=answers, declare=[answers])
-        assert only(queue).properties["reply_to"] == answers.name != ""
+        assert only_message(queue).properties["reply_to"] == answers.name != ""
 
 
 def test_a_subclass_may_have_a_compression(channel: Channel, queue: Queue) -> None:
@@ -324,7 +324,7 @@ def test_a_subclass_may_have_a_compression(channel: Channel, queue: Queue) -> No
         compression = "zlib"
 
     Compressing(channel, "e", "k").publish(b"x")
-    assert only(queue).headers == {"compression": "application/x-gzip"}
+    assert only_message(queue).headers == {"compression": "application/x-gzip"}
 
 
 def test_a_changed_retry_policy_applies_to_the_next_publish(channel: Channel, queue: Queue) -> None:
@@ -341,7 +341,7 @@ def test_repeated_publishes_reuse_declarations_policy_and_properties(
     publisher = Producer(channel, "e", "k")
 
     def publish() -> None:
-        publisher.publish(b"x", **WAYS["retry"], **WAYS["declare"])
+        publisher.publish(b"x", **PUBLISH_OPTIONS["retry"], **PUBLISH_OPTIONS["declare"])
 
     publish()
     again = {"Entity.bind", "RetryPolicy.__post_init__", "Properties.__init__"}

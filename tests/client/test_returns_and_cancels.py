@@ -47,12 +47,12 @@ def test_consume_passes_deliveries_to_the_callback(
 
 
 def test_a_returned_message_goes_to_the_callbacks(connection: Connection, channel: Channel) -> None:
-    told: list[tuple[Exception, str, str, Message]] = []
-    channel.events["basic_return"].add(lambda *args: told.append(args))
+    returns: list[tuple[Exception, str, str, Message]] = []
+    channel.events["basic_return"].add(lambda *args: returns.append(args))
     properties = {"content_type": "application/json", "headers": {"a": 1}, "app_id": "me"}
     channel.publish("", "nowhere", b"[1]", properties, mandatory=True)
     connection.drain_events(timeout=0)
-    [(error, exchange, routing_key, message)] = told
+    [(error, exchange, routing_key, message)] = returns
     assert isinstance(error, MessageReturned)
     assert (error.reply_code, exchange, routing_key) == (312, "", "nowhere")
     assert (message.payload, message.headers, message.properties) == (

@@ -32,7 +32,7 @@ def worker(url: str) -> Iterator[Connection]:
 
 @pytest.fixture
 def other(url: str) -> Iterator[SimpleQueue]:
-    """The same queue on a second connection."""
+    """Yield the queue `jobs` on a second connection."""
     with Connection(url, transport_options={"confirm_publish": True}) as connection:
         yield connection.SimpleQueue("jobs")
 
@@ -186,8 +186,8 @@ def test_get_continues_after_a_channel_error(worker: Connection, other: SimpleQu
 def test_get_reconnects_with_the_recover_option(protocol: str, waits: bool, tmp_path: Path) -> None:
     with Broker(data=tmp_path) as broker:
         broker.share()
-        place = broker if protocol == "memory" else f"{tmp_path.as_uri()}?shared=true"
-        with Connection(place, transport_options={"recover": True}) as connection:
+        location = broker if protocol == "memory" else f"{tmp_path.as_uri()}?shared=true"
+        with Connection(location, transport_options={"recover": True}) as connection:
             queue = connection.SimpleQueue("jobs")
 
             def disconnect_and_fill() -> None:

@@ -19,15 +19,15 @@ from minibroker_client.simple import SimpleQueue
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-LEFT = 25
-"""Loops that are left: a quorum queue gives up on a message that came back more than 20 times."""
+LOOPS = 25
+"""The number of loops to break out of. It exceeds a quorum queue's delivery limit of 20."""
 JOBS = Queue("jobs", durable=True, queue_arguments={"x-queue-type": "quorum"})
 
 
-def left_by_break(url: str) -> list[int]:
+def break_blocking_loops(url: str) -> list[int]:
     got = []
     with Connection(url) as connection:
-        for _ in range(LEFT):
+        for _ in range(LOOPS):
             for number, message in itermessages(connection, None, JOBS, limit=None, timeout=5):
                 message.ack()
                 got.append(number)
@@ -35,14 +35,14 @@ def left_by_break(url: str) -> list[int]:
     return got
 
 
-def left_by_break_in_a_loop(url: str) -> list[int]:
+def break_asyncio_loops(url: str) -> list[int]:
     async def main() -> list[int]:
         got = []
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             arguments = {"x-queue-type": "quorum"}
             queue = await channel.declare_queue("jobs", durable=True, arguments=arguments)
-            for _ in range(LEFT):
+            for _ in range(LOOPS):
                 async for message in queue:
                     message.ack()
                     got.append(message.payload)
@@ -53,7 +53,7 @@ def left_by_break_in_a_loop(url: str) -> list[int]:
 
 
 @pytest.mark.parametrize("protocol", ["amqp", "minibroker"])
-@pytest.mark.parametrize("left", [left_by_break, left_by_break_in_a_loop])
+@pytest.mark.parametrize("left", [break_blocking_loops, break_asyncio_loops])
 def test_abandoned_loops_do_not_exhaust_unseen_messages_delivery_limit(
     protocol: str, left: Callable[[str], list[int]]
 ) -> None:
@@ -63,9 +63,9 @@ def test_abandoned_loops_do_not_exhaust_unseen_messages_delivery_limit(
             producer = connection.Producer()
             for number in range(60):
                 producer.publish(number, routing_key="jobs", declare=[JOBS])
-            assert left(url) == list(range(LEFT))
+            assert left(url) == list(range(LOOPS))
             jobs = connection.channel().queue_declare("jobs", passive=True)
-            assert jobs.message_count == 60 - LEFT
+            assert jobs.message_count == 60 - LOOPS
 
 
 def test_put_get_and_ack(connection: Connection) -> None:
@@ -183,8 +183,8 @@ def test_a_blocked_get_raises_when_the_queue_is_deleted(
     monkeypatch: pytest.MonkeyPatch, protocol: str, kind: str
 ) -> None:
     with Broker() as broker, broker.listen() as server:
-        places = {"memory": broker, "amqp": server.url, "minibroker": server.native_url}
-        with Connection(places[protocol]) as connection:
+        urls = {"memory": broker, "amqp": server.url, "minibroker": server.native_url}
+        with Connection(urls[protocol]) as connection:
             queue = connection.SimpleQueue("s", queue_args={"x-queue-type": kind})
             drain = connection.drain_events
 
@@ -207,9 +207,9 @@ def test_a_garbage_collected_queue_closes_without_blocking_the_collector() -> No
         for number in range(3):
             queue.put(number)
         assert queue.get(timeout=0).payload == 0
-        in_a_circle = [queue]
-        in_a_circle.append(in_a_circle)
-        del queue, in_a_circle
+        cycle = [queue]
+        cycle.append(cycle)
+        del queue, cycle
         another.submit(broker._lock.acquire).result()
         gc.collect()
         another.submit(broker._lock.release).result()
@@ -222,8 +222,8 @@ def test_get_times_out_when_a_test_has_frozen_time(
     monkeypatch: pytest.MonkeyPatch, protocol: str
 ) -> None:
     with Broker() as broker, broker.listen() as server:
-        places = {"memory": broker, "amqp": server.url, "minibroker": server.native_url}
-        with Connection(places[protocol], heartbeat=10) as connection:
+        urls = {"memory": broker, "amqp": server.url, "minibroker": server.native_url}
+        with Connection(urls[protocol], heartbeat=10) as connection:
             queue = connection.SimpleQueue("s")
             queue.put(1)
             monkeypatch.setattr(time, "monotonic", lambda: 1e9)  # as freezegun does
@@ -236,7 +236,7 @@ def test_get_times_out_when_a_test_has_frozen_time(
 
 
 def test_no_python_code_of_ours_runs_with_each_garbage_collection() -> None:
-    """It would get a Ctrl-C that came during the collection, and Python would drop that."""
+    """A GC callback would receive a Ctrl-C during a collection, and Python would discard it."""
     modules = [getattr(each, "__module__", None) or "" for each in gc.callbacks]
     assert not [name for name in modules if name.startswith("minibroker")]
 

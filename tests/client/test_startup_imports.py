@@ -16,7 +16,7 @@ NEVER_NEEDED = {
 
 
 def modules_after(program: str, *arguments: str) -> set[str]:
-    """Return the modules that a program imports, apart from those of Python's own start."""
+    """Return the modules that a program imports after interpreter startup."""
     source = f"import sys; before = set(sys.modules)\n{program}\nprint(*set(sys.modules) - before)"
     command = [sys.executable, "-c", source, *arguments]
     return set(subprocess.check_output(command, text=True, timeout=120).split())

@@ -18,7 +18,7 @@ MESSAGES = 250
 
 
 class Load:
-    """Publishers and consumers of one queue, and what was received."""
+    """Publishers and consumers of one queue, with a count of the received messages."""
 
     def __init__(self, broker: Broker) -> None:
         self.broker = broker

@@ -38,7 +38,7 @@ ORDERS = Queue("orders", Exchange("shop", "topic"), "order.new")
 
 
 class Spans:
-    """What was traced."""
+    """A tracer provider that collects finished spans in memory."""
 
     def __init__(self) -> None:
         self.exporter = InMemorySpanExporter()
@@ -47,7 +47,7 @@ class Spans:
         self.tracer = self.provider.get_tracer("test")
 
     def __getitem__(self, name: str) -> ReadableSpan:
-        """The one that begins with these words."""
+        """Return the only finished span whose name starts with `name`."""
         (found,) = [
             span for span in self.exporter.get_finished_spans() if span.name.startswith(name)
         ]

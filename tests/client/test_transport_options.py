@@ -17,7 +17,7 @@ from minibroker_client.settings.options import OPTIONS, checked_options, with_le
 from minibroker_client.transport import register
 
 
-def told(url: str, options: dict[str, Any]) -> list[str]:
+def warnings_for(url: str, options: dict[str, Any]) -> list[str]:
     with warnings.catch_warnings(record=True) as seen:
         warnings.simplefilter("always")
         Connection(url, transport_options=options).clone()
@@ -26,10 +26,10 @@ def told(url: str, options: dict[str, Any]) -> list[str]:
 
 
 def test_a_misspelled_option_warns_once_with_a_suggestion() -> None:
-    assert told("memory://", {"confirm_publsh": True}) == [
+    assert warnings_for("memory://", {"confirm_publsh": True}) == [
         "unknown transport option 'confirm_publsh'; did you mean 'confirm_publish'?"
     ]
-    assert told("redis://", {"confirm-publish": True, "leese": 1, "colour": 2}) == [
+    assert warnings_for("redis://", {"confirm-publish": True, "leese": 1, "colour": 2}) == [
         "unknown transport option 'confirm-publish'; did you mean 'confirm_publish'?",
         "unknown transport option 'leese'; did you mean 'lease'?",
         "unknown transport option 'colour'",
@@ -45,7 +45,7 @@ def test_a_misspelled_option_warns_once_with_a_suggestion() -> None:
 def test_options_for_other_backends_cause_no_warning() -> None:
     options = {"lease": 5, "fsync": "never", "login_method": "PLAIN", "visibility_timeout": 3600,
                "polling_interval": 1, "global_keyprefix": "app:"}  # fmt: skip
-    assert told("memory://", options) == []
+    assert warnings_for("memory://", options) == []
 
 
 def test_kombu_options_work_or_warn_with_a_reason() -> None:
@@ -57,15 +57,15 @@ def test_kombu_options_work_or_warn_with_a_reason() -> None:
     assert with_lease_aliases({"visibility_timeout": 3600})["lease"] == 30
     assert with_lease_aliases({"visibility_timeout": 3600, "lease": 60})["lease"] == 60
     assert with_lease_aliases({"peek_lock_seconds": 60})["lease"] == 60
-    assert told("sqs://", {"wait_time_seconds": 5}) == [
+    assert warnings_for("sqs://", {"wait_time_seconds": 5}) == [
         "Kombu's transport option 'wait_time_seconds' is ignored: the client waits for messages "
         "without polling"
     ]
     prefix = {"queue_name_prefix": "app-"}
-    assert told("sqs://", prefix) == [
+    assert warnings_for("sqs://", prefix) == [
         "the transport option 'queue_name_prefix' is ignored without envelope='kombu'"
     ]
-    assert told("sqs://", {**prefix, "envelope": "kombu"}) == []
+    assert warnings_for("sqs://", {**prefix, "envelope": "kombu"}) == []
 
 
 @pytest.mark.parametrize("name", [each.name for each in OPTIONS if each.kind == "number"])
@@ -117,7 +117,7 @@ def test_timeouts_are_parsed_alike_in_arguments_options_and_urls(name: str) -> N
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "expected_text"),
     [
         ({"confirm_window": -1}, "confirm_window must be .* got -1"),
         ({"buffer": "outbox"}, "buffer must be True or a dict .* got 'outbox'"),
@@ -126,12 +126,12 @@ def test_timeouts_are_parsed_alike_in_arguments_options_and_urls(name: str) -> N
     ],
 )
 def test_options_that_would_fail_a_later_publish_are_rejected_early(
-    options: Any, said: str
+    options: Any, expected_text: str
 ) -> None:
-    with pytest.raises(ValueError, match=said):
+    with pytest.raises(ValueError, match=expected_text):
         Connection("memory://", transport_options=options)
 
 
 def test_a_third_party_transport_accepts_any_option() -> None:
     register("theirs", "minibroker_client.transport.memory")
-    assert told("theirs://", {"colour": "red"}) == []
+    assert warnings_for("theirs://", {"colour": "red"}) == []

@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from minibroker import Broker
 
 
-class Revived:
-    """Something whose call fails so often, and that remembers the channels it was given."""
+class Revivable:
+    """A revivable object that raises the given errors in order and records its new channels."""
 
     def __init__(self, *errors: BaseException) -> None:
         self.errors = list(errors)
@@ -34,7 +34,7 @@ class Revived:
         self.channels.append(channel)
 
     def call(self, result: str, suffix: str = "") -> str:
-        """Say what it is called with."""
+        """Return the joined arguments."""
         if self.errors:
             raise self.errors.pop(0)
         return result + suffix
@@ -146,39 +146,39 @@ def test_an_error_while_closing_a_channel_is_ignored(connection: Connection) -> 
         def close(self) -> None:
             raise RecoverableConnectionError("gone")
 
-    connection.maybe_close_channel(Broken())  # type: ignore[arg-type]  # as far as needed
+    connection.maybe_close_channel(Broken())
 
 
-# -- calls that are tried again
+# -- retried calls
 
 
-def ensured(connection: Connection, obj: Revived, **policy: Any) -> Callable[..., Any]:
+def ensured(connection: Connection, obj: Revivable, **policy: Any) -> Callable[..., Any]:
     connection.sleep = lambda _: None
     return connection.ensure(obj, obj.call, **policy)
 
 
 def test_a_call_that_does_not_fail_is_made_once(connection: Connection) -> None:
-    obj = Revived()
+    obj = Revivable()
     call = ensured(connection, obj)
     assert call("a", suffix="b") == "ab"
     assert obj.channels == []
-    assert (call.__name__, call.__doc__) == ("call(ensured)", "Say what it is called with.")
+    assert (call.__name__, call.__doc__) == ("call(ensured)", "Return the joined arguments.")
 
 
 @pytest.mark.semantics(128)
 def test_after_a_lost_connection_a_call_is_tried_with_a_new_channel(
     connection: Connection,
 ) -> None:
-    obj = Revived(RecoverableConnectionError("lost"), ConnectionResetError("reset"))
-    told: list[tuple[BaseException, float]] = []
+    obj = Revivable(RecoverableConnectionError("lost"), ConnectionResetError("reset"))
+    reported: list[tuple[BaseException, float]] = []
     revived: list[Channel] = []
     connection.connect()
     connection.close()
     call = ensured(
-        connection, obj, errback=lambda *args: told.append(args), on_revive=revived.append
+        connection, obj, errback=lambda *args: reported.append(args), on_revive=revived.append
     )
     assert call("a") == "a"
-    assert [str(error) for error, _ in told] == ["lost", "reset"]
+    assert [str(error) for error, _ in reported] == ["lost", "reset"]
     assert obj.channels == revived
     assert obj.channels[-1] is connection.default_channel
 
@@ -186,7 +186,7 @@ def test_after_a_lost_connection_a_call_is_tried_with_a_new_channel(
 def test_a_closed_channel_does_not_drop_the_connection(connection: Connection) -> None:
     channel = connection.default_channel
     channel.close()
-    obj = Revived(RecoverableConnectionError("the channel is closed"))
+    obj = Revivable(RecoverableConnectionError("the channel is closed"))
     link = connection.lifecycle.transport
     assert ensured(connection, obj)("a") == "a"
     assert connection.lifecycle.transport is link
@@ -197,30 +197,30 @@ def test_a_closed_channel_does_not_drop_the_connection(connection: Connection) -
 def test_a_recoverable_channel_error_is_retried_after_a_delay(
     connection: Connection,
 ) -> None:
-    obj = Revived(ResourceLocked("q"), MessageNacked("full"))
+    obj = Revivable(ResourceLocked("q"), MessageNacked("full"))
     slept: list[float] = []
-    told: list[float] = []
+    reported: list[float] = []
     call = connection.ensure(
         obj,
         obj.call,
-        lambda _, wait: told.append(wait),
+        lambda _, wait: reported.append(wait),
         interval_start=1,
         interval_step=2,
         interval_max=9,
     )
     connection.sleep = slept.append
     assert call("a") == "a"
-    assert slept == told == [1, 3]
+    assert slept == reported == [1, 3]
 
 
 def test_without_an_errback_channel_errors_are_tried_again_quietly(
     connection: Connection,
 ) -> None:
-    assert ensured(connection, Revived(ResourceLocked("q")))("a") == "a"
+    assert ensured(connection, Revivable(ResourceLocked("q")))("a") == "a"
 
 
 def test_exhausted_retries_raise_operational_error(connection: Connection) -> None:
-    obj = Revived(*[RecoverableConnectionError("lost")] * 3)
+    obj = Revivable(*[RecoverableConnectionError("lost")] * 3)
     with pytest.raises(OperationalError, match="lost"):
         ensured(connection, obj, max_retries=2)("a")
     assert obj.errors == []
@@ -231,7 +231,7 @@ def test_an_errback_that_raises_ends_the_attempts(connection: Connection, error:
     def stop(error: BaseException, _: float) -> None:
         raise error
 
-    obj = Revived(error, error)
+    obj = Revivable(error, error)
     with pytest.raises(type(error)) as raised:
         ensured(connection, obj, errback=stop)("a")
     assert raised.value is error
@@ -239,15 +239,15 @@ def test_an_errback_that_raises_ends_the_attempts(connection: Connection, error:
 
 
 def test_retry_errors_are_retried_and_finally_raised_unwrapped(connection: Connection) -> None:
-    assert ensured(connection, Revived(KeyError("k")), retry_errors=(KeyError,))("a") == "a"
+    assert ensured(connection, Revivable(KeyError("k")), retry_errors=(KeyError,))("a") == "a"
     with pytest.raises(KeyError):
-        ensured(connection, Revived(KeyError("k")), retry_errors=(KeyError,), max_retries=0)("a")
+        ensured(connection, Revivable(KeyError("k")), retry_errors=(KeyError,), max_retries=0)("a")
 
 
 def test_other_errors_are_raised_at_once(connection: Connection) -> None:
     for error in (NotFound("q"), ZeroDivisionError()):
         with pytest.raises(type(error)):
-            ensured(connection, Revived(error))("a")
+            ensured(connection, Revivable(error))("a")
 
 
 def test_autoretry_gives_the_call_a_channel(connection: Connection) -> None:

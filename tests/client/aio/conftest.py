@@ -20,12 +20,14 @@ if TYPE_CHECKING:
 
 __all__ = ["proxy", "real_broker", "scheme"]
 
-SYSTEMS = [kind for kind in KINDS if kind in {"redis", "nats"}]
+BACKENDS = [kind for kind in KINDS if kind in {"redis", "nats"}]
 
 
-@pytest.fixture(params=["memory", "file", "amqp", "minibroker", "sqlite", *SYSTEMS])
-def where(request: pytest.FixtureRequest, real_broker: Broker, tmp_path: Path) -> Iterator[Any]:
-    """What `aio.connect` gets, for each transport."""
+@pytest.fixture(params=["memory", "file", "amqp", "minibroker", "sqlite", *BACKENDS])
+def broker_url(
+    request: pytest.FixtureRequest, real_broker: Broker, tmp_path: Path
+) -> Iterator[Any]:
+    """Yield the URL or broker to pass to `aio.connect`, for each transport."""
     if request.param == "memory":
         yield real_broker
     elif request.param == "file":
@@ -43,18 +45,18 @@ def where(request: pytest.FixtureRequest, real_broker: Broker, tmp_path: Path) -
 
 
 @pytest.fixture
-def run(where: Any) -> Run:
-    """`run(test)`: runs a coroutine function with a connection, for at most `SECONDS`.
+def run(broker_url: Any) -> Run:
+    """Return a function that runs a coroutine function with a connection, within `TIMEOUT`.
 
-    One of the places has asyncio's debug mode, which finds calls of a wrong thread and takes as
-    long as the test itself.
+    Asyncio's debug mode detects calls from the wrong thread. It doubles a test's duration, so only
+    the AMQP transport enables it.
     """
 
-    def runs(test: Callable[[Any], Awaitable[Any]]) -> Any:
+    def run_test(test: Callable[[Any], Awaitable[Any]]) -> Any:
         async def main() -> Any:
-            async with asyncio.timeout(SECONDS), aio.connect(where) as connection:
+            async with asyncio.timeout(SECONDS), aio.connect(broker_url) as connection:
                 return await test(connection)
 
-        return asyncio.run(main(), debug=str(where).startswith("amqp:"))
+        return asyncio.run(main(), debug=str(broker_url).startswith("amqp:"))
 
-    return runs
+    return run_test

@@ -10,11 +10,11 @@ from minibroker_client.aio import Connection
 
 SECONDS = 100
 Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
-"""The fixture `run`."""
+"""The type of the `run` fixture."""
 
 
-def within(test: Callable[[], Awaitable[Any]]) -> Any:
-    """Run a coroutine function in asyncio's debug mode, for at most `SECONDS`."""
+def run_async(test: Callable[[], Awaitable[Any]]) -> Any:
+    """Run a coroutine function in asyncio's debug mode, within `TIMEOUT`."""
 
     async def main() -> Any:
         async with asyncio.timeout(SECONDS):

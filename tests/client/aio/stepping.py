@@ -11,41 +11,44 @@ if TYPE_CHECKING:
 __all__ = ["MODES", "cancelled_at_each_await"]
 
 MODES = ("waiting", "answered", "again")
-"""Cancelled while it waits; when the answer is there and the task has not gone on; or while it
-waits, and once more at each await that follows."""
-MOST = 200
+"""When the task is cancelled.
+
+`waiting`: while it is suspended. `answered`: after the awaited future completes, but before the
+task resumes. `again`: while it is suspended, and again at every later await.
+"""
+MAX_AWAITS = 200
 
 
-class Watched:
-    """An awaitable that counts how often another one waits, and cancels the task once."""
+class CancelAtAwait:
+    """A wrapper for an awaitable that cancels the current task at suspension number `at`."""
 
     def __init__(self, work: Awaitable[Any], at: int, mode: str) -> None:
         self._inner: Any = work.__await__()
-        self._left = at
+        self._remaining = at
         self._mode = mode
         self.cancelled = False
 
-    def __await__(self) -> Watched:
+    def __await__(self) -> CancelAtAwait:
         return self
 
-    def __iter__(self) -> Watched:
+    def __iter__(self) -> CancelAtAwait:
         return self
 
     def __next__(self) -> Any:
-        return self._waits(next(self._inner))
+        return self._on_suspend(next(self._inner))
 
     def send(self, value: Any) -> Any:
-        return self._waits(self._inner.send(value) if value is not None else next(self._inner))
+        return self._on_suspend(self._inner.send(value) if value is not None else next(self._inner))
 
     def throw(self, *error: Any) -> Any:
-        return self._waits(self._inner.throw(*error))
+        return self._on_suspend(self._inner.throw(*error))
 
     def close(self) -> None:
         self._inner.close()
 
-    def _waits(self, future: Any) -> Any:
-        self._left -= 1
-        if self._left == -1 or (self._left < -1 and self._mode == "again"):
+    def _on_suspend(self, future: Any) -> Any:
+        self._remaining -= 1
+        if self._remaining == -1 or (self._remaining < -1 and self._mode == "again"):
             self.cancelled = True
             task: Any = asyncio.current_task()
             if self._mode == "answered" and future is not None:
@@ -58,19 +61,19 @@ class Watched:
 async def cancelled_at_each_await(
     work: Callable[[], Awaitable[Any]], mode: str
 ) -> AsyncIterator[Any]:
-    """Run it as a task, cancelled at its first await, its second, until it ends before that.
+    """Run `work` repeatedly, cancelling it one await later each time, until it completes first.
 
-    Yields after each run: the task's result, or None if it was cancelled.
+    Yields the task's result after each run, or `None` if the task was cancelled.
     """
-    for at in range(MOST):
-        watched = Watched(work(), at, mode)
+    for at in range(MAX_AWAITS):
+        wrapper = CancelAtAwait(work(), at, mode)
 
-        async def run(watched: Watched = watched) -> Any:
-            return await watched
+        async def run(wrapper: CancelAtAwait = wrapper) -> Any:
+            return await wrapper
 
         task = asyncio.create_task(run())
         await asyncio.wait([task])
         yield None if task.cancelled() else task.result()
-        if not watched.cancelled:
+        if not wrapper.cancelled:
             return
-    raise AssertionError(f"it waits more than {MOST} times")
+    raise AssertionError(f"the coroutine suspended more than {MAX_AWAITS} times")

@@ -23,9 +23,9 @@ from minibroker_client.exceptions import (
 
 from ...support.servers.backends import RedisServer
 from ..remote.places import KINDS, howto_driver
-from .running import SECONDS, within
+from .running import SECONDS, run_async
 
-needs_redis = pytest.mark.skipif("redis" not in KINDS, reason="not one of the systems to test")
+needs_redis = pytest.mark.skipif("redis" not in KINDS, reason="Redis is not a selected backend")
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def test_many_publishes_are_sent_together_and_each_is_confirmed(url: str) -> Non
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
-            driver = connection.shell._inner.remote.driver  # type: ignore[union-attr]  # threaded
+            driver = connection.shell._inner.remote.driver
             batches: list[int] = []
             put = driver.put
 
@@ -61,7 +61,7 @@ def test_many_publishes_are_sent_together_and_each_is_confirmed(url: str) -> Non
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 50
             assert queue.name == "q"
 
-    within(test)
+    run_async(test)
 
 
 def test_a_publish_and_its_confirm_need_one_trip_to_the_thread(url: str) -> None:
@@ -82,7 +82,7 @@ def test_a_publish_and_its_confirm_need_one_trip_to_the_thread(url: str) -> None
                 await channel.publish("", "q", b"x")
             assert len(submitted) == 5
 
-    within(test)
+    run_async(test)
 
 
 def test_a_publish_is_sent_although_the_next_one_is_cancelled(url: str) -> None:
@@ -102,7 +102,7 @@ def test_a_publish_is_sent_although_the_next_one_is_cancelled(url: str) -> None:
             await first
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 1
 
-    within(test)
+    run_async(test)
 
 
 def test_an_unreachable_backend_raises(tmp_path: Path) -> None:
@@ -110,7 +110,7 @@ def test_an_unreachable_backend_raises(tmp_path: Path) -> None:
         with pytest.raises(ConnectionForced, match="unable to open"):
             await aio.connect(f"{howto_driver()}:///{tmp_path}/nowhere/queues.db")
 
-    within(test)
+    run_async(test)
 
 
 def test_calls_after_close_raise(url: str) -> None:
@@ -125,7 +125,7 @@ def test_calls_after_close_raise(url: str) -> None:
             channel.ack(1)
         await connection.close()
 
-    within(test)
+    run_async(test)
 
 
 def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
@@ -146,7 +146,7 @@ def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
             message.ack()
             assert isinstance(await reported.get(), LeaseLost)
 
-    within(test)
+    run_async(test)
 
 
 def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
@@ -177,7 +177,7 @@ def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 0
             assert acked == [10]
 
-    within(test)
+    run_async(test)
 
 
 def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
@@ -206,7 +206,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 0
             assert not shell._inner.remote.held
 
-    within(test)
+    run_async(test)
 
 
 def test_nothing_is_leased_while_the_backlog_is_full(url: str) -> None:
@@ -222,7 +222,7 @@ def test_nothing_is_leased_while_the_backlog_is_full(url: str) -> None:
             connection.shell.hold(False)
             assert (await got.get()).body == b"x"
 
-    within(test)
+    run_async(test)
 
 
 @needs_redis
@@ -242,7 +242,7 @@ def test_a_consumer_resumes_when_the_backend_recovers(server: RedisServer) -> No
             while (message := await got.get()).body != b"after":
                 message.ack()
 
-    within(test)
+    run_async(test)
 
 
 def test_an_ack_lets_the_next_message_come_at_once(
@@ -257,13 +257,13 @@ def test_an_ack_lets_the_next_message_come_at_once(
             queue = await channel.declare_queue("q")
             for _ in range(5):
                 await channel.publish("", "q", b"x")
-            driver = connection.shell._inner.remote.driver  # type: ignore[union-attr]  # threaded
+            driver = connection.shell._inner.remote.driver
             driver.features = replace(driver.features, longest_wait=120.0)
             async with queue.iterator() as messages:
                 for _ in range(5):
                     (await anext(messages)).ack()
 
-    within(test)
+    run_async(test)
 
 
 def test_concurrent_gets_share_one_request(url: str) -> None:
@@ -275,12 +275,12 @@ def test_concurrent_gets_share_one_request(url: str) -> None:
                 await channel.publish("", "q", b"%d" % number)
             shell: Any = connection.shell
             driver = shell._inner.remote.driver
-            asked: list[Any] = []
+            requests: list[Any] = []
             lease = driver.lease
 
-            def counted(wanted: Any, wait: float) -> Any:
-                asked.extend(wanted)
-                return lease(wanted, wait)
+            def counted(requested: Any, wait: float) -> Any:
+                requests.extend(requested)
+                return lease(requested, wait)
 
             driver.lease = counted
             free = threading.Event()
@@ -292,9 +292,9 @@ def test_concurrent_gets_share_one_request(url: str) -> None:
             got = await asyncio.gather(*gets)
             assert [each.body for each in got if each] == [b"%d" % each for each in range(10)]
             assert [each.left for each in got if each] == list(range(11, 1, -1))
-            assert asked == [("q", 10)]
+            assert requests == [("q", 10)]
 
-    within(test)
+    run_async(test)
 
 
 def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
@@ -332,7 +332,7 @@ def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
             await asyncio.gather(*published)
             assert sent == [("put", 10), ("ack", 10)]
 
-    within(test)
+    run_async(test)
 
 
 def test_cancelled_gets_requeue_their_messages(url: str) -> None:
@@ -356,7 +356,7 @@ def test_cancelled_gets_requeue_their_messages(url: str) -> None:
                 found.append(message)
             assert len(found) == 3
 
-    within(test)
+    run_async(test)
 
 
 def test_a_consumer_that_follows_another_gets_messages_at_once(
@@ -368,14 +368,14 @@ def test_a_consumer_that_follows_another_gets_messages_at_once(
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
-            driver = connection.shell._inner.remote.driver  # type: ignore[union-attr]  # threaded
+            driver = connection.shell._inner.remote.driver
             driver.features = replace(driver.features, longest_wait=120.0)
             for _ in range(5):
                 await channel.publish("", "q", b"x")
                 async with queue.iterator() as messages:
                     (await anext(messages)).ack()
 
-    within(test)
+    run_async(test)
 
 
 def test_a_lease_is_renewed_while_the_loop_is_busy(url: str) -> None:
@@ -384,21 +384,21 @@ def test_a_lease_is_renewed_while_the_loop_is_busy(url: str) -> None:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
             await channel.publish("", "q", b"x")
-            driver = connection.shell._inner.remote.driver  # type: ignore[union-attr]  # threaded
+            driver = connection.shell._inner.remote.driver
             renewed = threading.Event()
             renew = driver.renew
 
-            def noted(leases: Any) -> Any:
+            def record_leases(leases: Any) -> Any:
                 renewed.set()
                 return renew(leases)
 
-            driver.renew = noted
+            driver.renew = record_leases
             message = await queue.get()
-            assert renewed.wait(SECONDS)  # which holds up the loop
+            assert renewed.wait(SECONDS)  # blocks the event loop
             assert message is not None
             message.ack()
 
-    within(test)
+    run_async(test)
 
 
 def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> None:
@@ -413,7 +413,7 @@ def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> No
             await channel.cancel(tag)
             await channel.close()
 
-    within(test)
+    run_async(test)
 
 
 def test_with_recover_a_publish_survives_another_publishs_error(url: str) -> None:
@@ -427,4 +427,4 @@ def test_with_recover_a_publish_survives_another_publishs_error(url: str) -> Non
             assert right is None
             assert await queue.purge() == 1
 
-    within(test)
+    run_async(test)

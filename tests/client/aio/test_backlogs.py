@@ -78,31 +78,31 @@ def test_reading_pauses_while_received_events_are_pending() -> None:
 
 
 @pytest.fixture
-def soon_full(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An application has enough to do with 40 messages, and wants more when it has 10."""
+def small_buffer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the client pause deliveries at 40 buffered messages and resume them at 10."""
     monkeypatch.setattr(module, "FULL", 40)
     monkeypatch.setattr(module, "LOW", 10)
 
 
-async def full(connection: Connection, count: int) -> Queue:
-    """A queue with so many messages."""
+async def filled_queue(connection: Connection, count: int) -> Queue:
+    """Declare the queue `q` and publish `count` one-byte messages to it."""
     channel = await connection.channel()
     queue = await channel.declare_queue("q")
     await asyncio.gather(*(channel.publish("", "q", b"x") for _ in range(count)))
     return queue
 
 
-async def until_full(messages: QueueIterator) -> None:
+async def wait_for_full_buffer(messages: QueueIterator) -> None:
     while len(messages._messages) < 40:
-        await asyncio.sleep(0.001)  # 0 would take the time of who brings them
+        await asyncio.sleep(0.001)
 
 
-@pytest.mark.usefixtures("soon_full")
+@pytest.mark.usefixtures("small_buffer")
 def test_a_slow_application_is_not_flooded(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        queue = await full(connection, 60)
+        queue = await filled_queue(connection, 60)
         async with queue.iterator(no_ack=True) as messages:
-            await until_full(messages)
+            await wait_for_full_buffer(messages)
             got = 0
             async for _ in messages:
                 got += 1
@@ -113,12 +113,12 @@ def test_a_slow_application_is_not_flooded(run: Run) -> None:
     run(test)
 
 
-@pytest.mark.usefixtures("soon_full")
+@pytest.mark.usefixtures("small_buffer")
 def test_a_full_consumer_still_gets_replies_and_can_be_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        queue = await full(connection, 60)
+        queue = await filled_queue(connection, 60)
         async with queue.iterator() as messages:
-            await until_full(messages)
+            await wait_for_full_buffer(messages)
             channel = await connection.channel()
             async for message in messages:
                 await channel.publish("", "other", b"done")
@@ -129,12 +129,12 @@ def test_a_full_consumer_still_gets_replies_and_can_be_cancelled(run: Run) -> No
     run(test)
 
 
-NEIGHBOURS = pytest.mark.parametrize("where", ["memory", "amqp", "minibroker"], indirect=True)
+BROKERS = pytest.mark.parametrize("broker_url", ["memory", "amqp", "minibroker"], indirect=True)
 BODY = bytes(64 << 10)
 
 
-async def crowded(connection: Connection, count: int) -> Queue:
-    """A queue with so many messages of 64 KiB."""
+async def large_message_queue(connection: Connection, count: int) -> Queue:
+    """Declare the queue `q` and publish `count` messages of 64 KiB to it."""
     channel = await connection.channel()
     queue = await channel.declare_queue("q")
     for _ in range(count // 50):
@@ -142,15 +142,15 @@ async def crowded(connection: Connection, count: int) -> Queue:
     return queue
 
 
-@NEIGHBOURS
-@pytest.mark.usefixtures("soon_full")
+@BROKERS
+@pytest.mark.usefixtures("small_buffer")
 def test_a_full_consumer_is_paused_while_another_needs_messages(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        queue = await crowded(connection, 300)
+        queue = await large_message_queue(connection, 300)
         channel = await connection.channel()
         other = await channel.declare_queue("other")
         async with queue.iterator() as messages, other.iterator() as neighbour:
-            await until_full(messages)
+            await wait_for_full_buffer(messages)
             for _ in range(3):
                 await channel.publish("", "other", b"x")
                 (await anext(neighbour)).ack()
@@ -167,15 +167,15 @@ def test_a_full_consumer_is_paused_while_another_needs_messages(run: Run) -> Non
     run(test)
 
 
-@NEIGHBOURS
-@pytest.mark.usefixtures("soon_full")
+@BROKERS
+@pytest.mark.usefixtures("small_buffer")
 def test_a_paused_consumer_can_be_cancelled(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        queue = await crowded(connection, 100)
+        queue = await large_message_queue(connection, 100)
         other = await connection.channel()
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator() as messages:
-                await until_full(messages)
+                await wait_for_full_buffer(messages)
                 while not queue.channel.lifecycle.consumers.paused:
                     await asyncio.sleep(0.001)
             declared = (await other.declare_queue("q", passive=True)).declared
@@ -184,13 +184,15 @@ def test_a_paused_consumer_can_be_cancelled(run: Run) -> None:
     run(test)
 
 
-@NEIGHBOURS
-@pytest.mark.usefixtures("soon_full")
+@BROKERS
+@pytest.mark.usefixtures("small_buffer")
 def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        told: list[dict[str, Any]] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
-        queue = await full(connection, 50)
+        loop_errors: list[dict[str, Any]] = []
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, context: loop_errors.append(context)
+        )
+        queue = await filled_queue(connection, 50)
         other = await connection.channel()
         async with (await other.declare_queue("other")).iterator(), queue.iterator() as messages:
             while not queue.channel.lifecycle.consumers.paused:
@@ -199,20 +201,20 @@ def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run
             while len(messages._messages) > 10:
                 await anext(messages)
             await queue.channel.close()
-        assert told == []
+        assert loop_errors == []
 
     run(test)
 
 
-@NEIGHBOURS
-@pytest.mark.usefixtures("soon_full")
+@BROKERS
+@pytest.mark.usefixtures("small_buffer")
 def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        queue = await crowded(connection, 100)
+        queue = await large_message_queue(connection, 100)
         other = await connection.channel()
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator(no_ack=True) as messages:
-                await until_full(messages)
+                await wait_for_full_buffer(messages)
                 while not queue.channel.lifecycle.consumers.paused:
                     await asyncio.sleep(0.001)
                 await other.delete_queue("q")
@@ -223,8 +225,8 @@ def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> N
     run(test)
 
 
-@NEIGHBOURS
-@pytest.mark.usefixtures("soon_full")
+@BROKERS
+@pytest.mark.usefixtures("small_buffer")
 def test_an_overflowing_backlog_stops_the_whole_connection(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -247,27 +249,27 @@ def test_an_overflowing_backlog_stops_the_whole_connection(
     run(test)
 
 
-@pytest.mark.usefixtures("soon_full")
+@pytest.mark.usefixtures("small_buffer")
 def test_a_full_consumer_does_not_stall_another(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        slow = await full(connection, 200)
+        slow = await filled_queue(connection, 200)
         quick = await (await connection.channel()).declare_queue("quick")
         async with slow.iterator() as messages, quick.iterator() as others:
-            await until_full(messages)
+            await wait_for_full_buffer(messages)
             await quick.channel.publish("", "quick", b"x")
             assert (await anext(others)).body == b"x"
 
     run(test)
 
 
-@pytest.mark.parametrize("where", ["memory", "amqp", "minibroker"], indirect=True)
+@pytest.mark.parametrize("broker_url", ["memory", "amqp", "minibroker"], indirect=True)
 @pytest.mark.parametrize("by", ["loop", "callback"])
-def test_a_backlog_does_not_starve_the_event_loop(where: Any, by: str) -> None:
+def test_a_backlog_does_not_starve_the_event_loop(broker_url: Any, by: str) -> None:
     count = 2500
 
     async def main() -> int:
-        async with aio.connect(where) as connection:
-            queue = await full(connection, count)
+        async with aio.connect(broker_url) as connection:
+            queue = await filled_queue(connection, count)
             got: list[Any] = []
             if by == "callback":
                 await queue.channel.consume("q", got.append, no_ack=True)

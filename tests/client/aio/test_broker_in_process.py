@@ -162,11 +162,11 @@ def test_a_publish_costs_no_more_among_many_that_wait(tmp_path: Path, routing_ke
                 return_exceptions=True,
             )
 
-    def looks_for_each(count: int) -> float:
-        made = calls(lambda: asyncio.run(publish(count)))
-        return sum(name.startswith(("LocalShell.", "Returns.")) for name in made) / count
+    def checks_per_publish(count: int) -> float:
+        called = calls(lambda: asyncio.run(publish(count)))
+        return sum(name.startswith(("LocalShell.", "Returns.")) for name in called) / count
 
-    assert looks_for_each(2000) < 1.2 * looks_for_each(500)
+    assert checks_per_publish(2000) < 1.2 * checks_per_publish(500)
 
 
 @pytest.mark.parametrize("ends", ["channel", "error", "connection"])
@@ -174,7 +174,7 @@ def test_a_wait_for_a_confirm_fails_when_none_can_arrive(real_broker: Broker, en
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
             channel = await connection.channel()
-            channel.raw.confirms.published(1)  # as one whose commit takes its time
+            channel.raw.confirms.published(1)  # simulates a publish with a slow commit
             waiting = asyncio.create_task(connection.shell.confirmed(channel.raw, 1))
             await asyncio.sleep(0.01)
             if ends == "error":

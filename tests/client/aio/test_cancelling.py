@@ -18,18 +18,18 @@ from ..remote.places import howto_driver
 from .running import Run, until
 from .stepping import MODES, cancelled_at_each_await
 
-Way = Callable[[Queue, list[bytes]], Awaitable[None]]
+Scenario = Callable[[Queue, list[bytes]], Awaitable[None]]
 BODIES = [b"0", b"1", b"2"]
-WAYS: list[Way] = []
+SCENARIOS: list[Scenario] = []
 
 
-def way(function: Way) -> Way:
-    """One way to get messages: it puts into the list what it has acked."""
-    WAYS.append(function)
+def scenario(function: Scenario) -> Scenario:
+    """Register a way to receive messages, which appends the acked bodies to its list."""
+    SCENARIOS.append(function)
     return function
 
 
-@way
+@scenario
 async def get(queue: Queue, handled: list[bytes]) -> None:
     message = await queue.get()
     if message is not None:
@@ -37,28 +37,28 @@ async def get(queue: Queue, handled: list[bytes]) -> None:
         handled.append(message.body)
 
 
-@way
-async def get_without_acks(queue: Queue, handled: list[bytes]) -> None:
+@scenario
+async def get_with_auto_ack(queue: Queue, handled: list[bytes]) -> None:
     message = await queue.get(no_ack=True)
     if message is not None:
         handled.append(message.body)
 
 
-@way
-async def a_block(queue: Queue, handled: list[bytes]) -> None:
+@scenario
+async def iterator_block(queue: Queue, handled: list[bytes]) -> None:
     async with queue.iterator() as messages:
         message = await anext(messages)
         message.ack()
         handled.append(message.body)
 
 
-@way
-async def a_block_without_acks(queue: Queue, handled: list[bytes]) -> None:
+@scenario
+async def auto_ack_iterator_block(queue: Queue, handled: list[bytes]) -> None:
     async with queue.iterator(no_ack=True) as messages:
         handled.append((await anext(messages)).body)
 
 
-@way
+@scenario
 async def a_loop(queue: Queue, handled: list[bytes]) -> None:
     async for message in queue:
         message.ack()
@@ -66,7 +66,7 @@ async def a_loop(queue: Queue, handled: list[bytes]) -> None:
         break
 
 
-@way
+@scenario
 async def a_callback(queue: Queue, handled: list[bytes]) -> None:
     def take(message: Any) -> None:
         message.ack()
@@ -79,8 +79,8 @@ async def a_callback(queue: Queue, handled: list[bytes]) -> None:
         await queue.channel.cancel(tag)
 
 
-@way
-async def a_channel_of_its_own(queue: Queue, handled: list[bytes]) -> None:
+@scenario
+async def a_dedicated_channel(queue: Queue, handled: list[bytes]) -> None:
     async with await queue.channel.connection.channel() as channel:
         await channel.qos(2)
         async for message in await channel.declare_queue(queue.name, passive=True):
@@ -89,16 +89,18 @@ async def a_channel_of_its_own(queue: Queue, handled: list[bytes]) -> None:
             break
 
 
-SYSTEMS = [
+BACKENDS = [
     pytest.param(each, marks=pytest.mark.integration) for each in ("sqlite", "redis", "nats")
 ]
-"""On threads each look takes its time."""
+"""These cases are slow, because every poll of a backend runs on another thread."""
 
 
-@pytest.mark.parametrize("where", ["memory", "file", "amqp", "minibroker", *SYSTEMS], indirect=True)
+@pytest.mark.parametrize(
+    "broker_url", ["memory", "file", "amqp", "minibroker", *BACKENDS], indirect=True
+)
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.parametrize("consume", WAYS, ids=lambda way: way.__name__)
-def test_a_message_is_handled_or_in_its_queue(run: Run, consume: Way, mode: str) -> None:
+@pytest.mark.parametrize("consume", SCENARIOS, ids=lambda scenario: scenario.__name__)
+def test_a_message_is_handled_or_in_its_queue(run: Run, consume: Scenario, mode: str) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
@@ -106,20 +108,20 @@ def test_a_message_is_handled_or_in_its_queue(run: Run, consume: Way, mode: str)
             await channel.publish("", "q", body)
         handled: list[bytes] = []
         async for _ in cancelled_at_each_await(lambda: consume(queue, handled), mode):
-            await connection.undoing.finished()  # a callback may get what came until then
+            await connection.undoing.finished()  # a callback may receive messages until then
             for body in handled:
                 await channel.publish("", "q", body)
             handled.clear()
-            await check(channel)
+            await assert_all_requeued(channel)
 
     run(test)
 
 
-async def check(channel: Channel) -> None:
-    """All messages are in the queue, once each, and nobody consumes from it."""
+async def assert_all_requeued(channel: Channel) -> None:
+    """Assert that the queue has every message exactly once, and no consumers."""
     declared = (await channel.declare_queue("q", passive=True)).declared
     assert declared.consumer_count == 0
-    if not channel.connection.as_uri().startswith("nats"):  # which does not count what came back
+    if not channel.connection.as_uri().startswith("nats"):  # NATS does not count requeued messages
         assert declared.message_count == len(BODIES)
     found = [await channel.get("q") for _ in BODIES]
     assert sorted(each.body for each in found if each is not None) == BODIES
@@ -146,12 +148,12 @@ def test_a_publish_arrives_once_or_not_at_all(run: Run, mode: str) -> None:
     run(test)
 
 
-BROKERS = pytest.mark.parametrize("where", ["memory", "amqp", "minibroker"], indirect=True)
+BROKERS = pytest.mark.parametrize("broker_url", ["memory", "amqp", "minibroker"], indirect=True)
 
 
 @pytest.fixture
 def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
-    """How many connections and channels the broker has."""
+    """Return a function that counts the broker's connections and channels."""
 
     def counted() -> tuple[int, int]:
         with real_broker.model.lock:
@@ -165,14 +167,14 @@ def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("recover", [False, True])
 def test_no_connection_is_leaked(
-    where: Any, counts: Callable[[], tuple[int, int]], mode: str, recover: bool
+    broker_url: Any, counts: Callable[[], tuple[int, int]], mode: str, recover: bool
 ) -> None:
     async def use() -> None:
-        async with aio.connect(where, recover=recover) as connection:
+        async with aio.connect(broker_url, recover=recover) as connection:
             await connection.producer(routing_key="q")
 
     async def connect() -> None:
-        await (await aio.connect(where, recover=recover)).close()
+        await (await aio.connect(broker_url, recover=recover)).close()
 
     async def main() -> None:
         before = asyncio.all_tasks()
@@ -185,9 +187,11 @@ def test_no_connection_is_leaked(
 
 @BROKERS
 @pytest.mark.parametrize("mode", MODES)
-def test_no_channel_is_leaked(where: Any, counts: Callable[[], tuple[int, int]], mode: str) -> None:
+def test_no_channel_is_leaked(
+    broker_url: Any, counts: Callable[[], tuple[int, int]], mode: str
+) -> None:
     async def main() -> None:
-        async with aio.connect(where) as connection:
+        async with aio.connect(broker_url) as connection:
 
             async def use() -> None:
                 async with await connection.channel():
@@ -217,7 +221,7 @@ def test_no_thread_is_leaked(tmp_path: Any, mode: str) -> None:
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("no_ack", [False, True])
-@pytest.mark.parametrize("where", ["amqp", "minibroker"], indirect=True)
+@pytest.mark.parametrize("broker_url", ["amqp", "minibroker"], indirect=True)
 def test_a_get_that_is_cancelled_in_a_transaction_loses_nothing(
     run: Run, mode: str, no_ack: bool
 ) -> None:

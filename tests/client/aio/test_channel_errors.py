@@ -53,7 +53,7 @@ def test_a_reply_to_a_cancelled_call_is_harmless(run: Run) -> None:
     run(test)
 
 
-WRONG: dict[str, Callable[[Any], Awaitable[Any]]] = {
+INVALID_CALLS: dict[str, Callable[[Any], Awaitable[Any]]] = {
     "text": lambda channel: channel.publish("", "q", "x"),
     "long text": lambda channel: channel.publish("", "q", "x" * 100_000),
     "nothing": lambda channel: channel.publish("", "q", None),
@@ -70,15 +70,15 @@ def test_a_value_of_the_wrong_type_fails_only_its_own_call(run: Run) -> None:
     async def test(connection: Connection) -> None:
         other = await connection.channel()
         queue = await other.declare_queue("q")
-        for call in WRONG.values():
+        for call in INVALID_CALLS.values():
             channel = await connection.channel()
-            told = await asyncio.gather(
+            results = await asyncio.gather(
                 call(channel), *(other.publish("", "q", b"x") for _ in range(2)),
                 return_exceptions=True,
             )  # fmt: skip
-            assert isinstance(told[0], (TypeError, ValueError, ChannelException)), told
-            assert told[1:] == [None, None]
+            assert isinstance(results[0], (TypeError, ValueError, ChannelException)), results
+            assert results[1:] == [None, None]
             await channel.close()
-        assert await queue.purge() == 2 * len(WRONG)
+        assert await queue.purge() == 2 * len(INVALID_CALLS)
 
     run(test)

@@ -14,7 +14,7 @@ from minibroker_client.exceptions import (
 )
 
 from ...support.proxy import Proxy
-from .running import within
+from .running import run_async
 
 
 def test_the_example_of_the_module_runs() -> None:
@@ -46,7 +46,7 @@ def test_connect_can_be_awaited_or_used_in_async_with(proxy: Proxy, scheme: str)
         async with aio.connect(proxy.url(scheme)) as other:
             await other.channel()
 
-    within(test)
+    run_async(test)
 
 
 def test_the_first_reachable_url_is_used(proxy: Proxy, scheme: str) -> None:
@@ -57,7 +57,7 @@ def test_the_first_reachable_url_is_used(proxy: Proxy, scheme: str) -> None:
         with pytest.raises(ConnectionRefusedError, match="127.0.0.1:1"):
             await aio.connect(f"{dead};{dead}")
 
-    within(test)
+    run_async(test)
 
 
 def test_login_errors_show_the_url_without_its_password(proxy: Proxy, scheme: str) -> None:
@@ -69,7 +69,7 @@ def test_login_errors_show_the_url_without_its_password(proxy: Proxy, scheme: st
         with pytest.raises(NotAllowed, match="vhost x not found"):
             await aio.connect(proxy.url(scheme), virtual_host="x")
 
-    within(test)
+    run_async(test)
 
 
 def test_an_unknown_scheme_is_rejected_immediately() -> None:
@@ -85,7 +85,7 @@ def test_a_failed_connect_leaves_no_task(scheme: str) -> None:
                 await aio.connect(f"{scheme}://127.0.0.1:1/", recover=True)
         assert asyncio.all_tasks() == before
 
-    within(test)
+    run_async(test)
 
 
 def test_connecting_can_be_a_task_that_is_cancelled(proxy: Proxy, scheme: str) -> None:
@@ -99,7 +99,7 @@ def test_connecting_can_be_a_task_that_is_cancelled(proxy: Proxy, scheme: str) -
         with pytest.raises(asyncio.CancelledError):
             await task
 
-    within(test)
+    run_async(test)
 
 
 def test_an_empty_url_list_is_rejected() -> None:

@@ -18,22 +18,22 @@ def test_limit_bounds_concurrent_coroutine_callbacks(run: Run) -> None:
         queue = await channel.declare_queue("q")
         for number in range(6):
             await channel.publish("", "q", b"%d" % number)
-        at_work, most, done = 0, 0, []
+        active, peak, done = 0, 0, []
 
         async def work(message: Any) -> None:
-            nonlocal at_work, most
+            nonlocal active, peak
             async with message.process():
-                at_work += 1
-                most = max(most, at_work)
+                active += 1
+                peak = max(peak, active)
                 await asyncio.sleep(0.001)
-                at_work -= 1
+                active -= 1
                 done.append(message.body)
 
         tag = await queue.consume(work, limit=2)
         while len(done) < 6:
             await asyncio.sleep(0.001)
         await queue.cancel(tag)
-        assert (most, sorted(done)) == (2, [b"%d" % number for number in range(6)])
+        assert (peak, sorted(done)) == (2, [b"%d" % number for number in range(6)])
 
     run(test)
 
@@ -63,8 +63,10 @@ def test_waiting_messages_are_requeued_when_the_consumer_is_cancelled(run: Run) 
 
 def test_a_coroutine_error_goes_to_the_loop_and_consuming_continues(run: Run) -> None:
     async def test(connection: Connection) -> None:
-        told: list[dict[str, Any]] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+        loop_errors: list[dict[str, Any]] = []
+        asyncio.get_running_loop().set_exception_handler(
+            lambda _, context: loop_errors.append(context)
+        )
         channel = await connection.channel()
         queue = await channel.declare_queue("q")
 
@@ -77,9 +79,9 @@ def test_a_coroutine_error_goes_to_the_loop_and_consuming_continues(run: Run) ->
         await queue.consume(fail, limit=1)
         for _ in range(2):
             await channel.publish("", "q", b"x")
-        while len(told) < 2:
+        while len(loop_errors) < 2:
             await asyncio.sleep(0.001)
-        assert [type(each["exception"]) for each in told] == [KeyError, KeyError]
+        assert [type(each["exception"]) for each in loop_errors] == [KeyError, KeyError]
 
     run(test)
 
@@ -91,15 +93,15 @@ def test_a_callback_that_starts_no_task_does_not_stall_waiting_messages(run: Run
         for body in (b"slow", b"1", b"2", b"3"):
             await channel.publish("", "q", body)
         seen: list[bytes] = []
-        go_on = asyncio.Event()
+        proceed = asyncio.Event()
 
         def handle(message: Any) -> object:
             seen.append(message.body)
-            return go_on.wait() if message.body == b"slow" else None
+            return proceed.wait() if message.body == b"slow" else None
 
         tag = await queue.consume(handle, limit=1)
         await until(lambda: len(channel._backlogs[tag]) == 3)
-        go_on.set()
+        proceed.set()
         await until(lambda: len(seen) == 4)
         assert seen == [b"slow", b"1", b"2", b"3"]
 

@@ -11,7 +11,7 @@ from minibroker_client.aio import Connection
 from minibroker_client.exceptions import AMQPError, NotFound, RecoverableConnectionError
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
-from .running import Run, within
+from .running import Run, run_async
 
 
 def test_a_queue_is_iterated_over(run: Run) -> None:
@@ -41,7 +41,7 @@ def test_unread_messages_are_requeued_at_the_end_of_the_block(run: Run) -> None:
             async for message in messages:
                 message.ack()
                 break
-        in_order = not connection.as_uri().startswith("nats")  # there it only comes before new ones
+        in_order = not connection.as_uri().startswith("nats")  # NATS may reorder requeued messages
         again = await channel.declare_queue("q", passive=True)
         while in_order and again.declared.message_count < 4:
             again = await channel.declare_queue("q", passive=True)
@@ -222,4 +222,4 @@ def test_concurrently_started_quorum_iterators_each_limit_prefetch(real_broker, 
                 assert await queue.purge() == QUORUM_PREFETCH
 
     with real_broker.listen() as server:
-        within(test)
+        run_async(test)

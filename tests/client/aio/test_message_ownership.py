@@ -16,14 +16,14 @@ from minibroker_client.message import Message
 
 from .running import Run, until
 
-Way = Callable[[Queue, list[bytes]], Awaitable[None]]
+Scenario = Callable[[Queue, list[bytes]], Awaitable[None]]
 ALL = [b"0", b"1", b"2", b"3", b"4"]
-WAYS: list[Way] = []
+SCENARIOS: list[Scenario] = []
 
 
-def way(function: Way) -> Way:
+def scenario(function: Scenario) -> Scenario:
     """Register a way to stop consuming. It appends the bodies that it has handled to the list."""
-    WAYS.append(function)
+    SCENARIOS.append(function)
     return function
 
 
@@ -32,7 +32,7 @@ def handle(handled: list[bytes], message: Message) -> None:
     message.ack()
 
 
-@way
+@scenario
 async def a_loop_in_a_block_breaks(queue: Queue, handled: list[bytes]) -> None:
     async with queue.iterator() as messages:
         async for message in messages:
@@ -41,8 +41,8 @@ async def a_loop_in_a_block_breaks(queue: Queue, handled: list[bytes]) -> None:
                 break
 
 
-@way
-async def a_task_is_cancelled_at_its_work(queue: Queue, handled: list[bytes]) -> None:
+@scenario
+async def a_busy_task_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
     async def work() -> None:
         async for message in queue:
             handle(handled, message)
@@ -54,7 +54,7 @@ async def a_task_is_cancelled_at_its_work(queue: Queue, handled: list[bytes]) ->
     await asyncio.wait([task])
 
 
-@way
+@scenario
 async def a_task_is_cancelled_while_it_waits(queue: Queue, handled: list[bytes]) -> None:
     async def work() -> None:
         async with queue.iterator() as messages:
@@ -67,7 +67,7 @@ async def a_task_is_cancelled_while_it_waits(queue: Queue, handled: list[bytes])
     await asyncio.wait([task])
 
 
-@way
+@scenario
 async def a_block_is_cancelled_while_it_ends(queue: Queue, handled: list[bytes]) -> None:
     async def work() -> None:
         async with queue.iterator() as messages:
@@ -78,7 +78,7 @@ async def a_block_is_cancelled_while_it_ends(queue: Queue, handled: list[bytes])
     await asyncio.wait([task])
 
 
-@way
+@scenario
 async def a_start_is_cancelled(queue: Queue, _: list[bytes]) -> None:
     for steps in range(8):
         task = asyncio.create_task(queue.iterator().__aenter__())
@@ -91,7 +91,7 @@ async def a_start_is_cancelled(queue: Queue, _: list[bytes]) -> None:
     assert (await queue.channel.declare_queue("q")).declared.consumer_count == 0
 
 
-@way
+@scenario
 async def a_get_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
     for no_ack in (False, True):
         for steps in range(6):
@@ -104,9 +104,9 @@ async def a_get_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
                 handle(handled, message)
 
 
-@pytest.mark.parametrize("where", ["memory", "file", "amqp", "minibroker"], indirect=True)
-@pytest.mark.parametrize("leave", WAYS, ids=lambda leave: leave.__name__)
-def test_each_message_was_handled_or_is_in_its_queue(run: Run, leave: Way) -> None:
+@pytest.mark.parametrize("broker_url", ["memory", "file", "amqp", "minibroker"], indirect=True)
+@pytest.mark.parametrize("leave", SCENARIOS, ids=lambda leave: leave.__name__)
+def test_each_message_was_handled_or_is_in_its_queue(run: Run, leave: Scenario) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
         queue = await channel.declare_queue("q")

@@ -39,7 +39,7 @@ def test_many_publishes_at_a_time_keep_their_order(run: Run) -> None:
     run(test)
 
 
-@pytest.mark.parametrize("where", ["memory", "file", "amqp", "minibroker"], indirect=True)
+@pytest.mark.parametrize("broker_url", ["memory", "file", "amqp", "minibroker"], indirect=True)
 def test_each_concurrent_publish_gets_its_own_nack(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
@@ -101,12 +101,12 @@ def test_each_of_many_returns_is_raised(run: Run) -> None:
 def test_an_unawaited_return_is_not_raised_by_a_later_publish(run: Run) -> None:
     async def test(connection: Connection) -> None:
         channel = await connection.channel()
-        given_up = asyncio.create_task(channel.publish("", "q", b"x", mandatory=True))
+        abandoned = asyncio.create_task(channel.publish("", "q", b"x", mandatory=True))
         await asyncio.sleep(0)
-        given_up.cancel()
-        await asyncio.wait([given_up])
-        if not given_up.cancelled():
-            assert isinstance(given_up.exception(), MessageReturned)
+        abandoned.cancel()
+        await asyncio.wait([abandoned])
+        if not abandoned.cancelled():
+            assert isinstance(abandoned.exception(), MessageReturned)
         await channel.declare_queue("q")
         await channel.publish("", "q", b"x", mandatory=True)
 

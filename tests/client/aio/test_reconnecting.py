@@ -20,20 +20,20 @@ from minibroker_client.exceptions import (
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
 from ...support.proxy import Proxy
-from .running import within
+from .running import run_async
 
-QUICK = {"interval_start": 0, "interval_step": 0.05, "interval_max": 0.1}
+QUICK_RETRIES = {"interval_start": 0, "interval_step": 0.05, "interval_max": 0.1}
 
 
 def recovering(proxy: Proxy, scheme: str) -> Any:
-    return aio.connect(proxy.url(scheme), recover=True, transport_options=QUICK)
+    return aio.connect(proxy.url(scheme), recover=True, transport_options=QUICK_RETRIES)
 
 
 def test_a_publish_and_an_iterator_continue_through_each_loss(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
     async def test() -> None:
-        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK_RETRIES}
         async with aio.connect(proxy.url(scheme), **options) as connection:
             channel = await connection.channel()
             await channel.qos(5)
@@ -54,7 +54,7 @@ def test_a_publish_and_an_iterator_continue_through_each_loss(
                     got.append((await anext(messages)).body)
             assert set(got) == {b"%d" % n for n in range(5)} | {b"again %d" % n for n in range(5)}
 
-    within(test)
+    run_async(test)
 
 
 def test_publishes_in_flight_are_published_again_with_the_same_id(
@@ -63,13 +63,13 @@ def test_publishes_in_flight_are_published_again_with_the_same_id(
     real_broker.connect().channel().declare_queue("q", durable=True)
 
     async def test() -> None:
-        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK_RETRIES}
         async with aio.connect(proxy.url(scheme), **options) as connection:
             channel = await connection.channel()
             proxy.cut_after = 1500
             await asyncio.gather(*(channel.publish("", "q", b"%d" % n) for n in range(100)))
 
-    within(test)
+    run_async(test)
     ids: dict[bytes, set[str | None]] = {}
     channel = real_broker.connect().channel()
     while (got := channel.get("q", no_ack=True)) is not None:
@@ -99,7 +99,7 @@ def test_an_iterators_prefetch_does_not_affect_others_after_a_reconnect(
                             await channel.publish("", queue.name, b"x")
                         assert await queue.purge() == 0
 
-    within(test)
+    run_async(test)
 
 
 def test_calls_wait_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -> None:
@@ -124,7 +124,7 @@ def test_calls_wait_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -
             proxy.refusing = False
             await asyncio.gather(*calls)
 
-    within(test)
+    run_async(test)
 
 
 def test_a_rejected_login_after_a_restart_is_retried(real_broker: Broker, scheme: str) -> None:
@@ -134,7 +134,9 @@ def test_a_rejected_login_after_a_restart_is_retried(real_broker: Broker, scheme
     async def test() -> None:
         with real_broker.listen() as server, Proxy(urlsplit(server.url).port or 0) as proxy:
             url = f"{scheme}://u:a@127.0.0.1:{proxy.port}/"
-            async with aio.connect(url, recover=True, transport_options=QUICK) as connection:
+            async with aio.connect(
+                url, recover=True, transport_options=QUICK_RETRIES
+            ) as connection:
                 channel = await connection.channel()
                 real_broker.change_password("u", "b")
                 accepted = proxy.accepted
@@ -144,7 +146,7 @@ def test_a_rejected_login_after_a_restart_is_retried(real_broker: Broker, scheme
                 real_broker.change_password("u", "a")
                 await channel.declare_queue("q")
 
-    within(test)
+    run_async(test)
 
 
 def test_an_error_is_raised_by_the_call_that_caused_it(proxy: Proxy, scheme: str) -> None:
@@ -153,24 +155,24 @@ def test_an_error_is_raised_by_the_call_that_caused_it(proxy: Proxy, scheme: str
             channel = await connection.channel()
             await channel.declare_queue("q")
             calls = [("", "q")] * 3 + [("nope", "q")] + [("", "q")] * 3
-            told = await asyncio.gather(
+            results = await asyncio.gather(
                 *(channel.publish(*call, b"x") for call in calls), return_exceptions=True
             )
-            assert [isinstance(each, NotFound) for each in told] == [
+            assert [isinstance(each, NotFound) for each in results] == [
                 each[0] != "" for each in calls
             ]
-            assert sum(each is None for each in told) == 6
+            assert sum(each is None for each in results) == 6
             await channel.publish("", "q", b"x")
             assert connection.channels == {channel}
 
-    within(test)
+    run_async(test)
 
 
 def test_no_task_publishes_before_confirm_mode_is_restored(proxy: Proxy, scheme: str) -> None:
-    """Its message would count as confirmed, and each later one get the answer of the one before."""
+    """An early publish would count as confirmed, and shift all later confirms by one."""
 
     async def test() -> None:
-        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK_RETRIES}
         async with aio.connect(proxy.url(scheme), **options) as connection:
             channel = await connection.channel()
             full = {"x-max-length": 0, "x-overflow": "reject-publish"}
@@ -183,14 +185,14 @@ def test_no_task_publishes_before_confirm_mode_is_restored(proxy: Proxy, scheme:
             answers = await asyncio.gather(*publishes, return_exceptions=True)
             assert all(isinstance(each, MessageNacked) for each in answers), answers
 
-    within(test)
+    run_async(test)
 
 
 def test_an_error_during_channel_recovery_does_not_close_it_permanently(
     proxy: Proxy, scheme: str
 ) -> None:
     async def test() -> None:
-        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK_RETRIES}
         async with aio.connect(proxy.url(scheme), **options) as connection:
             channels = {each: each.raw for each in [await connection.channel() for _ in range(5)]}
             proxy.cut()
@@ -202,12 +204,12 @@ def test_an_error_during_channel_recovery_does_not_close_it_permanently(
             await connection.available()
             await first.publish("", "q", b"")
 
-    within(test)
+    run_async(test)
 
 
 def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
-        options: dict[str, Any] = {"recover": True, "transport_options": QUICK}
+        options: dict[str, Any] = {"recover": True, "transport_options": QUICK_RETRIES}
         async with aio.connect(proxy.url(scheme), **options) as connection:
             channel = await connection.channel()
             proxy.deaf = True
@@ -219,7 +221,7 @@ def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, schem
             await connection.available()
             assert channel.closed
 
-    within(test)
+    run_async(test)
 
 
 def test_wait_closed_ignores_a_loss_that_is_recovered(proxy: Proxy, scheme: str) -> None:
@@ -232,4 +234,4 @@ def test_wait_closed_ignores_a_loss_that_is_recovered(proxy: Proxy, scheme: str)
             assert not closed.done()
         await closed
 
-    within(test)
+    run_async(test)

@@ -36,7 +36,6 @@ def test_process_acks_or_rejects_its_message(run: Run) -> None:
         queue = await channel.declare_queue("q")
 
         async def processed(raised: type[BaseException] | None, **how: bool) -> bool:
-            """Whether the message is in the queue after that."""
             await queue.purge()
             await channel.publish("", "q", b"x")
             message = await queue.get()

@@ -29,7 +29,7 @@ from minibroker_client.transport.nonblocking import readable
 
 from ...support.proxy import Proxy, answering
 from ..transport.test_aborting import Stopping
-from .running import within
+from .running import run_async
 
 
 def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> None:
@@ -41,7 +41,7 @@ def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> 
             await channel.declare_queue("q")
         await connection.close()
 
-    within(test)
+    run_async(test)
 
 
 def test_heartbeats_keep_an_idle_connection(proxy: Proxy, scheme: str) -> None:
@@ -51,7 +51,7 @@ def test_heartbeats_keep_an_idle_connection(proxy: Proxy, scheme: str) -> None:
             channel = await connection.channel()
             await channel.declare_queue("q")
 
-    within(test)
+    run_async(test)
 
 
 def test_connecting_to_a_silent_server_times_out(scheme: str) -> None:
@@ -60,7 +60,7 @@ def test_connecting_to_a_silent_server_times_out(scheme: str) -> None:
         with listener, pytest.raises(TimeoutError, match=r"did not answer within 0.1 seconds"):
             await aio.connect(f"{scheme}://127.0.0.1:{port}", connect_timeout=0.1)
 
-    within(test)
+    run_async(test)
 
 
 def test_a_blocked_publisher_waits_or_times_out(
@@ -85,7 +85,7 @@ def test_a_blocked_publisher_waits_or_times_out(
             await asyncio.gather(first, second)
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 2
 
-    within(test)
+    run_async(test)
 
 
 def test_large_bodies_and_a_full_socket(proxy: Proxy, scheme: str) -> None:
@@ -103,7 +103,7 @@ def test_large_bodies_and_a_full_socket(proxy: Proxy, scheme: str) -> None:
                     break
             assert got == bodies
 
-    within(test)
+    run_async(test)
 
 
 def test_tls_is_checked(real_broker: Broker, tmp_path: Path, scheme: str) -> None:
@@ -122,7 +122,7 @@ def test_tls_is_checked(real_broker: Broker, tmp_path: Path, scheme: str) -> Non
             with pytest.raises(ssl.SSLCertVerificationError, match=f"{scheme}s://localhost"):
                 await aio.connect(url)
 
-    within(test)
+    run_async(test)
 
 
 def test_a_unix_socket(real_broker: Broker, tmp_path: Path, scheme: str) -> None:
@@ -132,7 +132,7 @@ def test_a_unix_socket(real_broker: Broker, tmp_path: Path, scheme: str) -> None
             async with aio.connect(url) as connection:
                 await connection.channel()
 
-    within(test)
+    run_async(test)
 
 
 @pytest.mark.parametrize("first_call", ["read", "write"])
@@ -158,7 +158,7 @@ def test_a_return_that_precedes_the_end_of_the_connection_is_raised(
             await publishing
         await connection.close()
 
-    within(test)
+    run_async(test)
 
 
 def test_a_blocked_publisher_fails_when_the_connection_closes(
@@ -190,7 +190,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
             with guard:
                 gate.unblock(MEMORY)
 
-    within(test)
+    run_async(test)
 
 
 def test_closing_does_not_wait_for_a_silent_broker(
@@ -208,7 +208,7 @@ def test_closing_does_not_wait_for_a_silent_broker(
         with pytest.raises(RecoverableConnectionError):
             await sending
 
-    within(test)
+    run_async(test)
 
 
 def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
@@ -228,13 +228,13 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
             shell: Any = connection.shell
             while not shell.transport.get_write_buffer_size():
                 await asyncio.sleep(0)
-            shell._end(ConnectionLost("the broker closed it"))  # as its connection.close does
+            shell._end(ConnectionLost("the broker closed it"))  # simulates connection.close
             await connection.close()
             with pytest.raises(ConnectionLost):
                 await sending
             proxy.stopped = False
 
-    within(test)
+    run_async(test)
 
 
 def answer(pending: PendingAnswer, timeout: float | None = None) -> Answer:

@@ -14,11 +14,11 @@ from minibroker_client.transport import TRANSPORT_ALIASES, get_transport
 
 from ..remote.places import howto_driver
 from ..transport import released
-from .running import within
+from .running import run_async
 
 
 class Wrapper:
-    """A transport whose connections and channels only forward to those of another scheme."""
+    """A transport that delegates its connections and channels to another scheme's transport."""
 
     def __init__(self, scheme):
         self._scheme, self._inner = scheme, get_transport(scheme)
@@ -62,4 +62,4 @@ def test_a_wrapped_transport_publishes_confirms_returns_and_delivers(url):
             await channel.close()
             assert channel.closed
 
-    within(test)
+    run_async(test)

@@ -1,4 +1,4 @@
-"""Shared fixtures for bridge tests: two brokers, a link between them, and a polling helper."""
+"""Shared fixtures for bridge tests: two brokers and a link between them."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def until(condition: Callable[[], object]) -> None:
 
 
 class Side:
-    """A broker with a durable queue `q`, and a channel on it that confirms."""
+    """A connection to one of a link's brokers, with a confirm channel and a durable queue `q`."""
 
     def __init__(self, where: Any) -> None:
         self.where = where
@@ -41,7 +41,7 @@ class Side:
         self.raw.call(ConfirmSelect())
 
     def publish(self, *bodies: bytes, key: str = "q", exchange: str = "", **values: Any) -> None:
-        """Publish, and wait until it is confirmed."""
+        """Publish persistent messages and wait for their confirms."""
         for body in bodies:
             self.raw.publish(
                 exchange, key, body, self.raw.properties({"delivery_mode": 2, **values})
@@ -49,24 +49,24 @@ class Side:
         self.raw.wait_for_answers(0, SECONDS)
 
     def count(self, queue: str = "q") -> int:
-        """How many messages are ready."""
+        """Return the number of ready messages."""
         return self.raw.call(QueueDeclare(queue, passive=True)).message_count
 
     def take(self, queue: str = "q") -> list[Any]:
-        """All ready messages, acked."""
+        """Remove and return all ready messages."""
         taken = []
         while (fetched := self.raw.get(queue, no_ack=True)) is not None:
             taken.append(fetched.delivery.message)
         return taken
 
     def bodies(self, queue: str = "q") -> list[bytes]:
-        """The bodies of all ready messages, acked."""
+        """Remove all ready messages and return their bodies."""
         return [bytes(message.body) for message in self.take(queue)]
 
 
 @pytest.fixture
 def near() -> Iterator[Side]:
-    """The source: a broker on the system's clock."""
+    """Yield the link's source, an in-process broker on the real clock."""
     with Broker() as broker:
         side = Side(broker)
         with side.connection:
@@ -76,7 +76,7 @@ def near() -> Iterator[Side]:
 
 @pytest.fixture
 def far() -> Iterator[Side]:
-    """The target."""
+    """Yield the link's target, an in-process broker on the real clock."""
     with Broker() as broker:
         side = Side(broker)
         with side.connection:
@@ -86,17 +86,17 @@ def far() -> Iterator[Side]:
 
 @pytest.fixture
 def link(near: Side, far: Side) -> MakeLink:
-    """Make a link from `near` to `far`, which is quick to try again."""
+    """Return a factory for links from `near` to `far` with short retry delays."""
 
-    def made(**settings: Any) -> BridgeLink:
-        usual = {
+    def make_link(**settings: Any) -> BridgeLink:
+        defaults = {
             "name": "up", "source": near.where, "queue": "q", "target": far.where, "exchange": "",
             "interval_start": 0.01, "interval_step": 0.01, "interval_max": 0.05,
             "lag_interval": 0.01,
         }  # fmt: skip
-        return BridgeLink(**{**usual, **settings})
+        return BridgeLink(**{**defaults, **settings})
 
-    return made
+    return make_link
 
 
 @pytest.fixture(params=["amqp", "minibroker"])
@@ -107,7 +107,7 @@ def scheme(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def proxy(far: Side) -> Iterator[Proxy]:
-    """A proxy in front of `far`."""
+    """Yield a TCP proxy in front of the target broker."""
     with far.where.listen() as server:
         port = urlsplit(server.url).port
         assert port is not None

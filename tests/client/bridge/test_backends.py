@@ -21,21 +21,25 @@ BODIES = [b"%d" % number for number in range(100)]
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_all_messages_survive_a_round_trip_through_a_backend(kind: str, tmp_path: Path) -> None:
-    away, home = f"file://{tmp_path}/away", f"file://{tmp_path}/home"
+    source_url, target_url = f"file://{tmp_path}/away", f"file://{tmp_path}/home"
     options = {"prefix": f"t{secrets.token_hex(6)}"}
     with place_of(kind) as url:
-        for place, queue, own in ((away, "out", {}), (home, "in", {}), (url, "middle", options)):
-            declare(place, queue, own)
+        for location, queue, own in (
+            (source_url, "out", {}),
+            (target_url, "in", {}),
+            (url, "middle", options),
+        ):
+            declare(location, queue, own)
         common: dict[str, Any] = {"exchange": "", "interval_start": 0.05, "lag_interval": 0.05}
         up = BridgeLink(
-            name="up", source=away, queue="out", target=url, routing_key="middle",
+            name="up", source=source_url, queue="out", target=url, routing_key="middle",
             target_options=options, **common,
         )  # fmt: skip
         down = BridgeLink(
-            name="down", source=url, queue="middle", target=home, routing_key="in",
+            name="down", source=url, queue="middle", target=target_url, routing_key="in",
             source_options=options, **common,
         )  # fmt: skip
-        with Connection(away) as connection:
+        with Connection(source_url) as connection:
             raw = connection.channel().raw
             for number, body in enumerate(BODIES):
                 values = {"message_id": str(number), "headers": {"n": number}}
@@ -45,7 +49,7 @@ def test_all_messages_survive_a_round_trip_through_a_backend(kind: str, tmp_path
             health = bridge.health()
         assert health["up"].forwarded == len(BODIES)
         assert (health["up"].last_error, health["down"].last_error) == (None, None)
-        found = received(home, "in")
+        found = received(target_url, "in")
     assert {message.body for message in found} == set(BODIES)
     for message in found:
         assert message.properties.message_id == message.body.decode()
@@ -78,7 +82,7 @@ def test_bidirectional_links_do_not_loop(south: str, near: Side, tmp_path: Path)
             BridgeLink(name="down", source=near.where, queue="out", target=url, exchange="news"),
             BridgeLink(name="up", source=url, queue="out", target=near.where, exchange="news"),
         ]
-        sides = [stack.enter_context(Connection(place)) for place in (near.where, url)]
+        sides = [stack.enter_context(Connection(location)) for location in (near.where, url)]
         for side in sides:
             for name in ("out", "read"):
                 Queue(name, news, durable=True)(side.channel()).declare()

@@ -18,7 +18,7 @@ from .conftest import MakeLink, Side, until
 
 @pytest.fixture
 def files(tmp_path: Path) -> dict[str, str]:
-    """The authority, and a certificate for a client, with its key."""
+    """Return the paths of a new CA certificate, and of server and client certificates with keys."""
     authority = trustme.CA()
     names = {name: str(tmp_path / f"{name}.pem") for name in ("ca", "server", "client")}
     authority.cert_pem.write_to_path(names["ca"])
@@ -29,7 +29,7 @@ def files(tmp_path: Path) -> dict[str, str]:
 
 @pytest.fixture
 def port(far: Side, files: dict[str, str]) -> Iterator[int]:
-    """Of `far`, which asks for a client's certificate."""
+    """Yield a TLS port of the target broker that requires a client certificate."""
     tls = server_context(files["server"], files["server"], files["ca"])
     with far.where.listen("127.0.0.1", 0, tls=tls) as server:
         found = urlsplit(server.url).port
@@ -51,7 +51,7 @@ def test_certificates_come_from_the_url_or_the_options(
     for number, settings in enumerate(ways, 1):
         near.publish(b"%d" % number)
         with Bridge(link(routing_key="q", **settings)) as bridge:
-            until(lambda bridge=bridge: bridge.health()["up"].forwarded == 1)  # type: ignore[misc]  # a lambda's default
+            until(lambda bridge=bridge: bridge.health()["up"].forwarded == 1)
     assert far.bodies() == [b"1", b"2"]
 
 

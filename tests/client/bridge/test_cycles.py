@@ -16,7 +16,7 @@ from minibroker_client.bridge.locations import EndConnection, locations_of
 from .conftest import until
 
 
-def meet(one: Any, other: Any) -> bool:
+def same_location(one: Any, other: Any) -> bool:
     return not locations_of(EndConnection(one)).isdisjoint(locations_of(EndConnection(other)))
 
 
@@ -34,7 +34,7 @@ def meet(one: Any, other: Any) -> bool:
     ],
 )
 def test_urls_of_the_same_broker_have_the_same_location(one: str, other: str) -> None:
-    assert meet(one, other)
+    assert same_location(one, other)
 
 
 @pytest.mark.parametrize(
@@ -48,20 +48,20 @@ def test_urls_of_the_same_broker_have_the_same_location(one: str, other: str) ->
     ],
 )
 def test_urls_of_different_brokers_have_different_locations(one: str, other: str) -> None:
-    assert not meet(one, other)
+    assert not same_location(one, other)
 
 
 def test_all_paths_of_a_data_directory_have_the_same_location(tmp_path: Path) -> None:
     (tmp_path / "spool").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "spool")
-    assert meet(f"file://{tmp_path}/link", f"file:{tmp_path}/x/../spool/")
-    assert not meet(f"file://{tmp_path}", f"file://{tmp_path}/spool")
+    assert same_location(f"file://{tmp_path}/link", f"file:{tmp_path}/x/../spool/")
+    assert not same_location(f"file://{tmp_path}", f"file://{tmp_path}/spool")
 
 
 def test_each_in_process_broker_has_its_own_location() -> None:
     with Broker() as one, Broker() as other:
-        assert meet(one, one)
-        assert not meet(one, other)
+        assert same_location(one, one)
+        assert not same_location(one, other)
 
 
 def link(source: str, target: str, **settings: Any) -> BridgeLink:
@@ -117,8 +117,8 @@ def test_a_self_loop_through_another_address_loses_no_messages() -> None:
         for body in (b"1", b"2"):
             raw.publish("", "q", body, raw.properties({}))
         raw.wait_for_answers(0, 5)
-        around = BridgeLink(name="up", source=broker, queue="q", target=server.url, exchange="")
-        with Bridge(around) as bridge:
+        circular = BridgeLink(name="up", source=broker, queue="q", target=server.url, exchange="")
+        with Bridge(circular) as bridge:
             until(lambda: bridge.health()["up"].state == "retrying")
             assert "would loop back into 'q'" in str(bridge.health()["up"].last_error)
         assert raw.call(QueueDeclare("q", passive=True)).message_count == 2

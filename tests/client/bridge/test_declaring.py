@@ -19,12 +19,12 @@ from .conftest import MakeLink, Side, until
 def test_a_fresh_directory_gets_queue_exchange_and_bindings(
     tmp_path: Path, far: Side, link: MakeLink
 ) -> None:
-    there = f"file://{tmp_path}/spool"
+    directory_url = f"file://{tmp_path}/spool"
     up = link(
-        source=there, queue="out", queue_arguments={"x-max-length": 9}, routing_key="q",
+        source=directory_url, queue="out", queue_arguments={"x-max-length": 9}, routing_key="q",
         bindings={"readings": ["sensor.#", "alarm"], "amq.fanout": ""},
     )  # fmt: skip
-    with Connection(there) as own, Bridge(up) as bridge:
+    with Connection(directory_url) as own, Bridge(up) as bridge:
         until(lambda: bridge.health()["up"].lag == 0)
         producer = own.Producer()
         producer.publish("1", exchange="readings", routing_key="sensor.7.temp")
@@ -33,7 +33,7 @@ def test_a_fresh_directory_gets_queue_exchange_and_bindings(
         producer.publish("none", exchange="readings", routing_key="other")
         until(lambda: bridge.health()["up"].forwarded == 3)
     assert far.bodies() == [b"1", b"2", b"3"]
-    with Connection(there) as again:  # all of it is durable
+    with Connection(directory_url) as again:  # the declarations are durable
         again.channel().raw.call(QueueDeclare("out", durable=True, arguments={"x-max-length": 9}))
         again.channel().raw.call(ExchangeDeclare("readings", "topic", durable=True))
 
@@ -55,7 +55,7 @@ def test_the_target_exchange_is_declared_unless_it_exists(far: Side, link: MakeL
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
     for exchange in ("old", "new"):
         with Bridge(link(declare=True, exchange=exchange, queue="made")) as bridge:
-            until(lambda bridge=bridge: bridge.health()["up"].lag == 0)  # type: ignore[misc]  # a lambda's default
+            until(lambda bridge=bridge: bridge.health()["up"].lag == 0)
     far.raw.call(ExchangeDeclare("new", "topic", durable=True))
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
 
@@ -79,7 +79,7 @@ def test_a_dedicated_process_declares_in_data_directories(tmp_path: Path, link: 
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "error_text"),
     [
         (
             {"declare": ["up"]},
@@ -93,8 +93,8 @@ def test_a_dedicated_process_declares_in_data_directories(tmp_path: Path, link: 
     ],
 )
 def test_invalid_declare_and_bindings_settings_are_reported(
-    link: MakeLink, settings: Any, said: str
+    link: MakeLink, settings: Any, error_text: str
 ) -> None:
     with pytest.raises(LinkError) as caught:
         link(**settings)
-    assert said in str(caught.value)
+    assert error_text in str(caught.value)

@@ -93,7 +93,7 @@ def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
     near.publish(*NUMBERS)
     with running(link(target=proxy.url(scheme), confirm_window=20)) as forwarder:
         for number in range(1, 5):
-            until(lambda number=number: forwarder.health().forwarded >= number * 50)  # type: ignore[misc]  # a lambda's default
+            until(lambda number=number: forwarder.health().forwarded >= number * 50)
             proxy.cut_after = 500
         until(lambda: forwarder.health().forwarded == 300)
         health = forwarder.health()
@@ -111,11 +111,11 @@ def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
 def test_a_lost_source_redelivers_its_messages(
     near: Side, far: Side, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
-    far.publish(*NUMBERS)  # the proxy is in front of it, so this time it is the source
-    made = link(source=proxy.url(scheme), target=near.where, confirm_window=20)
-    with running(made) as forwarder:
+    far.publish(*NUMBERS)  # `far` is the source here, because it is behind the proxy
+    bridge_link = link(source=proxy.url(scheme), target=near.where, confirm_window=20)
+    with running(bridge_link) as forwarder:
         for number in (1, 2):
-            until(lambda number=number: forwarder.health().forwarded >= number * 50)  # type: ignore[misc]  # a lambda's default
+            until(lambda number=number: forwarder.health().forwarded >= number * 50)
             proxy.cut_back_after = 500
         until(lambda: far.count() == 0 and forwarder.health().lag == 0)
     messages = near.take()
@@ -167,15 +167,15 @@ def test_a_missing_source_queue_is_retried(near: Side, far: Side, link: MakeLink
     assert far.bodies() == [b"1"]
 
 
-class Taken:
-    """What a slow consumer of the queue `full` has got."""
+class SlowConsumer:
+    """A consumer that reads the queue `full` only when it is polled."""
 
     def __init__(self, side: Side) -> None:
         self.side = side
         self.bodies: list[bytes] = []
 
-    def look(self) -> list[bytes]:
-        """Take what is there; all that was taken."""
+    def poll(self) -> list[bytes]:
+        """Remove the ready messages, and return all bodies received so far."""
         self.bodies += self.side.bodies("full")
         return self.bodies
 
@@ -184,28 +184,28 @@ def test_a_source_failure_during_a_target_outage_is_also_reported(
     near: Side, link: MakeLink, proxy: Proxy
 ) -> None:
     proxy.refusing = True
-    made = link(target=proxy.url(), interval_start=0.2, interval_max=0.2, jitter=0)
-    with running(made) as forwarder:
+    bridge_link = link(target=proxy.url(), interval_start=0.2, interval_max=0.2, jitter=0)
+    with running(bridge_link) as forwarder:
         until(lambda: "to amqp://" in str(forwarder.health().last_error))
         near.raw.call(QueueDelete("q"))
         until(lambda: "no queue 'q'" in str(forwarder.health().last_error))
 
 
-def full(far: Side) -> None:
-    """A queue that takes two messages and refuses more."""
+def declare_bounded_queue(far: Side) -> None:
+    """Declare the queue `full`, which accepts two messages and rejects further publishes."""
     far.raw.call(
         QueueDeclare("full", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
     )
 
 
 def test_a_nacked_message_is_retried_in_order(near: Side, far: Side, link: MakeLink) -> None:
-    full(far)
+    declare_bounded_queue(far)
     near.publish(*NUMBERS[:20])
     with running(link(routing_key="full", confirm_window=1)) as forwarder:
-        taken = Taken(far)
+        taken = SlowConsumer(far)
         until(lambda: "nacked" in str(forwarder.health().last_error))
         assert forwarder.health().state == "retrying"
-        until(lambda: len(taken.look()) == 20)
+        until(lambda: len(taken.poll()) == 20)
         until(lambda: forwarder.health().forwarded == 20)
     assert taken.bodies == NUMBERS[:20]
     assert near.count() == 0
@@ -214,14 +214,14 @@ def test_a_nacked_message_is_retried_in_order(near: Side, far: Side, link: MakeL
 def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
     near: Side, far: Side, link: MakeLink
 ) -> None:
-    full(far)
+    declare_bounded_queue(far)
     near.publish(*NUMBERS[:5], key="q")
     with running(link(routing_keys={"q": "full"})) as forwarder:
         until(lambda: forwarder.health().errors)
         until(lambda: forwarder.health().forwarded == 2)
         until(lambda: forwarder.health().lag == 3)
-        taken = Taken(far)
-        until(lambda: len(taken.look()) == 5)
+        taken = SlowConsumer(far)
+        until(lambda: len(taken.poll()) == 5)
         until(lambda: forwarder.health().forwarded == 5)
     assert taken.bodies == NUMBERS[:5]
 
@@ -242,8 +242,8 @@ def test_the_link_waits_for_a_blocked_target(near: Side, far: Side, link: MakeLi
 
 
 @pytest.fixture
-def lettered(near: Side) -> str:
-    """A queue of the source whose refused messages go to `dead`."""
+def dlx_queue(near: Side) -> str:
+    """Declare a source queue that dead-letters to the queue `dead`, and return its name."""
     near.raw.call(QueueDeclare("dead"))
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     near.raw.call(QueueDeclare("lettered", arguments=arguments))
@@ -268,17 +268,17 @@ def test_an_unroutable_message_is_retried_until_it_can_be_routed(
 
 @pytest.mark.parametrize("policy", ["drop", "dead-letter"])
 def test_an_unroutable_message_can_be_dropped_or_dead_lettered(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy, lettered: str, policy: Any
+    near: Side, far: Side, link: MakeLink, proxy: Proxy, dlx_queue: str, policy: Any
 ) -> None:
     for key, body in (("q", b"1"), ("nowhere", b"2"), ("nowhere", b"3"), ("q", b"4")):
-        near.publish(body, key=lettered, headers={"to": key})
+        near.publish(body, key=dlx_queue, headers={"to": key})
     near.raw.call(ExchangeDeclare("e"))
     far.raw.call(ExchangeDeclare("by", "headers"))
     far.raw.call(QueueBind("q", "by", "", arguments={"x-match": "all", "to": "q"}))
-    made = link(queue=lettered, target=proxy.url(), exchange="by", unroutable=policy)
-    with running(made) as forwarder:
+    bridge_link = link(queue=dlx_queue, target=proxy.url(), exchange="by", unroutable=policy)
+    with running(bridge_link) as forwarder:
         until(lambda: forwarder.health().forwarded == 2)
-        until(lambda: near.count(lettered) == 0 and forwarder.health().lag == 0)
+        until(lambda: near.count(dlx_queue) == 0 and forwarder.health().lag == 0)
         health = forwarder.health()
     assert far.bodies() == [b"1", b"4"]
     counted = (health.dropped, health.dead_lettered)
@@ -288,8 +288,8 @@ def test_an_unroutable_message_can_be_dropped_or_dead_lettered(
 
 
 @pytest.fixture
-def small() -> Iterator[Side]:
-    """A target that takes no message of more than 100 bytes."""
+def size_limited() -> Iterator[Side]:
+    """Yield a target broker with a maximum message size of 100 bytes."""
     with Broker(profile=replace(PROFILES["rabbitmq-4.2"], max_message_size=100)) as broker:
         side = Side(broker)
         with side.connection:
@@ -299,47 +299,55 @@ def small() -> Iterator[Side]:
 @pytest.mark.parametrize("policy", ["drop", "dead-letter"])
 @pytest.mark.parametrize("how", ["memory", "amqp", "minibroker"])
 def test_an_oversized_message_can_be_dropped_or_dead_lettered(
-    near: Side, small: Side, link: MakeLink, lettered: str, policy: Any, how: str
+    near: Side, size_limited: Side, link: MakeLink, dlx_queue: str, policy: Any, how: str
 ) -> None:
     bodies = [b"1", b"2" * 200, b"3", b"4" * 200, b"5"]
-    near.publish(*bodies, key=lettered)
-    with small.where.listen() as server:
-        where = {"memory": small.where, "amqp": server.url, "minibroker": server.native_url}[how]
-        made = link(queue=lettered, target=where, routing_key="q", unfit=policy)
-        with running(made) as forwarder:
-            until(lambda: near.count(lettered) == 0 and forwarder.health().lag == 0)
+    near.publish(*bodies, key=dlx_queue)
+    with size_limited.where.listen() as server:
+        where = {"memory": size_limited.where, "amqp": server.url, "minibroker": server.native_url}[
+            how
+        ]
+        bridge_link = link(queue=dlx_queue, target=where, routing_key="q", unfit=policy)
+        with running(bridge_link) as forwarder:
+            until(lambda: near.count(dlx_queue) == 0 and forwarder.health().lag == 0)
             health = forwarder.health()
     assert (health.forwarded, health.dropped + health.dead_lettered) == (3, 2)
     assert "larger than" in str(health.last_error)
     assert near.bodies("dead") == ([] if policy == "drop" else [bodies[1], bodies[3]])
-    assert list(dict.fromkeys(small.bodies())) == [b"1", b"3", b"5"]
+    assert list(dict.fromkeys(size_limited.bodies())) == [b"1", b"3", b"5"]
 
 
 def test_an_oversized_message_is_overtaken_and_reported(
-    near: Side, small: Side, link: MakeLink, caplog: pytest.LogCaptureFixture
+    near: Side, size_limited: Side, link: MakeLink, caplog: pytest.LogCaptureFixture
 ) -> None:
     near.publish(b"1", message_id="first")
     near.publish(b"2" * 200, message_id="large")
     near.publish(b"3", message_id="third")
-    with small.where.listen() as server, running(link(target=server.url)) as forwarder:
+    with size_limited.where.listen() as server, running(link(target=server.url)) as forwarder:
         until(lambda: forwarder.health().forwarded == 2)
         until(lambda: (forwarder.health().lag, forwarder.health().aside) == (1, 1))
         until(lambda: forwarder.health().errors > 5)
         near.publish(b"4")
         until(lambda: forwarder.health().forwarded == 3)
-        for told in ("larger than", "'large'", "exchange ''", "routing key 'q'", server.url[:-1]):
-            assert told in str(forwarder.health().last_error)
-    assert small.bodies() == [b"1", b"3", b"4"]
+        for fragment in (
+            "larger than",
+            "'large'",
+            "exchange ''",
+            "routing key 'q'",
+            server.url[:-1],
+        ):
+            assert fragment in str(forwarder.health().last_error)
+    assert size_limited.bodies() == [b"1", b"3", b"4"]
     assert near.bodies() == [b"2" * 200]
     assert sum("'large'" in record.message for record in caplog.records) == 1
 
 
 def test_a_confirm_window_of_one_keeps_a_rejected_message_from_being_overtaken(
-    near: Side, small: Side, link: MakeLink
+    near: Side, size_limited: Side, link: MakeLink
 ) -> None:
     near.publish(b"1", b"2" * 200, b"3")
-    made = link(target=small.where, confirm_window=1)
-    with running(made) as forwarder:
+    bridge_link = link(target=size_limited.where, confirm_window=1)
+    with running(bridge_link) as forwarder:
         until(lambda: forwarder.health().errors > 3)
         until(lambda: forwarder.health().lag == 2)
         assert (forwarder.health().forwarded, forwarder.health().state) == (1, "retrying")
@@ -348,15 +356,15 @@ def test_a_confirm_window_of_one_keeps_a_rejected_message_from_being_overtaken(
 
 @pytest.mark.parametrize("policy", ["retry", "drop", "dead-letter"])
 def test_a_message_that_cannot_be_encoded_for_the_target_is_unfit(
-    near: Side, far: Side, link: MakeLink, lettered: str, policy: Any
+    near: Side, far: Side, link: MakeLink, dlx_queue: str, policy: Any
 ) -> None:
     for body in (b"1", b"2", b"3"):
-        near.publish(body, key=lettered, headers={"x": 1})
-    second = list(near.where.vhosts["/"].queues[lettered].ready)[1]
-    second.message.headers["x"] = object()  # as a consumer in this process could write into it
+        near.publish(body, key=dlx_queue, headers={"x": 1})
+    second = list(near.where.vhosts["/"].queues[dlx_queue].ready)[1]
+    second.message.headers["x"] = object()  # an in-process consumer could do this
     with far.where.listen() as server:
-        made = link(queue=lettered, target=server.url, routing_key="q", unfit=policy)
-        with running(made) as forwarder:
+        bridge_link = link(queue=dlx_queue, target=server.url, routing_key="q", unfit=policy)
+        with running(bridge_link) as forwarder:
             until(lambda: forwarder.health().forwarded == 2)
             until(lambda: "to amqp://" in str(forwarder.health().last_error))
             until(lambda: forwarder.health().lag == (1 if policy == "retry" else 0))
@@ -367,10 +375,10 @@ def test_a_message_that_cannot_be_encoded_for_the_target_is_unfit(
 def test_a_permanently_rejected_message_is_unfit(
     near: Side, far: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A channel can know that a refusal is for good: it has `refusal`, as those to MQTT 5 do."""
+    """A channel reports a permanent rejection through `refusal`, as MQTT 5 channels do."""
     reason = "topic 'q' is not authorized"
     monkeypatch.setattr(MemoryChannel, "refusal", lambda *_: reason, raising=False)
-    full(far)
+    declare_bounded_queue(far)
     near.publish(*NUMBERS[:4])
     with running(link(routing_key="full", unfit="drop")) as forwarder:
         until(lambda: forwarder.health().dropped == 2)
@@ -402,7 +410,7 @@ def test_forwarding_respects_the_rate_limit(near: Side, far: Side, link: MakeLin
     with running(link(rate=10, burst=3), clock=lambda: now[0]) as forwarder:
         for passed, sent in ((0.0, 3), (0.1, 4), (0.4, 7), (9.9, 10)):
             now[0] = passed
-            until(lambda sent=sent: forwarder.health().forwarded == sent)  # type: ignore[misc]  # a lambda's default
+            until(lambda sent=sent: forwarder.health().forwarded == sent)
     assert far.bodies() == NUMBERS[:10]
     assert near.count() == 290
 

@@ -9,19 +9,19 @@ import pytest
 
 from minibroker_client.bridge.health import Health
 
-THEN = datetime(2026, 5, 1, 12, 0, 0, tzinfo=UTC)
+EARLIER = datetime(2026, 5, 1, 12, 0, 0, tzinfo=UTC)
 LATER = datetime(2026, 5, 1, 12, 0, 9, tzinfo=UTC)
 
 
 @pytest.fixture(autouse=True)
-def it_is_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def frozen_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("minibroker_client.bridge.health._now", lambda: LATER)
 
 
 def test_since_is_when_the_state_changed() -> None:
-    health = Health("up", since=THEN)
+    health = Health("up", since=EARLIER)
     health.set_state("starting")
-    assert health.since == THEN
+    assert health.since == EARLIER
     health.set_state("running")
     assert (health.state, health.since) == ("running", LATER)
 
@@ -42,7 +42,7 @@ def test_a_copy_does_not_change() -> None:
 
 
 def test_as_dict_is_json_serializable() -> None:
-    health = Health("up", since=THEN)
+    health = Health("up", since=EARLIER)
     assert json.loads(json.dumps(health.as_dict()))["since"] == "2026-05-01T12:00:00+00:00"
     assert health.as_dict()["last_error_at"] is None
     health.record_error("no")
@@ -50,7 +50,7 @@ def test_as_dict_is_json_serializable() -> None:
 
 
 def test_str_shows_the_error_only_while_it_is_current() -> None:
-    health = Health("up", since=THEN)
+    health = Health("up", since=EARLIER)
     assert str(health).endswith("0 forwarded, lag ?")
     health.lag = 7
     health.record_error("it is away")

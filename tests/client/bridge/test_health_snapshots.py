@@ -14,8 +14,8 @@ from .conftest import until
 from .test_forwarding import running
 
 
-class Observed(Forwarder):
-    """Collects its health at every line at which another thread could read it."""
+class ObservedForwarder(Forwarder):
+    """A forwarder that records its health at every line, as another thread could observe it."""
 
     def __init__(self, link):
         super().__init__(link)
@@ -40,7 +40,7 @@ class Observed(Forwarder):
 
 
 def test_a_lost_connection_is_counted_together_with_the_retrying_state(link, proxy):
-    with running(link(target=proxy.url()), Observed) as observed:
+    with running(link(target=proxy.url()), ObservedForwarder) as observed:
         observed.first(lambda health: health.state == "running")
         proxy.cut()
         assert observed.first(lambda health: health.errors).state == "retrying"
@@ -49,7 +49,7 @@ def test_a_lost_connection_is_counted_together_with_the_retrying_state(link, pro
 
 def test_a_retried_message_changes_the_counters_together_with_the_state(near, far, link):
     near.publish(b"1")
-    with running(link(routing_key="later", unroutable="retry"), Observed) as observed:
+    with running(link(routing_key="later", unroutable="retry"), ObservedForwarder) as observed:
         assert observed.first(lambda health: health.errors).state == "retrying"
         far.raw.call(QueueDeclare("later"))
         assert observed.first(lambda health: health.forwarded).state == "running"
@@ -60,5 +60,5 @@ def test_a_retried_message_changes_the_counters_together_with_the_state(near, fa
 )
 def test_a_discarded_message_is_counted_together_with_its_error(near, link, policy, counter):
     near.publish(b"1")
-    with running(link(routing_key="missing", unroutable=policy), Observed) as observed:
+    with running(link(routing_key="missing", unroutable=policy), ObservedForwarder) as observed:
         assert getattr(observed.first(lambda health: health.errors), counter) == 1

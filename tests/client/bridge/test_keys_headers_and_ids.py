@@ -20,13 +20,13 @@ from minibroker_client.bridge.transforms import (
 )
 from minibroker_client.exceptions import FrameInvalid
 
-USUAL: dict[str, Any] = {
+DEFAULTS: dict[str, Any] = {
     "source": "memory://a", "queue": "q", "target": "memory://b", "exchange": "e", "name": "up",
 }  # fmt: skip
 
 
 @dataclass
-class Delivered:
+class FakeDelivery:
     message: Message
     tag: int = 1
     redelivered: bool = False
@@ -34,24 +34,26 @@ class Delivered:
 
 
 @dataclass
-class Numbered(Delivered):
+class SequencedDelivery(FakeDelivery):
     seq: int = 0
 
 
 def outgoing(
     key: str = "k", body: bytes = b"b", seq: int | None = None, **values: Any
 ) -> OutgoingMessage:
-    """What becomes of a message; what is called as a setting of a link is one."""
+    """Return a transformed message. `values` holds both message properties and link settings."""
     properties = {name: values.pop(name) for name in FIELDS if name in values}
     message = Message("x", key, Properties(**properties), body)
-    delivery = Delivered(message) if seq is None else Numbered(message, seq=seq)
-    return Transforms(BridgeLink(**USUAL, **values)).outgoing(delivery)
+    delivery = FakeDelivery(message) if seq is None else SequencedDelivery(message, seq=seq)
+    return Transforms(BridgeLink(**DEFAULTS, **values)).outgoing(delivery)
 
 
 def test_a_message_keeps_its_routing_key_body_and_properties() -> None:
-    made = outgoing(content_type="a/b", priority=3, message_id="m", expiration="9", app_id="a")
-    assert (made.routing_key, made.body) == ("k", b"b")
-    assert made.values == {
+    transformed = outgoing(
+        content_type="a/b", priority=3, message_id="m", expiration="9", app_id="a"
+    )
+    assert (transformed.routing_key, transformed.body) == ("k", b"b")
+    assert transformed.values == {
         "content_type": "a/b", "priority": 3, "message_id": "m", "expiration": "9", "app_id": "a",
         "headers": {HOPS_HEADER: ["up"]},
     }  # fmt: skip
@@ -95,8 +97,8 @@ def test_only_messages_with_matching_headers_are_forwarded() -> None:
 def test_headers_are_filtered_by_the_allow_and_deny_lists(
     settings: dict[str, Any], left: list[str]
 ) -> None:
-    made = outgoing(headers={"a": 1, "b": 2, "x-1": 3}, **settings)
-    assert set(made.values["headers"]) == {*left, HOPS_HEADER}
+    transformed = outgoing(headers={"a": 1, "b": 2, "x-1": 3}, **settings)
+    assert set(transformed.values["headers"]) == {*left, HOPS_HEADER}
 
 
 def test_a_fixed_routing_key_takes_precedence() -> None:
@@ -159,8 +161,8 @@ def test_without_a_sequence_number_the_id_depends_on_the_contents() -> None:
 
 
 def test_a_redelivered_message_counts_as_published_before() -> None:
-    delivery = Delivered(Message("x", "k", Properties(), b""), redelivered=True)
-    assert Transforms(BridgeLink(**USUAL)).outgoing(delivery).published
+    delivery = FakeDelivery(Message("x", "k", Properties(), b""), redelivered=True)
+    assert Transforms(BridgeLink(**DEFAULTS)).outgoing(delivery).published
 
 
 class Unreadable(Message):
@@ -174,10 +176,10 @@ class Unreadable(Message):
 
 
 def test_a_message_that_cannot_be_decoded_is_unfit() -> None:
-    delivery = Delivered(Unreadable("x", "k", Properties(), b"b"), tag=5)
-    made = Transforms(BridgeLink(**USUAL)).outgoing(delivery)
-    assert (made.tag, made.skipped) == (5, None)
-    assert "cannot decode the message properties: (501) no such type" in str(made.unfit)
+    delivery = FakeDelivery(Unreadable("x", "k", Properties(), b"b"), tag=5)
+    transformed = Transforms(BridgeLink(**DEFAULTS)).outgoing(delivery)
+    assert (transformed.tag, transformed.skipped) == (5, None)
+    assert "cannot decode the message properties: (501) no such type" in str(transformed.unfit)
 
 
 def test_many_hashes_in_a_pattern_do_not_backtrack() -> None:

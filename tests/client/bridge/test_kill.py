@@ -27,7 +27,7 @@ KINDS = {"minibroker": MiniBrokerServer, "rabbitmq": RabbitMQServer}
 
 
 def fill(url: str, queue: str = "q") -> None:
-    """A queue with all messages, which have no ids."""
+    """Declare a queue and publish `BODIES` to it without message IDs."""
     with Connection(url) as connection:
         raw = connection.channel().raw
         raw.call(QueueDeclare(queue, durable=True))
@@ -38,7 +38,7 @@ def fill(url: str, queue: str = "q") -> None:
 
 
 def count(url: str, queue: str) -> int:
-    """How many messages are ready there; none while the broker is away."""
+    """Return the number of ready messages, or 0 while the broker is unreachable."""
     try:
         with Connection(url) as connection:
             return connection.channel().declare_queue(queue, passive=True).message_count
@@ -47,7 +47,7 @@ def count(url: str, queue: str) -> int:
 
 
 def received(url: str, queue: str) -> list[Any]:
-    """All messages of a queue, which is deleted."""
+    """Consume and return all of a queue's messages, then delete the queue."""
     messages: list[Any] = []
     with Connection(url) as connection:
         channel = connection.channel()
@@ -59,8 +59,8 @@ def received(url: str, queue: str) -> list[Any]:
     return messages
 
 
-def check(messages: list[Any]) -> None:
-    """All are there, in order, and what is there twice has one id."""
+def assert_all_forwarded(messages: list[Any]) -> None:
+    """Assert that all messages arrived in order, and that duplicates share a message ID."""
     assert list(dict.fromkeys(bytes(each.body) for each in messages)) == BODIES
     ids = {(bytes(each.body), each.properties.message_id) for each in messages}
     assert len(ids) == len({message_id for _, message_id in ids}) == len(BODIES)
@@ -68,7 +68,7 @@ def check(messages: list[Any]) -> None:
 
 @pytest.fixture(params=KINDS)
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[AmqpServer]:
-    """A server of this test's own, which keeps what is durable."""
+    """Yield a dedicated server with persistent storage, which the test may kill."""
     made: AmqpServer
     if request.param == "rabbitmq":
         made = RabbitMQServer(tmp_path)
@@ -81,8 +81,11 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[AmqpServe
         made.close()
 
 
-def declare_for_good(server: AmqpServer, queue: str) -> None:
-    """RabbitMQ 3.10 that is killed just after a queue was declared may come back without it."""
+def declare_and_persist(server: AmqpServer, queue: str) -> None:
+    """Declare a durable queue and ensure that the declaration is on disk.
+
+    RabbitMQ 3.10 can lose a queue if it is killed just after the declaration.
+    """
     with Connection(server.url) as connection:
         connection.channel().declare_queue(queue, durable=True)
     if isinstance(server, RabbitMQServer):
@@ -92,7 +95,7 @@ def declare_for_good(server: AmqpServer, queue: str) -> None:
 
 def test_a_killed_target_has_all_messages_after_its_restart(server: AmqpServer, near: Side) -> None:
     near.publish(*BODIES)
-    declare_for_good(server, "out")
+    declare_and_persist(server, "out")
     link = BridgeLink(
         name="up", source=near.where, queue="q", target=server.url, exchange="", rate=4000,
         routing_key="out", lag_interval=0.01, interval_start=0.1, interval_step=0.1, interval_max=1,
@@ -105,13 +108,13 @@ def test_a_killed_target_has_all_messages_after_its_restart(server: AmqpServer, 
         server.start()
         until(lambda: bridge.health()["up"].lag == 0)
     assert near.count() == 0
-    check(received(server.url, "out"))
+    assert_all_forwarded(received(server.url, "out"))
 
 
 def test_a_killed_source_delivers_all_messages_after_its_restart(
     server: AmqpServer, far: Side
 ) -> None:
-    declare_for_good(server, "q")
+    declare_and_persist(server, "q")
     fill(server.url)
     link = BridgeLink(
         name="down", source=server.url, queue="q", target=far.where, exchange="", rate=4000,
@@ -125,4 +128,4 @@ def test_a_killed_source_delivers_all_messages_after_its_restart(
         until(lambda: bridge.health()["down"].state == "running")
         until(lambda: bridge.health()["down"].lag == 0)
     assert count(server.url, "q") == 0
-    check(far.take())
+    assert_all_forwarded(far.take())

@@ -23,7 +23,7 @@ def end(request):
 
 @pytest.fixture
 def proxies(end, near, far):
-    """Three routes to the broker at one end of the link."""
+    """Yield three proxies to the broker at one end of the link."""
     with ExitStack() as stack:
         server = stack.enter_context((near if end == "source" else far).where.listen())
         yield [stack.enter_context(Proxy(urlsplit(server.url).port)) for _ in range(3)]

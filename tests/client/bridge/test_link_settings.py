@@ -11,43 +11,43 @@ from minibroker_client.bridge import BridgeLink, LinkError
 from minibroker_client.transport import register
 from minibroker_client.transport.base import Capabilities
 
-USUAL: dict[str, Any] = {
+DEFAULTS: dict[str, Any] = {
     "source": "memory://a", "queue": "q", "target": "memory://b", "exchange": "e",
 }  # fmt: skip
-NAMED = {**USUAL, "name": "up", "exchange": ""}
+NAMED = {**DEFAULTS, "name": "up", "exchange": ""}
 
 
 def test_the_default_name_is_derived_from_queue_exchange_and_urls() -> None:
-    named = BridgeLink(**USUAL)
+    named = BridgeLink(**DEFAULTS)
     assert named.name.startswith("q->e-")
-    assert named.name == BridgeLink(**USUAL).name
-    assert BridgeLink(**{**USUAL, "exchange": ""}).name.startswith("q->default-")
-    assert named.name != BridgeLink(**{**USUAL, "target": "memory://c"}).name
-    assert BridgeLink(**USUAL, name="up").name == "up"
+    assert named.name == BridgeLink(**DEFAULTS).name
+    assert BridgeLink(**{**DEFAULTS, "exchange": ""}).name.startswith("q->default-")
+    assert named.name != BridgeLink(**{**DEFAULTS, "target": "memory://c"}).name
+    assert BridgeLink(**DEFAULTS, name="up").name == "up"
 
 
-class Unconfirming:
-    """A transport that never says what it took."""
+class NoConfirmTransport:
+    """A transport without publisher confirms."""
 
     default_port = None
     capabilities = Capabilities(exchange_types=frozenset({"direct"}))
 
 
-transport = Unconfirming()
+transport = NoConfirmTransport()
 
 
 def test_a_target_without_confirms_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "unconfirming", sys.modules[__name__])
     register("unconfirming", "unconfirming")
-    assert BridgeLink(**{**USUAL, "source": "unconfirming://a"}).queue == "q"
+    assert BridgeLink(**{**DEFAULTS, "source": "unconfirming://a"}).queue == "q"
     with pytest.raises(
         LinkError, match="to: unconfirming://a/+ does not support publisher confirms"
     ):
-        BridgeLink(**{**USUAL, "target": "unconfirming://a"})
+        BridgeLink(**{**DEFAULTS, "target": "unconfirming://a"})
 
 
 @pytest.mark.parametrize(
-    ("setting", "value", "said"),
+    ("setting", "value", "error_text"),
     [
         ("name", 3, "name must be a string, got 3"),
         ("queue", "", "queue must be a queue name, got ''"),
@@ -86,29 +86,29 @@ def test_a_target_without_confirms_is_rejected(monkeypatch: pytest.MonkeyPatch) 
     ],
 )
 def test_an_invalid_setting_is_reported_with_its_value(
-    setting: str, value: object, said: str
+    setting: str, value: object, error_text: str
 ) -> None:
     with pytest.raises(LinkError, match="^link ") as caught:
-        BridgeLink(**{**USUAL, setting: value})
-    assert said in str(caught.value)
+        BridgeLink(**{**DEFAULTS, setting: value})
+    assert error_text in str(caught.value)
 
 
 def test_burst_defaults_to_a_tenth_of_the_rate() -> None:
-    assert BridgeLink(**USUAL, rate=50).burst_size() == 5
-    assert BridgeLink(**USUAL, rate=2).burst_size() == 1
-    assert BridgeLink(**USUAL, rate=2, burst=9).burst_size() == 9
+    assert BridgeLink(**DEFAULTS, rate=50).burst_size() == 5
+    assert BridgeLink(**DEFAULTS, rate=2).burst_size() == 1
+    assert BridgeLink(**DEFAULTS, rate=2, burst=9).burst_size() == 9
 
 
 def test_retry_delays_follow_the_settings() -> None:
     link = BridgeLink(
-        **USUAL, interval_start=1, interval_step=2, interval_max=4, jitter=0
+        **DEFAULTS, interval_start=1, interval_step=2, interval_max=4, jitter=0
     )  # fmt: skip
     waits = link.retry_policy().intervals()
     assert [next(waits) for _ in range(4)] == [1, 3, 4, 4]
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "error_text"),
     [
         (
             {"interval_start": 9, "interval_max": 5},
@@ -135,11 +135,11 @@ def test_retry_delays_follow_the_settings() -> None:
     ],
 )
 def test_conflicting_or_unknown_settings_are_rejected_by_name(
-    settings: dict[str, Any], said: str
+    settings: dict[str, Any], error_text: str
 ) -> None:
     with pytest.raises(LinkError, match="^link 'up': ") as caught:
         BridgeLink(**{**NAMED, **settings})
-    assert said in str(caught.value)
+    assert error_text in str(caught.value)
 
 
 @pytest.mark.parametrize(

@@ -16,19 +16,19 @@ def message(tag: int, key: str = "k", level: int = 0) -> OutgoingMessage:
 
 
 def held(sent: int, unsent: int) -> UnsettledMessages:
-    made = UnsettledMessages()
+    unsettled = UnsettledMessages()
     for tag in range(1, sent + unsent + 1):
-        made.add(message(tag))
+        unsettled.add(message(tag))
     for tag in range(1, sent + 1):
-        outgoing = made.unsent.popleft()
+        outgoing = unsettled.unsent.popleft()
         outgoing.number = tag
-        made.sent.append(outgoing)
-    made._check()
-    return made
+        unsettled.sent.append(outgoing)
+    unsettled._check()
+    return unsettled
 
 
 def tags(messages: object) -> list[int]:
-    return [each.tag for each in messages]  # type: ignore[attr-defined]  # some iterable of them
+    return [each.tag for each in messages]
 
 
 @given(st.lists(st.sampled_from([True, False, None])), st.integers(0, 5))

@@ -65,15 +65,15 @@ def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
     monkeypatch.setattr("minibroker_client.transport.socket_connection.CLOSE_TIMEOUT", 0.01)
     near.raw.call(QueueDeclare("counted", durable=True, arguments=QUORUM))
     near.publish(*NUMBERS[:5], key="counted")
-    made = link(queue="counted", queue_arguments=QUORUM, target=proxy.url(), routing_key="q")
+    bridge_link = link(queue="counted", queue_arguments=QUORUM, target=proxy.url(), routing_key="q")
     for _ in range(4):
         proxy.deaf = False
-        with running(made) as forwarder:
-            until(lambda forwarder=forwarder: forwarder._target.is_open or proxy.deaf)  # type: ignore[misc]  # a lambda's default
+        with running(bridge_link) as forwarder:
+            until(lambda forwarder=forwarder: forwarder._target.is_open or proxy.deaf)
             proxy.deaf = True
     assert near.count("counted") <= 5
     proxy.deaf = False
-    with running(made) as forwarder:
+    with running(bridge_link) as forwarder:
         until(lambda: near.count("counted") == 0 and forwarder.health().lag == 0)
     assert forwarder.health().expired == forwarder.health().dead_lettered == 0
 
@@ -91,8 +91,8 @@ def test_held_messages_expire_or_are_forwarded_with_their_remaining_ttl(
     near.publish(b"first", key="lettered")
     near.publish(b"old", key="lettered", expiration="10000")
     near.publish(b"young", key="lettered", expiration="60000")
-    made = link(queue="lettered", routing_key="q", rate=0.1, burst=1)
-    with running(made, clock=lambda: now[0]) as forwarder:
+    bridge_link = link(queue="lettered", routing_key="q", rate=0.1, burst=1)
+    with running(bridge_link, clock=lambda: now[0]) as forwarder:
         until(lambda: forwarder.health().forwarded == 1)
         now[0] = 20.0
         until(lambda: forwarder.health().forwarded == 2)
@@ -120,12 +120,12 @@ def test_time_spent_in_the_source_queue_counts_toward_the_ttl(far: Side, link: M
 
 
 def test_a_missing_confirm_times_out(near: Side, link: MakeLink) -> None:
-    with TestBroker() as there, Connection(there.url) as own:
+    with TestBroker() as target_broker, Connection(target_broker.url) as own:
         own.channel().declare_queue("q", durable=True)
-        there.faults.after(publish=2).lose_confirm()
+        target_broker.faults.after(publish=2).lose_confirm()
         near.publish(*NUMBERS[:10])
-        made = link(target=there.url, confirm_timeout=0.5)
-        with running(made) as forwarder:
+        bridge_link = link(target=target_broker.url, confirm_timeout=0.5)
+        with running(bridge_link) as forwarder:
             until(lambda: "was not confirmed within" in str(forwarder.health().last_error))
             assert "no answer" in str(forwarder.health().last_error)
             until(lambda: forwarder.health().forwarded == 10)
@@ -137,13 +137,13 @@ def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
     near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.05)
-    with TestBroker() as there, Connection(there.url) as own:
+    with TestBroker() as target_broker, Connection(target_broker.url) as own:
         raw = own.channel().raw
         raw.call(QueueDeclare("q", arguments={"x-max-length": 2, "x-overflow": "reject-publish"}))
-        there.faults.after(publish=2).lose_confirm()
+        target_broker.faults.after(publish=2).lose_confirm()
         near.publish(*NUMBERS[:10])
         taken = set()
-        with running(link(target=there.url)) as forwarder:
+        with running(link(target=target_broker.url)) as forwarder:
             until(
                 lambda: "no answer to the remaining publishes" in str(forwarder.health().last_error)
             )
@@ -155,7 +155,7 @@ def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
 
 
 def test_a_dead_network_is_reported_as_no_answer(link: MakeLink, proxy: Proxy) -> None:
-    """By heartbeats, also when there is nothing to publish."""
+    """Heartbeats detect the failure even when there is nothing to publish."""
     with running(link(target=f"{proxy.url()}?heartbeat=1")) as forwarder:
         until(lambda: forwarder.health().state == "running")
         proxy.deaf = True
@@ -172,60 +172,60 @@ def test_forwarding_is_logged_after_a_confirm_and_idle_links_log_nothing(
         for losses in range(1, 4):
             until(lambda: forwarder.health().state == "running")
             proxy.cut()
-            until(lambda losses=losses: forwarder.health().errors >= losses)  # type: ignore[misc]  # a lambda's default
+            until(lambda losses=losses: forwarder.health().errors >= losses)
         until(lambda: forwarder.health().state == "running")
         assert [record.message for record in caplog.records if "bridge up" in record.message] == []
         near.publish(b"1")
         until(lambda: "forwarding to" in caplog.text)
 
 
-# -- who is to blame
+# -- identifying the message that causes a failure
 
 
-class Moody(Proxy):
-    """A server that closes the connection without a word when it gets certain bytes."""
+class DisconnectingProxy(Proxy):
+    """A proxy that drops the connection without an error when the client sends `trigger`."""
 
-    dislikes = b"BAD"
+    trigger = b"BAD"
     closed = 0
 
     def _pass_on(self, source: socket.socket, sink: socket.socket, back: bool, pair: Any) -> None:
         with suppress(OSError):
-            while (data := source.recv(1 << 16)) and (back or self.dislikes not in data):
+            while (data := source.recv(1 << 16)) and (back or self.trigger not in data):
                 sink.sendall(data)
             self.closed += not back and data != b""
         self._close(pair)
 
 
 @pytest.fixture
-def moody(far: Side) -> Iterator[Moody]:
-    """In front of `far`."""
-    with far.where.listen() as server, Moody(urlsplit(server.url).port or 0) as made:
-        yield made
+def disconnecting_proxy(far: Side) -> Iterator[DisconnectingProxy]:
+    """Yield a `DisconnectingProxy` in front of the target broker."""
+    with far.where.listen() as server, DisconnectingProxy(urlsplit(server.url).port or 0) as proxy:
+        yield proxy
 
 
 def test_a_message_that_silently_breaks_the_connection_is_identified(
-    near: Side, far: Side, link: MakeLink, moody: Moody
+    near: Side, far: Side, link: MakeLink, disconnecting_proxy: DisconnectingProxy
 ) -> None:
     bodies = [b"n%d" % number for number in range(40)]
     bodies[25] = b"BAD"
     near.publish(*bodies)
-    with running(link(target=moody.url(), unfit="drop")) as forwarder:
+    with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
         until(lambda: forwarder.health().forwarded == 39)
         until(lambda: forwarder.health().dropped == 1)
-    assert moody.closed < 12
+    assert disconnecting_proxy.closed < 12
     taken = far.bodies()
     assert list(dict.fromkeys(taken)) == [each for each in bodies if each != b"BAD"]
-    assert len(taken) <= 39 + 2 * 25  # those before it go together twice, then one by one
+    assert len(taken) <= 39 + 2 * 25  # earlier messages go twice as a batch, then singly
 
 
 def test_no_message_is_blamed_if_the_target_accepts_none(
-    near: Side, far: Side, link: MakeLink, moody: Moody
+    near: Side, far: Side, link: MakeLink, disconnecting_proxy: DisconnectingProxy
 ) -> None:
     near.publish(*[b"BAD"] * 10)
-    with running(link(target=moody.url(), unfit="drop")) as forwarder:
-        until(lambda: moody.closed > 20)
+    with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
+        until(lambda: disconnecting_proxy.closed > 20)
         assert forwarder.health().state == "retrying"
-        moody.dislikes = b"nothing of the kind"
+        disconnecting_proxy.trigger = b"nothing of the kind"
         until(lambda: forwarder.health().forwarded == 10)
     assert forwarder.health().dropped == 0
     assert far.bodies() == [b"BAD"] * 10
@@ -234,8 +234,8 @@ def test_no_message_is_blamed_if_the_target_accepts_none(
 # -- slow links
 
 
-class Slow(Proxy):
-    """Carries 10 KiB a second to the server, and as much as there is back."""
+class ThrottledProxy(Proxy):
+    """A proxy that limits traffic to the server to 10 KiB/s. Replies are not limited."""
 
     speed = 10 << 10
 
@@ -249,20 +249,24 @@ class Slow(Proxy):
 
 
 @pytest.fixture
-def slow(far: Side) -> Iterator[Slow]:
-    """In front of `far`."""
-    with far.where.listen() as server, Slow(urlsplit(server.url).port or 0) as made:
-        yield made
+def throttled_proxy(far: Side) -> Iterator[ThrottledProxy]:
+    """Yield a `ThrottledProxy` in front of the target broker."""
+    with far.where.listen() as server, ThrottledProxy(urlsplit(server.url).port or 0) as proxy:
+        yield proxy
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("arguments", [{"x-max-priority": 9}, {"x-queue-type": "quorum"}])
 def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
-    near: Side, far: Side, slow: Slow, link: MakeLink, arguments: dict[str, Any]
+    near: Side,
+    far: Side,
+    throttled_proxy: ThrottledProxy,
+    link: MakeLink,
+    arguments: dict[str, Any],
 ) -> None:
     near.raw.call(QueueDeclare("out", durable=True, arguments=arguments))
     near.publish(*[b"x" * 100] * 5000, key="out")
-    with running(link(queue="out", target=slow.url(), routing_key="q")) as forwarder:
+    with running(link(queue="out", target=throttled_proxy.url(), routing_key="q")) as forwarder:
         until(lambda: forwarder.health().forwarded > 50)
         begun = time.monotonic()
         near.publish(b"alarm", key="out", priority=5)
@@ -273,10 +277,10 @@ def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
 @pytest.mark.integration
 @pytest.mark.parametrize(("count", "size"), [(5000, 100), (5, 1 << 20), (5, 12 << 20)])
 def test_stopping_takes_under_five_seconds_on_a_slow_network(
-    near: Side, slow: Slow, link: MakeLink, count: int, size: int
+    near: Side, throttled_proxy: ThrottledProxy, link: MakeLink, count: int, size: int
 ) -> None:
     near.publish(*[b"x" * size] * count)
-    forwarder = Forwarder(link(target=slow.url()))
+    forwarder = Forwarder(link(target=throttled_proxy.url()))
     thread = threading.Thread(target=forwarder.run)
     thread.start()
     until(lambda: near.count() < count)
@@ -291,7 +295,7 @@ def test_stopping_takes_under_five_seconds_on_a_slow_network(
 def test_a_hanging_call_does_not_block_stopping(
     near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As of a library for some other system, that has a patience of its own."""
+    """The call simulates a backend's client library, which has its own timeout."""
     monkeypatch.setattr("minibroker_client.bridge.forwarding.STOP_TIMEOUT", 0.1)
     monkeypatch.setattr("minibroker_client.bridge.forwarding.ABORT_TIMEOUT", 0.1)
     begun, returns = threading.Event(), threading.Event()
@@ -319,12 +323,12 @@ def test_a_hanging_call_is_reported_as_no_answer(
 ) -> None:
     now, begun, returns = [0.0], threading.Event(), threading.Event()
 
-    really = TargetEnd.publish
+    real_publish = TargetEnd.publish
 
     def publish(target: TargetEnd, outgoing: OutgoingMessage) -> None:
         begun.set()
         returns.wait()
-        really(target, outgoing)
+        real_publish(target, outgoing)
 
     monkeypatch.setattr(TargetEnd, "publish", publish)
     monkeypatch.setattr(TargetEnd, "uses_driver_timeout", True)
@@ -345,8 +349,8 @@ def test_held_bytes_limits_the_size_of_unsettled_messages(
         side = Side(broker)
         side.publish(*[b"x" * 100_000] * 30)
         now = [0.0]
-        made = link(source=broker, held_bytes=500_000, rate=0.001, burst=1)
-        with side.connection, running(made, clock=lambda: now[0]) as forwarder:
+        bridge_link = link(source=broker, held_bytes=500_000, rate=0.001, burst=1)
+        with side.connection, running(bridge_link, clock=lambda: now[0]) as forwarder:
             until(lambda: forwarder.health().forwarded == 1)
             until(lambda: side.count() <= 24 and forwarder._held.size > 400_000)
             assert side.count() >= 22

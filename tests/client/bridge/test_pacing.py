@@ -13,34 +13,37 @@ from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.bridge.window import TARGET_DELAY, SendWindow, TokenBucket
 
 
-def longest_wait(speed: float, distance: float, size: int, seconds: float) -> tuple[float, float]:
-    """On a link of that speed (bytes a second) and distance (seconds there and back), with a
-    backlog: how long a message waits at most for its confirm, and which part of the link is used.
+def simulate_backlog(
+    speed: float, round_trip: float, size: int, seconds: float
+) -> tuple[float, float]:
+    """Simulate sending a backlog, and return the longest confirm delay and the link utilization.
+
+    `speed` is in bytes per second, and `round_trip` is in seconds.
     """
-    window = SendWindow(distance)
-    under_way: deque[tuple[float, OutgoingMessage]] = deque()
+    window = SendWindow(round_trip)
+    in_flight: deque[tuple[float, OutgoingMessage]] = deque()
     now = free_at = sent = longest = 0.0
     while now < seconds:
         while not window.is_full:
             outgoing = OutgoingMessage(1, "k", b"", {}, size=size)
             window.on_publish(outgoing, now)
             free_at = max(free_at, now) + size / speed
-            under_way.append((free_at + distance, outgoing))
+            in_flight.append((free_at + round_trip, outgoing))
             sent += size
-        now, outgoing = under_way.popleft()
+        now, outgoing = in_flight.popleft()
         window.on_answer(outgoing, now)
         longest = max(longest, now - outgoing.sent_at)
     return longest, sent / speed / seconds
 
 
 @pytest.mark.parametrize("speed", [2_000, 10_240, 300_000])
-@pytest.mark.parametrize("distance", [0.001, 0.1, 0.7])
+@pytest.mark.parametrize("round_trip", [0.001, 0.1, 0.7])
 def test_the_window_saturates_the_network_with_about_half_a_second_of_delay(
-    speed: int, distance: float
+    speed: int, round_trip: float
 ) -> None:
-    longest, used = longest_wait(speed, distance, 300, 15)
-    first = 4500 / speed  # before anything is known
-    assert longest < distance + max(2 * TARGET_DELAY, first) + 0.2
+    longest, used = simulate_backlog(speed, round_trip, 300, 15)
+    first = 4500 / speed  # before the first bandwidth estimate
+    assert longest < round_trip + max(2 * TARGET_DELAY, first) + 0.2
     assert used > 0.6
 
 

@@ -17,15 +17,15 @@ from .conftest import MakeLink, Side, until
 
 def test_reverse_links_become_opposites(near: Side, far: Side, link: MakeLink) -> None:
     up, down = link(), link(name="down", source=far.where, target=near.where, opposite=["other"])
-    made = with_opposites((up, down, link(name="also")))
-    assert [each.opposite for each in made] == [["down"], ["other", "up", "also"], ["down"]]
+    paired = with_opposites((up, down, link(name="also")))
+    assert [each.opposite for each in paired] == [["down"], ["other", "up", "also"], ["down"]]
 
 
 def test_opposites_are_detected_for_broker_objects(link: MakeLink) -> None:
     with Broker() as one, Broker() as two:
         up, down = link(source=one, target=two), link(name="down", source=two, target=one)
-        made = with_opposites((up, down, link(name="other", source="memory://b", target=one)))
-    assert [each.opposite for each in made] == [["down"], ["up"], []]
+        paired = with_opposites((up, down, link(name="other", source="memory://b", target=one)))
+    assert [each.opposite for each in paired] == [["down"], ["up"], []]
 
 
 def test_two_links_with_the_same_name_are_rejected(link: MakeLink) -> None:
@@ -83,6 +83,6 @@ def test_comparing_links_does_not_parse_their_urls_for_each_pair() -> None:
             BridgeLink(source=source, target=target, queue=f"q{number}", exchange="e")
             for number, (source, target) in enumerate(ways)
         ]
-        return calls(partial(Bridge, *links)).count("read_url")  # type: ignore[arg-type]  # a result
+        return calls(partial(Bridge, *links)).count("read_url")
 
     assert read(6) == 2 * read(3) > 0

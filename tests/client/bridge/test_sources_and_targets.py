@@ -170,9 +170,9 @@ def test_a_target_without_its_exchange_fails(link: MakeLink) -> None:
 
 
 def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) -> None:
-    made = link(source=f"file://{tmp_path}/d", source_options={"fsync": "sometimes"})
+    bridge_link = link(source=f"file://{tmp_path}/d", source_options={"fsync": "sometimes"})
     with pytest.raises(EndFailed, match="sometimes"):
-        SourceEnd(made).open()
+        SourceEnd(bridge_link).open()
 
 
 def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> None:
@@ -180,13 +180,13 @@ def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> 
     target.open()
     with far.where.model.lock:
         far.where.model.flow_control.block(MEMORY, lambda: "")
-    made = outgoing()
+    message = outgoing()
     with pytest.raises(TargetBusy, match="memory"):
-        target.publish(made)
-    assert (made.number, target.unconfirmed, far.count()) == (0, 0, 0)
+        target.publish(message)
+    assert (message.number, target.unconfirmed, far.count()) == (0, 0, 0)
     with far.where.model.lock:
         far.where.model.flow_control.unblock(MEMORY)
-    target.publish(made)
+    target.publish(message)
     target.close()
     assert far.count() == 1
 
@@ -207,7 +207,7 @@ def test_a_message_that_amqp_cannot_encode_is_unfit(far: Side, link: MakeLink) -
 def test_each_settled_delivery_is_acked_once_and_no_other(
     order: list[int], elsewhere: set[int], in_order: bool
 ) -> None:
-    """As a broker counts: an ack of several is for all that are unsettled up to it."""
+    """As in a broker, an ack with `multiple` covers all unsettled tags up to the given one."""
     receipts, unacked, settled = AckTracker(in_order), set(range(1, 9)), set[int]()
     for tag in order:
         rejected = tag in elsewhere and not in_order
@@ -217,10 +217,10 @@ def test_each_settled_delivery_is_acked_once_and_no_other(
             unacked.remove(tag)
         up_to, single = receipts.take()
         if up_to:
-            meant = {each for each in unacked if each <= up_to}
-            assert meant, "a broker refuses an ack that is for nothing"
-            assert meant <= settled
-            unacked -= meant
+            covered = {each for each in unacked if each <= up_to}
+            assert covered, "a broker rejects an ack that covers no delivery"
+            assert covered <= settled
+            unacked -= covered
         for each in single:
             assert not in_order
             unacked.remove(each)
@@ -261,7 +261,7 @@ def test_a_return_is_known_as_soon_as_its_confirm_is(far: Side, link: MakeLink) 
         try:
             lost = outgoing("nowhere")
             target.publish(lost)
-            # It reads as the next publish does, after which the connection may be lost.
+            # Read as the next publish would. The connection may be lost afterwards.
             until(lambda: target.transport.heartbeat_check() or target.answer(lost.number))
             target.mark_returned([lost])
             assert lost.returned is not None
@@ -269,7 +269,7 @@ def test_a_return_is_known_as_soon_as_its_confirm_is(far: Side, link: MakeLink) 
             target.close()
 
 
-def returned_of(far: Side, link: MakeLink, messages: list[OutgoingMessage], skip: int = 0):
+def returned_flags(far: Side, link: MakeLink, messages: list[OutgoingMessage], skip: int = 0):
     """Publish to an exchange that routes by header, and report which messages were returned."""
     far.raw.call(ExchangeDeclare("h", "headers"))
     far.raw.call(QueueBind("q", "h", arguments={"routed": True}))
@@ -290,16 +290,16 @@ def returned_of(far: Side, link: MakeLink, messages: list[OutgoingMessage], skip
 )
 def test_a_return_is_matched_by_id_body_and_headers(far, link, message_id, body):
     routed = OutgoingMessage(1, "q", body, {"message_id": message_id, "headers": {"routed": True}})
-    assert returned_of(far, link, [routed, outgoing(message_id="m")]) == [False, True]
+    assert returned_flags(far, link, [routed, outgoing(message_id="m")]) == [False, True]
 
 
 def test_identical_messages_are_each_matched_to_one_return(far, link):
-    assert returned_of(far, link, [outgoing(message_id="m") for _ in range(2)]) == [True, True]
+    assert returned_flags(far, link, [outgoing(message_id="m") for _ in range(2)]) == [True, True]
 
 
 def test_the_return_of_a_forgotten_message_is_ignored(far, link):
     messages = [outgoing("forgotten"), outgoing(headers={"routed": True})]
-    assert returned_of(far, link, messages, skip=1) == [False]
+    assert returned_flags(far, link, messages, skip=1) == [False]
 
 
 @pytest.mark.parametrize("wrap", [lambda inner: inner, Proxy], ids=["built-in", "third-party"])

@@ -44,7 +44,7 @@ def test_a_file_has_several_links(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "error_text"),
     [
         ("[[link]\n", "bridge.toml: "),
         ("\x00", "bridge.toml: "),
@@ -67,13 +67,13 @@ def test_a_file_has_several_links(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_errors_name_the_file(tmp_path: Path, text: str, said: str) -> None:
+def test_errors_name_the_file(tmp_path: Path, text: str, error_text: str) -> None:
     path = tmp_path / "bridge.toml"
     path.write_text(text)
     with pytest.raises(LinkError) as caught:
         read_links(path)
     assert str(caught.value).startswith(str(path))
-    assert said in str(caught.value)
+    assert error_text in str(caught.value)
 
 
 def test_a_missing_file_raises_os_error(tmp_path: Path) -> None:
@@ -95,7 +95,7 @@ def test_a_file_saved_on_windows_can_be_read(tmp_path: Path, encoding: str) -> N
 
 
 @pytest.mark.parametrize(
-    ("setting", "value", "said"),
+    ("setting", "value", "error_text"),
     [
         ("from", "2020-01-01", "from must be a URL"),
         ("from", '{ host = "h", password = "s3cret" }', "from must be a URL"),
@@ -108,10 +108,10 @@ def test_a_file_saved_on_windows_can_be_read(tmp_path: Path, encoding: str) -> N
     ],
     ids=lambda text: text[:20],
 )
-def test_a_value_of_any_type_is_reported_without_passwords(tmp_path, setting, value, said):
+def test_a_value_of_any_type_is_reported_without_passwords(tmp_path, setting, value, error_text):
     link = {"from": '"memory://a"', "queue": '"q"', "to": '"memory://b"', "exchange": '"e"'}
     lines = [f"{name} = {each}" for name, each in {**link, setting: value}.items()]
     (tmp_path / "bridge.toml").write_text("\n".join(["[[link]]", *lines]))
-    with pytest.raises(LinkError, match=said) as caught:
+    with pytest.raises(LinkError, match=error_text) as caught:
         read_links(tmp_path / "bridge.toml")
     assert "s3cret" not in str(caught.value)

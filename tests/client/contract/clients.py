@@ -77,11 +77,11 @@ class Client:
 
     def result(self, future: Any) -> Any:
         """Wait for a call from `start`, and return its result or raise its error."""
-        self.wait_until(future.done)
+        self.run_until(future.done)
         return future.result()
 
-    def wait_until(self, condition: Callable[[], object]) -> None:
-        """Wait while other threads or tasks run. The blocking client dispatches no events."""
+    def run_until(self, condition: Callable[[], object]) -> None:
+        """Let other threads or tasks run until a condition holds, without `drain_events`."""
         raise NotImplementedError
 
     def close(self) -> None:
@@ -106,7 +106,7 @@ class ConnectionAdapter:
     def channel(self, confirm: bool = False) -> ChannelAdapter:
         raise NotImplementedError
 
-    def wait_until(self, condition: Callable[[], object]) -> None:
+    def run_until(self, condition: Callable[[], object]) -> None:
         """Dispatch events until a condition holds. An error from a callback is raised."""
         raise NotImplementedError
 
@@ -129,7 +129,7 @@ class ConnectionAdapter:
 
     def wait_for_recovery(self) -> None:
         """Wait until a connection with `recover`, which has noticed a loss, is restored."""
-        self.wait_until(lambda: self.connected and self.lifecycle.state is ConnectionState.OPEN)
+        self.run_until(lambda: self.connected and self.lifecycle.state is ConnectionState.OPEN)
 
     def reconnect(self) -> None:
         """Cut the connection, and wait until `recover` has restored it."""
@@ -248,7 +248,7 @@ class BlockingClient(Client):
         threading.Thread(target=run, daemon=True).start()
         return future
 
-    def wait_until(self, condition):
+    def run_until(self, condition):
         poll(condition)
 
 
@@ -259,7 +259,7 @@ class BlockingConnection(ConnectionAdapter):
             channel.confirm_select()
         return BlockingChannel(self.client, channel)
 
-    def wait_until(self, condition):
+    def run_until(self, condition):
         def drain():
             with suppress(TimeoutError):
                 self.real.drain_events(POLL)
@@ -271,7 +271,7 @@ class BlockingConnection(ConnectionAdapter):
             self.real.notice_loss()
             return not self.connected
 
-        self.client.wait_until(is_lost)
+        self.client.run_until(is_lost)
 
 
 class BlockingChannel(ChannelAdapter):
@@ -338,7 +338,7 @@ class AsyncioClient(Client):
 
         return self.loop.create_task(run())
 
-    def wait_until(self, condition):
+    def run_until(self, condition):
         def run_loop():
             self.call(asyncio.sleep, next(delays, POLL))
             if self.loop_errors:
@@ -359,8 +359,8 @@ class AsyncioConnection(ConnectionAdapter):
     def channel(self, confirm=False):
         return AsyncioChannel(self.client, self.client.call(self.real.channel, confirm))
 
-    def wait_until(self, condition):
-        self.client.wait_until(condition)
+    def run_until(self, condition):
+        self.client.run_until(condition)
 
     def settle(self, function, *args):
         super().settle(function, *args)
@@ -376,7 +376,7 @@ class AsyncioConnection(ConnectionAdapter):
     def wait_for_loss(self):
         if self.endpoint.capabilities.lease:  # only a call notices that a backend is lost
             self._wait_for_backend_thread()
-        self.wait_until(lambda: self.lifecycle.state is not ConnectionState.OPEN)
+        self.run_until(lambda: self.lifecycle.state is not ConnectionState.OPEN)
 
 
 class AsyncioChannel(ChannelAdapter):

@@ -1,11 +1,11 @@
 """Runs each contract test with both clients on each transport.
 
 `@pytest.mark.needs("transactions")` limits a test to the transports with these `Capabilities`, and
-`needs(lease=False)` to those without.
+`needs(lease=False)` to transports without leases.
 
 `make test` runs every test on `QUICK_TRANSPORTS`, and the tests marked `core` on all transports
 that need no server. `make test-all` adds the other rows. The backends' servers are slow, so they
-only run the `core` tests and those that name them in `also_on`. The driver of
+only run the `core` tests and the tests that name them in `also_on`. The driver in
 docs/howto-transport.md shares their client code and runs every test.
 """
 
@@ -63,7 +63,7 @@ def endpoint(request: pytest.FixtureRequest) -> Iterator[Endpoint]:
 
 @pytest.fixture(params=CLIENTS)
 def client(request: pytest.FixtureRequest, endpoint: Endpoint) -> Iterator[Client]:
-    """Each client. It depends on `endpoint` so that its connections are closed first."""
+    """Yield each client. The dependency on `endpoint` makes its connections close first."""
     client = CLIENTS[request.param]()
     yield client
     client.close()
@@ -76,19 +76,19 @@ def connection(client: Client, endpoint: Endpoint) -> ConnectionAdapter:
 
 @pytest.fixture
 def recovering(client: Client, endpoint: Endpoint) -> ConnectionAdapter:
-    """A connection with `recover`."""
+    """Return a connection with `recover` enabled."""
     return client.connect(endpoint, recover=True)
 
 
 @pytest.fixture
 def reopening(client: Client, endpoint: Endpoint) -> ConnectionAdapter:
-    """A connection whose channels reopen after an error."""
+    """Return a connection whose channels reopen after an error."""
     return client.connect(endpoint, recover=not client.reopens_channels)
 
 
 @pytest.fixture
 def channel(connection: ConnectionAdapter) -> ChannelAdapter:
-    """A confirm channel that has declared the queue `q`."""
+    """Return a confirm channel that has declared the queue `q`."""
     channel = connection.channel(confirm=True)
     channel.declare_queue("q", durable=True)
     return channel

@@ -124,7 +124,7 @@ class ProxiedEndpoint(Endpoint):
 
 
 class InterceptedEndpoint(Endpoint):
-    """A transport with no socket of ours to cut, so the broker's side of a connection is ended."""
+    """An endpoint without a socket to proxy. A cut closes the broker's side of each connection."""
 
     attempts = 0
 
@@ -201,7 +201,7 @@ class SharedEndpoint(Endpoint):
 
 @contextmanager
 def open_endpoint(transport: str, servers: Servers | None = None) -> Iterator[Endpoint]:
-    """Set up one of `TRANSPORTS`. Only RabbitMQ needs `servers`, the `shared_server` fixture."""
+    """Yield an empty endpoint for one of `TRANSPORTS`."""
     with ExitStack() as stack:
         yield _endpoint(stack, transport, servers)
 

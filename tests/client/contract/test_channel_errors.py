@@ -83,12 +83,12 @@ def test_consumers_end_or_restart_according_to_the_policy(client, endpoint, reop
     tag = channel.consume("q", acking(got), on_cancel=cancelled.append)
     cause_error(channel)
     if client.policy.errors_end_consumers:
-        reopening.wait_until(lambda: cancelled)
+        reopening.run_until(lambda: cancelled)
         assert cancelled == [tag]
         assert channel.declare_queue("q", passive=True).consumer_count == 0
     else:
         endpoint.fill("q", [b"1"])
-        reopening.wait_until(lambda: got)
+        reopening.run_until(lambda: got)
         assert (got, cancelled) == ([b"1"], [])
 
 
@@ -98,13 +98,13 @@ def test_unacked_messages_are_redelivered_and_a_late_ack_fails(
     got = []
     endpoint.fill("q", [b"1"])
     channel.consume("q", got.append)
-    reopening.wait_until(lambda: got)
+    reopening.run_until(lambda: got)
     cause_error(channel)
     if client.policy.errors_end_consumers:
         channel.consume("q", got.append)
     with pytest.raises(LeaseLost):
         reopening.settle(got[0].ack)
-    reopening.wait_until(lambda: len(got) == 2)
+    reopening.run_until(lambda: len(got) == 2)
     assert (got[1].body, got[1].delivery_info["redelivered"]) == (b"1", True)
     client.call(got[1].ack)
     channel.close()
@@ -154,7 +154,7 @@ def test_an_abandoned_channel_is_restored_according_to_the_policy(
     caplog.set_level("ERROR")  # a captured warning would keep the lost transport alive
     recovering.channel()
     with recovering.outage():
-        recovering.wait_until(lambda: endpoint.attempts > 1)  # the lost transport is dropped
+        recovering.run_until(lambda: endpoint.attempts > 1)  # the lost transport is dropped
         gc.collect()
     restored = [each.state for each in recovering.lifecycle.channels()]
     assert restored == ([ChannelState.OPEN] if client.policy.owns_channels else [])

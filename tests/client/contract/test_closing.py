@@ -37,7 +37,7 @@ def test_closing_ends_a_wait_in_another_thread_or_task(client, endpoint, recover
     waiting = channel.start_waiting("q")
     if during_outage:
         endpoint.go_down()
-        client.wait_until(lambda: endpoint.attempts >= 3)
+        client.run_until(lambda: endpoint.attempts >= 3)
     recovering.close()
     with pytest.raises(RecoverableConnectionError, match="closed"):
         client.result(waiting)
@@ -50,7 +50,7 @@ def test_closing_ends_a_wait_if_the_reconnect_loop_stops_first(client, endpoint,
     channel.declare_queue("q", durable=True)
     waiting = channel.start_waiting("q")
     endpoint.go_down()
-    client.wait_until(lambda: endpoint.attempts >= 3)
+    client.run_until(lambda: endpoint.attempts >= 3)
     close = real._close
 
     async def close_after_the_loop():
@@ -187,7 +187,7 @@ def test_closing_from_a_password_function_ends_the_reconnect(client, endpoint):
     closes = []
     connection = client.connect(endpoint, recover=True, password=password)
     endpoint.cut()
-    client.wait_until(lambda: closes)
+    client.run_until(lambda: closes)
     assert (connection.connected, endpoint.attempts) == (False, 1)
 
 
@@ -220,9 +220,9 @@ def test_a_loss_after_a_cancelled_call_reports_nothing_to_the_loop(client, endpo
     for _ in range(3):
         client.call(asyncio.sleep, 0)
     assert call.cancel()
-    client.wait_until(call.done)
+    client.run_until(call.done)
     endpoint.go_down()
-    client.wait_until(lambda: not (connection.connected or connection.real.undoing.tasks))
+    client.run_until(lambda: not (connection.connected or connection.real.undoing.tasks))
     connection.close()
     del call
     gc.collect(1)  # a future reports an error that was never retrieved when it is collected

@@ -15,7 +15,7 @@ def test_a_callback_gets_messages_until_it_is_cancelled(endpoint, connection, ch
     channel.qos(1)
     endpoint.fill("q", [b"1", b"2", b"3"])
     tag = channel.consume("q", acking(got))
-    connection.wait_until(lambda: len(got) == 3)
+    connection.run_until(lambda: len(got) == 3)
     channel.cancel(tag)
     channel.publish("", "q", b"4")
     assert channel.get("q").body == b"4"
@@ -28,10 +28,10 @@ def test_the_prefetch_limit_bounds_unacked_messages(client, endpoint, connection
     endpoint.fill("q", [b"1", b"2", b"3", b"4"])
     channel.qos(2)
     channel.consume("q", got.append)
-    connection.wait_until(lambda: len(got) == 2)
+    connection.run_until(lambda: len(got) == 2)
     assert endpoint.message_count("q") == 2
     client.call(got[0].ack)
-    connection.wait_until(lambda: len(got) == 3)
+    connection.run_until(lambda: len(got) == 3)
     assert endpoint.take_all("q") == [b"4"]
 
 
@@ -41,7 +41,7 @@ def test_on_cancel_is_called_only_when_the_broker_cancels_the_consumer(connectio
     channel.cancel(channel.consume("q", print, on_cancel=cancelled.append))
     tag = channel.consume("q", print, on_cancel=cancelled.append)
     connection.channel().delete_queue("q")
-    connection.wait_until(lambda: not channel.lifecycle.consumers.active)
+    connection.run_until(lambda: not channel.lifecycle.consumers.active)
     assert cancelled == [tag]
 
 
@@ -54,7 +54,7 @@ def test_a_callback_error_is_reported_and_consuming_continues(endpoint, recoveri
     for body in (b"first", b"second"):
         endpoint.fill("q", [body])
         with pytest.raises(FileNotFoundError, match=body.decode()):
-            recovering.wait_until(lambda: False)
+            recovering.run_until(lambda: False)
     assert recovering.lifecycle.transport is transport
 
 

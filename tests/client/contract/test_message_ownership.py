@@ -53,7 +53,7 @@ def a_loop_raises(connection, channel, handled):
 
 def a_consumer_is_cancelled(connection, channel, handled):
     tag = channel.consume("q", acking(handled))
-    connection.wait_until(lambda: handled)
+    connection.run_until(lambda: handled)
     channel.cancel(tag)
 
 
@@ -84,7 +84,7 @@ def the_connection_is_closed(connection, channel, handled):
     read(channel, reader, handled)
     channel.declare_queue("q", passive=True)  # the ack has arrived
     connection.close()
-    connection.client.wait_until(lambda: connection.endpoint.message_count("q") == len(ALL) - 1)
+    connection.client.run_until(lambda: connection.endpoint.message_count("q") == len(ALL) - 1)
 
 
 @pytest.mark.parametrize(
@@ -137,7 +137,7 @@ def test_the_last_acks_reach_a_quorum_queue_before_the_connection_closes(endpoin
         channel.iterate("q", partial(handle_until, 300, handled), QUORUM)
     else:
         tag = channel.consume("q", acking(handled))
-        connection.wait_until(lambda: handled)
+        connection.run_until(lambda: handled)
         channel.cancel(tag)
     connection.close()
     assert not set(handled) & set(endpoint.take_all("q"))

@@ -119,7 +119,7 @@ def test_a_confirmed_message_is_in_its_queue(client, channel):
 def test_a_message_arrives_without_confirms(connection, channel):
     unconfirmed = connection.channel(confirm=False)
     unconfirmed.publish("", "q", b"x")
-    connection.wait_until(lambda: take(unconfirmed))
+    connection.run_until(lambda: take(unconfirmed))
 
 
 def test_a_nack_is_raised_by_its_publish(endpoint, channel):
@@ -151,7 +151,7 @@ def test_a_return_goes_to_the_callback_instead(connection, confirm):
     channel.on_return(returned.append)
     channel.publish("", "nowhere", b"1", mandatory=True)
     if not confirm:  # otherwise the callback has run before `publish` returns
-        connection.wait_until(lambda: returned)
+        connection.run_until(lambda: returned)
     assert [error.routing_key for error in returned] == ["nowhere"]
 
 

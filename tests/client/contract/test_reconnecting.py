@@ -53,7 +53,7 @@ def test_declarations_and_consumers_are_restored_after_each_loss(endpoint, recov
         with recovering.outage():
             endpoint.observer.delete_exchange("e")
         channel.publish("e", "a.b", body)
-        recovering.wait_until(lambda body=body: body in got)
+        recovering.run_until(lambda body=body: body in got)
 
 
 @pytest.mark.needs("length_limit")
@@ -99,7 +99,7 @@ def test_a_server_named_queue_gets_a_new_name_and_keeps_its_consumer(recovering)
     [new_name] = recovering.real.topology.queues
     assert name != new_name == channel.lifecycle.consumers.active[tag].queue
     channel.publish("amq.fanout", "", b"x")
-    recovering.wait_until(lambda: got)
+    recovering.run_until(lambda: got)
 
 
 @pytest.mark.needs(lease=False)
@@ -110,7 +110,7 @@ def test_an_auto_delete_queue_is_restored_while_it_has_a_consumer(recovering):
     other.cancel(other.consume("q", print))
     recovering.reconnect()
     channel.publish("", "q", b"x", mandatory=True)
-    recovering.wait_until(lambda: got)
+    recovering.run_until(lambda: got)
     channel.cancel(tag)
     assert not recovering.real.topology.queues
 
@@ -122,14 +122,14 @@ def test_an_exclusive_queue_is_restored_once_the_broker_releases_it(client, endp
     channel.declare_queue("mine", exclusive=True)
     channel.consume("mine", got.append)
     endpoint.cut()
-    # The observer stands in for a lost connection that the broker has not yet noticed.
+    # The observer simulates a lost connection that the broker has not yet detected.
     poll(lambda: not endpoint.has_queue("mine"))
     endpoint.observer.declare_queue("mine", exclusive=True)
-    connection.wait_until(lambda: endpoint.attempts >= 5)  # more than `max_retries` allows
+    connection.run_until(lambda: endpoint.attempts >= 5)  # more than `max_retries` allows
     endpoint.observer.delete_queue("mine")
     connection.wait_for_recovery()
     endpoint.fill("mine", [b"x"])
-    connection.wait_until(lambda: got)
+    connection.run_until(lambda: got)
 
 
 @pytest.mark.needs(lease=False)
@@ -154,11 +154,11 @@ def test_a_consumer_of_a_missing_queue_waits_or_is_cancelled_according_to_the_po
     with recovering.outage():
         endpoint.observer.delete_queue("other")
     endpoint.fill("q", [b"unaffected"])
-    recovering.wait_until(lambda: got)
+    recovering.run_until(lambda: got)
     if client.policy.waits_for_missing_queues:
         endpoint.observer.declare_queue("other", durable=True)
         endpoint.fill("other", [b"awaited"])
-        recovering.wait_until(lambda: b"awaited" in got)
+        recovering.run_until(lambda: b"awaited" in got)
         assert cancelled == []
     else:
         assert cancelled == [tag]
@@ -194,12 +194,12 @@ def test_a_stream_consumer_resumes_unless_the_stream_was_recreated(
     channel.qos(1)
     channel.consume("q", acking(got), arguments={"x-stream-offset": "first"})
     endpoint.fill("q", ALL[:3])
-    recovering.wait_until(lambda: len(got) == 3)
+    recovering.run_until(lambda: len(got) == 3)
     with recovering.outage():
         if is_recreated:
             endpoint.observer.delete_queue("q")
     endpoint.fill("q", [b"3"])
-    recovering.wait_until(lambda: got[-1] == b"3")
+    recovering.run_until(lambda: got[-1] == b"3")
     assert got[3:] == ([b"3"] if is_recreated else [b"2", b"3"])
 
 
@@ -210,9 +210,9 @@ def test_an_unacked_message_is_redelivered_and_its_late_ack_fails(
     got = []
     endpoint.fill("q", [b"x"])
     channel.consume("q", got.append)
-    recovering.wait_until(lambda: got)
+    recovering.run_until(lambda: got)
     recovering.reconnect()
-    recovering.wait_until(lambda: len(got) == 2)
+    recovering.run_until(lambda: len(got) == 2)
     with pytest.raises(LeaseLost):
         recovering.settle(got[0].ack)
     client.call(got[1].ack)
@@ -224,7 +224,7 @@ def test_prefetched_messages_are_read_once_after_a_reconnect(client, endpoint, r
     channel.qos(len(ALL))  # on some URLs, a `SimpleQueue` prefetches only if a limit is set
     with channel.reader("q") as reader:
         client.call(acking(got), reader.read())
-        recovering.wait_until(lambda: len(reader.buffer) == len(ALL) - 1)
+        recovering.run_until(lambda: len(reader.buffer) == len(ALL) - 1)
         channel.declare_queue("q", passive=True)  # the ack has arrived
         with recovering.outage():
             poll(lambda: endpoint.consumer_count("q") == 0)
@@ -245,7 +245,7 @@ def test_a_consumer_stopped_during_an_outage_is_not_restored(
         stop = reader.close
     else:
         tag = channel.consume("q", got.append)
-        recovering.wait_until(lambda: got)
+        recovering.run_until(lambda: got)
         stop = channel.close if stopped == "channel" else lambda: channel.cancel(tag)
     with recovering.outage():
         stop()
@@ -262,10 +262,10 @@ def test_an_unreferenced_channel_with_a_consumer_survives_an_outage(endpoint, re
     endpoint.observer.declare_queue("q", durable=True)
     recovering.channel().consume("q", acking(got))
     with recovering.outage():
-        recovering.wait_until(lambda: endpoint.attempts > 1)  # the lost transport is dropped
+        recovering.run_until(lambda: endpoint.attempts > 1)  # the lost transport is dropped
         gc.collect()
     endpoint.fill("q", [b"x"])
-    recovering.wait_until(lambda: got)
+    recovering.run_until(lambda: got)
 
 
 def test_channel_connection_is_falsy_while_the_channel_is_unusable(endpoint, recovering, channel):
@@ -315,7 +315,7 @@ def test_failover_tries_each_url_before_waiting(client, endpoint):
         waiting = channel.start_waiting("q")
         proxies[1].refusing = True
         proxies[1].cut()
-        client.wait_until(lambda: proxies[3].accepted)
+        client.run_until(lambda: proxies[3].accepted)
         assert [proxy.accepted for proxy in proxies] == [1, 2, 1, 1]
         endpoint.fill("q", [b"x"])
         client.result(waiting)

@@ -1,4 +1,4 @@
-"""Every pair of channel state and event, and what a channel restores when it is reopened."""
+"""Every pair of channel state and event, and the state that a reopened channel restores."""
 
 from __future__ import annotations
 

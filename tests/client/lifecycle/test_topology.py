@@ -64,7 +64,7 @@ def test_unbinding_removes_the_binding() -> None:
     topology = filled()
     topology.record(QueueUnbind("q", "a", "k", {"x": [1]}))
     topology.record(ExchangeUnbind("b", "a"))
-    topology.record(ExchangeUnbind("amq.gen-1", "a", "k"))  # which is a queue
+    topology.record(ExchangeUnbind("amq.gen-1", "a", "k"))  # names a queue, not an exchange
     assert destinations(topology) == ["amq.gen-1"]
 
 
@@ -87,7 +87,7 @@ def test_deleting_an_entity_removes_its_bindings() -> None:
 
 
 class Name(str):
-    """One whose comparisons are calls that can be counted."""
+    """A string whose comparisons are Python calls, so that they can be counted."""
 
     __slots__ = ()
     __hash__ = str.__hash__

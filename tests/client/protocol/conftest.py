@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(params=PROTOCOLS)
 def connect(request: pytest.FixtureRequest, broker: Broker) -> Callable[..., Pair]:
-    """`connect(**fields)`: both sides of a connection, in each protocol."""
+    """Return a factory for unopened client-server pairs, for each protocol."""
 
     def make(**fields: Any) -> Pair:
         return Pair(broker, request.param, **fields)
@@ -27,13 +27,13 @@ def connect(request: pytest.FixtureRequest, broker: Broker) -> Callable[..., Pai
 
 @pytest.fixture
 def pair(connect: Callable[..., Pair]) -> Pair:
-    """One that is open."""
+    """Return a client-server pair that has completed the handshake."""
     return connect().open()
 
 
 @pytest.fixture
 def channel(pair: Pair) -> ProtocolChannel:
-    """A channel of it, with queue `q` declared."""
+    """Return a channel that has declared the queue `q`."""
     channel = pair.channel()
     channel.call(QueueDeclare("q"))
     return channel

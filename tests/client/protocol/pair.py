@@ -28,18 +28,18 @@ PROTOCOLS: dict[str, tuple[Any, Any]] = {
 }
 
 
-class Outlet:
-    """The owner of the server's socket."""
+class NullOutlet:
+    """A stub for the I/O layer of the server's connection."""
 
     def wake(self) -> None:
-        """There is something to take."""
+        """Do nothing, because `Pair` polls the server for output."""
 
     def log(self, event: str, **fields: object) -> None:
-        """Something for the log."""
+        """Discard the log event."""
 
 
 class Pair:
-    """Both sides of one connection; it is the shell of the client's side, too."""
+    """The client and server sides of one connection. It also acts as the client's I/O shell."""
 
     def __init__(
         self,
@@ -52,40 +52,42 @@ class Pair:
         self.guard: AbstractContextManager[Any] = nullcontext()
         self.protocol = protocol
         self.chunk = chunk
-        """Bytes that arrive at one time."""
+        """The maximum number of bytes per `receive` call."""
         self.returned: list[Returned] = []
         self.cancelled: list[str] = []
         self.deliveries: list[Any] = []
-        ours, theirs = PROTOCOLS[protocol]
+        client_class, server_class = PROTOCOLS[protocol]
         self.address = Address(protocol, "localhost", **address)
-        self.client: ProtocolConnection = ours(self.address, self)
-        self.server = theirs(broker, settings or ServerSettings(), Peer(loopback=True), Outlet())
+        self.client: ProtocolConnection = client_class(self.address, self)
+        self.server = server_class(
+            broker, settings or ServerSettings(), Peer(loopback=True), NullOutlet()
+        )
 
-    # -- the shell
+    # -- the shell interface
 
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
-        """Let both sides talk until the answer is there; TimeoutError when nobody says more."""
+        """Exchange data until the reply arrives. Raise `TimeoutError` if both sides become idle."""
         while not pending.done:
             if not self.turn():
                 raise TimeoutError(f"{pending.method}: no answer")
         return pending.result()
 
     def read_available(self) -> None:
-        """What has come was read in the last turn."""
+        """Do nothing, because `turn` has already delivered all input."""
 
     def push(self, confirmed: bool = False) -> bool:
-        """It is sent with the next turn."""
+        """Report success. The next call of `turn` sends the output."""
         return True
 
     def wait_until_sent(self) -> None:
-        """It is sent with the next turn."""
+        """Do nothing. The next call of `turn` sends the output."""
 
     def take(self) -> bytes:
-        """All that the client has to send."""
+        """Remove and return the client's pending output."""
         return b"".join(self.client.take_pieces())
 
     def turn(self) -> bool:
-        """One turn of each side; whether anything was said."""
+        """Transfer pending output once in each direction, and return whether there was any."""
         out = self.take()
         for at in range(0, len(out), self.chunk):
             self.server.receive(out[at : at + self.chunk])
@@ -95,26 +97,26 @@ class Pair:
         return bool(out or back)
 
     def talk(self) -> None:
-        """As many turns as it takes until nobody says more."""
+        """Exchange data until neither side has pending output."""
         while self.turn():
             pass
 
     # -- for tests
 
     def open(self) -> Pair:
-        """The handshake."""
+        """Perform the handshake and return this pair."""
         self.perform(self.client.opened)
         return self
 
     def channel(self) -> ProtocolChannel:
-        """A new channel, whose events are collected."""
+        """Open a channel that records its events in `returned` and `cancelled`."""
         channel: ProtocolChannel = self.client.channel(
             Listener(self.returned.append, self.cancelled.append)
         )
         return channel
 
     def drain(self) -> list[bytes]:
-        """Deal with everything that came: the bodies of deliveries so far."""
+        """Dispatch all pending events, and return the bodies delivered so far."""
         self.talk()
         while self.client.urgent or self.client.inbox:
             queue: Any = self.client.urgent or self.client.inbox
@@ -128,8 +130,8 @@ class Pair:
         return [delivery.body for delivery in self.deliveries]
 
     def publish(self, channel: ProtocolChannel, *bodies: bytes, **fields: Any) -> None:
-        """Publish to queue `q`, or as the fields say."""
+        """Publish to the queue `q`, unless `fields` sets another exchange or routing key."""
         record = channel.properties(fields.pop("properties", {}))
-        where = {"exchange": "", "routing_key": "q", **fields}
+        route = {"exchange": "", "routing_key": "q", **fields}
         for body in bodies:
-            channel.publish(body=body, properties=record, **where)
+            channel.publish(body=body, properties=record, **route)

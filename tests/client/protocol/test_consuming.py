@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def consume(pair: Pair, channel: ProtocolChannel, *bodies: bytes) -> list[int]:
-    """Publish, consume, and say the tags of the deliveries."""
+    """Publish and consume messages, and return their delivery tags."""
     pair.publish(channel, *bodies)
     channel.consume("q", pair.deliveries.append)
     pair.drain()
@@ -30,7 +30,7 @@ def consume(pair: Pair, channel: ProtocolChannel, *bodies: bytes) -> list[int]:
 
 
 def unacked(pair: Pair) -> list[int]:
-    """What the broker waits for."""
+    """Return the delivery tags that are unacked at the broker."""
     pair.talk()
     return list(pair.server.channels[1].model.unacked)
 
@@ -240,12 +240,12 @@ def test_delivery_tags_continue_from_a_lost_channel(pair: Pair, channel: Protoco
     assert again.highest_tag == 4
 
 
-@pytest.fixture(params=["before the answer", "behind it"])
+@pytest.fixture(params=["before the reply", "after the reply"])
 def interrupted(request: pytest.FixtureRequest, pair: Pair) -> Callable[..., None]:
-    """Stands for waiting."""
+    """Return a fake wait that raises `KeyboardInterrupt` before or after the reply arrives."""
 
     def interrupted(pending: object, timeout: float | None = None) -> None:
-        if request.param == "behind it":
+        if request.param == "after the reply":
             pair.talk()
         raise KeyboardInterrupt
 

@@ -38,11 +38,11 @@ def test_the_handshake_agrees_on_limits(connect: Callable[..., Pair]) -> None:
     assert pair.client.server_properties["product"]
 
 
-@pytest.mark.parametrize(("wanted", "agreed"), [(0, 0), (5, 5), (2.5, 3), (0.5, 1)])
+@pytest.mark.parametrize(("requested", "agreed"), [(0, 0), (5, 5), (2.5, 3), (0.5, 1)])
 def test_the_client_chooses_the_heartbeat(
-    connect: Callable[..., Pair], wanted: float, agreed: int
+    connect: Callable[..., Pair], requested: float, agreed: int
 ) -> None:
-    pair = connect(heartbeat=wanted).open()
+    pair = connect(heartbeat=requested).open()
     assert pair.client.heartbeat == agreed
 
 
@@ -82,10 +82,10 @@ def test_a_mechanism_that_is_not_offered_is_rejected_by_the_client(
 def test_the_client_sends_its_properties(connect: Callable[..., Pair]) -> None:
     options = {"connection_name": "me", "client_properties": {"team": "blue"}}
     pair = connect(options=options).open()
-    said = pair.server.client_properties
-    assert said["connection_name"] == "me"
-    assert said["team"] == "blue"
-    assert said["product"] == "MiniBroker client"
+    properties = pair.server.client_properties
+    assert properties["connection_name"] == "me"
+    assert properties["team"] == "blue"
+    assert properties["product"] == "MiniBroker client"
 
 
 def test_channel_numbers_are_reused(connect: Callable[..., Pair]) -> None:
@@ -263,7 +263,7 @@ def _declare(name: str) -> QueueDeclare:
 def test_a_channel_closes_while_the_broker_rejects_an_earlier_request(
     channel: ProtocolChannel,
 ) -> None:
-    asked = channel.request(QueueDeclare("missing", passive=True))
+    pending_reply = channel.request(QueueDeclare("missing", passive=True))
     channel.close()
     with pytest.raises(NotFound):
-        asked.result()
+        pending_reply.result()

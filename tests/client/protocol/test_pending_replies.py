@@ -8,13 +8,13 @@ from minibroker_client.protocol.shell import PendingAnswer
 
 
 def test_a_reply_is_converted_and_the_callback_runs() -> None:
-    told: list[PendingAnswer] = []
+    completed: list[PendingAnswer] = []
     pending = PendingAnswer("queue.declare", lambda answer: answer + 1)
-    pending.callback = lambda: told.append(pending)
+    pending.callback = lambda: completed.append(pending)
     assert not pending.done
     pending.succeed(1)
     assert pending.result() == 2
-    assert told == [pending]
+    assert completed == [pending]
 
 
 def test_a_reply_without_a_conversion_is_returned_unchanged() -> None:

@@ -97,8 +97,8 @@ def test_nacked_publishes_are_reported_once(pair: Pair, channel: ProtocolChannel
     assert channel.wait_for_confirms() == []
 
 
-def given_up(pair: Pair, wait: Callable[[], object]) -> None:
-    """A wait that times out, before the broker answers."""
+def time_out(pair: Pair, wait: Callable[[], object]) -> None:
+    """Make `wait` time out, then deliver the broker's reply."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(pair, "turn", lambda: False)
         with pytest.raises(TimeoutError):
@@ -120,7 +120,7 @@ def test_a_nack_after_a_timeout_is_reported_to_the_next_wait(
     channel.call(QueueDeclare("full", arguments=arguments))
     channel.call(ConfirmSelect())
     pair.publish(channel, b"1", routing_key="full")
-    given_up(pair, lambda: WAITS[wait](channel))
+    time_out(pair, lambda: WAITS[wait](channel))
     assert channel.wait_for_confirms() == [1]
 
 
@@ -130,7 +130,7 @@ def test_an_error_that_comes_after_a_timeout_is_raised_by_the_next_call(
 ) -> None:
     channel.call(ConfirmSelect())
     pair.publish(channel, b"1", exchange="nowhere")
-    given_up(pair, lambda: WAITS[wait](channel))
+    time_out(pair, lambda: WAITS[wait](channel))
     with pytest.raises(NotFound):
         channel.wait_for_confirms()
 
@@ -174,7 +174,7 @@ def test_nothing_is_sent_after_another_thread_has_answered_a_close(
     pair: Pair, channel: ProtocolChannel, sends: str, confirming: bool
 ) -> None:
     class Contended:
-        """A lock that the thread which reads gets first."""
+        """A fake lock that simulates the reader thread acquiring it first."""
 
         def __enter__(self) -> None:
             pair.client.guard = pair.guard
@@ -215,7 +215,7 @@ def test_a_synchronous_listener_gets_a_return_before_its_confirm(pair: Pair) -> 
     channel.call(ConfirmSelect())
     number = channel.publish("", "nowhere", b"x", channel.properties({}), mandatory=True)
     while channel.answer(number) is None:
-        assert pair.turn()  # nobody is told anything by that
+        assert pair.turn()  # transfers data without dispatching queued events
     assert [each.message.body for each in back] == [b"x"]
 
 
@@ -268,8 +268,8 @@ def test_publishers_that_time_out_while_blocked_are_not_retained(
 def test_blocked_and_unblocked_callbacks_are_called(
     connect: Callable[..., Pair], broker: Broker
 ) -> None:
-    told: list[Any] = []
-    options = {"on_blocked": told.append, "on_unblocked": lambda: told.append("on")}
+    notified: list[Any] = []
+    options = {"on_blocked": notified.append, "on_unblocked": lambda: notified.append("on")}
     pair = connect(options=options).open()
     channel = pair.channel()
     channel.call(QueueDeclare("q"))
@@ -281,7 +281,7 @@ def test_blocked_and_unblocked_callbacks_are_called(
     with guard:
         gate.unblock(MEMORY)
     pair.drain()
-    assert told == ["low on memory", "on"]
+    assert notified == ["low on memory", "on"]
 
 
 def test_transactions_publish_at_their_commit(pair: Pair, channel: ProtocolChannel) -> None:

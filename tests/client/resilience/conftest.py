@@ -24,7 +24,7 @@ def scheme(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def real_broker() -> Iterator[Broker]:
-    """A broker on the system's clock."""
+    """Yield a broker on the real clock."""
     with Broker() as broker:
         yield broker
         broker._check()
@@ -32,7 +32,7 @@ def real_broker() -> Iterator[Broker]:
 
 @pytest.fixture
 def proxy(real_broker: Broker) -> Iterator[Proxy]:
-    """A proxy in front of that broker."""
+    """Yield a TCP proxy in front of `real_broker`."""
     with real_broker.listen() as server:
         port = urlsplit(server.url).port
         assert port is not None
@@ -41,8 +41,8 @@ def proxy(real_broker: Broker) -> Iterator[Proxy]:
 
 
 @pytest.fixture
-def own_rabbitmq(tmp_path: Path) -> Iterator[AmqpServer]:
-    """A RabbitMQ for one test, which may end it and start it again."""
+def dedicated_rabbitmq(tmp_path: Path) -> Iterator[AmqpServer]:
+    """Yield a dedicated RabbitMQ node, which the test may stop and restart."""
     server = RabbitMQServer(tmp_path)
     try:
         server.start()

@@ -23,15 +23,15 @@ if TYPE_CHECKING:
     from ...support.servers.base import AmqpServer
 
 SECONDS = 100.0
-QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
+NO_DELAYS = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
 
 
 def options(**buffer: Any) -> dict[str, Any]:
-    return {"buffer": buffer or True, **QUICK}
+    return {"buffer": buffer or True, **NO_DELAYS}
 
 
-def arrived(broker: Broker, queue: str = "q") -> list[tuple[str, bytes]]:
-    """Ids and bodies of what lies in a queue."""
+def take_messages(broker: Broker, queue: str = "q") -> list[tuple[str, bytes]]:
+    """Remove a queue's messages, and return their message IDs and bodies."""
     channel = broker.connect().channel()
     found: list[tuple[str, bytes]] = []
     while (got := channel.get(queue, no_ack=True)) is not None:
@@ -42,13 +42,13 @@ def arrived(broker: Broker, queue: str = "q") -> list[tuple[str, bytes]]:
 
 @pytest.fixture
 def durable(real_broker: Broker) -> Broker:
-    """The broker, with queue `q`."""
+    """Return the broker after declaring the durable queue `q`."""
     real_broker.connect().channel().declare_queue("q", durable=True)
     return real_broker
 
 
 def check_nothing_lost(found: list[tuple[str, bytes]], bodies: list[bytes]) -> None:
-    """All are there, and what is there twice has the same id."""
+    """Assert that all bodies arrived, and that duplicates share a message ID."""
     ids: dict[bytes, set[str]] = {}
     for message_id, body in found:
         ids.setdefault(body, set()).add(message_id)
@@ -79,8 +79,8 @@ def test_a_connection_that_is_cut_anywhere_loses_nothing(
             producer.publish(body, routing_key="q")
         connection.wait_for_confirms(timeout=SECONDS)
     if after <= (2000 if side == "client" else 7):
-        assert proxy.accepted > 1, "nothing was cut"
-    check_nothing_lost(arrived(durable), bodies)
+        assert proxy.accepted > 1, "the connection was never cut"
+    check_nothing_lost(take_messages(durable), bodies)
 
 
 def test_messages_published_during_an_outage_arrive_in_order(
@@ -98,7 +98,7 @@ def test_messages_published_during_an_outage_arrive_in_order(
         proxy.refusing = False
         connection.wait_for_confirms(timeout=SECONDS)
         assert len(connection.buffer) == 0
-    assert arrived(real_broker) == [(body.decode(), body) for body in bodies]
+    assert take_messages(real_broker) == [(body.decode(), body) for body in bodies]
 
 
 def test_publishing_continues_after_an_outage(proxy: Proxy, scheme: str, durable: Broker) -> None:
@@ -113,24 +113,24 @@ def test_publishing_continues_after_an_outage(proxy: Proxy, scheme: str, durable
                 proxy.refusing = False
             producer.publish(body, routing_key="q")
         connection.wait_for_confirms(timeout=SECONDS)
-    check_nothing_lost(arrived(durable), bodies)
+    check_nothing_lost(take_messages(durable), bodies)
 
 
-@pytest.mark.parametrize("away", [False, True])
+@pytest.mark.parametrize("is_offline", [False, True])
 def test_publish_with_declare_does_not_fail_on_a_lost_connection(
-    proxy: Proxy, scheme: str, real_broker: Broker, away: bool
+    proxy: Proxy, scheme: str, real_broker: Broker, is_offline: bool
 ) -> None:
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         producer = connection.Producer(exchange=Exchange("e", "topic"))
         for number in range(4):
             queue = Queue(f"q{number}", producer.exchange, routing_key="k")
             producer.publish(b"%d" % number, routing_key="k", declare=[queue])
-            proxy.refusing = away
+            proxy.refusing = is_offline
             proxy.cut()
         proxy.refusing = False
         connection.wait_for_confirms(timeout=SECONDS)
-    assert {body for _, body in arrived(real_broker, "q0")} == {b"0", b"1", b"2", b"3"}
-    assert b"3" in {body for _, body in arrived(real_broker, "q3")}
+    assert {body for _, body in take_messages(real_broker, "q0")} == {b"0", b"1", b"2", b"3"}
+    assert b"3" in {body for _, body in take_messages(real_broker, "q3")}
 
 
 @pytest.mark.parametrize("limit", [{"max_messages": 5}, {"max_bytes": 50}])
@@ -148,7 +148,7 @@ def test_a_full_buffer_raises_and_does_not_store_the_message(
         connection.wait_for_confirms(timeout=SECONDS)
         producer.publish(b"room again", routing_key="q")
         connection.wait_for_confirms(timeout=SECONDS)
-    assert [body for _, body in arrived(durable)] == [bytes(10)] * 5 + [b"room again"]
+    assert [body for _, body in take_messages(durable)] == [bytes(10)] * 5 + [b"room again"]
 
 
 def test_a_full_buffer_waits_for_confirms_while_connected(
@@ -159,7 +159,7 @@ def test_a_full_buffer_waits_for_confirms_while_connected(
         producer = connection.Producer()
         for number in range(100):
             producer.publish(b"%d" % number, routing_key="q")
-    assert [body for _, body in arrived(durable)] == [b"%d" % number for number in range(100)]
+    assert [body for _, body in take_messages(durable)] == [b"%d" % number for number in range(100)]
 
 
 def test_a_spool_survives_an_application_restart(
@@ -185,7 +185,7 @@ def test_a_spool_survives_an_application_restart(
         connection.connect()
         assert connection.buffer is not None
         assert len(connection.buffer) == 0
-    assert [body for _, body in arrived(durable)] in ([b"1", b"2"], [b"2"])
+    assert [body for _, body in take_messages(durable)] in ([b"1", b"2"], [b"2"])
 
 
 def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
@@ -197,7 +197,7 @@ def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
         connection.wait_for_confirms(timeout=SECONDS)
         with durable._lock:
             durable.model.flow_control.block(MEMORY, lambda: "for the test")
-        connection.default_channel.declare_queue("q", passive=True)  # it knows by now
+        connection.default_channel.declare_queue("q", passive=True)  # reads connection.blocked
         for number in range(1, 5):
             producer.publish(b"%d" % number, routing_key="q")
         with pytest.raises(TimeoutError, match="4 messages"):
@@ -205,7 +205,7 @@ def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
         with durable._lock:
             durable.model.flow_control.unblock(MEMORY)
         connection.wait_for_confirms(timeout=SECONDS)
-    assert [body for _, body in arrived(durable)] == [b"0", b"1", b"2", b"3", b"4"]
+    assert [body for _, body in take_messages(durable)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
 def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) -> None:
@@ -225,7 +225,7 @@ def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) 
         assert slept == [0]
         connection.wait_for_confirms(timeout=SECONDS)
     assert slept == [0, BLOCKED_TIMEOUT, BLOCKED_TIMEOUT]
-    assert [body for _, body in arrived(durable)] == [b"1"]
+    assert [body for _, body in take_messages(durable)] == [b"1"]
 
 
 def test_a_thread_that_waits_for_the_broker_does_not_hold_up_one_that_publishes(
@@ -250,13 +250,13 @@ def test_a_thread_that_waits_for_the_broker_does_not_hold_up_one_that_publishes(
         published.set()
         consuming.join()
         connection.wait_for_confirms(timeout=SECONDS)
-    assert [body for _, body in arrived(durable)] == [b"1", b"2"]
+    assert [body for _, body in take_messages(durable)] == [b"1", b"2"]
 
 
 def test_closing_waits_for_unconfirmed_messages(proxy: Proxy, scheme: str, durable: Broker) -> None:
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         connection.Producer().publish(b"x", routing_key="q")
-    assert len(arrived(durable)) == 1
+    assert len(take_messages(durable)) == 1
 
 
 def test_closing_during_an_outage_logs_discarded_messages(
@@ -288,7 +288,7 @@ def test_a_nacked_message_is_reported_and_discarded(
         with pytest.raises(MessageNacked, match="rejected 1 messages.*routing key 'q'"):
             connection.wait_for_confirms(timeout=SECONDS)
         connection.wait_for_confirms(timeout=SECONDS)
-    assert [body for _, body in arrived(real_broker)] == [b"1"]
+    assert [body for _, body in take_messages(real_broker)] == [b"1"]
 
 
 def test_a_message_that_closes_the_channel_is_isolated_and_the_rest_arrive(
@@ -310,7 +310,7 @@ def test_a_message_that_closes_the_channel_is_isolated_and_the_rest_arrive(
             errors += 1
         connection.wait_for_confirms(timeout=SECONDS)
     assert errors == 1
-    check_nothing_lost(arrived(durable), [body for body in bodies if body != b"4"])
+    check_nothing_lost(take_messages(durable), [body for body in bodies if body != b"4"])
 
 
 def test_an_unroutable_mandatory_message_is_returned(proxy: Proxy, scheme: str) -> None:
@@ -319,7 +319,7 @@ def test_an_unroutable_mandatory_message_is_returned(proxy: Proxy, scheme: str) 
         producer = connection.Producer(on_return=lambda error, *_: returned.append(error))
         producer.publish(b"x", routing_key="nowhere", mandatory=True)
         connection.wait_for_confirms(timeout=SECONDS)
-    assert [error.message.body for error in returned] == [b"x"]  # type: ignore[attr-defined]  # a Message
+    assert [error.message.body for error in returned] == [b"x"]
 
 
 def test_transactions_are_not_buffered(proxy: Proxy, scheme: str, durable: Broker) -> None:
@@ -329,7 +329,7 @@ def test_transactions_are_not_buffered(proxy: Proxy, scheme: str, durable: Broke
         channel.publish("", "q", b"x")
         channel.tx_rollback()
         channel.tx_commit()
-    assert arrived(durable) == []
+    assert take_messages(durable) == []
 
 
 def test_calls_that_need_the_broker_raise_during_an_outage(proxy: Proxy, scheme: str) -> None:
@@ -364,11 +364,11 @@ def test_offline_declarations_and_consumers_take_effect_on_connect(
     assert got == ["hello"]
 
 
-@pytest.mark.parametrize("away", [False, True])
+@pytest.mark.parametrize("is_offline", [False, True])
 def test_an_unsendable_message_is_rejected_immediately_and_not_stored(
-    proxy: Proxy, scheme: str, durable: Broker, away: bool
+    proxy: Proxy, scheme: str, durable: Broker, is_offline: bool
 ) -> None:
-    proxy.refusing = away
+    proxy.refusing = is_offline
     headers = {"a": [1]}
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         producer = connection.Producer()
@@ -383,7 +383,7 @@ def test_an_unsendable_message_is_rejected_immediately_and_not_stored(
         headers["a"] = [2]
         proxy.refusing = False
         connection.wait_for_confirms(timeout=SECONDS)
-    assert [body for _, body in arrived(durable)] == [b"kept"]
+    assert [body for _, body in take_messages(durable)] == [b"kept"]
 
 
 @pytest.mark.parametrize("on_disk", [False, True])
@@ -399,7 +399,7 @@ def test_headers_that_turn_out_too_long_hold_up_no_other_message(
         proxy.refusing = False
         with pytest.raises(ValueError, match="headers"):
             connection.wait_for_confirms(timeout=SECONDS)
-    assert [body for _, body in arrived(durable)] == [b"short"]
+    assert [body for _, body in take_messages(durable)] == [b"short"]
 
 
 def test_closing_raises_no_rejection_and_releases_the_outbox(
@@ -428,15 +428,18 @@ def test_too_long_headers_for_an_exchange_that_was_missing_hold_up_no_other_mess
             connection.wait_for_confirms(timeout=SECONDS)
         producer.publish(b"", declare=[Queue("q", Exchange("late"), "q")])
         connection.wait_for_confirms(timeout=SECONDS)
-    assert len(arrived(durable)) == 3
+    assert len(take_messages(durable)) == 3
 
 
 @pytest.mark.integration
 def test_a_header_that_would_end_the_connection_to_a_rabbitmq_holds_up_no_other_message(
-    own_rabbitmq: AmqpServer, tmp_path: Path
+    dedicated_rabbitmq: AmqpServer, tmp_path: Path
 ) -> None:
     kept = options(directory=str(tmp_path / "outbox"))
-    with Proxy(own_rabbitmq.port) as proxy, Connection(proxy.url(), transport_options=kept) as own:
+    with (
+        Proxy(dedicated_rabbitmq.port) as proxy,
+        Connection(proxy.url(), transport_options=kept) as own,
+    ):
         proxy.refusing = True
         for value in (math.nan, math.inf, 1.0):
             own.SimpleQueue("q").put(value, headers={"celsius": value})

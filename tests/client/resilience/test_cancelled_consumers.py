@@ -18,12 +18,12 @@ SECONDS = 100.0
 JOBS = Queue("jobs")
 
 
-def count(broker: Broker) -> int:
+def consumer_count(broker: Broker) -> int:
     return broker.connect().channel().declare_queue("jobs", passive=True).consumer_count
 
 
-def lose(connection: Connection, proxy: Proxy) -> None:
-    """Cut the connection, and find out."""
+def cut_and_drain(connection: Connection, proxy: Proxy) -> None:
+    """Cut the connection, and drain events until the client raises the connection error."""
     proxy.cut()
     while True:
         connection.drain_events(timeout=SECONDS)
@@ -35,11 +35,11 @@ def test_a_consumer_whose_block_ended_is_not_restored(
     with Connection(proxy.url(scheme)) as connection:
         consumer = connection.Consumer(JOBS, callbacks=[print])
         with pytest.raises(connection.connection_errors), consumer:
-            lose(connection, proxy)
+            cut_and_drain(connection, proxy)
         connection.ensure_connection(max_retries=3)
-        assert count(real_broker) == 0
+        assert consumer_count(real_broker) == 0
         with consumer:
-            assert count(real_broker) == 1
+            assert consumer_count(real_broker) == 1
 
 
 def test_a_block_that_ends_on_a_lost_connection_requeues_everything(
@@ -63,7 +63,7 @@ def test_a_block_that_ends_on_a_lost_connection_requeues_everything(
         while (message := queue.get()) is not None:
             take(message.payload, message)
     assert got == [0, 1, 2, 3, 4]
-    assert count(real_broker) == 0
+    assert consumer_count(real_broker) == 0
 
 
 def test_no_ack_deliveries_are_dispatched_although_the_connection_is_lost(
@@ -75,7 +75,7 @@ def test_no_ack_deliveries_are_dispatched_although_the_connection_is_lost(
             connection.Producer().publish(number, routing_key="jobs", declare=[JOBS])
         take = [lambda body, _: got.append(body)]
         with connection.Consumer(JOBS, callbacks=take, no_ack=True):
-            # Behind the deliveries come answers, so that all of them are here.
+            # Replies follow the deliveries, so all deliveries have arrived after a round trip.
             connection.default_channel.declare_queue("jobs", passive=True)
             proxy.cut()
             with pytest.raises(connection.connection_errors):

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Unreachable:
-    """A transport that fails so often before it connects to a broker in memory."""
+    """A transport that refuses the first `failures` attempts, then connects in process."""
 
     def __init__(self, real: Any, failures: int) -> None:
         self.real = real
@@ -34,7 +34,7 @@ class Unreachable:
 
 
 def unreachable(connection: Connection, failures: int) -> Unreachable:
-    """Let a connection fail; what it would have slept is in `slept`."""
+    """Make a connection's first `failures` attempts fail, and disable its retry delays."""
     transport = Unreachable(connection._transport, failures)
     connection._transport = transport
     connection.sleep = lambda _: None
@@ -92,11 +92,11 @@ def test_the_declaration_cache_is_cleared_with_the_connection(connection: Connec
 def test_connecting_is_tried_again_with_growing_waits(broker: Broker) -> None:
     with Connection(broker) as connection:
         unreachable(connection, 3)
-        told: list[tuple[str, float]] = []
+        reported: list[tuple[str, float]] = []
         slept: list[float] = []
         connection.sleep = slept.append
-        connection.ensure_connection(lambda error, wait: told.append((str(error), wait)))
-        assert told == [("attempt 1", 2), ("attempt 2", 4), ("attempt 3", 6)]
+        connection.ensure_connection(lambda error, wait: reported.append((str(error), wait)))
+        assert reported == [("attempt 1", 2), ("attempt 2", 4), ("attempt 3", 6)]
         assert sum(slept) == 12
         assert connection.connected
         assert connection.ensure_connection() is connection
@@ -145,7 +145,7 @@ def test_alternates_are_tried_in_order_with_delays_between_rounds() -> None:
             switched(url)
             connection._transport = transport
 
-        connection.switch = switch  # type: ignore[method-assign, assignment]  # keep the failing transport
+        connection.switch = switch  # keeps the failing transport
         waits: list[float] = []
         connection.ensure_connection(lambda _, wait: waits.append(wait))
         assert transport.tried == ["a", "b", "a", "b"]
@@ -205,7 +205,7 @@ def test_an_error_while_closing_a_lost_connection_is_ignored(connection: Connect
             raise RecoverableConnectionError("lost")
 
     connection.connect()
-    real, connection.lifecycle.transport = connection.lifecycle.transport, Lost()  # type: ignore[assignment]  # as far as needed
+    real, connection.lifecycle.transport = connection.lifecycle.transport, Lost()
     connection.close()
     assert not connection.connected
     assert real is not None

@@ -54,7 +54,7 @@ def test_heartbeats_are_sent_while_the_application_is_busy(proxy: Proxy, scheme:
         with connection.Consumer(queue, callbacks=[lambda _, message: message.ack()]):
             connection.Producer().publish("x", routing_key="q")
             connection.drain_events(timeout=SECONDS)
-            stop.wait(3.2)  # busy with a message, for longer than the broker waits
+            stop.wait(3.2)  # simulates a handler that outlasts the heartbeat timeout
             connection.heartbeat_check()
             connection.Producer().publish("y", routing_key="q")
             connection.drain_events(timeout=SECONDS)
@@ -114,10 +114,10 @@ def authority() -> trustme.CA:
 
 
 @pytest.fixture
-def secure(
+def listen_tls(
     real_broker: Broker, authority: trustme.CA, tmp_path: Path
 ) -> Iterator[Callable[..., HostedServer]]:
-    """`secure(name)`: a server with a certificate for a name."""
+    """Yield a function that starts a TLS listener with a certificate for a given hostname."""
     servers: list[HostedServer] = []
 
     def serve(name: str = "localhost") -> HostedServer:
@@ -138,10 +138,10 @@ def tls_url(server: HostedServer, scheme: str) -> str:
 
 
 def test_tls_works_with_the_right_ca(
-    secure: Callable[..., HostedServer], authority: trustme.CA, tmp_path: Path, scheme: str
+    listen_tls: Callable[..., HostedServer], authority: trustme.CA, tmp_path: Path, scheme: str
 ) -> None:
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
-    url = tls_url(secure(), scheme)
+    url = tls_url(listen_tls(), scheme)
     got: list[Any] = []
     with (
         Connection(url, ssl={"ca_certs": str(tmp_path / "ca.pem")}) as connection,
@@ -154,17 +154,17 @@ def test_tls_works_with_the_right_ca(
     assert [len(body) for body in got] == [300_000, 5]
 
 
-def test_an_unknown_ca_is_rejected(secure: Callable[..., HostedServer], scheme: str) -> None:
+def test_an_unknown_ca_is_rejected(listen_tls: Callable[..., HostedServer], scheme: str) -> None:
     with pytest.raises(ssl.SSLCertVerificationError, match=f"TLS handshake with {scheme}s://"):
-        Connection(tls_url(secure(), scheme)).connect()
+        Connection(tls_url(listen_tls(), scheme)).connect()
 
 
 def test_a_certificate_for_another_name_is_rejected(
-    secure: Callable[..., HostedServer], authority: trustme.CA, tmp_path: Path, scheme: str
+    listen_tls: Callable[..., HostedServer], authority: trustme.CA, tmp_path: Path, scheme: str
 ) -> None:
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
     options = {"ca_certs": str(tmp_path / "ca.pem")}
-    url = tls_url(secure("elsewhere.example"), scheme)
+    url = tls_url(listen_tls("elsewhere.example"), scheme)
     with pytest.raises(ssl.SSLCertVerificationError, match="Hostname mismatch"):
         Connection(url, ssl=options).connect()
     with Connection(url, ssl={**options, "server_hostname": "elsewhere.example"}) as connection:
@@ -172,11 +172,11 @@ def test_a_certificate_for_another_name_is_rejected(
 
 
 def test_a_tls_mismatch_in_either_direction_raises(
-    secure: Callable[..., HostedServer], proxy: Proxy, scheme: str
+    listen_tls: Callable[..., HostedServer], proxy: Proxy, scheme: str
 ) -> None:
     with pytest.raises(OSError, match=f"{scheme}s://"):
         Connection(proxy.url(f"{scheme}s")).connect()
-    plain = tls_url(secure(), scheme).replace(f"{scheme}s", scheme, 1)
+    plain = tls_url(listen_tls(), scheme).replace(f"{scheme}s", scheme, 1)
     with pytest.raises((OSError, ConnectionLost, FrameInvalid), match=f"{scheme}://"):
         Connection(f"{plain}?connect_timeout=2").connect()
 
@@ -186,7 +186,7 @@ def test_an_unknown_tls_option_is_named(scheme: str) -> None:
         Connection(f"{scheme}s://localhost", ssl={"colour": 1}).connect()
 
 
-# -- blocked, and many threads
+# -- blocked connections and threads
 
 
 def test_a_blocked_publisher_waits_or_times_out(
@@ -204,12 +204,12 @@ def test_a_blocked_publisher_waits_or_times_out(
             connection.drain_events(timeout=0.3)
         with pytest.raises(PublisherBlocked, match="low on memory"):
             producer.publish("x", routing_key="q", timeout=0.05)
-        threading.Timer(0.05, lambda: _open(gate, guard)).start()
+        threading.Timer(0.05, lambda: _unblock(gate, guard)).start()
         producer.publish("waits", routing_key="q")
         assert channel.declare_queue("q", passive=True).message_count == 2
 
 
-def _open(gate: Any, guard: Any) -> None:
+def _unblock(gate: Any, guard: Any) -> None:
     with guard:
         gate.unblock(MEMORY)
 
@@ -244,7 +244,7 @@ def test_threads_share_pools(proxy: Proxy, scheme: str, real_broker: Broker) -> 
                     producer.publish(number, routing_key="q", retry=True)
                 if number == 10:
                     proxy.cut()
-        except BaseException as error:  # noqa: BLE001 -- the test looks at it
+        except BaseException as error:  # noqa: BLE001 -- checked by the test
             errors.append(error)
 
     threads = [threading.Thread(target=work) for _ in range(6)]

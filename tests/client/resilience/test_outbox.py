@@ -43,43 +43,45 @@ if TYPE_CHECKING:
     from ...support.proxy import Proxy
 
 SECONDS = 100.0
-QUICK = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
+NO_DELAYS = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
 RELEASED = Path(__file__).parent / "outboxes"
-"""What version a57696d had left of three messages: closed, and killed."""
-ANY_PROTOCOL = pytest.mark.parametrize("scheme", ["amqp"])
-"""For what happens before anything is sent."""
+"""Outboxes with three messages that commit a57696d wrote, after a clean close and after a kill."""
+ONE_PROTOCOL = pytest.mark.parametrize("scheme", ["amqp"])
+"""Limits a test to one protocol, for behaviour that occurs before any data is sent."""
 
 
 class Device:
-    """A program with an outbox, that ends and is started again."""
+    """A simulated program whose outbox persists across restarts."""
 
     def __init__(self, proxy: Proxy, directory: Path) -> None:
         self.proxy = proxy
         self.directory = directory
         self.scheme = "amqp"
 
-    def starts(self, **buffer: Any) -> Connection:
-        """Its connection; `with` ends the program."""
+    def start(self, **buffer: Any) -> Connection:
+        """Return the connection for a new run of the program. Closing it ends the run."""
         kept = {"directory": str(self.directory), "fsync": "never", **buffer}
-        return Connection(self.proxy.url(self.scheme), transport_options={"buffer": kept, **QUICK})
+        return Connection(
+            self.proxy.url(self.scheme), transport_options={"buffer": kept, **NO_DELAYS}
+        )
 
-    def publishes_offline(self, use: Callable[[Producer], object]) -> None:
-        """It runs once while the broker cannot be reached."""
+    def publish_offline(self, use: Callable[[Producer], object]) -> None:
+        """Run the program once while the broker is unreachable, calling `use` with a producer."""
         self.proxy.refusing = True
-        with self.starts() as connection:
+        with self.start() as connection:
             use(connection.Producer())
         self.proxy.refusing = False
 
 
 @pytest.fixture
 def device(proxy: Proxy, tmp_path: Path, scheme: str) -> Device:
-    made = Device(proxy, tmp_path / "outbox")
-    made.scheme = scheme
-    return made
+    device = Device(proxy, tmp_path / "outbox")
+    device.scheme = scheme
+    return device
 
 
 def bodies(broker: Broker, queue: str = "q") -> list[bytes]:
-    """What lies in a queue."""
+    """Remove a queue's messages and return their bodies."""
     channel = broker.connect().channel()
     found = []
     while (got := channel.get(queue, no_ack=True)) is not None:
@@ -91,14 +93,14 @@ def declare(broker: Broker, queue: str = "q", **arguments: Any) -> None:
     broker.connect().channel().declare_queue(queue, durable=True, **arguments)
 
 
-def waited(connection: Connection) -> int:
-    """Wait for all confirms; how many messages are in the outbox then."""
+def flush_and_count(connection: Connection) -> int:
+    """Wait for all confirms, and return the number of messages left in the outbox."""
     connection.wait_for_confirms(timeout=SECONDS)
     assert connection.buffer is not None
     return len(connection.buffer)
 
 
-# -- what a message needs to be routed comes before it
+# -- declarations are sent before the messages that depend on them
 
 WORK = Exchange("work", "topic")
 BOUND = Queue("q", WORK, routing_key="a.#")
@@ -113,7 +115,7 @@ def by_maybe_declare(producer: Producer) -> None:
     producer.publish(b"1", exchange="work", routing_key="a.b")
 
 
-def by_itself(producer: Producer) -> None:
+def by_queue_declare(producer: Producer) -> None:
     Queue("q", Exchange("work", "topic"), "a.#", channel=producer.channel).declare()
     producer.exchange = WORK
     producer.publish(b"1", routing_key="a.b")
@@ -124,27 +126,27 @@ def by_simple_queue(producer: Producer) -> None:
     producer.connection.SimpleQueue("q").put(b"1")
 
 
-@pytest.mark.parametrize("use", [by_declare, by_maybe_declare, by_itself, by_simple_queue])
+@pytest.mark.parametrize("use", [by_declare, by_maybe_declare, by_queue_declare, by_simple_queue])
 def test_stored_declarations_are_replayed_before_stored_messages(
     device: Device, real_broker: Broker, use: Callable[[Producer], None]
 ) -> None:
-    device.publishes_offline(use)
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    device.publish_offline(use)
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker) == [b"1"]
 
 
 def test_messages_of_several_runs_arrive_in_order(device: Device, real_broker: Broker) -> None:
     for run in range(3):
-        device.publishes_offline(
-            lambda producer, run=run: [  # type: ignore[misc]  # a list, which nobody looks at
+        device.publish_offline(
+            lambda producer, run=run: [
                 producer.publish(b"%d-%d" % (run, number), routing_key="q", declare=[Queue("q")])
                 for number in range(5)
             ]
         )
-    with device.starts() as connection:
+    with device.start() as connection:
         connection.Producer().publish(b"now", routing_key="q")
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     kept = [b"%d-%d" % (run, number) for run in range(3) for number in range(5)]
     assert bodies(real_broker) == [*kept, b"now"]
 
@@ -156,13 +158,13 @@ def test_a_message_may_wait_longer_than_a_broker_waits_for_an_ack(
     monkeypatch.setattr("minibroker_client.transport.file.Broker", partial(Broker, clock=clock))
     declare(real_broker)
     device.proxy.refusing = True
-    with device.starts() as connection:
+    with device.start() as connection:
         connection.Producer().publish(b"before", routing_key="q")
         for _ in range(100):
             clock.advance("1m")
         connection.Producer().publish(b"after", routing_key="q")
         device.proxy.refusing = False
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker) == [b"before", b"after"]
 
 
@@ -175,29 +177,29 @@ def test_a_declaration_is_stored_once_and_deleted_with_the_messages(device: Devi
         for _ in range(10):
             producer.publish(b"x", exchange=WORK, routing_key="a.b", declare=[BOUND])
 
-    device.publishes_offline(publish)
-    device.publishes_offline(publish)
+    device.publish_offline(publish)
+    device.publish_offline(publish)
     assert declarations() == 3  # exchange, queue, binding
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
     assert declarations() == 0
 
 
-@ANY_PROTOCOL
+@ONE_PROTOCOL
 def test_storing_a_declaration_costs_no_more_among_many(device: Device) -> None:
     costs: list[int] = []
 
     def publish(producer: Producer) -> None:
         for number in range(30):
             queue = Queue(f"q{number}", WORK, "a")
-            made = calls(partial(producer.publish, b"", declare=[queue]))
-            costs.append(made.count("_fields"))
+            called = calls(partial(producer.publish, b"", declare=[queue]))
+            costs.append(called.count("_fields"))
 
-    device.publishes_offline(publish)
+    device.publish_offline(publish)
     assert costs[-1] == costs[1] > 0
 
 
-@ANY_PROTOCOL
+@ONE_PROTOCOL
 def test_the_latest_declarations_are_replayed_by_the_next_process(
     device: Device, real_broker: Broker
 ) -> None:
@@ -212,13 +214,13 @@ def test_the_latest_declarations_are_replayed_by_the_next_process(
             producer.publish(b"", routing_key="q")
 
     declare(real_broker, "own")
-    device.publishes_offline(publish)
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    device.publish_offline(publish)
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
         connection.Producer().publish(b"", exchange="amq.direct")
-        assert waited(connection) == 1
+        assert flush_and_count(connection) == 1
     assert list(real_broker.vhosts["/"].queues) == ["own", "q"]
-    declare(real_broker)  # as a durable one
+    declare(real_broker)  # as a durable queue
 
 
 @pytest.mark.parametrize("how", ["closed", "killed"])
@@ -226,12 +228,12 @@ def test_a_version_1_outbox_is_sent_completely(
     device: Device, real_broker: Broker, how: str
 ) -> None:
     shutil.copytree(RELEASED / how, device.directory)
-    with device.starts() as connection:
+    with device.start() as connection:
         connection.Producer().publish(b"new", exchange=WORK, routing_key="a", declare=[BOUND])
-        assert waited(connection) == 3  # nobody has declared their queue
+        assert flush_and_count(connection) == 3  # their queue does not exist
         jobs = Queue("jobs", WORK, routing_key="jobs.#")
         connection.Producer().publish(b"fourth", routing_key="jobs", declare=[jobs])
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     channel = real_broker.connect().channel()
     found = [channel.get("jobs", no_ack=True) for _ in range(4)]
     messages = [got.entry.message for got in found if got is not None]
@@ -256,20 +258,20 @@ def test_time_in_the_outbox_counts_toward_expiration_if_clocks_were_right(
 ) -> None:
     declare(real_broker)
     device.proxy.refusing = True
-    with device.starts() as connection:
+    with device.start() as connection:
         assert connection.buffer is not None
         connection.buffer.clock.time = lambda: then
         connection.Producer().publish(b"1", routing_key="q", expiration=60)
         connection.Producer().publish(b"2", routing_key="q")
     device.proxy.refusing = False
-    with device.starts() as connection:
+    with device.start() as connection:
         assert connection.buffer is not None
         connection.buffer.clock.time = lambda: now
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker) == ([b"1", b"2"] if arrives else [b"2"])
 
 
-# -- what the broker does not take stays
+# -- rejected messages stay in the outbox
 
 
 def test_an_unroutable_message_stays_blocks_nothing_and_is_reported_once(
@@ -282,21 +284,21 @@ def test_an_unroutable_message_stays_blocks_nothing_and_is_reported_once(
             producer.publish(b"%d" % number, routing_key="nowhere")
         producer.publish(b"good", routing_key="q", declare=[Queue("q")])
 
-    device.publishes_offline(publish)
+    device.publish_offline(publish)
     for _ in range(2):
-        with device.starts() as connection:
-            assert waited(connection) == 3
+        with device.start() as connection:
+            assert flush_and_count(connection) == 3
             assert connection.buffer is not None
             assert [each.body for each in connection.buffer.refused] == [b"0", b"1", b"2"]
             assert "NO_ROUTE" in connection.buffer.refused[0].reason
-            assert waited(connection) == 3
-        [said] = [each for each in caplog.messages if "stays in the outbox" in each]
-        assert "exchange '' with routing key 'nowhere'" in said
+            assert flush_and_count(connection) == 3
+        [output] = [each for each in caplog.messages if "stays in the outbox" in each]
+        assert "exchange '' with routing key 'nowhere'" in output
         caplog.clear()
     assert bodies(real_broker) == [b"good"]
     declare(real_broker, "nowhere")
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker, "nowhere") == [b"0", b"1", b"2"]
 
 
@@ -313,35 +315,35 @@ def test_refused_messages_keep_their_order_when_confirms_are_read_out_of_order(
         for body in (b"0", b"1", b"2"):
             producer.publish(body, routing_key="later")
 
-    device.publishes_offline(publish)
+    device.publish_offline(publish)
     monkeypatch.setattr(Sender, "_settle", settle_in_reverse)
-    with device.starts() as connection:
-        assert waited(connection) == 3
+    with device.start() as connection:
+        assert flush_and_count(connection) == 3
         assert [each.body for each in connection.buffer.refused] == [b"0", b"1", b"2"]
         Queue("later", channel=connection).declare()
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker, "later") == [b"0", b"1", b"2"]
 
 
 def test_a_rejected_message_is_retried_when_its_queue_is_declared(
     device: Device, real_broker: Broker
 ) -> None:
-    with device.starts() as connection:
+    with device.start() as connection:
         producer = connection.Producer()
         producer.publish(b"early", routing_key="q")
-        assert waited(connection) == 1
+        assert flush_and_count(connection) == 1
         Queue("q", channel=connection).declare()
         producer.publish(b"late", routing_key="q")
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
         assert bodies(real_broker) == [b"early", b"late"]
         producer.publish(b"other", routing_key="p")
-        assert waited(connection) == 1
-        declare(real_broker, "p")  # somebody else does
-        assert waited(connection) == 1
+        assert flush_and_count(connection) == 1
+        declare(real_broker, "p")  # on another connection
+        assert flush_and_count(connection) == 1
         assert connection.buffer is not None
         now = connection.buffer.clock.monotonic()
         connection.buffer.clock.monotonic = lambda: now + 11
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
         assert bodies(real_broker, "p") == [b"other"]
 
 
@@ -354,12 +356,12 @@ def test_only_messages_for_a_missing_exchange_stay_in_the_outbox(
             producer.publish(b"%d" % number, exchange=exchange, routing_key="q")
 
     declare(real_broker)
-    device.publishes_offline(publish)
+    device.publish_offline(publish)
     for _ in range(2):
-        with device.starts() as connection:
-            assert waited(connection) == 10
+        with device.start() as connection:
+            assert flush_and_count(connection) == 10
             connection.Producer().publish(b"next", routing_key="q")
-            assert waited(connection) == 10
+            assert flush_and_count(connection) == 10
             assert connection.buffer is not None
             assert "no exchange 'gone'" in connection.buffer.refused[0].reason
     even = [b"%d" % number for number in range(0, 20, 2)]
@@ -367,14 +369,14 @@ def test_only_messages_for_a_missing_exchange_stay_in_the_outbox(
     channel = real_broker.connect().channel()
     channel.declare_exchange("gone", "fanout", durable=True)
     channel.bind_queue("q", "gone")
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker) == [b"%d" % number for number in range(1, 20, 2)]
 
 
-@pytest.mark.parametrize("away", [False, True])
+@pytest.mark.parametrize("is_offline", [False, True])
 def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones_again(
-    device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch, away: bool
+    device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch, is_offline: bool
 ) -> None:
     opened: list[None] = []
     open_channel = Sender._open_channel
@@ -382,14 +384,14 @@ def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones
         Sender, "_open_channel", lambda sender: opened.append(None) or open_channel(sender)
     )
     declare(real_broker)
-    device.proxy.refusing = away
-    with device.starts() as connection:
+    device.proxy.refusing = is_offline
+    with device.start() as connection:
         connection.buffer.clock.monotonic = lambda: 0.0
         for _ in range(30):
             connection.Producer().publish(b"", routing_key="q", user_id="another")
         device.proxy.refusing = False
         with pytest.raises(PreconditionFailed):
-            waited(connection)
+            flush_and_count(connection)
         assert connection.buffer is not None
         assert len(connection.buffer.refused) == 30
     assert len(opened) < 5 * 30
@@ -399,7 +401,7 @@ def test_a_rejection_is_raised_once_by_a_wait_and_the_message_stays(
     device: Device, real_broker: Broker
 ) -> None:
     declare(real_broker, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-    with device.starts() as connection:
+    with device.start() as connection:
         producer = connection.Producer()
         wrong: tuple[tuple[dict[str, Any], type[Exception]], ...] = (
             ({"routing_key": "q"}, MessageNacked),
@@ -410,32 +412,32 @@ def test_a_rejection_is_raised_once_by_a_wait_and_the_message_stays(
         for number, (where, error) in enumerate(wrong):
             producer.publish(b"2", **where)
             with pytest.raises(error):
-                waited(connection)
-            assert waited(connection) == number + 1
+                flush_and_count(connection)
+            assert flush_and_count(connection) == number + 1
         bodies(real_broker)
         assert connection.buffer is not None
         connection.buffer.discard(connection.buffer.refused[-1])
-    with device.starts() as connection:
-        assert waited(connection) == 1
+    with device.start() as connection:
+        assert flush_and_count(connection) == 1
     assert bodies(real_broker) == [b"2"]
 
 
 def test_a_declaration_that_differs_now_does_not_hold_up_its_messages(
     device: Device, real_broker: Broker
 ) -> None:
-    device.publishes_offline(by_declare)
+    device.publish_offline(by_declare)
     declare(real_broker, arguments={"x-max-priority": 5})
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker) == [b"1"]
 
 
 def test_a_message_passed_to_on_return_is_removed_from_the_outbox(device: Device) -> None:
     returned: list[MessageReturned] = []
-    with device.starts() as connection:
+    with device.start() as connection:
         producer = connection.Producer(on_return=lambda error, *_: returned.append(error))
         producer.publish(b"x", routing_key="nowhere", mandatory=True)
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     assert len(returned) == 1
 
 
@@ -445,16 +447,16 @@ def test_a_message_passed_to_on_return_is_removed_from_the_outbox(device: Device
 def test_a_full_outbox_drops_only_optional_messages_and_then_raises(
     device: Device, caplog: pytest.LogCaptureFixture
 ) -> None:
-    with device.starts(max_messages=3) as connection:
+    with device.start(max_messages=3) as connection:
         producer = connection.Producer()
         WORK(connection.default_channel).declare()
         for number in range(7):
             producer.publish(b"%d" % number, exchange=WORK, routing_key="event")
-        assert waited(connection) == 3
+        assert flush_and_count(connection) == 3
         assert "dropped an undeliverable message" in caplog.text
         for _ in range(3):
             producer.publish(b"job", routing_key="nowhere")
-        assert waited(connection) == 3
+        assert flush_and_count(connection) == 3
         with pytest.raises(BufferFull, match="3 rejected by the broker or unroutable"):
             producer.publish(b"job", routing_key="nowhere")
         assert connection.buffer is not None
@@ -483,18 +485,18 @@ except BufferFull as error:
 """
 
 
-@ANY_PROTOCOL
+@ONE_PROTOCOL
 def test_a_full_disk_is_raised_and_nothing_is_lost(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
     device.proxy.refusing = True
     program = [sys.executable, "-c", FULL_DISK, device.proxy.url(), str(device.directory)]
     done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
-    kept, there, said = done.stdout.split(maxsplit=2)
-    assert kept == there
-    assert "cannot be written" in said
+    kept, buffered, output = done.stdout.split(maxsplit=2)
+    assert kept == buffered
+    assert "cannot be written" in output
     device.proxy.refusing = False
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
     assert len(bodies(real_broker)) == int(kept) > 10
 
 
@@ -505,12 +507,12 @@ def test_confirmed_messages_are_removed_in_the_background(
     device: Device, real_broker: Broker
 ) -> None:
     declare(real_broker)
-    with device.starts() as connection:
+    with device.start() as connection:
         for number in range(20):
             connection.Producer().publish(b"%d" % number, routing_key="q")
         assert connection.buffer is not None
         end = time.monotonic() + SECONDS
-        while len(connection.buffer) and time.monotonic() < end:  # reads nothing by itself
+        while len(connection.buffer) and time.monotonic() < end:
             threading.Event().wait(0.01)
         assert len(connection.buffer) == 0
 
@@ -532,8 +534,8 @@ def test_a_killed_program_loses_no_published_message(device: Device, real_broker
     program = [sys.executable, "-c", KILLED, device.proxy.url(device.scheme), str(device.directory)]
     done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
     assert len(done.stdout.split()) == 30, done.stderr
-    with device.starts() as connection:
-        assert waited(connection) == 0
+    with device.start() as connection:
+        assert flush_and_count(connection) == 0
     channel = real_broker.connect().channel()
     ids: dict[bytes, set[str | None]] = {}
     while (got := channel.get("q", no_ack=True)) is not None:
@@ -551,9 +553,9 @@ Connection(sys.argv[1], transport_options=options).Producer().publish("x", routi
 """
 
 
-@ANY_PROTOCOL
+@ONE_PROTOCOL
 def test_another_process_gets_a_clear_error_that_the_outbox_is_in_use(device: Device) -> None:
-    with device.starts() as connection:
+    with device.start() as connection:
         connection.connect()
         program = [sys.executable, "-c", OTHER, device.proxy.url(), str(device.directory)]
         done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
@@ -569,7 +571,7 @@ def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
     device.proxy.refusing = True
     options: dict[str, Any] = {"buffer": {"directory": str(device.directory)} if spooled else True}
     with Connection(
-        device.proxy.url(device.scheme), transport_options={**options, **QUICK}
+        device.proxy.url(device.scheme), transport_options={**options, **NO_DELAYS}
     ) as connection:
         producer = connection.Producer()
         producer.publish(b"parent's", routing_key="q")
@@ -580,12 +582,12 @@ def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
             connection.close()
             return "published"
 
-        said = in_a_child(child)
+        output = in_a_child(child)
         if spooled:
-            assert said.startswith("OperationalError")
-            assert "use a separate directory for each process" in said
+            assert output.startswith("OperationalError")
+            assert "use a separate directory for each process" in output
         else:
-            assert said == "published"
+            assert output == "published"
         connection.wait_for_confirms(timeout=SECONDS)
     found = bodies(real_broker)
     assert found == ([b"parent's"] if spooled else [b"child's", b"parent's"])
@@ -593,17 +595,17 @@ def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
 
 def test_connections_of_one_process_share_an_outbox(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
-    with device.starts() as first, device.starts() as second:
+    with device.start() as first, device.start() as second:
         group = [connection.Producer() for connection in (first, second)]
         for number in range(20):
             group[number % 2].publish(b"%d" % number, routing_key="q")
-        assert waited(first) == waited(second) == 0
+        assert flush_and_count(first) == flush_and_count(second) == 0
     assert sorted(bodies(real_broker), key=int) == [b"%d" % number for number in range(20)]
-    with device.starts() as connection:
+    with device.start() as connection:
         with pools.producers[connection].acquire(block=True) as producer:
             producer.publish(b"pooled", routing_key="q")
         pools.reset()
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     assert bodies(real_broker) == [b"pooled"]
 
 
@@ -630,23 +632,23 @@ def test_the_next_connection_adopts_an_unclosed_connections_messages(
 ) -> None:
     declare(real_broker)
     device.proxy.refusing = True
-    with device.starts() as other:
+    with device.start() as other:
         assert other.buffer is not None
         assert len(other.buffer) == 0
-        with device.starts().Pool().acquire() as pooled:  # closed when it is released
+        with device.start().Pool().acquire() as pooled:  # closed when it is released
             pooled.Producer().publish(b"pooled", routing_key="q")
-        device.starts().Producer().publish(b"forgotten", routing_key="q")
+        device.start().Producer().publish(b"forgotten", routing_key="q")
         gc.collect()
         device.proxy.refusing = False
-        assert waited(other) == 0
+        assert flush_and_count(other) == 0
         other.connect()
-        assert waited(other) == 0
+        assert flush_and_count(other) == 0
     assert bodies(real_broker) == [b"pooled", b"forgotten"]
 
 
 def test_any_thread_may_publish(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
-    with device.starts() as connection:
+    with device.start() as connection:
         channel = connection.default_channel
 
         def publish(thread: int) -> None:
@@ -658,13 +660,13 @@ def test_any_thread_may_publish(device: Device, real_broker: Broker) -> None:
             thread.start()
         for thread in threads:
             thread.join()
-        assert waited(connection) == 0
+        assert flush_and_count(connection) == 0
     found = bodies(real_broker)
     assert len(found) == len(set(found)) == 200
 
 
 def test_an_outbox_of_a_newer_version_is_left_alone(device: Device) -> None:
-    device.publishes_offline(lambda producer: producer.publish(b"1", routing_key="q"))
+    device.publish_offline(lambda producer: producer.publish(b"1", routing_key="q"))
     with Broker(data=device.directory) as broker:
         channel = broker.connect().channel()
         got = channel.get("unconfirmed")
@@ -674,7 +676,7 @@ def test_an_outbox_of_a_newer_version_is_left_alone(device: Device) -> None:
         changed = type(old)(headers={**old.headers, "version": 99}, delivery_mode=2)
         channel.publish("", "unconfirmed", b"2", changed)
         channel.ack(got.entry.tag)
-    with device.starts() as connection, pytest.raises(OperationalError, match="newer version"):
+    with device.start() as connection, pytest.raises(OperationalError, match="newer version"):
         connection.connect()
 
 
@@ -684,7 +686,7 @@ def test_an_outbox_still_works_after_an_interrupted_publish(
     def interrupt(*_: object) -> None:
         raise KeyboardInterrupt
 
-    with device.starts() as connection:
+    with device.start() as connection:
         publish = partial(connection.Producer().publish, routing_key="q", declare=[Queue("q")])
         publish(b"1")
         with monkeypatch.context() as patch:
@@ -693,14 +695,14 @@ def test_an_outbox_still_works_after_an_interrupted_publish(
                 publish(b"2")
         publish(b"3")
         connection.wait_for_confirms(timeout=SECONDS)
-    with device.starts() as connection:
+    with device.start() as connection:
         connection.wait_for_confirms(timeout=SECONDS)
     assert bodies(real_broker) == [b"1", b"3"]
 
 
 def test_a_rejection_is_removed_with_its_message(device: Device) -> None:
     full = Queue("q", queue_arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
-    with device.starts() as connection:
+    with device.start() as connection:
         connection.Producer().publish(b"1", routing_key="q", declare=[full])
         connection.Producer().publish(b"2", routing_key="nowhere", mandatory=True)
         buffer = connection.buffer

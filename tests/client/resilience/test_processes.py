@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 SECONDS = 100.0
 
 
-def program(text: str, *arguments: str) -> subprocess.Popen[str]:
-    """A Python program, with its arguments as `sys.argv[1:]`."""
+def start_program(text: str, *arguments: str) -> subprocess.Popen[str]:
+    """Start a Python program from its source text, with `arguments` as `sys.argv[1:]`."""
     return subprocess.Popen(
         [sys.executable, "-X", "dev", "-W", "error", "-c", text, *arguments],
         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
@@ -33,7 +33,7 @@ def program(text: str, *arguments: str) -> subprocess.Popen[str]:
 
 FORK = """
 import os, sys, warnings
-warnings.simplefilter("ignore", DeprecationWarning)  # a fork with threads, which is the point
+warnings.simplefilter("ignore", DeprecationWarning)  # forking with threads is deliberate
 from minibroker_client import Connection
 connection = Connection(sys.argv[1], heartbeat=1)
 channel = connection.default_channel
@@ -56,19 +56,19 @@ connection.close()
 
 
 def test_a_forked_child_makes_its_own_connection(proxy: Proxy, scheme: str) -> None:
-    running = program(FORK, proxy.url(scheme))
+    running = start_program(FORK, proxy.url(scheme))
     out, err = running.communicate(timeout=SECONDS)
     assert (out.split("\n")[:2], err) == (["child: True", "parent: 2"], "")
     assert proxy.accepted == 2
 
 
-LEAVING = """
+EXIT_WITHOUT_CLOSE = """
 import sys
 from minibroker_client import Connection
 connection = Connection(sys.argv[1])
 connection.Producer().publish("one", routing_key="q")
 connection.Producer().publish("two", routing_key="q")
-kept = connection  # not closed: the end of the process sends what is left
+kept = connection  # not closed: pending data is sent at process exit
 """
 
 
@@ -77,21 +77,21 @@ def test_published_messages_are_sent_when_the_process_ends(
 ) -> None:
     real_broker.connect().channel().declare_queue("q", durable=True)
     running = subprocess.run(
-        [sys.executable, "-c", LEAVING, proxy.url(scheme)], timeout=SECONDS, check=True
+        [sys.executable, "-c", EXIT_WITHOUT_CLOSE, proxy.url(scheme)], timeout=SECONDS, check=True
     )
     assert running.returncode == 0
     channel = real_broker.connect().channel()
     channel.consume("q")
     got = 0
     while got < 2:
-        channel.connection.drain(SECONDS)  # type: ignore[attr-defined]  # a LocalConnection
+        channel.connection.drain(SECONDS)
         got += 1
 
 
 INTERRUPTED = """
 import signal, sys
 from minibroker_client import Connection
-signal.signal(signal.SIGINT, signal.default_int_handler)  # a program in the background ignores it
+signal.signal(signal.SIGINT, signal.default_int_handler)  # background jobs ignore SIGINT
 how = sys.argv[2]
 connection = Connection(sys.argv[1], transport_options={"confirm_publish": how == "confirm"})
 channel = connection.default_channel
@@ -117,7 +117,7 @@ print("closed", flush=True)
 
 @pytest.mark.parametrize("how", ["drain", "publish", "confirm"])
 def test_ctrl_c_leaves_nothing_locked(proxy: Proxy, scheme: str, how: str) -> None:
-    running = program(INTERRUPTED, proxy.url(scheme), how)
+    running = start_program(INTERRUPTED, proxy.url(scheme), how)
     assert running.stdout is not None
     assert running.stdout.readline() == "ready\n"
     running.send_signal(signal.SIGINT)
@@ -129,7 +129,7 @@ def test_ctrl_c_leaves_nothing_locked(proxy: Proxy, scheme: str, how: str) -> No
 def publish_through_restarts(
     url: str, restart: Callable[[], None], spool: Path | None, times: int
 ) -> list[bytes]:
-    """Publish with a buffer while the broker is killed and started again; what was accepted."""
+    """Publish through a buffer while the broker restarts, and return the accepted bodies."""
     options = {
         "buffer": {"directory": str(spool)} if spool else True, "interval_start": 0.05,
         "interval_step": 0.05, "interval_max": 0.2,
@@ -163,24 +163,24 @@ def test_killing_the_broker_mid_traffic_loses_no_accepted_message(
 
     spool = tmp_path / "spool" if spooled else None
     accepted = publish_through_restarts(url, restart, spool, 5)
-    check(url, accepted)
+    assert_nothing_lost(url, accepted)
 
 
 @pytest.mark.integration
 def test_restarting_rabbitmq_loses_no_accepted_message(
-    own_rabbitmq: AmqpServer,
+    dedicated_rabbitmq: AmqpServer,
 ) -> None:
-    # RabbitMQ 3.10 that is killed just after a durable queue was declared may come back without
-    # it, and so without the messages that it has confirmed. After an orderly stop it has the queue.
-    with Connection(own_rabbitmq.url) as connection:
+    # RabbitMQ 3.10 can lose a durable queue, including its confirmed messages, if it is killed
+    # just after the declaration. A graceful stop writes the queue to disk.
+    with Connection(dedicated_rabbitmq.url) as connection:
         connection.default_channel.declare_queue("kept", durable=True)
-    own_rabbitmq.stop()
-    own_rabbitmq.start()
-    accepted = publish_through_restarts(own_rabbitmq.url, own_rabbitmq.restart, None, 1)
-    check(own_rabbitmq.url, accepted)
+    dedicated_rabbitmq.stop()
+    dedicated_rabbitmq.start()
+    accepted = publish_through_restarts(dedicated_rabbitmq.url, dedicated_rabbitmq.restart, None, 1)
+    assert_nothing_lost(dedicated_rabbitmq.url, accepted)
 
 
-def check(url: str, accepted: list[bytes]) -> None:
+def assert_nothing_lost(url: str, accepted: list[bytes]) -> None:
     ids: dict[bytes, set[str]] = {}
     with Connection(url) as connection:
         channel = connection.default_channel

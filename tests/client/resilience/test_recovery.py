@@ -237,9 +237,9 @@ def test_no_thread_publishes_before_the_channel_mode_is_restored(
 
     def publish_first(raw: ProtocolChannel, method: Any) -> Any:
         if isinstance(method, spec.ConfirmSelect | spec.TxSelect):
-            with pytest.raises(connection.recoverable_connection_errors) as told:
+            with pytest.raises(connection.recoverable_connection_errors) as raised:
                 channel.publish("", "q", b"too early")
-            refused.append(told.value)
+            refused.append(raised.value)
         return call(raw, method)
 
     with Connection(proxy.url(scheme)) as connection:

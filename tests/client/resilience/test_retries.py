@@ -21,7 +21,7 @@ kombu: Any = pytest.importorskip("kombu.utils.functional")
 
 
 class Clock:
-    """A clock that only `sleep` turns."""
+    """A clock that advances only in `sleep`."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -36,7 +36,7 @@ class Clock:
 
 
 class Flaky:
-    """Fails `failures` times, then answers with its arguments."""
+    """A callable that fails `failures` times, then returns its arguments."""
 
     def __init__(self, failures: int) -> None:
         self.failures = failures
@@ -126,14 +126,14 @@ def test_an_attempt_that_takes_longer_than_the_timeout_is_the_last() -> None:
 
 def test_the_errback_receives_each_failure_and_returns_the_delay() -> None:
     clock = Clock()
-    heard: list[tuple[str, int]] = []
+    reported: list[tuple[str, int]] = []
 
     def errback(exc: BaseException, waits: Iterator[float], retries: int) -> float:
-        heard.append((str(exc), retries))
+        reported.append((str(exc), retries))
         return 0 if retries == 0 else next(waits)
 
     run(Flaky(3), clock, errback=errback, interval_start=0.5, interval_step=0.25, interval_max=9)
-    assert heard == [("failure 1", 0), ("failure 2", 1), ("failure 3", 2)]
+    assert reported == [("failure 1", 0), ("failure 2", 1), ("failure 3", 2)]
     assert clock.slept == [0.5, 0.75]
 
 
@@ -173,13 +173,13 @@ def test_delays_and_attempts_match_kombus(
         "interval_step": step,
         "interval_max": start + steps * step,
     }
-    assert waits_of(retry_over_time, failures, options) == waits_of(
+    assert record_delays(retry_over_time, failures, options) == record_delays(
         kombu.retry_over_time, failures, options
     )
 
 
-def waits_of(retry: Any, failures: int, options: dict[str, Any]) -> tuple[list[float], int]:
-    """The waits that an errback sees, and the number of attempts."""
+def record_delays(retry: Any, failures: int, options: dict[str, Any]) -> tuple[list[float], int]:
+    """Return the delays that an errback receives, and the number of attempts."""
     waits: list[float] = []
     fun = Flaky(failures)
 

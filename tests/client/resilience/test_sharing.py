@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 SECONDS = 100.0
 THREADS = 4
-EACH = 150
+PER_THREAD = 150
 
 
 @pytest.fixture(params=["memory", "amqp", "minibroker"])
@@ -39,7 +39,7 @@ def connection(request: pytest.FixtureRequest, real_broker: Broker) -> Iterator[
 
 
 def in_threads(function: Callable[[int], Any]) -> list[Any]:
-    """What the function returns, called at the same time in several threads."""
+    """Call `function` concurrently in `THREADS` threads, and return the results."""
     start = threading.Barrier(THREADS)
 
     def run(number: int) -> Any:
@@ -58,17 +58,17 @@ def test_threads_publish_on_one_connection(connection: Connection, confirm: bool
         channel.confirm_select()
 
     def publish(thread: int) -> None:
-        for number in range(EACH):
+        for number in range(PER_THREAD):
             channel.publish("", "q", b"%d %d" % (thread, number))
 
     in_threads(publish)
-    found = [channel.get("q", no_ack=True) for _ in range(THREADS * EACH)]
+    found = [channel.get("q", no_ack=True) for _ in range(THREADS * PER_THREAD)]
     bodies = [tuple(map(int, message.body.split())) for message in found if message is not None]
     assert sorted(bodies) == [
-        (thread, number) for thread in range(THREADS) for number in range(EACH)
+        (thread, number) for thread in range(THREADS) for number in range(PER_THREAD)
     ]
     for thread in range(THREADS):
-        assert [number for each, number in bodies if each == thread] == list(range(EACH))
+        assert [number for each, number in bodies if each == thread] == list(range(PER_THREAD))
 
 
 def test_a_draining_thread_may_republish_another_threads_return(
@@ -77,20 +77,23 @@ def test_a_draining_thread_may_republish_another_threads_return(
     channel = connection.default_channel
     channel.declare_queue("q")
     channel.confirm_select()
-    came_back, confirmed = threading.Event(), channel.current.confirmed
+    was_returned, confirmed = threading.Event(), channel.current.confirmed
 
     def publish_again(*_: object) -> None:
-        came_back.set()
+        was_returned.set()
         channel.publish("", "q", b"again", mandatory=True)
 
     def after_the_return(number: int, timeout: float | None) -> bool:
-        assert came_back.wait(SECONDS)
+        assert was_returned.wait(SECONDS)
         return confirmed(number, timeout)
 
     channel.events["basic_return"].add(publish_again)
-    channel.current = Changed(channel.current, confirmed=after_the_return)
+    channel.current = PatchedChannel(channel.current, confirmed=after_the_return)
     first = partial(channel.publish, "", "nowhere", b"first", mandatory=True)
-    threads = [threading.Thread(target=it, daemon=True) for it in (connection.drain_events, first)]
+    threads = [
+        threading.Thread(target=function, daemon=True)
+        for function in (connection.drain_events, first)
+    ]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -129,7 +132,7 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
         return number
 
     reader = threading.Thread(target=read)
-    channel.current = Changed(raw, publish=publish)
+    channel.current = PatchedChannel(raw, publish=publish)
     with pytest.raises(MessageReturned):
         channel.publish("", "nowhere", b"", mandatory=True)
     reader.join(SECONDS)
@@ -148,15 +151,15 @@ def test_a_failed_publishs_return_is_not_raised_by_the_next(
         raw.confirmed(raw.publish(*arguments), SECONDS)
         raise ConnectionResetError
 
-    channel.current = Changed(raw, publish=fails_when_it_is_sent)
+    channel.current = PatchedChannel(raw, publish=fails_when_it_is_sent)
     with pytest.raises(ConnectionResetError):
         channel.publish("", "nowhere", b"", mandatory=True)
     channel.current = raw
     channel.publish("", "q", b"", mandatory=True)
 
 
-class Changed:
-    """A transport's channel with other methods."""
+class PatchedChannel:
+    """A wrapper for a transport channel that overrides some of its methods."""
 
     def __init__(self, raw: Any, **methods: Any) -> None:
         self._raw = raw
@@ -172,16 +175,16 @@ def test_each_thread_gets_its_own_returned_message(connection: Connection) -> No
     channel.confirm_select()
 
     def publish(thread: int) -> list[bool]:
-        came_back = []
+        outcomes = []
         for number in range(20):
             key = "q" if (thread + number) % 2 else "nowhere"
             try:
                 channel.publish("", key, b"", mandatory=True)
             except MessageReturned as error:
-                came_back.append(key == error.routing_key == "nowhere")
+                outcomes.append(key == error.routing_key == "nowhere")
             else:
-                came_back.append(key == "q")
-        return came_back
+                outcomes.append(key == "q")
+        return outcomes
 
     assert in_threads(publish) == [[True] * 20] * THREADS
 
@@ -200,7 +203,7 @@ def test_concurrent_calls_each_get_their_own_reply(connection: Connection) -> No
 
 
 def test_workers_ack_while_another_thread_drains(connection: Connection) -> None:
-    total = THREADS * EACH
+    total = THREADS * PER_THREAD
     queue = Queue("q", durable=False)
     for number in range(total):
         connection.Producer().publish(number, routing_key="q", declare=[queue])
@@ -226,8 +229,10 @@ def test_workers_ack_while_another_thread_drains(connection: Connection) -> None
     assert done == Counter(range(total))
 
 
-def waiting(connection: Connection, wait: Callable[[], Any]) -> tuple[threading.Thread, list[Any]]:
-    """A thread that waits for something that does not come, and what ends it."""
+def start_waiting(
+    connection: Connection, wait: Callable[[], Any]
+) -> tuple[threading.Thread, list[Any]]:
+    """Start `wait` in a thread. Return the thread and a list that receives its result or error."""
     ended: list[Any] = []
     begun = threading.Event()
 
@@ -235,7 +240,7 @@ def waiting(connection: Connection, wait: Callable[[], Any]) -> tuple[threading.
         begun.set()
         try:
             ended.append(wait())
-        except Exception as error:  # noqa: BLE001 -- the test looks at it
+        except Exception as error:  # noqa: BLE001 -- checked by the test
             ended.append(error)
 
     thread = threading.Thread(target=run)
@@ -248,7 +253,7 @@ def test_closing_wakes_the_thread_that_waits(connection: Connection) -> None:
     jobs = connection.SimpleQueue("jobs")
     jobs.put("first")
     jobs.get(timeout=SECONDS).ack()
-    thread, ended = waiting(connection, lambda: jobs.get(timeout=SECONDS))
+    thread, ended = start_waiting(connection, lambda: jobs.get(timeout=SECONDS))
     connection.close()
     thread.join(SECONDS)
     assert isinstance(ended[0], connection.connection_errors)
@@ -264,8 +269,8 @@ def test_recover_does_not_reconnect_after_an_explicit_close(
         consumer.consume()
         recovering.Producer().publish("", routing_key="q")
         recovering.drain_events(timeout=SECONDS)
-        thread, ended = waiting(recovering, lambda: recovering.drain_events(timeout=SECONDS))
-        while not thread_waits(thread):
+        thread, ended = start_waiting(recovering, lambda: recovering.drain_events(timeout=SECONDS))
+        while not is_draining(thread):
             pass
         recovering.close()
         thread.join(SECONDS)
@@ -274,8 +279,8 @@ def test_recover_does_not_reconnect_after_an_explicit_close(
         assert not recovering.connected
 
 
-def thread_waits(thread: threading.Thread) -> bool:
-    """Whether it has come as far as to wait."""
+def is_draining(thread: threading.Thread) -> bool:
+    """Return whether the thread is inside the transport's `drain` method."""
     frame = current_frames().get(thread.ident or 0)
     while frame is not None:
         if frame.f_code.co_name == "drain":
@@ -286,11 +291,11 @@ def thread_waits(thread: threading.Thread) -> bool:
 
 def test_cancelling_wakes_the_thread_that_drains(connection: Connection) -> None:
     if connection.parameters.transport == "memory":
-        pytest.skip("a broker in process wakes nobody for that")
+        pytest.skip("an in-process broker does not wake the waiting thread")
     consumer = connection.Consumer(Queue("q", durable=False), callbacks=[print])
     consumer.consume()
-    thread, ended = waiting(connection, lambda: connection.drain_events(timeout=SECONDS))
-    while not thread_waits(thread):
+    thread, ended = start_waiting(connection, lambda: connection.drain_events(timeout=SECONDS))
+    while not is_draining(thread):
         pass
     consumer.cancel()
     thread.join(SECONDS)
@@ -339,7 +344,7 @@ def test_a_handler_that_interrupts_the_reading_may_send_and_close_but_not_wait(
         channel = connection.default_channel
         channel.declare_queue("q")
         protocol: Any = channel.raw.connection
-        receive, said = protocol.receive, []
+        receive, closed_states = protocol.receive, []
 
         def interrupted(data: bytes) -> None:
             protocol.receive = receive
@@ -347,13 +352,13 @@ def test_a_handler_that_interrupts_the_reading_may_send_and_close_but_not_wait(
             with pytest.raises(RuntimeError, match="Set a flag"):
                 channel.declare_queue("q", passive=True)
             connection.close()
-            said.append(protocol.closed)
+            closed_states.append(protocol.closed)
             receive(data)
 
         protocol.receive = interrupted
         with pytest.raises(connection.connection_errors):
             channel.declare_queue("other")
-        assert said == [True]
+        assert closed_states == [True]
     message = real_broker.connect().channel().get("q", no_ack=True)
     assert message is not None
     assert message.entry.message.body == b"from the handler"
@@ -362,7 +367,7 @@ def test_a_handler_that_interrupts_the_reading_may_send_and_close_but_not_wait(
 def test_a_channel_may_be_opened_while_the_connection_iterates_its_channels() -> None:
     class Opening(dict[str, Any]):
         def values(self) -> Any:
-            opened.append(connection.channel())  # as another thread may
+            opened.append(connection.channel())  # simulates another thread
             return super().values()
 
     with Connection("memory://") as connection:

@@ -50,7 +50,7 @@ def work(url):
 if __name__ == "__main__":
     RUN
 """
-ENDS = {
+EXITS = {
     "os._exit": ("os._exit(0)", "work(sys.argv[1])"),
     "killed": ("os.kill(os.getpid(), signal.SIGKILL)", "work(sys.argv[1])"),
     "terminated": ("signal.raise_signal(signal.SIGTERM)", "work(sys.argv[1])"),
@@ -73,7 +73,7 @@ def url_of(server: HostedServer, scheme: str) -> str:
     return server.url if scheme == "amqp" else server.native_url
 
 
-@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize("end", EXITS)
 def test_publishes_and_acks_survive_the_end_of_the_process(
     server: HostedServer, real_broker: Broker, scheme: str, end: str
 ) -> None:
@@ -82,18 +82,18 @@ def test_publishes_and_acks_survive_the_end_of_the_process(
             for number in range(NUMBER):
                 jobs.put(number)
         Queue("results")(connection).declare()
-        last, run = ENDS[end]
+        last, run = EXITS[end]
         text = WORKER.replace("END", last).replace("RUN", run)
         subprocess.run(
             [sys.executable, "-c", text, url_of(server, scheme)], timeout=SECONDS, check=False
         )
-        assert taken(connection, "results", NUMBER) == list(range(NUMBER))
-        while len(real_broker.vhosts["/"].connections) > 1:  # what it had not acked goes back
+        assert take_payloads(connection, "results", NUMBER) == list(range(NUMBER))
+        while len(real_broker.vhosts["/"].connections) > 1:  # its unacked messages are requeued
             time.sleep(0.001)
-        assert taken(connection, "jobs", NUMBER - ACKED) == list(range(ACKED, NUMBER))
+        assert take_payloads(connection, "jobs", NUMBER - ACKED) == list(range(ACKED, NUMBER))
 
 
-def taken(connection: Connection, queue: str, number: int) -> list[Any]:
+def take_payloads(connection: Connection, queue: str, number: int) -> list[Any]:
     with connection.SimpleQueue(Queue(queue)) as messages:
         found = [messages.get(timeout=SECONDS) for _ in range(number)]
         for message in found:
@@ -105,12 +105,12 @@ def taken(connection: Connection, queue: str, number: int) -> list[Any]:
 
 
 @pytest.fixture
-def restarting(real_broker: Broker, scheme: str) -> Iterator[Restarting]:
-    with reserving_automatic_ports(), Restarting(real_broker, scheme) as made:
-        yield made
+def restarting(real_broker: Broker, scheme: str) -> Iterator[RestartableServer]:
+    with reserving_automatic_ports(), RestartableServer(real_broker, scheme) as restartable:
+        yield restartable
 
 
-class Restarting:
+class RestartableServer:
     """A server that can be restarted on the same port."""
 
     def __init__(self, broker: Broker, scheme: str) -> None:
@@ -132,7 +132,7 @@ class Restarting:
 
 @pytest.mark.parametrize("options", [{}, {"confirm_publish": True}, {"confirm_window": 100}])
 def test_an_idle_producers_message_arrives_once_after_a_broker_restart(
-    restarting: Restarting, real_broker: Broker, options: dict[str, Any]
+    restarting: RestartableServer, real_broker: Broker, options: dict[str, Any]
 ) -> None:
     with Connection(restarting.url, transport_options=options) as connection:
         producer = connection.Producer()
@@ -142,18 +142,18 @@ def test_an_idle_producers_message_arrives_once_after_a_broker_restart(
         for number in range(1, 200):
             producer.publish(number, routing_key="q", retry=True)
     with Connection(real_broker) as connection:
-        assert taken(connection, "q", 200) == list(range(200))
+        assert take_payloads(connection, "q", 200) == list(range(200))
 
 
 @pytest.fixture
-def _no_pools_left() -> Iterator[None]:
+def _reset_pools() -> Iterator[None]:
     yield
     pools.reset()
 
 
-@pytest.mark.usefixtures("_no_pools_left")
+@pytest.mark.usefixtures("_reset_pools")
 def test_a_pooled_connection_lost_while_idle_reconnects(
-    restarting: Restarting, real_broker: Broker
+    restarting: RestartableServer, real_broker: Broker
 ) -> None:
     connection = Connection(restarting.url)
     for number in range(3):
@@ -161,11 +161,11 @@ def test_a_pooled_connection_lost_while_idle_reconnects(
             producer.publish(number, routing_key="q", declare=[Queue("q")])
         restarting.restart()
     with Connection(real_broker) as own:
-        assert taken(own, "q", 3) == [0, 1, 2]
+        assert take_payloads(own, "q", 3) == [0, 1, 2]
 
 
 def test_a_retried_publish_declares_and_publishes_once_in_order(
-    restarting: Restarting, real_broker: Broker
+    restarting: RestartableServer, real_broker: Broker
 ) -> None:
     exchange = Exchange("e", "topic")
     queues = [Queue(name, exchange, routing_key="k") for name in "ab"]
@@ -178,11 +178,11 @@ def test_a_retried_publish_declares_and_publishes_once_in_order(
         for number in range(1, 4):
             producer.publish(number, routing_key="k", declare=queues, retry=True)
     with Connection(real_broker) as own:
-        assert [taken(own, name, 3) for name in "ab"] == [[1, 2, 3]] * 2
+        assert [take_payloads(own, name, 3) for name in "ab"] == [[1, 2, 3]] * 2
 
 
 def test_without_retry_the_first_publish_after_a_restart_raises(
-    restarting: Restarting, real_broker: Broker
+    restarting: RestartableServer, real_broker: Broker
 ) -> None:
     with Connection(restarting.url) as connection:
         producer = connection.Producer()
@@ -191,11 +191,11 @@ def test_without_retry_the_first_publish_after_a_restart_raises(
         with pytest.raises(connection.recoverable_connection_errors):
             producer.publish("lost", routing_key="q")
     with Connection(real_broker) as connection:
-        assert taken(connection, "q", 1) == ["before"]
+        assert take_payloads(connection, "q", 1) == ["before"]
 
 
 def test_closing_warns_about_data_that_may_not_have_arrived(
-    restarting: Restarting, caplog: pytest.LogCaptureFixture
+    restarting: RestartableServer, caplog: pytest.LogCaptureFixture
 ) -> None:
     connection = Connection(restarting.url)
     producer = connection.Producer()
@@ -211,14 +211,14 @@ def test_closing_warns_about_data_that_may_not_have_arrived(
 
 
 def test_a_clean_close_logs_nothing(
-    restarting: Restarting, caplog: pytest.LogCaptureFixture
+    restarting: RestartableServer, caplog: pytest.LogCaptureFixture
 ) -> None:
     with Connection(restarting.url) as connection:
         connection.Producer().publish(0, routing_key="q", declare=[Queue("q")])
     assert not [each for each in caplog.records if each.name.startswith("minibroker_client")]
 
 
-# -- the same in an event loop
+# -- the asyncio client
 
 LOOP = """
 import asyncio, os, sys
@@ -250,20 +250,20 @@ def test_awaited_publishes_without_confirms_survive_the_end_of_the_process(
     program = [sys.executable, "-c", LOOP, url_of(server, scheme), str(size)]
     subprocess.run(program, timeout=SECONDS, check=True)
     with Connection(real_broker) as connection:
-        results = taken(connection, "results", NUMBER)
+        results = take_payloads(connection, "results", NUMBER)
         assert [int(each[:6]) for each in results] == list(range(NUMBER))
-        jobs = taken(connection, "jobs", NUMBER - 10)
+        jobs = take_payloads(connection, "jobs", NUMBER - 10)
         assert [int(each) for each in jobs] == list(range(10, NUMBER))
 
 
 def test_an_event_loop_notices_a_restart_before_it_publishes(
-    restarting: Restarting, real_broker: Broker
+    restarting: RestartableServer, real_broker: Broker
 ) -> None:
     async def test() -> None:
         async with aio.connect(restarting.url) as connection:
             channel = await connection.channel(confirm=False)
             await channel.declare_queue("q", durable=True)
-            restarting.restart()  # the loop stands still meanwhile
+            restarting.restart()  # blocks the event loop
             with pytest.raises(connection_errors):
                 await channel.publish("", "q", b"lost")
 

@@ -38,7 +38,7 @@ MSGPACK = "application/x-msgpack"
 
 
 class Trap:
-    """Remembers that somebody unpickled it."""
+    """An object that records whether it was unpickled."""
 
     sprung = False
 
@@ -52,7 +52,7 @@ def spring() -> None:
 
 @pytest.fixture(autouse=True)
 def _unchanged_registry() -> Iterator[None]:
-    """Put back what a test enables or disables."""
+    """Restore the set of disabled serializers after each test."""
     disabled = registry._disabled
     Trap.sprung = False
     yield
@@ -61,7 +61,7 @@ def _unchanged_registry() -> Iterator[None]:
 
 
 def needs(name: str) -> None:
-    """Skip where a serializer's package is not installed."""
+    """Skip the test if the serializer's package is not installed."""
     if name in {"yaml", YAML}:
         pytest.importorskip("yaml")
 
@@ -108,7 +108,7 @@ def test_yaml_reads_every_kind_of_buffer() -> None:
         assert loads(body, YAML, "utf-8", accept={"yaml"}) == [1]
 
 
-# --- what is refused -----------------------------------------------------------------------------
+# --- rejected content ----------------------------------------------------------------------------
 
 
 @pytest.mark.semantics(130)
@@ -246,7 +246,7 @@ def test_a_missing_package_error_includes_the_install_command(
 
 
 def test_serializers_from_kombu_plugin_packages_are_found() -> None:
-    table = {"a": [1, b"x"]}  # this package offers Kombu one for tables of AMQP
+    table = {"a": [1, b"x"]}  # MiniBroker registers an AMQP table serializer with Kombu
     content_type, encoding, body = dumps(table, "amqp-table")
     assert loads(body, content_type, encoding, accept=["amqp-table"]) == table
     assert prepare_accept_content(["amqp-table"]) == {content_type}
@@ -256,7 +256,7 @@ def test_serializers_from_kombu_plugin_packages_are_found() -> None:
 def test_json_is_read_in_any_encoding(encoding: str | None) -> None:
     body = '{"a": "ä"}'.encode(encoding or "utf-16-le")
     assert loads(body, JSON, encoding) == {"a": "ä"}
-    if encoding not in {"latin-1", "cp1252"}:  # the others are told by their first bytes
+    if encoding not in {"latin-1", "cp1252"}:  # UTF encodings are detected from the first bytes
         assert loads(body, JSON, "utf-8") == loads(memoryview(body), JSON, None) == {"a": "ä"}
 
 

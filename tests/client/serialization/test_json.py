@@ -42,12 +42,12 @@ values = st.recursive(
 
 @pytest.fixture
 def _unchanged_types() -> Iterator[None]:
-    """Put back what a test registers."""
+    """Restore the registered JSON types after the test."""
     types, markers = typed_json._types.copy(), typed_json._markers.copy()
     yield
     for table, kept in ((typed_json._types, types), (typed_json._markers, markers)):
         table.clear()
-        table.update(kept)  # type: ignore[arg-type]  # the two have different values
+        table.update(kept)
 
 
 @pytest.mark.semantics(129, 130)
@@ -138,7 +138,7 @@ def test_a_type_without_a_decoder_is_decoded_as_its_encoded_form() -> None:
     assert decode(encode(frozenset({2, 1}))) == [1, 2]
 
 
-SURPRISES = [
+EDGE_CASES = [
     "", " 1 ", "1 2", "[1,]", "01", "-0", "-0.0", "NaN", "-Infinity", "1e400", "1" * 30, '"a\tb"',
     '"\\ud800"', '{"a": 1, "a": 2}', "[" * 100_000, "\ufeff1", "\x001",
     '{"__type__": "date", "__value__": "2026-12-21"}', '{"__type__": "date"}',
@@ -148,7 +148,7 @@ SURPRISES = [
 
 @pytest.fixture(params=["json", "msgspec"])
 def _library(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Read with the one or the other, whatever is installed."""
+    """Run the test with each JSON decoder: the standard library's and msgspec's."""
     if request.param == "json":
         monkeypatch.setitem(sys.modules, "msgspec.json", None)
     else:
@@ -166,7 +166,7 @@ def _result(function: Callable[[str], Any], text: str) -> str:
 
 
 @pytest.mark.usefixtures("_library")
-@pytest.mark.parametrize("text", SURPRISES, ids=lambda text: ascii(text[:20]))
+@pytest.mark.parametrize("text", EDGE_CASES, ids=lambda text: ascii(text[:20]))
 def test_all_decoders_give_the_same_result(text: str) -> None:
     by_json = json.JSONDecoder(object_hook=typed_json.object_hook).decode
     assert _result(decode, text) == _result(by_json, text)

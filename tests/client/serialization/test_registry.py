@@ -19,7 +19,7 @@ UPPER = "application/x-upper"
 
 @pytest.fixture
 def registry() -> SerializerRegistry:
-    """A registry of the test's own, with one serializer besides text and raw."""
+    """Return a new registry with one serializer in addition to text and raw."""
     own = SerializerRegistry()
     own.register("upper", str.upper, str.lower, UPPER, "ascii")
     return own
@@ -47,7 +47,7 @@ def test_either_direction_of_a_serializer_may_be_missing(registry: SerializerReg
 
 
 def test_an_encoder_must_return_bytes_or_text(registry: SerializerRegistry) -> None:
-    registry.register("odd", len, None, "application/x-odd")  # type: ignore[arg-type]  # the mistake
+    registry.register("odd", len, None, "application/x-odd")
     with pytest.raises(EncodeError, match="the encoder of 'odd' returned int"):
         registry.dumps([], "odd")
 

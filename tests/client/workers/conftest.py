@@ -34,7 +34,7 @@ def gate(flavour):
 
 @pytest.fixture
 def serve(flavour, broker):
-    """Start a worker with one handler."""
+    """Return a function that starts a worker with one handler."""
 
     def start(function, queue="jobs", concurrency=1, **options):
         worker = flavour.worker(broker.url, concurrency=concurrency)

@@ -47,7 +47,7 @@ def test_advance_plays_an_hour_of_retries(broker, serve, queue):
 
 
 def slow_failure(body):
-    time.sleep(0.02)  # the test kit must not take a sleeping handler for an idle one
+    time.sleep(0.02)  # the test kit must not treat a sleeping handler as idle
     fail(body)
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Roomy(MosquittoServer):
-    """It keeps any number of messages, where Mosquitto by itself drops those above 1000."""
+    """Mosquitto without its default limit of 1,000 queued messages, above which it drops them."""
 
     lines: Sequence[str] = ()
 
@@ -41,16 +41,18 @@ class Roomy(MosquittoServer):
 
 
 class Stranger:
-    """A program that knows MQTT only."""
+    """A plain MQTT 5 client that records the messages it receives."""
 
-    def __init__(self, server: MosquittoServer, client_id: str = "", **connecting: Any) -> None:
+    def __init__(
+        self, server: MosquittoServer, client_id: str = "", **connect_options: Any
+    ) -> None:
         paho = require_module("paho.mqtt.client")
         self.client = paho.Client(paho.CallbackAPIVersion.VERSION2, client_id, protocol=paho.MQTTv5)
         self.messages: list[Any] = []
         self.subscribed = 0
         self.client.on_message = lambda _client, _data, message: self.messages.append(message)
         self.client.on_subscribe = self._on_subscribe
-        self.client.connect(server.host, server.port, **connecting)
+        self.client.connect(server.host, server.port, **connect_options)
         self.client.loop_start()
         until(self.client.is_connected)
 
@@ -58,9 +60,9 @@ class Stranger:
         self.subscribed += 1
 
     def subscribe(self, topic_filter: str) -> None:
-        wanted = self.subscribed + 1
+        expected = self.subscribed + 1
         self.client.subscribe(topic_filter, 1)
-        until(lambda: self.subscribed == wanted)
+        until(lambda: self.subscribed == expected)
 
     def publish(self, topic: str, *bodies: bytes, qos: int = 1, **values: Any) -> None:
         retain = values.pop("retain", False)
@@ -81,7 +83,7 @@ class Stranger:
 
 @pytest.fixture
 def mosquitto(other_programs: None, tmp_path: Path) -> Iterator[Roomy]:
-    """A server of this test's own."""
+    """Yield a dedicated Mosquitto, which the test may reconfigure and restart."""
     directory = tmp_path / "mosquitto"
     directory.mkdir()
     server = Roomy(directory)
@@ -93,50 +95,50 @@ def mosquitto(other_programs: None, tmp_path: Path) -> Iterator[Roomy]:
 
 
 @pytest.fixture
-def stranger(mosquitto: Roomy) -> Iterator[Stranger]:
-    made = Stranger(mosquitto)
-    yield made
-    made.close()
+def mqtt_peer(mosquitto: Roomy) -> Iterator[Stranger]:
+    peer = Stranger(mosquitto)
+    yield peer
+    peer.close()
 
 
 @contextmanager
-def strangers(server: Roomy, **connecting: Any) -> Iterator[Stranger]:
-    made = Stranger(server, **connecting)
+def connect_peer(server: Roomy, **connect_options: Any) -> Iterator[Stranger]:
+    peer = Stranger(server, **connect_options)
     try:
-        yield made
+        yield peer
     finally:
-        made.close()
+        peer.close()
 
 
 @pytest.fixture
 def up(mosquitto: Roomy, near: Side) -> Callable[..., BridgeLink]:
-    """Make a link from `near` to the server."""
+    """Return a factory for links from `near` to Mosquitto."""
     return lambda **settings: BridgeLink(
         **{
             "name": "up", "source": near.where, "queue": "q", "target": mosquitto.url,
-            "exchange": "", **QUICK, **settings,
+            "exchange": "", **QUICK_RETRIES, **settings,
         }
     )  # fmt: skip
 
 
 @pytest.fixture
 def down(mosquitto: Roomy, far: Side) -> Callable[..., BridgeLink]:
-    """Make a link from the server to `far`."""
+    """Return a factory for links from Mosquitto to `far`."""
     return lambda **settings: BridgeLink(
         **{
             "name": "down", "source": mosquitto.url, "queue": "s/#", "target": far.where,
-            "exchange": "", "routing_key": "q", **QUICK, **settings,
+            "exchange": "", "routing_key": "q", **QUICK_RETRIES, **settings,
         }
     )  # fmt: skip
 
 
-QUICK: dict[str, Any] = {
+QUICK_RETRIES: dict[str, Any] = {
     "interval_start": 0.01, "interval_step": 0.01, "interval_max": 0.05, "lag_interval": 0.01,
 }  # fmt: skip
 
 
 def address_of(link: BridgeLink, side: str) -> Address:
-    """What a transport is given for one end of a link."""
+    """Return the transport address of a link's source (`"from"`) or target (`"to"`)."""
     connection = link.source_connection() if side == "from" else link.target_connection()
     address: Address = connection.parameters.address(connection.transport_options)
     return address

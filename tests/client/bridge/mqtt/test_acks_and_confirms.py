@@ -22,20 +22,20 @@ from .server import MqttServer
 
 
 class FakeClient:
-    """What a source's channel asks of its client, written down."""
+    """A fake `MqttClient` that records the calls from a source channel."""
 
     where = "mqtt://here/"
     closed = False
 
     def __init__(self) -> None:
         self.messages: deque[Any] = deque()
-        self.done: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
 
-    def subscribe(self, topic_filter: str, patience: float | None) -> None:
-        self.done.append(("subscribe", topic_filter))
+    def subscribe(self, topic_filter: str, timeout: float | None) -> None:
+        self.calls.append(("subscribe", topic_filter))
 
     def ack(self, number: int) -> None:
-        self.done.append(("ack", number))
+        self.calls.append(("ack", number))
 
     def keep_alive(self) -> None:
         pass
@@ -49,16 +49,16 @@ def source() -> tuple[MqttChannel, FakeClient, list[Any]]:
     client: Any = FakeClient()
     channel = MqttChannel(client, Settings(side="from", client_id="c", topic_filter="a/#"), None)
     inbox: list[Any] = []
-    client.messages.append(message(7))  # some come before the answer to the subscription
+    client.messages.append(message(7))  # a message can arrive before SUBACK
     channel.consume("a/#", inbox.append)
     return channel, client, inbox
 
 
 @contextmanager
 def target(server: MqttServer, **settings: Any) -> Iterator[MqttChannel]:
-    made = Settings(side="to", client_id="", **settings)
-    with server, closing(MqttClient(address(server.url), made)) as client:
-        yield MqttChannel(client, made, None)
+    target_settings = Settings(side="to", client_id="", **settings)
+    with server, closing(MqttClient(address(server.url), target_settings)) as client:
+        yield MqttChannel(client, target_settings, None)
 
 
 def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
@@ -69,7 +69,7 @@ def test_acks_are_sent_in_arrival_order_and_not_for_qos_0() -> None:
     assert inbox[0].message.routing_key == "a.b"
     channel.ack(3, True)
     channel.ack(4, True)
-    assert client.done == [("subscribe", "a/#"), ("ack", 7), ("ack", 8), ("ack", 9)]
+    assert client.calls == [("subscribe", "a/#"), ("ack", 7), ("ack", 8), ("ack", 9)]
     assert channel.highest_tag == 4
 
 
@@ -90,26 +90,26 @@ def test_the_server_backlog_is_reported_as_zero() -> None:
 
 
 def test_a_publish_is_acked_or_nacked_by_sequence_number() -> None:
-    server = MqttServer(refuses={"p/full": 0x97})
+    server = MqttServer(puback_codes={"p/full": 0x97})
     with target(server, prefix="p") as channel:
         properties = channel.properties({"content_type": "t"})
         numbers = [channel.publish("", key, b"x", properties) for key in ("a.b", "full", "c")]
         assert (numbers, channel.unconfirmed) == ([1, 2, 3], 3)
         channel.wait_for_answers(0, SECONDS)
         assert [channel.answer(number) for number in (1, 2, 3)] == [True, False, True]
-    first = server.came[0]
+    first = server.received[0]
     assert (first.topic, first.body, first.retain) == ("p/a/b", b"x", False)
     assert first.properties == b"\3\0\1t"  # the content type
 
 
 def test_a_permanent_rejection_is_reported_once_with_topic_and_reason() -> None:
-    with target(MqttServer(refuses={"a/b": 0x87, "full": 0x97})) as channel:
+    with target(MqttServer(puback_codes={"a/b": 0x87, "full": 0x97})) as channel:
         for key in ("a.b", "full"):
             channel.publish("", key, b"", channel.properties({}))
         channel.wait_for_answers(0, SECONDS)
         assert [channel.answer(number) for number in (1, 2)] == [False, False]
-        said = [channel.refusal(number) for number in (1, 2, 1)]
-    assert said == ["topic 'a/b': Not authorized (0x87)", None, None]
+        reasons = [channel.refusal(number) for number in (1, 2, 1)]
+    assert reasons == ["topic 'a/b': Not authorized (0x87)", None, None]
 
 
 def test_a_missing_confirm_raises_a_timeout() -> None:
@@ -135,7 +135,7 @@ def test_a_message_is_retained_when_the_link_or_its_header_says_so(
     with target(server, **settings) as channel:
         channel.publish("", "a", b"", channel.properties({"headers": headers}))
         channel.wait_for_answers(0, SECONDS)
-    assert [(each.retain, each.properties) for each in server.came] == [(retained, b"")]
+    assert [(each.retain, each.properties) for each in server.received] == [(retained, b"")]
 
 
 def test_an_unsupported_operation_is_named_in_the_error() -> None:

@@ -27,38 +27,38 @@ from .conftest import Roomy, Stranger, address, address_of
 
 
 @pytest.fixture
-def opened(mosquitto: Roomy) -> Iterator[Callable[..., MqttClient]]:
+def open_client(mosquitto: Roomy) -> Iterator[Callable[..., MqttClient]]:
     wires: list[MqttClient] = []
 
-    def opened(side: str = "from", **settings: Any) -> MqttClient:
-        made = Settings(**{"side": side, "client_id": f"test-{side}", **settings})
-        wires.append(MqttClient(address(mosquitto.url), made))
+    def open_client(side: str = "from", **settings: Any) -> MqttClient:
+        client_settings = Settings(**{"side": side, "client_id": f"test-{side}", **settings})
+        wires.append(MqttClient(address(mosquitto.url), client_settings))
         return wires[-1]
 
-    yield opened
+    yield open_client
     for wire in wires:
         wire.close()
 
 
-def answered(wire: MqttClient, number: int) -> None:
+def assert_confirmed(wire: MqttClient, number: int) -> None:
     wire.pump_until(lambda: not wire.confirms.outstanding, SECONDS)
     assert (wire.confirms.last, wire.confirms.take_nacked()) == (number, [])
 
 
 @pytest.mark.parametrize("protocol", ["5", "3.1.1"])
 def test_unacked_messages_are_redelivered_after_a_reconnect(
-    opened: Callable[..., MqttClient], protocol: str
+    open_client: Callable[..., MqttClient], protocol: str
 ) -> None:
-    source, target = opened(protocol=protocol), opened("to", protocol=protocol)
+    source, target = open_client(protocol=protocol), open_client("to", protocol=protocol)
     assert not source.session_present
     source.subscribe("a/#", 5)
     for number in (1, 2):
         target.publish("a/b", b"%d" % number, False, {})
-    answered(target, 2)
+    assert_confirmed(target, 2)
     source.pump_until(lambda: len(source.messages) == 2, SECONDS)
     source.ack(source.messages[0].identifier)
     source.close()
-    again = opened(protocol=protocol)
+    again = open_client(protocol=protocol)
     assert again.session_present
     again.subscribe("a/#", 5)
     again.pump_until(lambda: len(again.messages) == 1, SECONDS)
@@ -68,24 +68,24 @@ def test_unacked_messages_are_redelivered_after_a_reconnect(
 
 
 def test_publishes_beyond_the_receive_maximum_are_held_back(
-    opened: Callable[..., MqttClient],
+    open_client: Callable[..., MqttClient],
 ) -> None:
-    source, target = opened(), opened("to", window=1000)
+    source, target = open_client(), open_client("to", window=1000)
     source.subscribe("#", 5)
-    for number in range(1, 101):  # Mosquitto takes 20
+    for number in range(1, 101):  # Mosquitto's receive maximum is 20
         target.publish("a", b"%d" % number, False, {})
-    answered(target, 100)
+    assert_confirmed(target, 100)
     source.pump_until(lambda: len(source.messages) == 100, SECONDS)
     assert [int(each.body) for each in source.messages] == list(range(1, 101))
 
 
 def test_another_client_with_the_same_id_takes_over_the_session(
-    opened: Callable[..., MqttClient],
+    open_client: Callable[..., MqttClient],
 ) -> None:
-    first = opened()
-    opened()
+    first = open_client()
+    open_client()
     lost = exceptions.RecoverableConnectionError
-    with pytest.raises(lost):  # Mosquitto 2.0.11 does not say why
+    with pytest.raises(lost):  # Mosquitto 2.0.11 sends no reason code
         first.pump_until(lambda: False, SECONDS)
     assert first.closed
     for use in (lambda: first.pump(0), lambda: first.publish("a", b"", False, {})):
@@ -94,15 +94,15 @@ def test_another_client_with_the_same_id_takes_over_the_session(
 
 
 def test_an_oversized_packet_is_rejected_before_sending(
-    mosquitto: Roomy, opened: Callable[..., MqttClient]
+    mosquitto: Roomy, open_client: Callable[..., MqttClient]
 ) -> None:
     mosquitto.lines = ["max_packet_size 1000"]
     mosquitto.restart()
-    wire = opened("to")
+    wire = open_client("to")
     with pytest.raises(ValueError, match="too large"):
         wire.publish("a", b"x" * 1000, False, {"content_type": "t"})
     wire.publish("a", b"x" * 900, False, {})
-    answered(wire, 1)
+    assert_confirmed(wire, 1)
 
 
 def test_a_wrong_password_is_refused(mosquitto: Roomy) -> None:
@@ -128,20 +128,20 @@ def test_the_server_certificate_is_verified(mosquitto: Roomy, tmp_path: Path) ->
     for options in ({"ca_certs": f"{tmp_path}/ca.pem"}, {"cert_reqs": ssl.CERT_NONE}):
         wire = MqttClient(where, Settings(side="to", client_id="", ssl=options))
         wire.publish("a", b"x", False, {})
-        answered(wire, 1)
+        assert_confirmed(wire, 1)
         wire.close()
     with pytest.raises(ssl.SSLError, match="TLS handshake with mqtts"):
         MqttClient(where, Settings(side="to", client_id="", ssl=True))
 
 
-@pytest.mark.parametrize("said", [b"", b"\xff\xff\xff\xff\xff\xff"])
-def test_a_server_that_does_not_speak_mqtt_raises_an_error(said: bytes) -> None:
+@pytest.mark.parametrize("reply", [b"", b"\xff\xff\xff\xff\xff\xff"])
+def test_a_server_that_does_not_speak_mqtt_raises_an_error(reply: bytes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listening:
 
         def answer() -> None:
-            with listening.accept()[0] as made:
-                made.recv(1)
-                made.sendall(said)
+            with listening.accept()[0] as accepted:
+                accepted.recv(1)
+                accepted.sendall(reply)
 
         thread = threading.Thread(target=answer)
         thread.start()
@@ -156,14 +156,14 @@ def test_a_connect_failure_names_the_url() -> None:
         MqttClient(address("mqtt://127.0.0.1:1/"), Settings(side="to", client_id=""))
 
 
-NOBODY = Listener(lambda _: None, lambda _: None)
+NULL_LISTENER = Listener(lambda _: None, lambda _: None)
 
 
-def test_drain_times_out_when_no_messages_are_left(down: MakeLink, stranger: Stranger) -> None:
+def test_drain_times_out_when_no_messages_are_left(down: MakeLink, mqtt_peer: Stranger) -> None:
     connection = transport.connect(address_of(down(), "from"))
     inbox: list[Any] = []
-    connection.channel(NOBODY).consume("s/#", inbox.append)
-    stranger.publish("s/1", b"1", b"2")
+    connection.channel(NULL_LISTENER).consume("s/#", inbox.append)
+    mqtt_peer.publish("s/1", b"1", b"2")
     while len(inbox) < 2:
         connection.drain(SECONDS)
     assert [each.message.body for each in inbox] == [b"1", b"2"]
@@ -177,7 +177,7 @@ def test_drain_times_out_when_no_messages_are_left(down: MakeLink, stranger: Str
 
 def test_a_target_has_a_channel_that_confirms(up: MakeLink) -> None:
     connection = transport.connect(address_of(up(), "to"))
-    channel = connection.channel(NOBODY)
+    channel = connection.channel(NULL_LISTENER)
     channel.call(ConfirmSelect())
     channel.call(ExchangeDeclare("amq.topic", passive=True))
     number = channel.publish("", "a", b"x", channel.properties({}))
@@ -193,15 +193,15 @@ def test_only_a_link_can_connect(mosquitto: Roomy) -> None:
             use(address(mosquitto.url))
 
 
-ONLY = r"mqtts?:// can only be the source or target of a bridge, see docs/bridges\.md"
+BRIDGE_ONLY_ERROR = r"mqtts?:// can only be the source or target of a bridge, see docs/bridges\.md"
 
 
 @pytest.mark.parametrize("scheme", ["mqtt", "mqtts"])
 def test_a_bridge_only_scheme_is_not_a_client_transport(scheme: str) -> None:
     for use in (get_transport, lambda scheme: Connection(f"{scheme}://127.0.0.1/")):
-        with pytest.raises(ValueError, match=ONLY):
+        with pytest.raises(ValueError, match=BRIDGE_ONLY_ERROR):
             use(scheme)
-    with pytest.raises(ValueError, match=ONLY):
+    with pytest.raises(ValueError, match=BRIDGE_ONLY_ERROR):
         Connection(["memory://a", f"{scheme}://127.0.0.1/"])
     assert scheme not in known()
     assert is_end(scheme)

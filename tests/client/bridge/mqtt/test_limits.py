@@ -21,22 +21,30 @@ from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport.base import Listener
 
 from ..conftest import SECONDS, Side, until
-from .conftest import QUICK, address, address_of
+from .conftest import QUICK_RETRIES, address, address_of
 from .server import MqttServer
 
 
 def up(near: Side, server: MqttServer, **settings: Any) -> BridgeLink:
-    usual = {"name": "up", "source": near.where, "queue": "q", "target": server.url, "exchange": ""}
-    return BridgeLink(**{**usual, **QUICK, **settings})
+    defaults = {
+        "name": "up",
+        "source": near.where,
+        "queue": "q",
+        "target": server.url,
+        "exchange": "",
+    }
+    return BridgeLink(**{**defaults, **QUICK_RETRIES, **settings})
 
 
 def down(far: Side, server: MqttServer, **settings: Any) -> BridgeLink:
-    usual = {"name": "down", "source": server.url, "queue": "s/#", "target": far.where}
-    return BridgeLink(**{**usual, "exchange": "", "routing_key": "q", **QUICK, **settings})
+    defaults = {"name": "down", "source": server.url, "queue": "s/#", "target": far.where}
+    return BridgeLink(
+        **{**defaults, "exchange": "", "routing_key": "q", **QUICK_RETRIES, **settings}
+    )
 
 
-def filled(near: Side, *keys: str, **values: Any) -> None:
-    """Messages of these keys in queue `q`, with the key as the body."""
+def publish_keys(near: Side, *keys: str, **values: Any) -> None:
+    """Publish one message per routing key to the queue `q`, with the key as its body."""
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     for key in keys:
         near.publish(key.encode(), key=key, exchange="amq.topic", **values)
@@ -46,22 +54,22 @@ def filled(near: Side, *keys: str, **values: Any) -> None:
 def test_a_forbidden_topic_is_unfit_and_other_messages_are_forwarded(
     near: Side, policy: str
 ) -> None:
-    filled(near, "a", "no.way", "b")
+    publish_keys(near, "a", "no.way", "b")
     with (
-        MqttServer(refuses={"no/way": 0x87}) as server,
+        MqttServer(puback_codes={"no/way": 0x87}) as server,
         Bridge(up(near, server, unfit=policy)) as on,
     ):
         until(lambda: "Not authorized (0x87)" in str(on.health()["up"].last_error))
         assert "topic 'no/way'" in str(on.health()["up"].last_error)
         if policy == "drop":
             until(lambda: on.health()["up"].lag == 0)
-            assert [each.topic for each in server.came] == ["a", "b"]
+            assert [each.topic for each in server.received] == ["a", "b"]
             assert (on.health()["up"].forwarded, on.health()["up"].dropped) == (2, 1)
     assert near.count() == 0 if policy == "drop" else near.count() >= 1
 
 
 def test_a_duplicate_puback_is_ignored(near: Side) -> None:
-    filled(near, "a", "b")
+    publish_keys(near, "a", "b")
     with MqttServer(acks=2) as server, Bridge(up(near, server)) as bridge:
         until(lambda: bridge.health()["up"].forwarded == 2 or bridge.health()["up"].errors)
         assert bridge.health()["up"].last_error is None
@@ -69,13 +77,13 @@ def test_a_duplicate_puback_is_ignored(near: Side) -> None:
 
 
 def test_a_temporary_rejection_is_retried(near: Side) -> None:
-    filled(near, "a")
+    publish_keys(near, "a")
     with (
-        MqttServer(refuses={"a": 0x97}) as server,
+        MqttServer(puback_codes={"a": 0x97}) as server,
         Bridge(up(near, server, unfit="drop")) as bridge,
     ):
         until(lambda: bridge.health()["up"].errors)
-        server.refuses.clear()
+        server.puback_codes.clear()
         until(lambda: bridge.health()["up"].forwarded == 1)
         assert bridge.health()["up"].dropped == 0
 
@@ -84,20 +92,20 @@ def test_only_the_message_that_is_too_large_or_has_no_topic_is_unfit(near: Side)
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     for key, body in (("a", b"1"), ("a", b"x" * 300), ("a\nb", b"2"), ("a", b"3")):
         near.publish(body, key=key, exchange="amq.topic")
-    with MqttServer(grants={"packet_size": 300}) as server:
+    with MqttServer(connack_properties={"packet_size": 300}) as server:
         with Bridge(up(near, server, unfit="drop")) as bridge:
             until(lambda: bridge.health()["up"].forwarded == 2)
-        assert [each.body for each in server.came] == [b"1", b"3"]
+        assert [each.body for each in server.received] == [b"1", b"3"]
         assert bridge.health()["up"].dropped == 2
 
 
 def test_a_packet_may_be_as_large_as_the_maximum_packet_size() -> None:
-    with MqttServer(grants={"packet_size": 200}) as server:
+    with MqttServer(connack_properties={"packet_size": 200}) as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         overhead = 1 + 2 + 2 + len("a/b") + 2 + 1
         wire.publish("a/b", b"x" * (200 - overhead), False, {})
         wire.pump_until(lambda: not wire.confirms.is_pending(1), SECONDS)
-        assert server.came[0].size == 200
+        assert server.received[0].size == 200
         with pytest.raises(
             ValueError, match="a packet of 201 bytes is too large: the server's limit is 200"
         ):
@@ -109,16 +117,16 @@ def test_server_limits_below_the_requested_values_are_logged_once(
     near: Side, far: Side, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING)
-    filled(near, "a")
-    with MqttServer(grants={"session_expiry": 3600, "retain": 0}) as server:
+    publish_keys(near, "a")
+    with MqttServer(connack_properties={"session_expiry": 3600, "retain": 0}) as server:
         links = up(near, server, target_options={"retain": True}), down(far, server)
         with Bridge(*links) as bridge:
             until(lambda: bridge.health()["up"].forwarded == 1)
             until(lambda: len(server.connects) == 2)
             server.cut()
             until(lambda: len(server.connects) >= 4)
-        assert not server.came[0].retain
-    told = [each.message for each in caplog.records]
+        assert not server.received[0].retain
+    logged = [each.message for each in caplog.records]
     kept = (
         "the server keeps messages for 3600 seconds while the bridge is offline, not indefinitely"
     )
@@ -126,7 +134,7 @@ def test_server_limits_below_the_requested_values_are_logged_once(
         kept,
         "the server does not support retained messages, so the retain option has no effect",
     ):
-        assert sum(text in each for each in told) == 1
+        assert sum(text in each for each in logged) == 1
 
 
 def test_a_lost_session_is_logged(far: Side, caplog: pytest.LogCaptureFixture) -> None:
@@ -138,7 +146,7 @@ def test_a_lost_session_is_logged(far: Side, caplog: pytest.LogCaptureFixture) -
 
 
 @pytest.mark.parametrize(
-    ("grants", "side", "said"),
+    ("connack_properties", "side", "error_text"),
     [
         ({"maximum_qos": 0}, "to", "supports only QoS 0"),
         ({"maximum_qos": 0}, "from", "supports only QoS 0"),
@@ -147,10 +155,13 @@ def test_a_lost_session_is_logged(far: Side, caplog: pytest.LogCaptureFixture) -
     ],
 )
 def test_incompatible_server_limits_are_reported(
-    grants: dict[str, int], side: str, said: str
+    connack_properties: dict[str, int], side: str, error_text: str
 ) -> None:
     settings = Settings(side=side, client_id="c", topic_filter="s/#" if side == "from" else "")
-    with MqttServer(grants=grants) as server, pytest.raises(exceptions.NotSupported, match=said):
+    with (
+        MqttServer(connack_properties=connack_properties) as server,
+        pytest.raises(exceptions.NotSupported, match=error_text),
+    ):
         MqttClient(address(server.url), settings)
 
 
@@ -168,8 +179,8 @@ def test_a_rejected_subscription_reports_the_reason() -> None:
 def test_the_client_falls_back_to_mqtt_3_1_1(
     near: Side, caplog: pytest.LogCaptureFixture, answers: bool
 ) -> None:
-    filled(near, "a")
-    with MqttServer(knows=(4,), answers_unknown=answers) as server:
+    publish_keys(near, "a")
+    with MqttServer(versions=(4,), answers_unknown=answers) as server:
         with Bridge(up(near, server)) as bridge:
             until(lambda: bridge.health()["up"].forwarded == 1)
         assert server.connects == ([5, 4] if answers else [5, 5, 5, 4])
@@ -177,10 +188,10 @@ def test_the_client_falls_back_to_mqtt_3_1_1(
 
 
 def test_there_is_no_fallback_if_mqtt_5_is_requested_or_required(near: Side) -> None:
-    with MqttServer(knows=(4,)) as server:
+    with MqttServer(versions=(4,)) as server:
         for settings in ({"target": f"{server.url}?protocol=5"}, {"opposite": ["down"]}):
             with Bridge(up(near, server, **settings)) as bridge:
-                until(lambda bridge=bridge: bridge.health()["up"].errors)  # type: ignore[misc]  # a lambda's default
+                until(lambda bridge=bridge: bridge.health()["up"].errors)
                 assert "(protocol 5)" in str(bridge.health()["up"].last_error)
         assert set(server.connects) == {5}
 
@@ -195,7 +206,7 @@ def test_an_unresponsive_server_is_detected_after_twelve_seconds(
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side=side, client_id="c"))
         now = 6.0
-        until(lambda: wire.pump(0) or server.pings == 1)  # it is asked, and answers
+        until(lambda: wire.pump(0) or server.pings == 1)  # the server replies to a ping
         until(lambda: wire.pump(0) or wire.liveness.idle_time(now) == 0)
         server.silent = True
         now = 12.0
@@ -215,11 +226,11 @@ def test_the_client_honors_a_shorter_server_keepalive(
     now = 0.0
     clock = SimpleNamespace(monotonic=lambda: now, sleep=time.sleep)
     monkeypatch.setattr("minibroker_client.bridge.mqtt.client.time", clock)
-    with MqttServer(grants={"keep_alive": 4}) as server:
+    with MqttServer(connack_properties={"keep_alive": 4}) as server:
         wire = MqttClient(address(server.url), Settings(side="from", client_id="c"))
         now = 3.0
         wire.pump(0)
-        wire.close()  # which waits until the server has read everything
+        wire.close()  # waits until the server has read everything
         assert server.pings == 1
 
 
@@ -233,7 +244,7 @@ def test_a_connection_can_be_ended_from_another_thread(how: str, silent: bool) -
         other.start()
         with pytest.raises(exceptions.ConnectionLost):
             wire.pump_until(lambda: False, SECONDS)
-        other.join()  # an error in it fails the test
+        other.join()  # an error in the thread fails the test
         wire.close()
 
 
@@ -255,15 +266,15 @@ def test_messages_received_during_a_queue_declare_are_dispatched(far: Side) -> N
 
 
 def test_no_subscription_begins_with_a_dollar(far: Side) -> None:
-    """AWS IoT closes the connection for one."""
+    """AWS IoT closes the connection of a client that makes such a subscription."""
     for protocol in ("5", "3.1.1"):
         with MqttServer() as server:
             link = down(far, server, source_options={"protocol": protocol})
             with Bridge(link) as bridge:
-                until(lambda server=server: server.filters)  # type: ignore[misc]  # a lambda's default
+                until(lambda server=server: server.filters)
                 server.publish("s/1", b"1", b"2")
-                until(lambda bridge=bridge: bridge.health()["down"].forwarded == 2)  # type: ignore[misc]  # a lambda's default
-                until(lambda server=server: len(server.acked) == 2)  # type: ignore[misc]  # a lambda's default
+                until(lambda bridge=bridge: bridge.health()["down"].forwarded == 2)
+                until(lambda server=server: len(server.acked) == 2)
             assert set(server.filters) == {"s/#"}
 
 
@@ -285,10 +296,10 @@ def test_no_subscription_begins_with_a_dollar(far: Side) -> None:
 def test_the_reason_for_a_server_disconnect_is_reported(
     code: int, error: type[Exception], text: str
 ) -> None:
-    with MqttServer(ends={"a": code}) as server:
+    with MqttServer(disconnect_codes={"a": code}) as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id="c"))
         wire.publish("a", b"x", False, {})
-        for _ in range(2):  # the first reason stays
+        for _ in range(2):  # later calls report the same reason
             with pytest.raises(error) as caught:
                 wire.pump_until(lambda: False, SECONDS)
             assert type(caught.value) is error
@@ -302,7 +313,7 @@ def test_a_large_message_is_sent_and_received_in_parts() -> None:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire.publish("a", body, False, {})
         wire.pump_until(lambda: not wire.confirms.is_pending(1), SECONDS)
-        assert server.came[0].body == body
+        assert server.received[0].body == body
         threading.Thread(target=server.publish, args=("b", body, b"next")).start()
         wire.pump_until(lambda: len(wire.messages) == 2, SECONDS)
         assert [each.body for each in wire.messages] == [body, b"next"]

@@ -38,5 +38,5 @@ def test_an_interval_of_zero_disables_the_check() -> None:
 
 def test_a_tcp_ack_of_the_ping_is_not_a_reply() -> None:
     silence = LivenessMonitor(6, 100)
-    looks = [(106, 0), (107, 31), (108, 0), (111, 0), (112, 0)]
-    assert [silence.check(now, unsent) for now, unsent in looks] == ["ask", "", "", "", "lost"]
+    checks = [(106, 0), (107, 31), (108, 0), (111, 0), (112, 0)]
+    assert [silence.check(now, unsent) for now, unsent in checks] == ["ask", "", "", "", "lost"]

@@ -17,29 +17,29 @@ from minibroker_client.bridge import Bridge, BridgeLink
 from ....cli.served import environment
 from ..conftest import SECONDS, MakeLink, Side, until
 from ..test_kill import count
-from .conftest import QUICK, Roomy, Stranger, strangers
+from .conftest import QUICK_RETRIES, Roomy, Stranger, connect_peer
 
 BODIES = [b"%d" % number for number in range(600)]
 
 
 def test_topics_become_routing_keys_and_wildcards_filter_them(
-    down: MakeLink, far: Side, stranger: Stranger
+    down: MakeLink, far: Side, mqtt_peer: Stranger
 ) -> None:
     far.raw.call(QueueBind("q", "amq.topic", "#"))
     link = down(queue="sensors/+/temp", exchange="amq.topic", routing_key=None)
     with Bridge(link) as bridge:
         until(lambda: bridge.health()["down"].state == "running")
         for topic in ("sensors/7/temp", "sensors/7/humidity", "sensors/a.b/temp", "sensors/temp"):
-            stranger.publish(topic, topic.encode())
+            mqtt_peer.publish(topic, topic.encode())
         until(lambda: bridge.health()["down"].forwarded == 2)
     taken = {each.routing_key: each.body for each in far.take()}
     assert taken == {"sensors.7.temp": b"sensors/7/temp", "sensors.a/b.temp": b"sensors/a.b/temp"}
 
 
 def test_keys_become_topics_with_properties_in_order(
-    up: MakeLink, near: Side, stranger: Stranger
+    up: MakeLink, near: Side, mqtt_peer: Stranger
 ) -> None:
-    stranger.subscribe("site/#")
+    mqtt_peer.subscribe("site/#")
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     bodies = [b"%d" % number for number in range(100)]
     near.publish(
@@ -47,9 +47,9 @@ def test_keys_become_topics_with_properties_in_order(
         reply_to="me.too", expiration="60000", message_id="m", headers={"n": 1},
     )  # fmt: skip
     with Bridge(up(exchange="amq.topic", target_options={"prefix": "site"})):
-        until(lambda: len(stranger.messages) == 100)
-    assert [each.payload for each in stranger.messages] == bodies
-    message = stranger.messages[0]
+        until(lambda: len(mqtt_peer.messages) == 100)
+    assert [each.payload for each in mqtt_peer.messages] == bodies
+    message = mqtt_peer.messages[0]
     properties = message.properties
     assert (message.topic, message.qos, message.retain) == ("site/a/b", 1, False)
     assert (properties.ContentType, properties.CorrelationData) == ("text/plain", b"c")
@@ -68,7 +68,7 @@ def test_retained_messages_are_stored_by_the_server_and_delivered_once(
     near.publish(b"2", key="s.2", exchange="amq.topic", headers={"x-mqtt-retain": False})
     with Bridge(up(target_options={"retain": True})) as bridge:
         until(lambda: bridge.health()["up"].forwarded == 2)
-    for _ in range(2):  # the second time the subscription is there already
+    for _ in range(2):  # the subscription already exists the second time
         with Bridge(down()) as bridge:
             until(lambda: bridge.health()["down"].state == "running")
             until(lambda: far.count() == 2)
@@ -92,36 +92,38 @@ def test_protocol_3_1_1_carries_body_and_topic(
     taken = far.take()
     assert [bytes(each.body) for each in taken] == BODIES[:200]
     assert taken[0].properties.headers == {"x-minibroker-bridge": ["down"]}
-    # They are told apart by their packet identifiers.
+    # The messages are distinguished by their packet identifiers.
     assert len({each.properties.message_id for each in taken}) == 200
 
 
-def test_bidirectional_links_do_not_loop(mosquitto: Roomy, near: Side, stranger: Stranger) -> None:
+def test_bidirectional_links_do_not_loop(mosquitto: Roomy, near: Side, mqtt_peer: Stranger) -> None:
     for queue in ("out", "in"):
         near.raw.call(QueueDeclare(queue, durable=True))
         near.raw.call(QueueBind(queue, "amq.topic", "s.#"))
-    common: dict[str, Any] = {"exchange": "amq.topic", **QUICK}
-    there = BridgeLink(name="there", source=near.where, queue="out", target=mosquitto.url, **common)
+    common: dict[str, Any] = {"exchange": "amq.topic", **QUICK_RETRIES}
+    outbound = BridgeLink(
+        name="there", source=near.where, queue="out", target=mosquitto.url, **common
+    )
     back = BridgeLink(name="back", source=mosquitto.url, queue="s/#", target=near.where, **common)
-    stranger.subscribe("s/#")
-    with Bridge(there, back) as bridge:
+    mqtt_peer.subscribe("s/#")
+    with Bridge(outbound, back) as bridge:
         until(lambda: all(each.state == "running" for each in bridge.health().values()))
         near.publish(b"1", key="s.1", exchange="amq.topic")
-        stranger.publish("s/2", b"2")
+        mqtt_peer.publish("s/2", b"2")
         until(lambda: [each.forwarded for each in bridge.health().values()] == [1, 1])
         until(lambda: [each.looped for each in bridge.health().values()] == [1, 1])
     assert sorted(near.bodies("in")) == [b"1", b"2"]
-    assert sorted(each.payload for each in stranger.messages) == [b"1", b"2"]
+    assert sorted(each.payload for each in mqtt_peer.messages) == [b"1", b"2"]
 
 
 def test_identical_messages_get_different_ids_and_a_redelivery_keeps_its_id(
-    down: MakeLink, far: Side, stranger: Stranger, caplog: pytest.LogCaptureFixture
+    down: MakeLink, far: Side, mqtt_peer: Stranger, caplog: pytest.LogCaptureFixture
 ) -> None:
     link = down(unroutable="retry", exchange="", routing_key="not-there-yet")
     with Bridge(link) as bridge:
         until(lambda: bridge.health()["down"].state == "running")
-        stranger.publish("s/1", b"same", b"same")
-        stranger.publish("s/1", b"same", qos=0)
+        mqtt_peer.publish("s/1", b"same", b"same")
+        mqtt_peer.publish("s/1", b"same", qos=0)
         until(lambda: bridge.health()["down"].state == "retrying")
     far.raw.call(QueueDeclare("not-there-yet", durable=True))
     with Bridge(link) as bridge:
@@ -132,7 +134,7 @@ def test_identical_messages_get_different_ids_and_a_redelivery_keeps_its_id(
 
 
 def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
-    mosquitto: Roomy, up: MakeLink, near: Side, stranger: Stranger
+    mosquitto: Roomy, up: MakeLink, near: Side, mqtt_peer: Stranger
 ) -> None:
     rules = mosquitto.directory / "acl"
     rules.write_text("topic readwrite open/#\n")
@@ -144,7 +146,7 @@ def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
         ("open.1", b"5"),
     ):  # fmt: skip
         near.publish(body, key=key, exchange="amq.topic", headers={"trace": "one\ntwo"})
-    with strangers(mosquitto) as reading:
+    with connect_peer(mosquitto) as reading:
         reading.subscribe("open/#")
         with Bridge(up(unfit="drop")) as bridge:
             until(lambda: bridge.health()["up"].lag == 0)
@@ -156,29 +158,29 @@ def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
 
 
 def test_the_order_of_a_topic_is_preserved_for_each_qos(
-    down: MakeLink, far: Side, stranger: Stranger
+    down: MakeLink, far: Side, mqtt_peer: Stranger
 ) -> None:
-    """Among several it is up to the server: Mosquitto hands QoS 2 on after its second step."""
+    """The order across QoS levels is not checked: Mosquitto forwards QoS 2 only after PUBREL."""
     with Bridge(down()) as bridge:
         until(lambda: bridge.health()["down"].state == "running")
-        sent = [stranger.client.publish("s/1", b"%d" % n, 1 + n % 2) for n in range(200)]
+        sent = [mqtt_peer.client.publish("s/1", b"%d" % n, 1 + n % 2) for n in range(200)]
         for each in sent:
             each.wait_for_publish(SECONDS)
         until(lambda: bridge.health()["down"].forwarded == 200)
-    came = [int(body) for body in far.bodies()]
+    received = [int(body) for body in far.bodies()]
     for level in (0, 1):
-        assert [n for n in came if n % 2 == level] == list(range(level, 200, 2))
+        assert [n for n in received if n % 2 == level] == list(range(level, 200, 2))
 
 
-def check(messages: list[Any]) -> None:
-    """All are there, in order, and what is there twice has one id, which no other has."""
+def assert_all_forwarded(messages: list[Any]) -> None:
+    """Assert that all messages arrived in order, and that only duplicates share a message ID."""
     assert list(dict.fromkeys(bytes(each.body) for each in messages)) == BODIES
     ids = {(bytes(each.body), each.properties.message_id) for each in messages}
     assert len({message_id for _, message_id in ids}) == len(BODIES)
 
 
 def fill(url: str) -> None:
-    """A queue with all messages, which have no ids."""
+    """Declare the queue `q` and publish `BODIES` to it without message IDs."""
     with Connection(url) as connection:
         raw = connection.channel().raw
         raw.call(QueueDeclare("q", durable=True))
@@ -188,7 +190,7 @@ def fill(url: str) -> None:
         raw.wait_for_answers(0, 20)
 
 
-def command(source: str, queue: str, target: str, exchange: str, *more: str) -> Any:
+def start_bridge(source: str, queue: str, target: str, exchange: str, *more: str) -> Any:
     return subprocess.Popen(
         [
             sys.executable, "-m", "minibroker", "bridge", "--from", source, "--queue", queue,
@@ -198,15 +200,15 @@ def command(source: str, queue: str, target: str, exchange: str, *more: str) -> 
     )  # fmt: skip
 
 
-def subscribed(link: BridgeLink) -> None:
-    """Have the server keep what comes for a link."""
+def create_subscription(link: BridgeLink) -> None:
+    """Run a link briefly, so that the server stores later messages for its subscription."""
     with Bridge(link) as bridge:
         until(lambda: bridge.health()[link.name].state == "running")
 
 
-def killed_when(condition: Callable[[], object], *arguments: str) -> None:
-    """Run a bridge in a process of its own, and kill it when it has done something."""
-    process = command(*arguments)
+def kill_bridge_when(condition: Callable[[], object], *arguments: str) -> None:
+    """Run a bridge in a subprocess, and kill the process once `condition` is true."""
+    process = start_bridge(*arguments)
     try:
         until(condition)
     finally:
@@ -217,36 +219,36 @@ def killed_when(condition: Callable[[], object], *arguments: str) -> None:
 def test_killed_bridges_resume_where_they_stopped(
     mosquitto: Roomy, down: MakeLink, far: Side, tmp_path: Path
 ) -> None:
-    away = f"file://{tmp_path}/away"
-    fill(away)
-    subscribed(down())
-    there = ("--name", "up", "--routing-key", "s.1")
-    with strangers(mosquitto) as counting:
+    source_url = f"file://{tmp_path}/away"
+    fill(source_url)
+    create_subscription(down())
+    outbound = ("--name", "up", "--routing-key", "s.1")
+    with connect_peer(mosquitto) as counting:
         counting.subscribe("s/#")
         for part in (150, 300):
-            killed_when(
-                lambda part=part: len(counting.messages) >= part,  # type: ignore[misc]  # a lambda's default
-                away, "q", mosquitto.url, "amq.topic", *there,
+            kill_bridge_when(
+                lambda part=part: len(counting.messages) >= part,
+                source_url, "q", mosquitto.url, "amq.topic", *outbound,
             )  # fmt: skip
     up = BridgeLink(
-        name="up", source=away, queue="q", target=mosquitto.url, exchange="",
-        routing_key="s.1", **QUICK,
+        name="up", source=source_url, queue="q", target=mosquitto.url, exchange="",
+        routing_key="s.1", **QUICK_RETRIES,
     )  # fmt: skip
     with Bridge(up) as bridge:
         until(lambda: bridge.health()["up"].lag == 0)
-    assert count(away, "q") == 0
+    assert count(source_url, "q") == 0
     back = ("--name", "down", "--routing-key", "q")
     with far.where.listen() as server:
         for part in (150, 300):
-            killed_when(
-                lambda part=part: far.count() >= part,  # type: ignore[misc]  # a lambda's default
+            kill_bridge_when(
+                lambda part=part: far.count() >= part,
                 mosquitto.url, "s/#", server.url, "", *back,
             )  # fmt: skip
         assert far.count() < len(BODIES)
     taken = far.take()
     with Bridge(down()):
-        until(lambda: all_are_in(taken, far))
-    check(taken)
+        until(lambda: all_received(taken, far))
+    assert_all_forwarded(taken)
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
@@ -254,10 +256,10 @@ def test_a_restarted_source_delivers_all_messages(
     end: str, mosquitto: Roomy, down: MakeLink, far: Side
 ) -> None:
     link = down(rate=1000)
-    subscribed(link)
-    with strangers(mosquitto) as publishing:
+    create_subscription(link)
+    with connect_peer(mosquitto) as publishing:
         publishing.publish("s/1", *BODIES)
-    mosquitto.stop()  # it has all of it on its disk now
+    mosquitto.stop()  # a graceful stop saves all messages to disk
     mosquitto.start()
     with Bridge(link) as bridge:
         until(lambda: bridge.health()["down"].forwarded > 150)
@@ -266,14 +268,14 @@ def test_a_restarted_source_delivers_all_messages(
         mosquitto.start()
         until(lambda: bridge.health()["down"].state == "running")
         taken: list[Any] = []
-        until(lambda: all_are_in(taken, far))
+        until(lambda: all_received(taken, far))
     assert list(dict.fromkeys(bytes(each.body) for each in taken)) == BODIES
 
 
 def test_a_killed_target_receives_all_unconfirmed_messages_again(
     mosquitto: Roomy, up: MakeLink, down: MakeLink, near: Side, far: Side
 ) -> None:
-    subscribed(down())
+    create_subscription(down())
     near.publish(*BODIES)
     with Bridge(up(rate=1000, routing_key="s.1")) as bridge:
         until(lambda: bridge.health()["up"].forwarded > 150)
@@ -285,7 +287,7 @@ def test_a_killed_target_receives_all_unconfirmed_messages_again(
     assert 150 < confirmed < len(BODIES)
     taken: list[Any] = []
     with Bridge(down()):
-        until(lambda: all_are_in(taken, far, confirmed))
+        until(lambda: all_received(taken, far, confirmed))
     seen = list(dict.fromkeys(int(each.body) for each in taken))
     assert seen == sorted(seen)
 
@@ -293,7 +295,7 @@ def test_a_killed_target_receives_all_unconfirmed_messages_again(
 def test_a_restarted_target_receives_all_messages(
     mosquitto: Roomy, up: MakeLink, down: MakeLink, near: Side, far: Side
 ) -> None:
-    subscribed(down())
+    create_subscription(down())
     near.publish(*BODIES)
     with Bridge(up(rate=1000, routing_key="s.1")) as bridge:
         until(lambda: bridge.health()["up"].forwarded > 150)
@@ -305,11 +307,11 @@ def test_a_restarted_target_receives_all_messages(
     assert near.count() == 0
     with Bridge(down()):
         until(lambda: far.count() >= len(BODIES))
-    check(far.take())
+    assert_all_forwarded(far.take())
 
 
-def all_are_in(taken: list[Any], side: Side, first: int = 0) -> bool:
-    """Take what has come; whether that is all of it, from the first that has to be there."""
+def all_received(taken: list[Any], side: Side, first: int = 0) -> bool:
+    """Move ready messages to `taken`, and return whether it includes all of `BODIES[first:]`."""
     taken += side.take()
     return {bytes(each.body) for each in taken} >= set(BODIES[first:])
 

@@ -22,7 +22,7 @@ from minibroker_client.bridge.transforms import HOPS_HEADER
 texts = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"))
 
 
-def there_and_back(values: Properties, prefix: str = "") -> Properties:
+def round_trip(values: Properties, prefix: str = "") -> Properties:
     return to_amqp(to_mqtt(values, prefix), True, False, prefix)
 
 
@@ -34,7 +34,7 @@ def test_all_properties_survive_a_round_trip() -> None:
         expiration="60000", message_id="m", timestamp=datetime(2026, 1, 2, tzinfo=UTC),
         type="t", app_id="app",
     )  # fmt: skip
-    assert there_and_back(values, "site") == values
+    assert round_trip(values, "site") == values
     assert to_mqtt(values, "site")["response_topic"] == "site/replies/me"
 
 
@@ -44,7 +44,7 @@ def test_string_headers_and_ids_survive_a_round_trip(
 ) -> None:
     named = {f"x-{name}": text for name, text in headers.items()}
     named.pop(RETAINED, None)
-    values = there_and_back(
+    values = round_trip(
         Properties(headers=named, message_id=message_id, correlation_id=correlation_id)
     )
     assert values.headers == (named or None)
@@ -69,14 +69,12 @@ def test_string_headers_and_ids_survive_a_round_trip(
     ],
 )
 def test_other_headers_arrive_as_strings(value: Any, text: Any) -> None:
-    assert there_and_back(Properties(headers={"h": value})).headers == {"h": text}
+    assert round_trip(Properties(headers={"h": value})).headers == {"h": text}
 
 
 def test_the_names_of_links_stay_a_list() -> None:
-    assert there_and_back(Properties(headers={HOPS_HEADER: ["up"]})).headers == {
-        HOPS_HEADER: ["up"]
-    }
-    assert there_and_back(Properties(headers={HOPS_HEADER: ["a", "b"]})).headers == {
+    assert round_trip(Properties(headers={HOPS_HEADER: ["up"]})).headers == {HOPS_HEADER: ["up"]}
+    assert round_trip(Properties(headers={HOPS_HEADER: ["a", "b"]})).headers == {
         HOPS_HEADER: ["a", "b"]
     }
     three = {"user": [("x", "1"), ("x", "2"), ("x", "3")]}
@@ -143,11 +141,11 @@ def test_values_that_mqtt_cannot_represent_are_rejected(values: Properties) -> N
 
 
 def test_a_string_with_unsafe_characters_is_encoded_as_json() -> None:
-    made = to_mqtt(Properties(headers={"trace": "one\ntwo", "plain": "ü"}, message_id="a\tb"))
-    assert made["user"] == [
+    converted = to_mqtt(Properties(headers={"trace": "one\ntwo", "plain": "ü"}, message_id="a\tb"))
+    assert converted["user"] == [
         ("amqp-message-id", r'"a\tb"'), ("trace", r'"one\ntwo"'), ("plain", "ü"),
     ]  # fmt: skip
-    for text in (r'"one\ntwo"', r'"\"one\\ntwo\""', '"x"', '"'):  # which somebody wrote like that
+    for text in (r'"one\ntwo"', r'"\"one\\ntwo\""', '"x"', '"'):  # text that resembles JSON
         user = to_mqtt(Properties(headers={"x": text}))["user"]
         assert to_amqp({"user": user}, True, False).headers == {"x": text}
 

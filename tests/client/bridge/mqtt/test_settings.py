@@ -15,13 +15,13 @@ URL = "mqtt://127.0.0.1:1/"
 
 
 def source(**settings: Any) -> BridgeLink:
-    usual = {"name": "down", "source": URL, "queue": "s/+/t", "target": "memory://m"}
-    return BridgeLink(**{**usual, "exchange": "", **settings})
+    defaults = {"name": "down", "source": URL, "queue": "s/+/t", "target": "memory://m"}
+    return BridgeLink(**{**defaults, "exchange": "", **settings})
 
 
 def target(**settings: Any) -> BridgeLink:
-    usual = {"name": "up", "source": "memory://m", "queue": "q", "target": URL, "exchange": ""}
-    return BridgeLink(**{**usual, **settings})
+    defaults = {"name": "up", "source": "memory://m", "queue": "q", "target": URL, "exchange": ""}
+    return BridgeLink(**{**defaults, **settings})
 
 
 def source_settings(**settings: Any) -> Settings:
@@ -33,13 +33,13 @@ def target_settings(**settings: Any) -> Settings:
 
 
 def test_a_source_has_a_stable_and_unique_client_id() -> None:
-    made = source_settings()
-    assert made.client_id == source_settings(confirm_window=7).client_id
-    assert made.client_id.startswith("minibroker-down-")
+    parsed = source_settings()
+    assert parsed.client_id == source_settings(confirm_window=7).client_id
+    assert parsed.client_id.startswith("minibroker-down-")
     others = [source_settings(name="d/own"), source_settings(queue="s/#")]
-    assert len({made.client_id, *(other.client_id for other in others)}) == 3
+    assert len({parsed.client_id, *(other.client_id for other in others)}) == 3
     assert source_settings(source_options={"client_id": "mine"}).client_id == "mine"
-    assert (made.topic_filter, source_settings(confirm_window=7).window) == ("s/+/t", 14)
+    assert (parsed.topic_filter, source_settings(confirm_window=7).window) == ("s/+/t", 14)
     assert source_settings(confirm_window=40000).window == 65535
 
 

@@ -44,7 +44,7 @@ def delivery(body: bytes, tag: int = 1, consumer: str = "t", frame_max: int = 13
 
 
 def bodies(pair: Pair) -> list[bytes]:
-    return [each.body for each in pair.client.inbox]  # type: ignore[union-attr]  # deliveries
+    return [each.body for each in pair.client.inbox]
 
 
 @given(st.data())
@@ -63,14 +63,14 @@ def test_deliveries_are_read_however_they_are_cut(data: st.DataObject) -> None:
         for begin, end in zip([0, *cuts], [*cuts, len(stream)], strict=True):
             pair.client.receive(stream[begin:end])
         assert bodies(pair) == bodies_
-        assert [each.tag for each in pair.client.inbox] == [*range(1, 8)]  # type: ignore[union-attr]  # deliveries
+        assert [each.tag for each in pair.client.inbox] == [*range(1, 8)]
 
 
 def test_repeated_routes_share_one_object(pair: Pair, channel: ProtocolChannel) -> None:
     pair.client.receive(delivery(b"1") + delivery(b"2", 2))
     first, second = pair.client.inbox
-    assert first.route is second.route  # type: ignore[union-attr]  # deliveries
-    assert first.properties == Properties()  # type: ignore[union-attr]  # deliveries
+    assert first.route is second.route
+    assert first.properties == Properties()
 
 
 def test_the_route_cache_is_bounded_and_skips_long_routes(
@@ -179,10 +179,10 @@ def test_out_of_order_replies_reach_the_right_request(pair: Pair, channel: Proto
         spec.BasicConsumeOk("a"), spec.BasicConsumeOk("b"), spec.BasicCancelOk("t"),
         spec.BasicCancelOk(""), spec.TxCommitOk(), None, spec.BasicQosOk(),
     ]  # fmt: skip
-    asked = [channel.request(each) for each in methods]
+    requests = [channel.request(each) for each in methods]
     for answer in reversed(answers):
         pair.client.receive(method_frame(1, spec.BasicGetEmpty() if answer is None else answer))
-    assert [repr(each.result()) for each in asked] == [repr(each) for each in answers]
+    assert [repr(each.result()) for each in requests] == [repr(each) for each in answers]
 
 
 @pytest.mark.parametrize("length", [9, 14, 30, 255])

@@ -49,7 +49,7 @@ def channel(pair: Pair) -> ProtocolChannel:
 def test_a_batch_has_consecutive_delivery_tags(pair: Pair, channel: ProtocolChannel) -> None:
     again = ["e", "k", b"", True]
     pair.client.receive(frame([DELIVER, 1, "t", 5, [ROUTE, b"1", b"2", again, b"3"]]))
-    seen = [(each.tag, each.redelivered, each.body) for each in pair.client.inbox]  # type: ignore[union-attr]  # deliveries
+    seen = [(each.tag, each.redelivered, each.body) for each in pair.client.inbox]
     assert seen == [(5, False, b"1"), (6, False, b"2"), (7, True, b"3")]
     assert channel.last_tag == 7
 
@@ -76,7 +76,7 @@ def test_a_large_delivery_for_an_unknown_consumer_returns_its_credit(broker: Bro
 def test_parts_are_put_together(pair: Pair, channel: ProtocolChannel) -> None:
     pair.client.receive(frame([DELIVER, 1, "t", 1, [ROUTE, b"small", 6]]))
     pair.client.receive(frame([PART, 1, b"abc"]) + HEARTBEAT_FRAME + frame([PART, 1, b"def"]))
-    assert [each.body for each in pair.client.inbox] == [b"small", b"abcdef"]  # type: ignore[union-attr]  # deliveries
+    assert [each.body for each in pair.client.inbox] == [b"small", b"abcdef"]
     pair.client.receive(frame([DELIVER, 1, "nobody", 3, [ROUTE, 3]]) + frame([PART, 1, b"abc"]))
     assert len(pair.client.inbox) == 2
 

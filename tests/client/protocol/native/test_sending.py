@@ -70,7 +70,7 @@ def test_a_small_frame_size_splits_large_bodies(broker: Broker) -> None:
 
 @pytest.mark.parametrize("payload", [[99, 0], [0, 0], [6, 1, "t"], [[], 0], [2, 0, {}]])
 def test_malformed_frames_close_the_connection(broker: Broker, payload: list[Any]) -> None:
-    from minibroker.wire.native import frame  # noqa: PLC0415 -- its name is that of a parameter
+    from minibroker.wire.native import frame  # noqa: PLC0415 -- a parameter has this name
 
     pair = Pair(broker, "native").open()
     pair.channel()
