@@ -19,7 +19,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
-from ..support.servers.shared import shared_server
+from .vhosts import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from minibroker_client import Channel
 
 SECONDS = 100.0
-JOBS = Queue("going-on", durable=False)
+JOBS = Queue("jobs", durable=False)
 
 
 @pytest.fixture(params=["memory", "file", "amqp", "minibroker", "rabbitmq"])
@@ -40,9 +40,8 @@ def connection(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Conne
         with Connection(f"file://{tmp_path}/queues") as connection:
             yield connection
     elif request.param == "rabbitmq":
-        with Connection(shared_server("rabbitmq").url) as connection:
+        with rabbitmq_vhost() as url, Connection(url) as connection:
             yield connection
-            connection.channel().delete_queue(JOBS.name)
     else:
         with Broker() as broker, broker.listen() as server:
             url = server.url if request.param == "amqp" else server.native_url

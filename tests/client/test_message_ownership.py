@@ -20,7 +20,7 @@ from minibroker_client.exceptions import ContentDisallowed
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 from minibroker_client.mixins import ConsumerMixin
 
-from ..support.servers.shared import shared_server
+from .vhosts import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -48,12 +48,8 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
     elif request.param == "file":
         yield f"file://{tmp_path}/queues"
     elif request.param == "rabbitmq":
-        url = shared_server("rabbitmq").url
-        yield url
-        with Connection(url) as connection:
-            # RabbitMQ deletes exclusive queues itself, and keeps them locked until it has.
-            for name in ("jobs", "other", "go"):
-                connection.default_channel.delete_queue(name)
+        with rabbitmq_vhost() as url:
+            yield url
     else:
         with Broker() as broker, broker.listen() as server:
             yield server.url if request.param == "amqp" else server.native_url

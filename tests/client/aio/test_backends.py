@@ -35,10 +35,8 @@ def url(tmp_path: Path) -> str:
 
 @pytest.fixture
 def server(other_programs: None, tmp_path: Path) -> Iterator[RedisServer]:
-    server = RedisServer(tmp_path)
-    server.start()
-    yield server
-    server.close()
+    with RedisServer(tmp_path) as server:
+        yield server
 
 
 def test_many_publishes_are_sent_together_and_each_is_confirmed(url: str) -> None:

@@ -17,13 +17,12 @@ from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
 from ...support.servers.base import AmqpServer
+from ...support.servers.kinds import create_server
 from ...support.servers.rabbitmq import RabbitMQServer
-from ...support.servers.serve import MiniBrokerServer
 from .conftest import SECONDS, Side, until
 
 pytestmark = pytest.mark.integration
 BODIES = [b"%d" % number for number in range(3000)]
-KINDS = {"minibroker": MiniBrokerServer, "rabbitmq": RabbitMQServer}
 
 
 def fill(url: str, queue: str = "q") -> None:
@@ -66,19 +65,11 @@ def assert_all_forwarded(messages: list[Any]) -> None:
     assert len(ids) == len({message_id for _, message_id in ids}) == len(BODIES)
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=["minibroker", "rabbitmq"])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[AmqpServer]:
     """Yield a dedicated server with persistent storage, which the test may kill."""
-    made: AmqpServer
-    if request.param == "rabbitmq":
-        made = RabbitMQServer(tmp_path)
-    else:
-        made = MiniBrokerServer(tmp_path, "--data", str(tmp_path / "data"))
-    try:
-        made.start()
-        yield made
-    finally:
-        made.close()
+    with create_server(request.param, tmp_path) as server:
+        yield server
 
 
 def declare_and_persist(server: AmqpServer, queue: str) -> None:

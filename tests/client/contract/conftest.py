@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ...support.servers.shared import shared_server
 from ..remote.places import KINDS
 from .clients import CLIENTS
 from .endpoints import QUICK_TRANSPORTS, TRANSPORTS, open_endpoint
@@ -52,8 +51,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture
 def endpoint(request: pytest.FixtureRequest) -> Iterator[Endpoint]:
-    servers = shared_server if request.param == "rabbitmq" else None
-    with open_endpoint(request.param, servers) as endpoint:
+    with open_endpoint(request.param) as endpoint:
         for mark in request.node.iter_markers("needs"):
             for name, value in {**dict.fromkeys(mark.args, True), **mark.kwargs}.items():
                 if getattr(endpoint.capabilities, name) != value:

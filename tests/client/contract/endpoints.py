@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
@@ -21,20 +21,18 @@ from ...support.proxy import Proxy
 from ...support.servers.shared import shared_server
 from ..remote.places import HOWTO_KIND, KINDS, howto_driver, url_of
 from ..transport import released
+from ..vhosts import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from minibroker_client import Channel
 
-    from ..transport.rows import Servers
 
 QUICK_TRANSPORTS = ["memory", "amqp"]
 OWN_TRANSPORTS = [*QUICK_TRANSPORTS, "minibroker", "file", "shared", "released", HOWTO_KIND]
 """The transports that need no other program."""
 TRANSPORTS = [*OWN_TRANSPORTS, "rabbitmq", *KINDS]
-QUEUES, EXCHANGES = ("q", "other", "mine"), ("e", "f")
-"""The names that tests may declare. They are deleted from the shared RabbitMQ after each test."""
 
 
 class Endpoint:
@@ -104,9 +102,13 @@ class ProxiedEndpoint(Endpoint):
 
     def __init__(self, stack: ExitStack, url: str) -> None:
         super().__init__(stack, url)
-        parts = urlsplit(url)
-        self.proxy = stack.enter_context(Proxy(parts.port))
-        self.url = self.proxy.url(parts.scheme)
+        self.proxy = stack.enter_context(Proxy(urlsplit(url).port))
+        self.url = self.url_through(self.proxy)
+
+    def url_through(self, proxy: Proxy) -> str:
+        """Return the URL that reaches this endpoint's virtual host through a proxy."""
+        parts = urlsplit(self.url)
+        return proxy.url(parts.scheme) + parts.path.removeprefix("/")
 
     @property
     def attempts(self) -> int:
@@ -200,13 +202,13 @@ class SharedEndpoint(Endpoint):
 
 
 @contextmanager
-def open_endpoint(transport: str, servers: Servers | None = None) -> Iterator[Endpoint]:
+def open_endpoint(transport: str) -> Iterator[Endpoint]:
     """Yield an empty endpoint for one of `TRANSPORTS`."""
     with ExitStack() as stack:
-        yield _endpoint(stack, transport, servers)
+        yield _endpoint(stack, transport)
 
 
-def _endpoint(stack: ExitStack, transport: str, servers: Servers | None) -> Endpoint:
+def _endpoint(stack: ExitStack, transport: str) -> Endpoint:
     unique = f"t{secrets.token_hex(6)}"
     if transport in {"memory", "released"}:
         register("released", released.__name__)
@@ -222,22 +224,9 @@ def _endpoint(stack: ExitStack, transport: str, servers: Servers | None) -> Endp
         server = stack.enter_context(broker.listen())
         return ProxiedEndpoint(stack, server.url if transport == "amqp" else server.native_url)
     if transport == "rabbitmq":
-        url = servers("rabbitmq").url
-        stack.callback(_delete_entities, url)
-        return ProxiedEndpoint(stack, url)
+        return ProxiedEndpoint(stack, stack.enter_context(rabbitmq_vhost()))
     if transport == HOWTO_KIND:
         url = f"{howto_driver()}:///{stack.enter_context(TemporaryDirectory())}/queues.db"
     else:
         url = url_of(shared_server(transport))
     return InterceptedEndpoint(stack, url, {"prefix": unique})
-
-
-def _delete_entities(url: str) -> None:
-    with Connection(url) as connection:
-        channel, queues = connection.channel(), list(QUEUES)
-        while queues:
-            with suppress(ResourceLocked):  # RabbitMQ is about to delete an exclusive queue
-                channel.delete_queue(queues[-1])
-                queues.pop()
-        for exchange in EXCHANGES:
-            channel.delete_exchange(exchange)

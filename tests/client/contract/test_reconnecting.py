@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import threading
 from contextlib import ExitStack
-from urllib.parse import urlsplit
 
 import pytest
 
@@ -306,7 +305,7 @@ def test_failover_tries_each_url_before_waiting(client, endpoint):
     with ExitStack() as stack:
         proxies = [stack.enter_context(Proxy(endpoint.proxy.target)) for _ in range(4)]
         proxies[0].refusing = proxies[2].refusing = True
-        urls = [proxy.url(urlsplit(endpoint.url).scheme) for proxy in proxies]
+        urls = [endpoint.url_through(proxy) for proxy in proxies]
         long = {"interval_start": 2 * TIMEOUT, "interval_max": 2 * TIMEOUT}
         connection = client.connect(endpoint, recover=True, url=urls, **long)
         assert [proxy.accepted for proxy in proxies] == [1, 1, 0, 0]

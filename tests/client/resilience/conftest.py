@@ -43,9 +43,5 @@ def proxy(real_broker: Broker) -> Iterator[Proxy]:
 @pytest.fixture
 def dedicated_rabbitmq(tmp_path: Path) -> Iterator[AmqpServer]:
     """Yield a dedicated RabbitMQ node, which the test may stop and restart."""
-    server = RabbitMQServer(tmp_path)
-    try:
-        server.start()
+    with RabbitMQServer(tmp_path) as server:
         yield server
-    finally:
-        server.close()

@@ -5,7 +5,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -15,10 +15,8 @@ import pytest
 from minibroker_client import Connection, DoNotRetry, RemoteError, RpcClient
 
 from ...cli.served import environment
-from ...support.servers.backends import SERVERS
+from ...support.servers.kinds import create_server
 from ...support.servers.process import ServerProcess
-from ...support.servers.rabbitmq import RabbitMQServer
-from ...support.servers.serve import MiniBrokerServer
 from ..remote.places import KINDS, url_of
 from .flavours import TIMEOUT, Flavour, Gate, publish, take_all, until
 
@@ -48,23 +46,22 @@ def target(request, tmp_path):
             stack.enter_context(Connection(url)).connect()
             yield Target(url)
         elif kind in KINDS:
-            [server_class] = [each for each in SERVERS if each.kind == kind]
             options = {"lock": LEASE} if kind == "azureservicebus" else {}
-            server = stack.enter_context(closing(server_class(tmp_path, **options)))
+            server = create_server(kind, tmp_path, **options)
             if server.service:
                 pytest.skip("a real service is not killed")
-            server.start()
+            stack.enter_context(server)
             yield Target(url_of(server), server.restart if server.durable else None)
         else:
             if kind == "rabbitmq":
-                server = RabbitMQServer(tmp_path)
+                server = create_server(kind, tmp_path)
             else:
-                server = MiniBrokerServer(tmp_path, "--data", str(data), version="4.3")
-            stack.enter_context(closing(server)).start()
+                server = create_server("minibroker", tmp_path, version="4.3")
+            stack.enter_context(server)
             if kind == "shared":  # the clients start the replacement
                 yield Target(f"{data.as_uri()}?shared=true", server.kill)
             else:
-                yield Target(server.url, lambda: (server.kill(), server.start()))
+                yield Target(server.url, server.restart)
 
 
 class Service:

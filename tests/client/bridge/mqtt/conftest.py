@@ -34,11 +34,6 @@ class Roomy(MosquittoServer):
             file.write("\n".join(["max_queued_messages 0", *self.lines]) + "\n")
         return command
 
-    def stop(self) -> None:
-        """End it by a signal that lets it save what it has."""
-        running, self.running = self._process(), None
-        running.stop()
-
 
 class Stranger:
     """A plain MQTT 5 client that records the messages it receives."""
@@ -86,12 +81,8 @@ def mosquitto(other_programs: None, tmp_path: Path) -> Iterator[Roomy]:
     """Yield a dedicated Mosquitto, which the test may reconfigure and restart."""
     directory = tmp_path / "mosquitto"
     directory.mkdir()
-    server = Roomy(directory)
-    try:
-        server.start()
+    with Roomy(directory) as server:
         yield server
-    finally:
-        server.close()
 
 
 @pytest.fixture
