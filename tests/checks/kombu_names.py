@@ -25,7 +25,7 @@ from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from kombu_source import Name, folder_of, given_to_self, inherited, modules_of
+from kombu_source import Name, assigned_attributes, folder_of, inherited, modules_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -45,10 +45,10 @@ RELEASE = re.compile(r"Kombu (\d+\.\d+)")
 class Row:
     """A Kombu name and its equivalent in the client."""
 
-    place: str
+    namespace: str
     """The module or class that contains the name."""
     name: str
-    here: str
+    equivalent: str
     text: str = ""
 
 
@@ -92,40 +92,40 @@ class Comparison:
             if url or why:
                 yield from (Row(module, name, url or ABSENT, why) for name in names or [""])
                 continue
-            ours = _place(module)
+            ours = _resolve(module)
             for name, found in names.items():
                 yield from self._compared(module, name, found, ours)
 
-    def _compared(self, place: str, name: str, found: Name, owner: Any) -> Iterator[Row]:
+    def _compared(self, namespace: str, name: str, found: Name, owner: Any) -> Iterator[Row]:
         """Yield the row for a name, followed by the rows for its parameters and attributes."""
-        full = f"{place}.{name}".lstrip(".")
+        full = f"{namespace}.{name}".lstrip(".")
         other = self.answers.of("elsewhere", full)
         if other:
-            yield Row(place, name, other, self.answers.of("differs", full))
+            yield Row(namespace, name, other, self.answers.of("differs", full))
             return
         counterpart = self.answers.of("counterparts", full)
         if counterpart:
-            yield Row(place, name, f"`{counterpart}`", self.answers.of("differs", full))
-            ours = _place(counterpart)
+            yield Row(namespace, name, f"`{counterpart}`", self.answers.of("differs", full))
+            ours = _resolve(counterpart)
         elif owner is not None and _has(owner, name):
-            yield Row(place, name, SAME, self.answers.of("differs", full))
+            yield Row(namespace, name, SAME, self.answers.of("differs", full))
             ours = getattr(owner, name, None)
         else:
-            yield Row(place, name, ABSENT, self.answers.of("absent", full) or UNANSWERED)
+            yield Row(namespace, name, ABSENT, self.answers.of("absent", full) or UNANSWERED)
             return
         for parameter in found.parameters:
-            if ours is None or _takes(ours, parameter):
+            if ours is None or _accepts(ours, parameter):
                 continue
             argument = f"{name}({parameter})"
-            other = self.answers.of("elsewhere", f"{place}.{argument}".lstrip("."))
-            why = self.answers.of("absent", f"{place}.{argument}".lstrip("."))
-            yield Row(place, argument, other or ABSENT, why or ("" if other else UNANSWERED))
+            other = self.answers.of("elsewhere", f"{namespace}.{argument}".lstrip("."))
+            why = self.answers.of("absent", f"{namespace}.{argument}".lstrip("."))
+            yield Row(namespace, argument, other or ABSENT, why or ("" if other else UNANSWERED))
         for member, inner in inherited(found, self.libraries).members.items():
             yield from self._compared(full, member, inner, ours)
 
 
 @cache
-def _place(name: str) -> Any:
+def _resolve(name: str) -> Any:
     """Resolve a dotted name within the client package. Returns None if it does not exist."""
     found: Any = import_module(OURS)
     for part in filter(None, name.partition("(")[0].split(".")):
@@ -140,11 +140,11 @@ def _place(name: str) -> Any:
 
 
 def _has(owner: Any, name: str) -> bool:
-    return hasattr(owner, name) or (inspect.isclass(owner) and name in _of_instances(owner))
+    return hasattr(owner, name) or (inspect.isclass(owner) and name in _instance_attributes(owner))
 
 
 @cache
-def _of_instances(owner: type) -> frozenset[str]:
+def _instance_attributes(owner: type) -> frozenset[str]:
     """Return the instance attributes that a class annotates or assigns to `self`."""
     found: set[str] = set()
     for each in owner.__mro__:
@@ -152,7 +152,7 @@ def _of_instances(owner: type) -> frozenset[str]:
             found.update(inspect.get_annotations(each))
             for node in ast.walk(ast.parse(textwrap.dedent(inspect.getsource(each)))):
                 if isinstance(node, ast.FunctionDef):
-                    found.update(given_to_self(node))
+                    found.update(assigned_attributes(node))
     return frozenset(found)
 
 
@@ -168,7 +168,7 @@ def _parameters(function: Any) -> frozenset[str] | None:
     return frozenset(each.name for each in known)
 
 
-def _takes(function: Any, parameter: str) -> bool:
+def _accepts(function: Any, parameter: str) -> bool:
     known = _parameters(function)
     return known is None or parameter in known
 
@@ -177,13 +177,13 @@ def page(kombu: Path, release: str, answers: Answers) -> str:
     """Return the contents of the page for the Kombu package in the folder `kombu`."""
     grouped: dict[tuple[str, str, str], list[str]] = {}
     for row in Comparison(kombu, answers).rows():
-        grouped.setdefault((row.place, row.here, row.text), []).append(row.name)
+        grouped.setdefault((row.namespace, row.equivalent, row.text), []).append(row.name)
     lines = [answers.introduction.format(release=release)]
     lines.append("\n| Kombu | `minibroker_client` | Notes |\n| --- | --- | --- |\n")
-    for (place, here, text), names in grouped.items():
+    for (namespace, equivalent, text), names in grouped.items():
         shown = " ".join(f"`{name}`" for name in names if name)
-        owner = f"**{f'kombu.{place}'.rstrip('.')}** "
-        lines.append(f"| {owner}{shown} | {here} | {text} |\n")
+        owner = f"**{f'kombu.{namespace}'.rstrip('.')}** "
+        lines.append(f"| {owner}{shown} | {equivalent} | {text} |\n")
     return "".join(lines)
 
 

@@ -17,7 +17,7 @@ from tree import parsed, tree_files
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-__all__ = ["Name", "folder_of", "given_to_self", "inherited", "modules_of"]
+__all__ = ["Name", "assigned_attributes", "folder_of", "inherited", "modules_of"]
 
 SELF = frozenset({"self", "cls"})
 
@@ -62,14 +62,14 @@ def modules_of(folder: Path) -> dict[str, dict[str, Name]]:
 
 def inherited(name: Name, libraries: Mapping[str, Mapping[str, Mapping[str, Name]]]) -> Name:
     """Return a class with the members that it inherits from `library.Class` bases added."""
-    whole = Name(name.parameters, dict(name.members))
+    merged = Name(name.parameters, dict(name.members))
     for base in name.bases:
         library, _, last = base.rpartition(".")
         for names in libraries.get(library, {}).values():
             if last in names:
                 members = inherited(names[last], {"": {"": names}}).members
-                whole.members = {**members, **whole.members}
-    return whole
+                merged.members = {**members, **merged.members}
+    return merged
 
 
 def _names(module: ast.Module) -> dict[str, Name]:
@@ -140,7 +140,7 @@ def _class(definition: ast.ClassDef) -> Name:
             if statement.name == "__init__":
                 found.parameters = _parameters(statement)
             found.members[statement.name] = Name(_parameters(statement))
-            for name in given_to_self(statement):
+            for name in assigned_attributes(statement):
                 found.members.setdefault(name, Name())
         elif isinstance(statement, ast.Assign | ast.AnnAssign):
             for name in _targets(statement):
@@ -149,7 +149,7 @@ def _class(definition: ast.ClassDef) -> Name:
     return found
 
 
-def given_to_self(method: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[str]:
+def assigned_attributes(method: ast.FunctionDef | ast.AsyncFunctionDef) -> Iterator[str]:
     """Yield the attributes that a method assigns to `self`."""
     for node in ast.walk(method):
         is_set = isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)

@@ -49,7 +49,7 @@ that values can come directly from environment variables.
 
 ## Options
 """
-KOMBUS_OPTIONS = """
+KOMBU_OPTIONS = """
 ## Ignored Kombu options
 
 The client ignores these Kombu options. If you pass one for a backend to which it applies in Kombu,
@@ -125,7 +125,7 @@ def transport_options() -> str:
         _table("Option|Transports|Description", map(_transport_option, OPTIONS_OF_TRANSPORTS)),
         _table("Option|Transports|Reason", map(_transport_option, IGNORED_KOMBU_OPTIONS)),
     )
-    return f"{head}{TRANSPORTS}{read}{KOMBUS_OPTIONS}{unread}"
+    return f"{head}{TRANSPORTS}{read}{KOMBU_OPTIONS}{unread}"
 
 
 def _transport_option(option: TransportOption) -> tuple[str, str, str]:

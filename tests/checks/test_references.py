@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 
 
 def test_the_pages_have_every_option_and_argument() -> None:
-    made = pages()
+    generated = pages()
     for option in OPTIONS:
-        assert f"| `--{option.name}" in made["docs/settings.md"]
+        assert f"| `--{option.name}" in generated["docs/settings.md"]
     for name in QUEUE_ARGUMENTS:
-        assert f"| `{name}` |" in made["docs/arguments.md"]
+        assert f"| `{name}` |" in generated["docs/arguments.md"]
 
 
 def test_a_page_that_is_missing_or_stale_is_a_problem(tmp_path: Path) -> None:

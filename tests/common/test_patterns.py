@@ -123,7 +123,7 @@ def test_a_slow_search_does_not_match_and_is_logged_once(pattern, caplog):
     assert f"{pattern!r} takes too long" in record.getMessage()
 
 
-class Machine:
+class FakeEngine:
     """Fake clocks and a fake regex engine, on which a search takes `seconds` of CPU time."""
 
     def __init__(self, monkeypatch):
@@ -148,22 +148,22 @@ class Machine:
 
 
 def test_slow_searches_share_one_reserve_and_quick_ones_do_not_need_it(monkeypatch):
-    machine = Machine(monkeypatch)
-    machine.seconds = 3600
-    assert not any(machine.pattern()("name") for _ in range(1000))
-    assert machine.cpu < patterns.RESERVE_SECONDS + 1000 * 2.5 * patterns.QUICK_SECONDS
-    machine.seconds = patterns.QUICK_SECONDS / 2
-    assert machine.pattern()("name")
-    machine.seconds = patterns.RESERVE_SECONDS
-    assert not machine.pattern()("name")
-    machine.idle += 1
-    assert machine.pattern()("name")
+    engine = FakeEngine(monkeypatch)
+    engine.seconds = 3600
+    assert not any(engine.pattern()("name") for _ in range(1000))
+    assert engine.cpu < patterns.RESERVE_SECONDS + 1000 * 2.5 * patterns.QUICK_SECONDS
+    engine.seconds = patterns.QUICK_SECONDS / 2
+    assert engine.pattern()("name")
+    engine.seconds = patterns.RESERVE_SECONDS
+    assert not engine.pattern()("name")
+    engine.idle += 1
+    assert engine.pattern()("name")
 
 
 def test_a_busy_machine_does_not_fail_a_search(monkeypatch):
-    machine = Machine(monkeypatch)
-    machine.interruptions = 10
-    assert machine.pattern()("name")
+    engine = FakeEngine(monkeypatch)
+    engine.interruptions = 10
+    assert engine.pattern()("name")
 
 
 def test_a_stored_pattern_may_be_larger_and_never_raises(caplog):

@@ -54,7 +54,7 @@ def test_a_compressed_file_is_rejected_as_such():
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("a = " + "[" * 100_000, "nested too deeply"),
         ("a = " + "{a = " * 100_000, "nested too deeply"),
@@ -63,6 +63,6 @@ def test_a_compressed_file_is_rejected_as_such():
     ],
     ids=["arrays", "tables", "dotted key", "quoted key"],
 )
-def test_deeply_nested_toml_is_rejected(text, said):
-    with pytest.raises(ValueError, match=said):
+def test_deeply_nested_toml_is_rejected(text, expected):
+    with pytest.raises(ValueError, match=expected):
         parse_toml(text)

@@ -35,25 +35,28 @@ class ApiClient:
         self.url = url
         self.headers: dict[str, str] = {}
         if user is not None:
-            said = base64.b64encode(f"{user}:{password}".encode()).decode()
-            self.headers["Authorization"] = f"Basic {said}"
+            credentials = base64.b64encode(f"{user}:{password}".encode()).decode()
+            self.headers["Authorization"] = f"Basic {credentials}"
 
     def __call__(self, method: str, path: str, body: object = None, **headers: str) -> Answer:
         """Send a request to a path under `/api`. A body that is not str or bytes becomes JSON."""
         parts = urlsplit(self.url)
         connection = http.client.HTTPConnection(parts.hostname, parts.port, timeout=100)
         content = body if body is None or isinstance(body, str | bytes) else json.dumps(body)
-        sent = {**self.headers, **{name.replace("_", "-"): said for name, said in headers.items()}}
+        sent = {
+            **self.headers,
+            **{name.replace("_", "-"): text for name, text in headers.items()},
+        }
         try:
             connection.request(method, f"{parts.path}/api{path}", content, sent)
-            answer = connection.getresponse()
-            found = {name.lower(): value for name, value in answer.getheaders()}
-            return Answer(answer.status, found, answer.read())
+            response = connection.getresponse()
+            found = {name.lower(): value for name, value in response.getheaders()}
+            return Answer(response.status, found, response.read())
         finally:
             connection.close()
 
     def get(self, path: str) -> Any:
         """Send a GET request, assert status 200, and return the decoded JSON."""
-        answer = self("GET", path)
-        assert answer.status == 200, answer
-        return answer.json
+        response = self("GET", path)
+        assert response.status == 200, response
+        return response.json

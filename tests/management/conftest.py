@@ -29,35 +29,35 @@ def broker(clock: ManualClock) -> Iterator[Broker]:
         broker._check()
 
 
-class Switch:
+class DelegatingApp:
     """An ASGI application that delegates to the current test's, so tests can share a server."""
 
-    now: ASGIApp
+    current: ASGIApp
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await self.now(scope, receive, send)
+        await self.current(scope, receive, send)
 
 
 @pytest.fixture(scope="session")
-def hosted() -> Iterator[tuple[Switch, HostedApp]]:
-    def failed(what: str, error: BaseException) -> None:
-        raise AssertionError(what) from error
+def hosted() -> Iterator[tuple[DelegatingApp, HostedApp]]:
+    def failed(action: str, error: BaseException) -> None:
+        raise AssertionError(action) from error
 
-    switch = Switch()
-    with HostedApp(lambda: switch, failed, "127.0.0.1") as server:
-        yield switch, server
+    delegator = DelegatingApp()
+    with HostedApp(lambda: delegator, failed, "127.0.0.1") as server:
+        yield delegator, server
 
 
 @pytest.fixture
-def url(broker: Broker, hosted: tuple[Switch, HostedApp]) -> str:
-    switch, server = hosted
-    switch.now = app(broker)
+def url(broker: Broker, hosted: tuple[DelegatingApp, HostedApp]) -> str:
+    delegator, server = hosted
+    delegator.current = app(broker)
     broker.listeners += server.listeners
     return server.url
 
 
 @pytest.fixture
-def ask(url: str) -> ApiClient:
+def api(url: str) -> ApiClient:
     """Return an API client that logs in as `guest`."""
     return ApiClient(url)
 

@@ -29,9 +29,9 @@ from minibroker.wire import mqtt
 
 from ..support.installed import require_module
 
-TIMEOUT = 1000
+HANDSHAKE_TIMEOUT = 1000
 """The handshake timeout. Only `Port.advance` makes it expire."""
-SETTINGS = ServerSettings(handshake_timeout=TIMEOUT)
+SETTINGS = ServerSettings(handshake_timeout=HANDSHAKE_TIMEOUT)
 LOGIN = "Authorization: Basic Z3Vlc3Q6Z3Vlc3Q=\r\n"
 UPGRADE = (
     "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
@@ -76,7 +76,7 @@ class Port:
             read_to_end(client)
         self.connections = hosted._server.connections
         self.connections.loop.time = lambda: monotonic() + self._ahead
-        self.wait_until(lambda: not self.connections.counted)
+        self.run_until(lambda: not self.connections.counted)
 
     def connect(self, data=b""):
         address = "127.0.0.1", urlsplit(self._hosted.url).port
@@ -90,7 +90,7 @@ class Port:
         assert status_of(client) == 101
         return client
 
-    def wait_until(self, condition):
+    def run_until(self, condition):
         async def wait():
             while not condition():
                 await asyncio.sleep(0)
@@ -99,14 +99,14 @@ class Port:
 
     def advance(self, seconds):
         self._ahead += seconds
-        self.wait_until(lambda: True)
+        self.run_until(lambda: True)
 
     def advance_until_closed(self, seconds):
         def is_empty():
             self._ahead += seconds
             return not self.connections.all
 
-        self.wait_until(is_empty)
+        self.run_until(is_empty)
 
 
 @pytest.fixture
@@ -136,8 +136,8 @@ def flood(broker, stack):
 def test_a_connection_without_a_request_is_closed(broker, stack, start, sent):
     port = Port(start(broker, "127.0.0.1", 0, settings=SETTINGS), stack)
     client = port.connect(sent)
-    port.wait_until(lambda: port.connections.all)
-    port.advance(TIMEOUT)
+    port.run_until(lambda: port.connections.all)
+    port.advance(HANDSHAKE_TIMEOUT)
     assert read_to_end(client) == b""
 
 
@@ -145,7 +145,7 @@ def test_each_request_head_has_the_timeout(port):
     client = port.connect(head("GET /api/version") + b"GET /")
     assert status_of(client) == 200
     client.sendall(b"a")
-    port.advance_until_closed(TIMEOUT)
+    port.advance_until_closed(HANDSHAKE_TIMEOUT)
     assert read_to_end(client) == b""
 
 
@@ -161,15 +161,15 @@ def test_a_body_that_stops_is_a_timeout(port, path, more):
 def test_a_slow_handler_is_not_a_timeout(broker, port):
     with broker.model.lock:
         client = port.connect(head("GET /api/overview", LOGIN))
-        port.wait_until(lambda: any(each._running for each in port.connections.all))
-        port.advance(5 * TIMEOUT)
+        port.run_until(lambda: any(each._running for each in port.connections.all))
+        port.advance(5 * HANDSHAKE_TIMEOUT)
     assert status_of(client) == 200
 
 
 def test_a_client_that_does_not_read_its_response_is_closed(flood):
     client = flood.connect(head("GET /"))
     client.recv(1)
-    flood.advance_until_closed(TIMEOUT)
+    flood.advance_until_closed(HANDSHAKE_TIMEOUT)
     assert len(read_to_end(client)) < 32 << 20
 
 
@@ -263,7 +263,7 @@ def test_pipelined_requests_are_answered(port):
 )
 def test_an_invalid_chunk_logs_no_traceback(port, line):
     read_to_end(port.connect(head(line, f"{LOGIN}Transfer-Encoding: chunked\r\n") + b"x\r\n"))
-    port.wait_until(lambda: not any(each._running for each in port.connections.counted))
+    port.run_until(lambda: not any(each._running for each in port.connections.counted))
 
 
 # -- Connections
@@ -306,7 +306,7 @@ def test_a_websocket_without_a_login_has_the_handshake_timeout(clock, port):
     client = port.websocket()
     client.sendall(b"\x89\x80\0\0\0\0")
     assert client.recv(2) == b"\x8a\0"  # the pong: the MQTT connection exists
-    clock.advance(TIMEOUT - 1)
+    clock.advance(HANDSHAKE_TIMEOUT - 1)
     assert port.connections.all
     clock.advance(1)
     read_to_end(client)

@@ -14,60 +14,60 @@ from minibroker.management.request import ApiRequest
 @pytest.fixture
 def client(broker):
     port = int(broker.listen("127.0.0.1").url.rpartition(":")[2])
-    place = pika.ConnectionParameters(
+    parameters = pika.ConnectionParameters(
         "127.0.0.1", port, client_properties={"connection_name": "mine"}
     )
-    connection = pika.BlockingConnection(place)
+    connection = pika.BlockingConnection(parameters)
     yield connection
     if connection.is_open:
         connection.close()
 
 
-def test_a_client_and_its_activity_are_listed_immediately(client, ask):
+def test_a_client_and_its_activity_are_listed_immediately(client, api):
     channel = client.channel()
     channel.basic_qos(prefetch_count=5)
     channel.queue_declare("q", exclusive=True)
     channel.basic_publish("", "q", b"x")
     channel.basic_consume("q", lambda *_: None, consumer_tag="me", arguments={"x-priority": 3})
-    (connection,) = ask.get("/connections")
+    (connection,) = api.get("/connections")
     assert connection["user_provided_name"] == "mine"
     assert (
         connection["name"]
         == f"127.0.0.1:{connection['peer_port']} -> 127.0.0.1:{connection['port']}"
     )
     assert connection["recv_oct"] > 100
-    (shown,) = ask.get(f"/connections/{quote(connection['name'], '')}/channels")
+    (shown,) = api.get(f"/connections/{quote(connection['name'], '')}/channels")
     assert (shown["number"], shown["consumer_count"], shown["prefetch_count"]) == (1, 1, 5)
-    assert ask.get(f"/channels/{quote(shown['name'], '')}")["consumer_details"]
-    (consumer,) = ask.get("/consumers")
+    assert api.get(f"/channels/{quote(shown['name'], '')}")["consumer_details"]
+    (consumer,) = api.get("/consumers")
     assert (consumer["consumer_tag"], consumer["arguments"]) == ("me", {"x-priority": 3})
-    queue = ask.get("/queues/%2F/q")
+    queue = api.get("/queues/%2F/q")
     assert queue["owner_pid_details"]["name"] == connection["name"]
     assert queue["message_stats"]["publish"] == 1
 
 
-def test_closing_a_connection_sends_the_reason_to_the_client(client, ask):
-    (connection,) = ask.get("/connections")
+def test_closing_a_connection_sends_the_reason_to_the_client(client, api):
+    (connection,) = api.get("/connections")
     path = f"/connections/{quote(connection['name'], '')}"
-    assert ask("DELETE", path, x_reason="maintenance").status == 204
-    assert ask.get("/connections") == []
+    assert api("DELETE", path, x_reason="maintenance").status == 204
+    assert api.get("/connections") == []
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="maintenance"):
         client.process_data_events(10)
-    assert ask("DELETE", path).status == 404
+    assert api("DELETE", path).status == 404
 
 
-def test_a_connection_in_process_is_shown_and_closed_too(broker, ask):
+def test_a_connection_in_process_is_shown_and_closed_too(broker, api):
     connection = broker.connect()
     connection.channel()
-    (shown,) = ask.get("/connections")
+    (shown,) = api.get("/connections")
     assert (shown["type"], shown["channels"]) == ("direct", 1)
-    assert ask("DELETE", f"/connections/{quote(shown['name'], '')}").status == 204
+    assert api("DELETE", f"/connections/{quote(shown['name'], '')}").status == 204
     assert connection.closed
 
 
-def test_the_apis_internal_connections_are_not_listed(ask):
-    ask("PUT", "/queues/%2F/q", {})
-    assert ask.get("/connections") == []
+def test_the_apis_internal_connections_are_not_listed(api):
+    api("PUT", "/queues/%2F/q", {})
+    assert api.get("/connections") == []
 
 
 def test_users_see_and_close_their_own_connections(broker, as_user):
@@ -84,16 +84,16 @@ def test_users_see_and_close_their_own_connections(broker, as_user):
     assert [each.user for each in broker.connections()] == ["bob"]
 
 
-def test_the_connections_of_a_user_are_closed_together(broker, ask):
+def test_the_connections_of_a_user_are_closed_together(broker, api):
     connections = [broker.connect() for _ in range(3)]
     model = type(broker.model)
     with patch.object(model, "close_connections", wraps=broker.model.close_connections) as closing:
-        assert ask("DELETE", "/connections/username/guest", X_Reason="bye").status == 204
+        assert api("DELETE", "/connections/username/guest", X_Reason="bye").status == 204
     assert closing.call_count == 1
     assert {str(each.error) for each in connections} == {"bye"}
 
 
-def test_listing_connections_survives_a_concurrent_vhost_deletion(broker, ask, monkeypatch):
+def test_listing_connections_survives_a_concurrent_vhost_deletion(broker, api, monkeypatch):
     broker.add_vhost("v")
     vhosts = ApiRequest.vhosts
 
@@ -103,13 +103,13 @@ def test_listing_connections_survives_a_concurrent_vhost_deletion(broker, ask, m
         return found
 
     monkeypatch.setattr(ApiRequest, "vhosts", before_its_end)
-    assert ask.get("/connections") == []
+    assert api.get("/connections") == []
 
 
-def test_the_single_active_consumer_is_distinguished_from_waiting_ones(broker, ask):
+def test_the_single_active_consumer_is_distinguished_from_waiting_ones(broker, api):
     channel = broker.connect().channel()
     channel.declare_queue("q", arguments={"x-single-active-consumer": True})
     channel.consume("q")
     channel.consume("q")
-    found = ask.get("/queues/%2F/q?columns=consumer_details")["consumer_details"]
+    found = api.get("/queues/%2F/q?columns=consumer_details")["consumer_details"]
     assert [each["activity_status"] for each in found] == ["single_active", "waiting"]

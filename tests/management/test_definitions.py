@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 
     from .api_client import ApiClient
 
-OF_RABBITMQ_3_10 = read_definitions((Path(__file__).parent / "rabbitmq-3.10.json").read_bytes())
+RABBITMQ_3_10_EXPORT = read_definitions((Path(__file__).parent / "rabbitmq-3.10.json").read_bytes())
 """Definitions exported by RabbitMQ 3.10.8."""
 
 
-def without_what_is_new(definitions: dict[str, Any]) -> dict[str, list[Any]]:
+def normalized(definitions: dict[str, Any]) -> dict[str, list[Any]]:
     """Sort each list, and remove the differences between RabbitMQ 3.10's and 4's exports."""
     lists = {name: deepcopy(each) for name, each in definitions.items() if isinstance(each, list)}
     lists["vhosts"] = [{"name": each["name"]} for each in lists["vhosts"]]
@@ -48,15 +48,15 @@ def queue(name: str, **fields: object) -> dict[str, object]:
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
 def test_a_rabbitmq_export_round_trips(profile: str) -> None:
     with Broker(clock=ManualClock(), profile=profile) as broker:
-        changes = import_definitions(broker, OF_RABBITMQ_3_10)
+        changes = import_definitions(broker, RABBITMQ_3_10_EXPORT)
         assert "queue 'jobs' in vhost 'shop'" in changes.created
         exported = export_definitions(broker)
-        assert without_what_is_new(exported) == without_what_is_new(OF_RABBITMQ_3_10)
+        assert normalized(exported) == normalized(RABBITMQ_3_10_EXPORT)
         assert not import_definitions(broker, exported), "a second import must change nothing"
 
 
 def test_users_log_in_with_the_passwords_that_they_had_in_rabbitmq(broker: Broker) -> None:
-    import_definitions(broker, OF_RABBITMQ_3_10)
+    import_definitions(broker, RABBITMQ_3_10_EXPORT)
     assert broker.users.verify("ann", b"secret")
     assert not broker.users.verify("ann", b"Secret")
 
@@ -78,7 +78,7 @@ def test_the_file_of_a_broker_without_users_has_guest(broker: Broker) -> None:
 
 def test_an_import_with_one_mistake_changes_nothing(broker: Broker) -> None:
     before = export_definitions(broker)
-    wrong = deepcopy(OF_RABBITMQ_3_10)
+    wrong = deepcopy(RABBITMQ_3_10_EXPORT)
     wrong["bindings"].append({"destination": "jobs", "vhost": "shop"})
     with pytest.raises(DefinitionsError, match=r"bindings\[3\]: source is missing"):
         import_definitions(broker, wrong)
@@ -240,7 +240,7 @@ def test_a_misspelled_field_is_skipped_and_reported_with_a_suggestion(broker: Br
 
 def test_extra_fields_of_newer_rabbitmq_versions_are_accepted(broker: Broker) -> None:
     newer = {
-        **OF_RABBITMQ_3_10,
+        **RABBITMQ_3_10_EXPORT,
         "rabbitmq_definition_format": "cluster",
         "original_cluster_name": "rabbit@host",
         "explanation": "Definitions of a cluster",
@@ -281,7 +281,7 @@ def test_an_exclusive_queue_is_neither_exported_nor_modified(broker: Broker) -> 
 
 
 @pytest.mark.parametrize(
-    ("section", "item", "said"),
+    ("section", "item", "expected"),
     [
         ("queues", {"vhost": "/"}, r"queues\[0\]: name is missing"),
         ("queues", queue("q", durable="maybe"), r"durable: expected true or false, not 'maybe'"),
@@ -295,9 +295,9 @@ def test_an_exclusive_queue_is_neither_exported_nor_modified(broker: Broker) -> 
     ],
 )
 def test_an_error_is_reported_with_its_location(
-    broker: Broker, section: str, item: object, said: str
+    broker: Broker, section: str, item: object, expected: str
 ) -> None:
-    with pytest.raises(DefinitionsError, match=said):
+    with pytest.raises(DefinitionsError, match=expected):
         import_definitions(broker, {section: [item]})
 
 
@@ -320,7 +320,7 @@ def test_hand_written_files_are_parsed_leniently(data: str | bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "said"),
+    ("data", "expected"),
     [
         ('{\n  "users": [}', "line 2, column 13"),
         ('{ // x\n  "users": [}', "line 2, column 13"),
@@ -329,8 +329,8 @@ def test_hand_written_files_are_parsed_leniently(data: str | bytes) -> None:
         ("[" * 100_000, "invalid JSON"),
     ],
 )
-def test_invalid_json_is_rejected_with_the_line(data: str | bytes, said: str) -> None:
-    with pytest.raises(DefinitionsError, match=said):
+def test_invalid_json_is_rejected_with_the_line(data: str | bytes, expected: str) -> None:
+    with pytest.raises(DefinitionsError, match=expected):
         read_definitions(data)
 
 
@@ -341,13 +341,13 @@ def test_a_log_truncated_during_an_import_has_all_of_it_or_nothing(tmp_path: Pat
         broker.sync()
         before = export_definitions(broker)
         empty = {path.name: path.read_bytes() for path in data.iterdir()}
-        import_definitions(broker, OF_RABBITMQ_3_10)
+        import_definitions(broker, RABBITMQ_3_10_EXPORT)
         broker.sync()
         after = export_definitions(broker)
         written = {path.name: path.read_bytes() for path in data.iterdir()}
     (log,) = [name for name, content in written.items() if content != empty[name]]
     pairs = enumerate(zip(written[log], empty[log], strict=False))
-    begin = next(place for place, (new, old) in pairs if new != old)
+    begin = next(index for index, (new, old) in pairs if new != old)
     found = []
     for end in range(begin, len(written[log].rstrip(b"\0")) + 97, 97):
         shutil.rmtree(cut, ignore_errors=True)
@@ -371,46 +371,46 @@ def test_after_an_import_only_users_with_permissions_may_connect(broker: Broker)
 # -- HTTP API
 
 
-def test_the_api_exports_and_imports_definitions(broker: Broker, ask: ApiClient) -> None:
+def test_the_api_exports_and_imports_definitions(broker: Broker, api: ApiClient) -> None:
     broker.add_vhost("a/b")
-    exported = ask.get("/definitions")
+    exported = api.get("/definitions")
     exported["queues"] = [{"name": "jobs", "vhost": "a/b"}]
-    answer = ask("POST", "/definitions", exported)
+    answer = api("POST", "/definitions", exported)
     assert (answer.status, answer.content) == (204, b"")
-    assert ask.get("/definitions/a%2Fb")["queues"][0]["name"] == "jobs"
-    saved = ask("GET", "/definitions?download=my%20file.json")
+    assert api.get("/definitions/a%2Fb")["queues"][0]["name"] == "jobs"
+    saved = api("GET", "/definitions?download=my%20file.json")
     assert saved.headers["content-disposition"] == 'attachment; filename="my file.json"'
 
 
-def test_the_api_reports_errors_and_changes(broker: Broker, ask: ApiClient) -> None:
-    wanted = {"queues": [queue("jobs")]}
+def test_the_api_reports_errors_and_changes(broker: Broker, api: ApiClient) -> None:
+    definitions = {"queues": [queue("jobs")]}
     expected = {
         "created": ["queue 'jobs' in vhost '/'"],
         "changed": [],
         "removed": [],
         "left_out": [],
     }
-    assert ask("POST", "/definitions-preview", wanted).json == expected
-    assert ask("POST", "/definitions?changes=true", wanted).json == expected
-    refused = ask("POST", "/definitions", {"queues": [queue("x", vhost="no")]})
+    assert api("POST", "/definitions-preview", definitions).json == expected
+    assert api("POST", "/definitions?changes=true", definitions).json == expected
+    refused = api("POST", "/definitions", {"queues": [queue("x", vhost="no")]})
     assert (refused.status, refused.reason) == (400, "queues[0] 'x': no vhost 'no'")
-    assert ask("POST", "/definitions/no", wanted).status == 404
+    assert api("POST", "/definitions/no", definitions).status == 404
 
 
-def test_the_file_can_be_uploaded_as_a_multipart_form(broker: Broker, ask: ApiClient) -> None:
+def test_the_file_can_be_uploaded_as_a_multipart_form(broker: Broker, api: ApiClient) -> None:
     body = (
         '--x\r\ncontent-disposition: form-data; name="file"; filename="a.json"\r\n'
         "content-type: application/json\r\n\r\n"
         '{"queues": [{"name": "jobs", "vhost": "/"}]}\r\n--x--\r\n'
     )
-    answer = ask("POST", "/definitions", body, content_type="multipart/form-data; boundary=x")
+    answer = api("POST", "/definitions", body, content_type="multipart/form-data; boundary=x")
     assert answer.status == 204
     assert "jobs" in broker.vhosts["/"].queues
 
 
-def test_guest_stays_when_users_are_imported_through_the_api(ask: ApiClient) -> None:
-    assert ask("POST", "/definitions", {"users": [{"name": "ann", "password": "x"}]}).status == 204
-    assert {user["name"] for user in ask.get("/users")} == {"ann", "guest"}
+def test_guest_stays_when_users_are_imported_through_the_api(api: ApiClient) -> None:
+    assert api("POST", "/definitions", {"users": [{"name": "ann", "password": "x"}]}).status == 204
+    assert {user["name"] for user in api.get("/users")} == {"ann", "guest"}
 
 
 def test_definitions_are_for_administrators(as_user: Callable[..., ApiClient]) -> None:
@@ -418,22 +418,22 @@ def test_definitions_are_for_administrators(as_user: Callable[..., ApiClient]) -
 
 
 def test_a_preview_reports_the_changes_including_those_to_guest(
-    ask: ApiClient, broker: Broker
+    api: ApiClient, broker: Broker
 ) -> None:
     wrong = {"users": [{"name": "ann", "tags": ""}], "queues": [{"name": "q", "vhost": "none"}]}
-    assert ask("POST", "/definitions", wrong).status == 400
+    assert api("POST", "/definitions", wrong).status == 400
     assert not broker.users.by_name
     for definitions, created in (
-        (ask.get("/definitions"), []),
+        (api.get("/definitions"), []),
         ({"users": [{"name": "ann", "tags": ""}]}, ["user 'ann'"]),
     ):
-        preview = ask("POST", "/definitions-preview", definitions).json
-        assert preview == ask("POST", "/definitions?changes=true", definitions).json
+        preview = api("POST", "/definitions-preview", definitions).json
+        assert preview == api("POST", "/definitions?changes=true", definitions).json
         assert preview == {"created": created, "changed": [], "removed": [], "left_out": []}
 
 
-def test_a_download_may_have_a_name_in_any_script(ask):
-    saved = ask("GET", "/definitions?download=%E6%97%A5.json")
+def test_a_download_may_have_a_name_in_any_script(api):
+    saved = api("GET", "/definitions?download=%E6%97%A5.json")
     assert saved.headers["content-disposition"] == "attachment; filename*=utf-8''%E6%97%A5.json"
 
 

@@ -115,13 +115,13 @@ def test_values_that_an_older_version_stored_are_exported_as_valid_json(broker):
     ],
     ids=["nested", "long header"],
 )
-def test_a_malformed_form_is_a_bad_request(ask, body):
-    answer = ask("POST", "/definitions", body, content_type="multipart/form-data; boundary=0")
+def test_a_malformed_form_is_a_bad_request(api, body):
+    answer = api("POST", "/definitions", body, content_type="multipart/form-data; boundary=0")
     assert (answer.status, answer.reason) == (400, "the form has no `file` field")
 
 
-def test_an_upload_with_too_many_values_is_rejected_before_it_is_parsed(ask):
-    answer = ask("POST", "/definitions", "[" + "[]," * 2_000_000)
+def test_an_upload_with_too_many_values_is_rejected_before_it_is_parsed(api):
+    answer = api("POST", "/definitions", "[" + "[]," * 2_000_000)
     assert (answer.status, answer.reason) == (400, "the JSON has more than 3000000 values")
 
 

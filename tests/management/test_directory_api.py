@@ -18,7 +18,7 @@ from minibroker.management.directory_api import DirectoryApi
 from minibroker.management.routes import overview
 
 
-class Served:
+class ApiServer:
     """A `DirectoryApi` in its own event loop."""
 
     def __init__(self, broker, loop):
@@ -43,27 +43,27 @@ def broker(tmp_path):
 
 
 @pytest.fixture
-def served(broker):
+def server(broker):
     loop = asyncio.new_event_loop()
     thread = threading.Thread(target=loop.run_forever)
     thread.start()
-    served = Served(broker, loop)
-    yield served
-    served.close()
+    server = ApiServer(broker, loop)
+    yield server
+    server.close()
     loop.call_soon_threadsafe(loop.stop)
     thread.join()
     loop.close()
 
 
 @pytest.fixture
-def client(served):
-    client, serving = served.connect()
+def client(server):
+    client, serving = server.connect()
     yield client
     client.close()
     serving.result(20)
 
 
-def ask(client, method, path, body=None):
+def call_api(client, method, path, body=None):
     client.request(method, path, None if body is None else json.dumps(body))
     response = client.getresponse()
     return response.status, json.loads(response.read() or "null")
@@ -72,9 +72,9 @@ def ask(client, method, path, body=None):
 def test_a_client_is_an_administrator_whichever_users_exist(broker, client):
     broker.add_user("ann", password="secret")
     broker.add_vhost("a/b")
-    assert ask(client, "GET", "/api/whoami")[1]["tags"] == ["administrator"]
-    assert ask(client, "PUT", "/api/queues/a%2Fb/c%2Fd", {"durable": True}) == (201, None)
-    assert ask(client, "GET", "/api/queues/?columns=name") == (200, [{"name": "c/d"}])
+    assert call_api(client, "GET", "/api/whoami")[1]["tags"] == ["administrator"]
+    assert call_api(client, "PUT", "/api/queues/a%2Fb/c%2Fd", {"durable": True}) == (201, None)
+    assert call_api(client, "GET", "/api/queues/?columns=name") == (200, [{"name": "c/d"}])
 
 
 @pytest.mark.parametrize(
@@ -88,16 +88,16 @@ def test_a_client_is_an_administrator_whichever_users_exist(broker, client):
     ],
 )
 def test_an_error_has_a_reason_and_keeps_the_connection(client, method, path, status):
-    found, body = ask(client, method, path)
+    found, body = call_api(client, method, path)
     assert (found, set(body)) == (status, {"error", "reason"})
-    assert ask(client, "GET", "/api/queues") == (200, [])
+    assert call_api(client, "GET", "/api/queues") == (200, [])
 
 
 def test_a_bug_in_a_handler_is_reported(broker, client, monkeypatch):
     reported = []
     monkeypatch.setattr(broker.model, "on_error", lambda what, _: reported.append(what))
     monkeypatch.setattr(overview, "exchange_types", lambda: 1 / 0)
-    assert ask(client, "GET", "/api/overview")[0] == 500
+    assert call_api(client, "GET", "/api/overview")[0] == 500
     assert reported == ["handling GET /api/overview"]
 
 
@@ -107,9 +107,9 @@ def test_a_reported_change_has_been_written(broker, client, tmp_path):
     message = {"routing_key": "jobs", "payload": "x", "payload_encoding": "string"}
     for _ in range(2):
         body = {**message, "properties": {"delivery_mode": 2}}
-        ask(client, "POST", "/api/exchanges/%2F/amq.default/publish", body)
+        call_api(client, "POST", "/api/exchanges/%2F/amq.default/publish", body)
     get = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_false"}
-    assert len(ask(client, "POST", "/api/queues/%2F/jobs/get", get)[1]) == 1
+    assert len(call_api(client, "POST", "/api/queues/%2F/jobs/get", get)[1]) == 1
     shutil.copytree(broker.directory, tmp_path / "killed", ignore=lambda *_: ["lock"])
     with Broker(data=tmp_path / "killed") as reopened:
         assert len(reopened.contents.peek("jobs").messages) == 1
@@ -118,16 +118,16 @@ def test_a_reported_change_has_been_written(broker, client, tmp_path):
 @pytest.mark.parametrize(
     "sent", [b"AMQP\r\n\r\n", b"GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n", b"x" * 70_000]
 )
-def test_input_that_is_not_http_ends_the_connection(served, sent):
-    client, serving = served.connect()
+def test_input_that_is_not_http_ends_the_connection(server, sent):
+    client, serving = server.connect()
     client.sock.sendall(sent)
     serving.result(20)
     client.close()
 
 
-def test_closing_disconnects_an_idle_client(served, client):
-    ask(client, "GET", "/api/queues")
-    served.close()
+def test_closing_disconnects_an_idle_client(server, client):
+    call_api(client, "GET", "/api/queues")
+    server.close()
     assert client.sock.recv(1) == b""
 
 
@@ -142,4 +142,4 @@ def test_the_management_extra_is_not_imported():
 @pytest.mark.parametrize("path", ["users", "permissions", "topic-permissions", "user-limits"])
 def test_the_lists_of_a_broker_without_any_user_are_empty(broker, client, path):
     broker.users.implicit_guest = False
-    assert ask(client, "GET", f"/api/{path}") == (200, [])
+    assert call_api(client, "GET", f"/api/{path}") == (200, [])

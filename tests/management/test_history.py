@@ -39,32 +39,32 @@ def settle(channel, queue, how, **options):
     getattr(channel, how)(channel.get(queue).entry.tag, **options)
 
 
-def only(ask):
-    [row] = ask.get("/history")["messages"]
+def only(api):
+    [row] = api.get("/history")["messages"]
     return row
 
 
-def outcome(ask):
-    row = only(ask)
+def outcome(api):
+    row = only(api)
     return row["outcome"], row["outcomes"]
 
 
-def details(ask):
-    return ask.get(f"/history/%2F/{only(ask)['id']}")
+def details(api):
+    return api.get(f"/history/%2F/{only(api)['id']}")
 
 
-def bodies(ask, query):
-    return [row["preview"] for row in ask.get(f"/history?{query}")["messages"]]
+def bodies(api, query):
+    return [row["preview"] for row in api.get(f"/history?{query}")["messages"]]
 
 
 # -- Outcomes
 
 
-def test_a_row_describes_the_message_and_its_route(ask, channel, broker):
+def test_a_row_describes_the_message_and_its_route(api, channel, broker):
     channel.bind_queue("q", "amq.topic", "order.*")
     properties = Properties(content_type="text/plain", correlation_id="c", message_id="m")
     channel.publish("amq.topic", "order.new", b"hello", properties)
-    page = ask.get("/history")
+    page = api.get("/history")
     assert page["messages"] == [
         {
             "id": 1, "revision": page["revision"], "vhost": "/", "time": broker.started_at,
@@ -78,85 +78,85 @@ def test_a_row_describes_the_message_and_its_route(ask, channel, broker):
     assert expected.items() <= page.items()
 
 
-def test_the_outcome_follows_delivery_requeue_and_ack(ask, channel):
+def test_the_outcome_follows_delivery_requeue_and_ack(api, channel):
     channel.publish("", "q", b"x")
     tag = channel.get("q").entry.tag
-    assert outcome(ask) == ("unacked", ["unacked"])
+    assert outcome(api) == ("unacked", ["unacked"])
     channel.nack(tag)
-    assert outcome(ask) == ("requeued", ["requeued"])
+    assert outcome(api) == ("requeued", ["requeued"])
     settle(channel, "q", "ack")
-    assert outcome(ask) == ("acked", ["requeued", "acked"])
+    assert outcome(api) == ("acked", ["requeued", "acked"])
 
 
 @pytest.mark.parametrize("how", ["get", "consume"])
-def test_an_auto_ack_delivery_is_acked(ask, channel, how):
+def test_an_auto_ack_delivery_is_acked(api, channel, how):
     channel.publish("", "q", b"x")
     getattr(channel, how)("q", no_ack=True)
-    assert outcome(ask) == ("acked", ["acked"])
+    assert outcome(api) == ("acked", ["acked"])
 
 
-def test_a_message_without_a_dead_letter_exchange_is_rejected_or_expired(ask, channel, clock):
+def test_a_message_without_a_dead_letter_exchange_is_rejected_or_expired(api, channel, clock):
     channel.publish("", "q", b"rejected")
     settle(channel, "q", "reject", requeue=False)
     channel.publish("", "q", b"expired", Properties(expiration="10"))
     clock.advance(1)
     channel.publish("", "q", b"removed")
     channel.purge_queue("q")
-    rows = ask.get("/history")["messages"]
+    rows = api.get("/history")["messages"]
     assert [row["outcome"] for row in rows] == [row["preview"] for row in rows]
 
 
 @pytest.mark.parametrize(("overflow", "dropped"), [("drop-head", "1"), ("reject-publish", "2")])
-def test_a_full_queue_drops_a_message(ask, channel, overflow, dropped):
+def test_a_full_queue_drops_a_message(api, channel, overflow, dropped):
     channel.declare_queue("short", arguments={"x-max-length": 1, "x-overflow": overflow})
     for body in (b"1", b"2"):
         channel.publish("", "short", body)
-    assert bodies(ask, "outcome=dropped&queue=short") == [dropped]
+    assert bodies(api, "outcome=dropped&queue=short") == [dropped]
 
 
-def test_after_a_fanout_a_failure_precedes_progress_which_precedes_an_ack(ask, channel):
+def test_after_a_fanout_a_failure_precedes_progress_which_precedes_an_ack(api, channel):
     for queue in "abc":
         channel.declare_queue(queue)
         channel.bind_queue(queue, "amq.fanout", "")
     channel.publish("amq.fanout", "", b"x")
     settle(channel, "a", "ack")
-    assert outcome(ask) == ("ready", ["acked", "ready"])
+    assert outcome(api) == ("ready", ["acked", "ready"])
     settle(channel, "b", "reject", requeue=False)
-    assert outcome(ask) == ("rejected", ["acked", "rejected", "ready"])
-    assert only(ask)["queues"] == ["a", "b", "c"]
+    assert outcome(api) == ("rejected", ["acked", "rejected", "ready"])
+    assert only(api)["queues"] == ["a", "b", "c"]
 
 
-def test_a_stream_does_not_hide_what_happened_in_other_queues(ask, channel):
+def test_a_stream_does_not_hide_what_happened_in_other_queues(api, channel):
     channel.declare_queue("log", durable=True, arguments={"x-queue-type": "stream"})
     for queue in ("log", "q"):
         channel.bind_queue(queue, "amq.fanout", "")
     channel.publish("amq.fanout", "", b"x")
     settle(channel, "q", "ack")
-    assert outcome(ask) == ("acked", ["acked"])
+    assert outcome(api) == ("acked", ["acked"])
 
 
-def test_a_stream_message_stays_acked_when_it_is_read_again(ask, channel):
+def test_a_stream_message_stays_acked_when_it_is_read_again(api, channel):
     channel.declare_queue("log", durable=True, arguments={"x-queue-type": "stream"})
     channel.publish("", "log", b"x")
-    assert outcome(ask) == ("ready", ["ready"])
+    assert outcome(api) == ("ready", ["ready"])
     channel.qos(10)
     channel.consume("log", arguments={"x-stream-offset": "first"})
     channel.ack(channel.connection.drain(0).tag)
     channel.consume("log", arguments={"x-stream-offset": "first"})
-    assert outcome(ask) == ("acked", ["acked"])
+    assert outcome(api) == ("acked", ["acked"])
 
 
-def test_a_retry_loop_is_one_message_that_ends_as_acked(ask, channel, clock):
+def test_a_retry_loop_is_one_message_that_ends_as_acked(api, channel, clock):
     channel.declare_queue("work", arguments=dead_letters_to("retry"))
     channel.declare_queue("retry", arguments=dead_letters_to("work", message_ttl=500))
     channel.publish("", "work", b"x")
     for _ in range(2):
         settle(channel, "work", "reject", requeue=False)
-        assert only(ask)["outcome"] == "dead-lettered"
+        assert only(api)["outcome"] == "dead-lettered"
         clock.advance(1)
     settle(channel, "work", "ack")
-    assert outcome(ask) == ("acked", ["rejected", "dead-lettered", "expired", "acked"])
-    found = details(ask)
+    assert outcome(api) == ("acked", ["rejected", "dead-lettered", "expired", "acked"])
+    found = details(api)
     assert found["queues"] == ["work", "retry"]
     assert [(step["what"], step["queue"], step["depth"]) for step in found["steps"][:7]] == [
         ("published", "", 0), ("entered", "work", 0), ("delivered", "work", 0),
@@ -165,54 +165,54 @@ def test_a_retry_loop_is_one_message_that_ends_as_acked(ask, channel, clock):
     ]  # fmt: skip
 
 
-def test_an_ack_in_a_dead_letter_queue_does_not_hide_the_failure(ask, channel):
+def test_an_ack_in_a_dead_letter_queue_does_not_hide_the_failure(api, channel):
     channel.declare_queue("work", arguments=dead_letters_to("q"))
     channel.publish("", "work", b"x")
     settle(channel, "work", "reject", requeue=False)
     settle(channel, "q", "ack")
-    assert outcome(ask) == ("dead-lettered", ["rejected", "dead-lettered", "acked"])
+    assert outcome(api) == ("dead-lettered", ["rejected", "dead-lettered", "acked"])
 
 
-def test_a_dead_letter_that_is_returned_to_its_queue_is_ready(ask, channel, broker):
+def test_a_dead_letter_that_is_returned_to_its_queue_is_ready(api, channel, broker):
     channel.declare_queue("work", arguments=dead_letters_to("q"))
     channel.publish("", "work", b"x")
     settle(channel, "work", "reject", requeue=False)
     broker.contents.requeue("q")
-    assert outcome(ask) == ("ready", ["rejected", "dead-lettered", "ready"])
+    assert outcome(api) == ("ready", ["rejected", "dead-lettered", "ready"])
 
 
-def test_a_delayed_message_is_delayed_until_it_is_routed(ask, channel, clock):
+def test_a_delayed_message_is_delayed_until_it_is_routed(api, channel, clock):
     channel.declare_exchange("later", "x-delayed-message", arguments=DELAYED)
     channel.bind_queue("q", "later", "k")
     for key in ("k", "kk"):
         channel.publish("later", key, key.encode(), Properties(headers={"x-delay": 500}))
-    assert bodies(ask, "outcome=delayed") == ["kk", "k"]
+    assert bodies(api, "outcome=delayed") == ["kk", "k"]
     clock.advance(1)
-    assert bodies(ask, "outcome=ready") == ["k"]
-    assert bodies(ask, "outcome=unroutable") == ["kk"]
-    assert ask.get("/history/%2F/2")["unroutable"]["nearest"]["destination"] == "q"
+    assert bodies(api, "outcome=ready") == ["k"]
+    assert bodies(api, "outcome=unroutable") == ["kk"]
+    assert api.get("/history/%2F/2")["unroutable"]["nearest"]["destination"] == "q"
 
 
-def test_a_delayed_message_is_removed_with_its_exchange(ask, channel):
+def test_a_delayed_message_is_removed_with_its_exchange(api, channel):
     channel.declare_exchange("later", "x-delayed-message", arguments=DELAYED)
     channel.publish("later", "k", b"x", Properties(headers={"x-delay": 500}))
     channel.delete_exchange("later")
-    assert outcome(ask) == ("removed", ["removed"])
-    assert details(ask)["unroutable"] is None
+    assert outcome(api) == ("removed", ["removed"])
+    assert details(api)["unroutable"] is None
 
 
-def test_a_dead_letter_whose_original_was_evicted_is_listed_on_its_own(ask, channel):
+def test_a_dead_letter_whose_original_was_evicted_is_listed_on_its_own(api, channel):
     channel.declare_queue("work", arguments=dead_letters_to("q"))
     channel.publish("", "work", b"old")
     for _ in range(300):
         channel.publish("", "nowhere", b"x")
     settle(channel, "work", "reject", requeue=False)
-    [row] = ask.get("/history?queue=q")["messages"]
+    [row] = api.get("/history?queue=q")["messages"]
     assert (row["preview"], row["outcome"]) == ("old", "dead-lettered")
-    assert ask.get(f"/history/%2F/{row['id']}")["publisher"] is None
+    assert api.get(f"/history/%2F/{row['id']}")["publisher"] is None
 
 
-def test_a_wide_fanout_is_acked_although_some_of_its_steps_are_omitted(ask, channel):
+def test_a_wide_fanout_is_acked_although_some_of_its_steps_are_omitted(api, channel):
     queues = [f"q{number}" for number in range(150)]
     for queue in queues:
         channel.declare_queue(queue)
@@ -220,8 +220,8 @@ def test_a_wide_fanout_is_acked_although_some_of_its_steps_are_omitted(ask, chan
     channel.publish("amq.fanout", "", b"x")
     for queue in queues:
         settle(channel, queue, "ack")
-    assert outcome(ask) == ("acked", ["acked"])
-    assert details(ask)["steps"][100]["text"] == "200 steps omitted"
+    assert outcome(api) == ("acked", ["acked"])
+    assert details(api)["steps"][100]["text"] == "200 steps omitted"
 
 
 def test_the_command_line_offers_every_outcome():
@@ -245,70 +245,70 @@ def test_the_command_line_offers_every_outcome():
         ("search=&queue=&outcome=&count=", ["lost", "hay", "a needle"]),
     ],
 )
-def test_filters(ask, channel, query, found):
+def test_filters(api, channel, query, found):
     channel.bind_queue("q", "amq.topic", "order.new")
     channel.publish("amq.topic", "order.new", b"a needle", Properties(headers={"tenant": "acme"}))
     channel.publish("", "q", b"hay", Properties(correlation_id="c1"))
     channel.publish("amq.topic", "order.old", b"lost")
-    assert bodies(ask, query) == found
+    assert bodies(api, query) == found
 
 
-def test_a_filter_also_matches_dead_letters(ask, channel):
+def test_a_filter_also_matches_dead_letters(api, channel):
     channel.declare_queue("work", arguments=dead_letters_to("q", max_length=1))
     for body in (b"1", b"2"):
         channel.publish("", "work", body)
-    assert bodies(ask, "header=x-death") == bodies(ask, "queue=q") == ["1"]
+    assert bodies(api, "header=x-death") == bodies(api, "queue=q") == ["1"]
 
 
-def test_pages_go_back_in_time(ask, channel):
+def test_pages_go_back_in_time(api, channel):
     for number in range(5):
         channel.publish("", "q", b"%d" % number)
-    page = ask.get("/history?count=3&after=1")
+    page = api.get("/history?count=3&after=1")
     assert [row["preview"] for row in page["messages"]] == ["4", "3", "2"]
     assert (page["matched"], page["newer"], page["last_id"]) == (5, 4, 5)
-    page = ask.get(f"/history?count=2&before={page['next']}")
+    page = api.get(f"/history?count=2&before={page['next']}")
     assert ([row["preview"] for row in page["messages"]], page["next"]) == (["1", "0"], None)
 
 
-def test_since_returns_changed_messages_in_the_order_of_their_changes(ask, channel):
+def test_since_returns_changed_messages_in_the_order_of_their_changes(api, channel):
     for body in (b"acked", b"unchanged"):
         channel.publish("", "q", body)
-    revision = ask.get("/history?count=0")["revision"]
+    revision = api.get("/history?count=0")["revision"]
     channel.publish("", "q", b"new")
     settle(channel, "q", "ack")
-    assert bodies(ask, f"since={revision}") == ["new", "acked"]
-    first = ask.get(f"/history?since={revision}&count=1")
-    assert bodies(ask, f"since={first['next']}") == ["acked"]
-    assert bodies(ask, f"since={first['revision']}") == []
+    assert bodies(api, f"since={revision}") == ["new", "acked"]
+    first = api.get(f"/history?since={revision}&count=1")
+    assert bodies(api, f"since={first['next']}") == ["acked"]
+    assert bodies(api, f"since={first['revision']}") == []
 
 
-def test_since_reports_evicted_changes_only_if_the_caller_missed_them(ask, channel):
+def test_since_reports_evicted_changes_only_if_the_caller_missed_them(api, channel):
     channel.publish("", "q", b"x")
-    revision = ask.get("/history")["revision"]
+    revision = api.get("/history")["revision"]
     for _ in range(300):
         channel.publish("", "q", b"x")
-    page = ask.get(f"/history?since={revision}")
+    page = api.get(f"/history?since={revision}")
     assert (page["evicted"], page["skipped"]) == (1, False)
     channel.publish("", "q", b"x")
-    assert ask.get(f"/history?since={revision}")["skipped"]
-    assert ask("GET", "/history/%2F/1").status == 404
+    assert api.get(f"/history?since={revision}")["skipped"]
+    assert api("GET", "/history/%2F/1").status == 404
 
 
-def test_since_reports_a_burst_that_was_never_turned_into_trails(ask, channel):
-    revision = ask.get("/history")["revision"]
+def test_since_reports_a_burst_that_was_never_turned_into_trails(api, channel):
+    revision = api.get("/history")["revision"]
     for _ in range(2000):
         channel.publish("", "q", b"x")
-    assert ask.get(f"/history?since={revision}")["skipped"]
+    assert api.get(f"/history?since={revision}")["skipped"]
 
 
 @pytest.mark.parametrize(("start", "cursor"), [("", "before"), ("&since=0", "since")])
-def test_a_search_that_runs_out_of_time_can_be_continued(ask, channel, monkeypatch, start, cursor):
+def test_a_search_that_runs_out_of_time_can_be_continued(api, channel, monkeypatch, start, cursor):
     monkeypatch.setattr(search, "MAX_SECONDS", 0)
     for body in (b"hay", b"needle", b"hay"):
         channel.publish("", "q", body)
-    pages = [ask.get(f"/history?search=needle{start}")]
+    pages = [api.get(f"/history?search=needle{start}")]
     while pages[-1]["next"] is not None:
-        pages.append(ask.get(f"/history?search=needle&{cursor}={pages[-1]['next']}"))
+        pages.append(api.get(f"/history?search=needle&{cursor}={pages[-1]['next']}"))
     assert [(page["matched"], page["partial"]) for page in pages] == [
         (0, True), (1, True), (0, False)
     ]  # fmt: skip
@@ -324,28 +324,28 @@ def test_a_search_that_runs_out_of_time_can_be_continued(ask, channel, monkeypat
         ("outcome=akced", "did you mean 'acked'"),
     ],
 )
-def test_an_invalid_query_is_rejected(ask, query, reason):
-    answer = ask("GET", f"/history?{query}")
+def test_an_invalid_query_is_rejected(api, query, reason):
+    answer = api("GET", f"/history?{query}")
     assert answer.status == 400
     assert reason in answer.reason
 
 
 def test_a_broker_without_a_history_says_so():
     with Broker() as broker:
-        ask = ApiClient(serve(broker, "127.0.0.1", 0).url)
-        page = ask.get("/history")
+        api = ApiClient(serve(broker, "127.0.0.1", 0).url)
+        page = api.get("/history")
         assert (page["enabled"], page["messages"]) == (False, [])
-        assert ask("GET", "/history/%2F/1").reason == "the message history is off"
+        assert api("GET", "/history/%2F/1").reason == "the message history is off"
 
 
 # -- One message
 
 
-def test_details_include_the_content_and_the_publisher(ask, channel):
+def test_details_include_the_content_and_the_publisher(api, channel):
     text = '{"id": 1541815603606036481}'
     properties = Properties(content_type="application/json", headers={"none": None})
     channel.publish("", "q", text.encode(), properties)
-    found = details(ask)
+    found = details(api)
     assert found["content"]["text"] == text
     assert found["properties"] == {"content_type": "application/json", "headers": {"none": None}}
     assert found["typed_headers"] == {"none": None}
@@ -353,62 +353,62 @@ def test_details_include_the_content_and_the_publisher(ask, channel):
     assert (found["resendable"], found["unroutable"]) == (True, None)
 
 
-def test_the_middle_of_a_long_journey_is_left_out(ask, channel):
+def test_the_middle_of_a_long_journey_is_left_out(api, channel):
     channel.declare_queue("loop", arguments=dead_letters_to("loop"))
     channel.publish("", "loop", b"x")
     for _ in range(150):
         settle(channel, "loop", "reject", requeue=False)
-    steps = details(ask)["steps"]
+    steps = details(api)["steps"]
     assert (len(steps), steps[250]["text"]) == (501, "102 steps omitted")
     assert steps[-1]["depth"] == 150
 
 
-def test_the_body_is_a_download_whatever_its_content_type(ask, channel):
+def test_the_body_is_a_download_whatever_its_content_type(api, channel):
     channel.publish("", "q", b"<script>\xff", Properties(content_type="text/html"))
-    answer = ask("GET", "/history/%2F/1/body")
+    answer = api("GET", "/history/%2F/1/body")
     assert answer.content == b"<script>\xff"
     assert answer.headers["content-type"] == "application/octet-stream"
     assert answer.headers["content-disposition"].startswith("attachment")
 
 
-def test_the_event_stream_carries_the_history_and_survives_a_binary_body(ask, channel):
+def test_the_event_stream_carries_the_history_and_survives_a_binary_body(api, channel):
     channel.publish("", "q", b"\xff")
     paths = "path=history/%252F/1/body&path=history%3Fqueue%3Dq"
-    with urlopen(Request(f"{ask.url}/api/live?{paths}", headers=ask.headers), timeout=60) as stream:
+    with urlopen(Request(f"{api.url}/api/live?{paths}", headers=api.headers), timeout=60) as stream:
         lines = [stream.readline() for _ in range(3)]
     assert json.loads(lines[2].removeprefix(b"data: "))["body"]["matched"] == 1
 
 
-def test_a_partly_stored_body_cannot_be_downloaded_or_resent(ask, channel, broker):
+def test_a_partly_stored_body_cannot_be_downloaded_or_resent(api, channel, broker):
     size = broker.message_history.max_bytes // 4 + 1
     channel.publish("", "q", b"x" * size)
-    found = details(ask)
+    found = details(api)
     assert (found["payload_bytes"], found["resendable"]) == (size, False)
     assert found["content"]["truncated"]
-    for answer in (ask("GET", "/history/%2F/1/body"), ask("POST", "/history/%2F/1/resend")):
+    for answer in (api("GET", "/history/%2F/1/body"), api("POST", "/history/%2F/1/resend")):
         assert answer.status == 400
         assert f"of this message's {size} bytes" in answer.reason
 
 
-def test_an_acked_message_can_be_edited_and_resent(ask, channel):
+def test_an_acked_message_can_be_edited_and_resent(api, channel):
     properties = Properties(content_type="application/json", headers={"none": None})
     channel.publish("", "q", b'{"n": 1}', properties)
     settle(channel, "q", "ack")
-    assert ask("POST", "/history/%2F/1/resend", {"text": '{"n": 2}'}).json["routed"]
+    assert api("POST", "/history/%2F/1/resend", {"text": '{"n": 2}'}).json["routed"]
     message = channel.get("q").entry.message
     assert (json.loads(message.body), message.headers) == ({"n": 2}, {"none": None})
 
 
-def test_a_dead_lettered_message_is_resent_only_to_the_queue_where_it_died(ask, channel):
+def test_a_dead_lettered_message_is_resent_only_to_the_queue_where_it_died(api, channel):
     channel.declare_queue("dead")
     channel.declare_queue("work", arguments=dead_letters_to("dead"))
     for queue in ("work", "q"):
         channel.bind_queue(queue, "amq.fanout", "")
     channel.publish("amq.fanout", "", b"x")
     settle(channel, "work", "reject", requeue=False)
-    assert details(ask)["resend_target"] == {"exchange": "", "routing_key": "work", "queue": "work"}
-    assert ask("POST", "/history/%2F/1/resend").json["routed"]
-    assert ask.get("/history")["messages"][0]["queues"] == ["work"]
+    assert details(api)["resend_target"] == {"exchange": "", "routing_key": "work", "queue": "work"}
+    assert api("POST", "/history/%2F/1/resend").json["routed"]
+    assert api.get("/history")["messages"][0]["queues"] == ["work"]
 
 
 # -- Unroutable messages
@@ -424,56 +424,56 @@ def test_a_dead_lettered_message_is_resent_only_to_the_queue_where_it_died(ask, 
         ("Order.Shipped.eu", "order.shipped.*"),
     ],
 )
-def test_an_unroutable_message_has_the_nearest_binding(ask, channel, key, nearest):
+def test_an_unroutable_message_has_the_nearest_binding(api, channel, key, nearest):
     for pattern in ("*.*.*.*", "order.shipped.*", "order.created.*", "invoice.#", "#.error"):
         channel.bind_queue("q", "amq.topic", pattern)
     channel.publish("amq.topic", key, b"x")
-    found = details(ask)["unroutable"]
+    found = details(api)["unroutable"]
     assert found["reason"] == f"No binding of exchange 'amq.topic' matches routing key {key!r}."
     assert found["nearest"]["routing_key"] == nearest
     assert "does not match" in found["nearest"]["because"]
 
 
-def test_the_nearest_headers_binding_has_the_most_matching_headers(ask, channel):
+def test_the_nearest_headers_binding_has_the_most_matching_headers(api, channel):
     channel.declare_queue("pdf")
     channel.bind_queue("q", "amq.headers", "", {"kind": "log"})
     channel.bind_queue("pdf", "amq.headers", "", {"kind": "report", "format": "pdf"})
     channel.publish(
         "amq.headers", "", b"x", Properties(headers={"kind": "report", "format": "PDF"})
     )
-    nearest = details(ask)["unroutable"]["nearest"]
+    nearest = details(api)["unroutable"]["nearest"]
     assert nearest["destination"] == "pdf"
     assert "differ only in case" in nearest["because"]
 
 
-def test_a_misspelled_queue_name_is_recognized(ask, channel):
+def test_a_misspelled_queue_name_is_recognized(api, channel):
     channel.declare_queue("invoices")
     channel.publish("", "invoice", b"x")
-    assert details(ask)["unroutable"]["nearest"]["destination"] == "invoices"
+    assert details(api)["unroutable"]["nearest"]["destination"] == "invoices"
     channel.declare_queue("invoice")
-    assert "would now be routed" in details(ask)["unroutable"]["reason"]
+    assert "would now be routed" in details(api)["unroutable"]["reason"]
 
 
-def test_the_reason_says_if_the_topology_has_changed(ask, channel):
+def test_the_reason_says_if_the_topology_has_changed(api, channel):
     channel.declare_exchange("e", arguments={"alternate-exchange": "ae"})
     channel.publish("e", "k", b"x", Properties(headers={"BCC": ["hidden"]}))
-    assert details(ask)["unroutable"] == {
+    assert details(api)["unroutable"] == {
         "reason": "Exchange 'e' has no bindings, and its alternate exchange 'ae' does not exist.",
         "nearest": None,
     }
     channel.bind_queue("q", "e", "hidden")
-    assert "changed since: it would now reach queue 'q'" in details(ask)["unroutable"]["reason"]
+    assert "changed since: it would now reach queue 'q'" in details(api)["unroutable"]["reason"]
     channel.delete_exchange("e")
-    assert "has since been deleted" in details(ask)["unroutable"]["reason"]
+    assert "has since been deleted" in details(api)["unroutable"]["reason"]
 
 
-def test_an_unroutable_dead_letter_is_dropped_and_explained(ask, channel):
+def test_an_unroutable_dead_letter_is_dropped_and_explained(api, channel):
     channel.declare_exchange("dlx", internal=True)
     channel.bind_queue("q", "dlx", "works")
     channel.declare_queue("work", arguments={"x-dead-letter-exchange": "dlx"})
     channel.publish("", "work", b"x")
     settle(channel, "work", "reject", requeue=False)
-    assert outcome(ask) == ("dropped", ["rejected", "dead-lettered", "dropped"])
-    found = details(ask)["unroutable"]
+    assert outcome(api) == ("dropped", ["rejected", "dead-lettered", "dropped"])
+    found = details(api)["unroutable"]
     assert found["reason"].startswith("The dead letter from queue 'work' reached no queue")
     assert found["nearest"]["routing_key"] == "works"

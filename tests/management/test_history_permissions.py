@@ -54,10 +54,10 @@ def test_a_message_in_an_unreadable_queue_is_not_listed_counted_or_returned(ann,
         assert (answer.status, answer.reason) == (404, "no message 2 in the history")
 
 
-def test_evictions_are_counted_only_for_a_user_who_reads_everything(ann, ask, channel):
+def test_evictions_are_counted_only_for_a_user_who_reads_everything(ann, api, channel):
     for _ in range(21):
         channel.publish("", "secret", b"x")
-    assert (ask.get("/history")["evicted"], ann.get("/history")["evicted"]) == (1, 0)
+    assert (api.get("/history")["evicted"], ann.get("/history")["evicted"]) == (1, 0)
 
 
 def test_an_administrator_needs_access_to_the_virtual_host(as_user, channel):
@@ -77,7 +77,7 @@ def test_a_message_is_not_reachable_through_another_virtual_host(broker, as_user
     assert bob("GET", "/history/other/1").status == 404
 
 
-def test_a_new_virtual_host_does_not_inherit_the_history_of_its_name(broker, ask):
+def test_a_new_virtual_host_does_not_inherit_the_history_of_its_name(broker, api):
     broker.add_vhost("other")
     broker.set_permissions("guest", "other")
     with broker.connect("other") as connection:
@@ -85,7 +85,7 @@ def test_a_new_virtual_host_does_not_inherit_the_history_of_its_name(broker, ask
     broker.delete_vhost("other")
     broker.add_vhost("other")
     broker.set_permissions("guest", "other")
-    assert previews(ask) == []
+    assert previews(api) == []
 
 
 def test_the_unreadable_part_of_a_fanout_is_hidden(ann, channel):

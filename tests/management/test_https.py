@@ -14,9 +14,9 @@ from minibroker.server.tls import server_context
 from ..support.installed import require_module
 from .test_connection_limits import (
     CONNECT,
+    HANDSHAKE_TIMEOUT,
     LOGIN,
     SETTINGS,
-    TIMEOUT,
     UPGRADE,
     Port,
     frame,
@@ -95,7 +95,7 @@ def test_close_notify_is_answered(port, connect):
     client = connect(head("GET /api/version"))
     assert status_of(client) == 200
     with client.unwrap():
-        port.wait_until(lambda: not port.connections.all)
+        port.run_until(lambda: not port.connections.all)
 
 
 def test_mqtt_works_over_a_secure_websocket(connect):
@@ -116,8 +116,8 @@ def test_plain_http_is_closed_and_logged(port, caplog):
 @pytest.mark.parametrize("sent", [b"", HALF_A_HELLO])
 def test_an_unfinished_handshake_has_the_timeout(port, sent):
     client = port.connect(sent)
-    port.wait_until(lambda: port.connections.all)
-    port.advance(TIMEOUT)
+    port.run_until(lambda: port.connections.all)
+    port.advance(HANDSHAKE_TIMEOUT)
     assert read_to_end(client) == b""
 
 

@@ -27,30 +27,30 @@ def names(found):
     return [each["name"] for each in found]
 
 
-def test_a_list_is_in_the_order_of_names(ask):
-    assert names(ask.get("/queues")) == ["q1", "q2", "q3", "q4", "q5"]
+def test_a_list_is_in_the_order_of_names(api):
+    assert names(api.get("/queues")) == ["q1", "q2", "q3", "q4", "q5"]
 
 
-def test_a_trailing_slash_is_ignored(ask):
-    assert ask.get("/queues/") == ask.get("/queues")
+def test_a_trailing_slash_is_ignored(api):
+    assert api.get("/queues/") == api.get("/queues")
 
 
-def test_columns_choose_fields_within_fields(ask):
-    found = ask.get("/queues?columns=name,messages_details.rate,nothing")
+def test_columns_choose_fields_within_fields(api):
+    found = api.get("/queues?columns=name,messages_details.rate,nothing")
     assert found[0] == {"name": "q1", "messages_details": {"rate": 0.0}}
 
 
-def test_columns_choose_fields_of_one_object(ask):
-    assert ask.get("/queues/%2F/q1?columns=messages") == {"messages": 1}
+def test_columns_choose_fields_of_one_object(api):
+    assert api.get("/queues/%2F/q1?columns=messages") == {"messages": 1}
 
 
-def test_a_list_is_sorted_by_one_column(ask):
-    assert names(ask.get("/queues?sort=messages")) == ["q3", "q1", "q4", "q2", "q5"]
-    assert names(ask.get("/queues?sort=messages&sort_reverse=true"))[-1] == "q3"
+def test_a_list_is_sorted_by_one_column(api):
+    assert names(api.get("/queues?sort=messages")) == ["q3", "q1", "q4", "q2", "q5"]
+    assert names(api.get("/queues?sort=messages&sort_reverse=true"))[-1] == "q3"
 
 
-def test_a_page_reports_the_counts(ask):
-    page = ask.get("/queues?page=2&page_size=2&name=Q")
+def test_a_page_reports_the_counts(api):
+    page = api.get("/queues?page=2&page_size=2&name=Q")
     assert names(page.pop("items")) == ["q3", "q4"]
     assert page == {
         "filtered_count": 5,
@@ -62,10 +62,10 @@ def test_a_page_reports_the_counts(ask):
     }
 
 
-def test_the_name_filter_applies_only_with_pagination(ask):
-    assert names(ask.get("/queues?name=q1")) == ["q1", "q2", "q3", "q4", "q5"]
-    assert names(ask.get("/queues?page=1&name=q1")["items"]) == ["q1"]
-    assert names(ask.get("/queues?page=1&name=[12]$&use_regex=true")["items"]) == ["q1", "q2"]
+def test_the_name_filter_applies_only_with_pagination(api):
+    assert names(api.get("/queues?name=q1")) == ["q1", "q2", "q3", "q4", "q5"]
+    assert names(api.get("/queues?page=1&name=q1")["items"]) == ["q1"]
+    assert names(api.get("/queues?page=1&name=[12]$&use_regex=true")["items"]) == ["q1", "q2"]
 
 
 @pytest.mark.parametrize(
@@ -79,39 +79,39 @@ def test_the_name_filter_applies_only_with_pagination(ask):
         ("page=1&name=(&use_regex=true", "bad_request"),
     ],
 )
-def test_invalid_pagination_is_rejected(ask, query, error):
-    answer = ask("GET", f"/queues?{query}")
+def test_invalid_pagination_is_rejected(api, query, error):
+    answer = api("GET", f"/queues?{query}")
     assert (answer.status, answer.json["error"]) == (400, error)
 
 
-def test_sort_reverse_reverses_the_entire_list(ask):
+def test_sort_reverse_reverses_the_entire_list(api):
     for order in ("", "sort=messages&"):
-        backwards = names(ask.get(f"/queues?{order}sort_reverse=true"))
-        assert backwards[::-1] == names(ask.get(f"/queues?{order}"))
+        backwards = names(api.get(f"/queues?{order}sort_reverse=true"))
+        assert backwards[::-1] == names(api.get(f"/queues?{order}"))
 
 
-def test_an_empty_list_has_no_pages(ask):
-    page = ask.get("/queues?page=1&name=none")
+def test_an_empty_list_has_no_pages(api):
+    page = api.get("/queues?page=1&name=none")
     assert (page["items"], page["page_count"]) == ([], 0)
 
 
-def test_a_name_that_takes_too_long_to_match_is_left_out(ask):
-    ask("PUT", f"/queues/%2F/{'a' * 200}b1", {})
+def test_a_name_that_takes_too_long_to_match_is_left_out(api):
+    api("PUT", f"/queues/%2F/{'a' * 200}b1", {})
     pattern = quote(r"^(a|aa)+\1\d$|^Q[[:digit:]](?<![2-5])\z")
-    assert names(ask.get(f"/queues?page=1&use_regex=true&name={pattern}")["items"]) == ["q1"]
+    assert names(api.get(f"/queues?page=1&use_regex=true&name={pattern}")["items"]) == ["q1"]
 
 
-def test_a_filter_that_takes_too_long_in_total_is_rejected(ask, monkeypatch):
+def test_a_filter_that_takes_too_long_in_total_is_rejected(api, monkeypatch):
     monkeypatch.setattr(lists, "thread_time", count(step=0.6).__next__)
     monkeypatch.setattr(lists, "BATCH_SIZE", 2)
-    answer = ask("GET", "/queues?page=1&use_regex=true&name=q%2B")
+    answer = api("GET", "/queues?page=1&use_regex=true&name=q%2B")
     assert answer.status == 400
     assert "takes too long for 5 names" in answer.reason
 
 
 @pytest.mark.parametrize("query", ["page=" + "9" * 5000, "page=1&page_size=" + "9" * 5000], ids=len)
-def test_a_number_with_thousands_of_digits_is_rejected(ask, query):
-    assert "must be an integer" in ask("GET", f"/queues?{query}").reason
+def test_a_number_with_thousands_of_digits_is_rejected(api, query):
+    assert "must be an integer" in api("GET", f"/queues?{query}").reason
 
 
 @pytest.mark.parametrize(("name", "separator"), [("columns", ","), ("sort", ".")])

@@ -32,78 +32,78 @@ def test_a_user_without_a_tag_is_rejected(as_user):
 
 def test_a_manager_sees_the_virtual_hosts_that_it_has_permissions_in(as_user, broker):
     broker.add_vhost("hers")
-    ask = as_user("ann")
+    api = as_user("ann")
     broker.set_permissions("ann", "hers")
-    assert [each["name"] for each in ask.get("/vhosts")] == ["hers"]
-    answer = ask("GET", "/queues/%2F")
+    assert [each["name"] for each in api.get("/vhosts")] == ["hers"]
+    answer = api("GET", "/queues/%2F")
     assert (answer.status, answer.reason) == (401, "User not authorised to access virtual host")
-    assert "node" not in ask.get("/overview")
+    assert "node" not in api.get("/overview")
 
 
 def test_a_monitoring_user_sees_all_clients_but_queues_only_with_permissions(as_user, broker):
     broker.connect().channel().declare_queue(
         "q", durable=True, arguments={"x-queue-type": "quorum"}
     )
-    ask = as_user("eye", "monitoring")
-    assert len(ask.get("/vhosts")) == len(ask.get("/connections")) == len(ask.get("/channels")) == 1
-    assert ask.get("/overview")["object_totals"]["queues"] == 1
-    assert ask.get("/queues") == ask.get("/exchanges") == ask.get("/bindings") == []
-    assert ask("GET", "/queues/%2F/q").status == 401
-    assert ask.get("/queues/quorum/%2F/q/status")
+    api = as_user("eye", "monitoring")
+    assert len(api.get("/vhosts")) == len(api.get("/connections")) == len(api.get("/channels")) == 1
+    assert api.get("/overview")["object_totals"]["queues"] == 1
+    assert api.get("/queues") == api.get("/exchanges") == api.get("/bindings") == []
+    assert api("GET", "/queues/%2F/q").status == 401
+    assert api.get("/queues/quorum/%2F/q/status")
     broker.set_permissions("eye", configure="", write="", read="")
-    assert ask.get("/queues/%2F/q")["name"] == "q"
+    assert api.get("/queues/%2F/q")["name"] == "q"
 
 
 @pytest.mark.parametrize("path", ["/vhosts/%2F", "/policies/%2F/p"])
 def test_a_manager_sees_some_objects_only_in_lists(as_user, broker, path):
-    ask = as_user("ann")
+    api = as_user("ann")
     broker.set_permissions("ann")
     broker.set_policy("p", "", {"max-length": 1})
-    assert ask("GET", path).status == 401
-    assert len(ask.get(path.rpartition("/")[0])) == 1
+    assert api("GET", path).status == 401
+    assert len(api.get(path.rpartition("/")[0])) == 1
 
 
 def test_health_checks_do_not_require_full_configure_permission(as_user, broker):
     assert as_user("root", "administrator")("GET", "/aliveness-test/%2F").status == 401
-    ask = as_user("ann")
-    assert ask("GET", "/aliveness-test/%2F").status == 401
+    api = as_user("ann")
+    assert api("GET", "/aliveness-test/%2F").status == 401
     broker.set_permissions("ann", configure="^aliveness-test$")
-    assert ask.get("/aliveness-test/%2F") == ask.get("/healthchecks/node") == {"status": "ok"}
+    assert api.get("/aliveness-test/%2F") == api.get("/healthchecks/node") == {"status": "ok"}
 
 
 def test_a_monitoring_user_can_declare_only_with_amqp_permissions(as_user, broker):
-    ask = as_user("eye", "monitoring")
-    assert "node" in ask.get("/overview")
-    assert ask("PUT", "/queues/%2F/q", {}).status == 401
+    api = as_user("eye", "monitoring")
+    assert "node" in api.get("/overview")
+    assert api("PUT", "/queues/%2F/q", {}).status == 401
     broker.set_permissions("eye", configure="^mine")
-    assert ask("PUT", "/queues/%2F/mine", {}).status == 201
-    assert ask("PUT", "/queues/%2F/yours", {}).status == 401
+    assert api("PUT", "/queues/%2F/mine", {}).status == 201
+    assert api("PUT", "/queues/%2F/yours", {}).status == 401
 
 
-def test_guest_is_rejected_if_the_host_header_is_not_local(ask):
-    port = ask.url.rpartition(":")[2]
-    answer = ask("GET", "/overview", host=f"example.com:{port}")
+def test_guest_is_rejected_if_the_host_header_is_not_local(api):
+    port = api.url.rpartition(":")[2]
+    answer = api("GET", "/overview", host=f"example.com:{port}")
     assert (answer.status, answer.reason) == (401, "User can only log in via localhost")
     for own in ("localhost", "127.0.0.1", "[::1]", "broker", "mq.default.svc.cluster.local"):
-        assert ask("GET", "/overview", host=f"{own}:{port}").status == 200, own
+        assert api("GET", "/overview", host=f"{own}:{port}").status == 200, own
 
 
 def test_other_users_may_use_any_host_header(as_user):
     assert as_user("ann")("GET", "/overview", host="mq.example.com").status == 200
 
 
-def test_cross_origin_requests_are_rejected(ask):
-    own = ask.url.removeprefix("http://")
-    assert ask("GET", "/overview", origin=f"http://{own}").status == 200
+def test_cross_origin_requests_are_rejected(api):
+    own = api.url.removeprefix("http://")
+    assert api("GET", "/overview", origin=f"http://{own}").status == 200
     for headers in (
         {"origin": "http://example.com"},
         {"origin": "null"},
         {"origin": "http://127.0.0.1:3000"},
         {"sec_fetch_site": "cross-site", "sec_fetch_mode": "no-cors"},
     ):
-        assert ask("GET", "/overview", **headers).status == 403, headers
+        assert api("GET", "/overview", **headers).status == 403, headers
     link = {"sec_fetch_site": "cross-site", "sec_fetch_mode": "navigate"}
-    assert ask("GET", "/overview", **link).status == 200
+    assert api("GET", "/overview", **link).status == 200
 
 
 @pytest.mark.parametrize(
@@ -113,20 +113,20 @@ def test_cross_origin_requests_are_rejected(ask):
 def test_cors_headers_allow_only_the_configured_origins(broker, hosted, origins):
     switch, server = hosted
     switch.now = app(broker, origins=origins)
-    ask, page = ApiClient(server.url), "https://example.com:8080"
-    asked = {"access_control_request_headers": "authorization"}
+    api, page = ApiClient(server.url), "https://example.com:8080"
+    preflight = {"access_control_request_headers": "authorization"}
     for answer in (
-        ask("OPTIONS", "/vhosts/v", origin=page, access_control_request_method="PUT", **asked),
-        ask("PUT", "/vhosts/v", origin=page),
+        api("OPTIONS", "/vhosts/v", origin=page, access_control_request_method="PUT", **preflight),
+        api("PUT", "/vhosts/v", origin=page),
     ):
         assert answer.status < 300
         assert answer.headers["access-control-allow-origin"] == page
-    other = ask("GET", "/overview", origin="https://example.com")
+    other = api("GET", "/overview", origin="https://example.com")
     assert (other.status, other.headers.get("access-control-allow-origin")) == (403, None)
 
 
 def test_the_login_endpoint_checks_a_password(url):
-    ask, right = ApiClient(url, None), "username=guest&password=guest"
-    assert ask("POST", "/login", right).json == "ok"
-    assert ask("POST", "/login", "username=guest&password=wrong").status == 401
-    assert ask("POST", "/login", right, host="mq.example.com").status == 401
+    api, right = ApiClient(url, None), "username=guest&password=guest"
+    assert api("POST", "/login", right).json == "ok"
+    assert api("POST", "/login", "username=guest&password=wrong").status == 401
+    assert api("POST", "/login", right, host="mq.example.com").status == 401

@@ -78,43 +78,43 @@ def channel(broker):
     return channel
 
 
-def test_a_search_that_runs_out_of_time_can_be_continued(ask, channel, monkeypatch):
+def test_a_search_that_runs_out_of_time_can_be_continued(api, channel, monkeypatch):
     monkeypatch.setattr(peek, "SEARCH_SECONDS", -1)
     for body in (b"hay", b"hay needle", b"hay"):
         channel.publish("", "q", body)
-    pages = [ask("POST", PEEK, {"search": "NEEDLE", "truncate": 3}).json]
+    pages = [api("POST", PEEK, {"search": "NEEDLE", "truncate": 3}).json]
     while (after := pages[-1]["next"]) is not None:
-        pages.append(ask("POST", PEEK, {"search": "NEEDLE", "truncate": 3, "after": after}).json)
+        pages.append(api("POST", PEEK, {"search": "NEEDLE", "truncate": 3, "after": after}).json)
     assert [[row["payload"] for row in page["messages"]] for page in pages] == [[], ["hay"], []]
     assert [page["scanned"] for page in pages] == [1, 1, 1]
 
 
-def test_held_messages_can_be_searched(ask, channel):
+def test_held_messages_can_be_searched(api, channel):
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     for key in ("a", "b"):
         channel.publish("later", key, b"", Properties(headers={"x-delay": 1000}))
-    page = ask("POST", "/exchanges/%2F/later/peek", {"routing_key": "b"}).json
+    page = api("POST", "/exchanges/%2F/later/peek", {"routing_key": "b"}).json
     assert [row["routing_key"] for row in page["messages"]] == ["b"]
 
 
-def test_number_selects_one_message_in_any_state(ask, channel):
+def test_number_selects_one_message_in_any_state(api, channel):
     for body in (b"1", b"2", b"3"):
         channel.publish("", "q", body)
     channel.get("q", no_ack=True)
     channel.get("q")
-    pages = [ask("POST", PEEK, {"number": number}).json["messages"] for number in (1, 2, 3, 4)]
+    pages = [api("POST", PEEK, {"number": number}).json["messages"] for number in (1, 2, 3, 4)]
     found = [[(row["payload"], row["state"]) for row in page] for page in pages]
     assert found == [[], [("2", "unacked")], [("3", "ready")], []]
 
 
 @pytest.mark.parametrize("verb", ["peek", "get"])
-def test_decode_uses_the_whole_body_whatever_truncate_is(ask, channel, verb):
+def test_decode_uses_the_whole_body_whatever_truncate_is(api, channel, verb):
     headers = {"task": "t", "id": "1", "n": Long(1), "compression": "application/x-gzip"}
     channel.publish("", "q", zlib.compress(b"[[1], {}]"), Properties(headers=headers))
 
     def row(decode):
         body = {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto", "truncate": 0}
-        found = ask("POST", f"/queues/%2F/q/{verb}", {**body, "decode": decode}).json
+        found = api("POST", f"/queues/%2F/q/{verb}", {**body, "decode": decode}).json
         return (found["messages"] if verb == "peek" else found)[0]
 
     summary, full = row("summary"), row("full")
@@ -125,10 +125,10 @@ def test_decode_uses_the_whole_body_whatever_truncate_is(ask, channel, verb):
     assert full["resend_target"] == {"exchange": "", "routing_key": "q", "queue": None}
 
 
-def test_a_decoded_page_has_a_limited_number_of_messages(ask, channel):
+def test_a_decoded_page_has_a_limited_number_of_messages(api, channel):
     for _ in range(MAX_ROWS["full"] + 1):
         channel.publish("", "q", b"")
-    page = ask("POST", PEEK, {"count": 5000, "decode": "full"}).json
+    page = api("POST", PEEK, {"count": 5000, "decode": "full"}).json
     assert (len(page["messages"]), page["next"] is None) == (MAX_ROWS["full"], False)
 
 
@@ -142,7 +142,7 @@ def test_a_decoded_page_has_a_limited_number_of_messages(ask, channel):
     ],
 )
 @pytest.mark.usefixtures("channel")
-def test_an_invalid_search_is_rejected_with_the_reason(ask, body, reason):
-    answer = ask("POST", PEEK, body)
+def test_an_invalid_search_is_rejected_with_the_reason(api, body, reason):
+    answer = api("POST", PEEK, body)
     assert answer.status == 400
     assert reason in answer.reason

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from minibroker import Broker, ManualClock
 
-OF_RABBITMQ = (Path(__file__).parent / "rabbitmq-4.2-metrics.txt").read_text()
+RABBITMQ_METRICS = (Path(__file__).parent / "rabbitmq-4.2-metrics.txt").read_text()
 """One sample of each metric that RabbitMQ 4.2.5 serves at `/metrics`, except the Erlang metrics."""
 DASHBOARD = """
     queue_messages_ready queue_messages_unacked connections channels queues process_open_fds
@@ -80,12 +80,12 @@ def scrape(broker: Broker) -> Callable[[], Scrape]:
 
 
 def test_all_metrics_of_rabbitmqs_dashboard_exist(scrape: Callable[[], Scrape]) -> None:
-    wanted = {f"rabbitmq_{name}" for name in DASHBOARD.split()}
-    assert wanted <= scrape().labels.keys()
+    expected = {f"rabbitmq_{name}" for name in DASHBOARD.split()}
+    assert expected <= scrape().labels.keys()
 
 
 def test_names_types_and_labels_are_those_of_a_real_rabbitmq(scrape: Callable[[], Scrape]) -> None:
-    real, ours = Scrape(OF_RABBITMQ), scrape()
+    real, ours = Scrape(RABBITMQ_METRICS), scrape()
     assert real.labels.keys() ^ ours.labels.keys() == {
         "rabbitmq_queue_disk_reads_total",
         "rabbitmq_queue_disk_writes_total",
@@ -171,11 +171,11 @@ def test_published_message_sizes_are_a_histogram(
 
 
 def test_attempts_to_log_in_are_counted(
-    broker: Broker, url: str, ask: ApiClient, scrape: Callable[[], Scrape]
+    broker: Broker, url: str, api: ApiClient, scrape: Callable[[], Scrape]
 ) -> None:
     assert ApiClient(url, "guest", "wrong")("GET", "/whoami").status == 401
-    node = ask("GET", "/nodes").json[0]["name"]
-    attempts = ask("GET", f"/auth/attempts/{node}").json
+    node = api("GET", "/nodes").json[0]["name"]
+    attempts = api("GET", f"/auth/attempts/{node}").json
     assert attempts[-1] == {
         "protocol": "http",
         "auth_attempts": 3,
@@ -183,9 +183,9 @@ def test_attempts_to_log_in_are_counted(
         "auth_attempts_succeeded": 2,
     }
     assert scrape()("auth_attempts_failed_total", protocol="http") == 1
-    assert ask("DELETE", f"/auth/attempts/{node}").status == 204
-    assert ask("GET", f"/auth/attempts/{node}").json[-1]["auth_attempts"] == 1
-    assert ask("GET", "/auth/attempts/elsewhere").status == 404
+    assert api("DELETE", f"/auth/attempts/{node}").status == 204
+    assert api("GET", f"/auth/attempts/{node}").json[-1]["auth_attempts"] == 1
+    assert api("GET", "/auth/attempts/elsewhere").status == 404
 
 
 def test_a_counter_never_falls_when_a_queue_is_deleted(
@@ -228,9 +228,9 @@ def test_detailed_metrics_are_filtered_by_family_and_vhost(broker: Broker) -> No
         with broker.connect(vhost) as connection:
             connection.channel().declare_queue("jobs")
             connection.channel().declare_queue("more")
-    asked = "family=queue_coarse_metrics&family=vhost_status&vhost=shop&queue=jobs"
+    query = "family=queue_coarse_metrics&family=vhost_status&vhost=shop&queue=jobs"
     with serve_metrics(broker, "127.0.0.1", 0) as served:
-        with urllib.request.urlopen(f"{served.url}/metrics/detailed?{asked}") as answer:
+        with urllib.request.urlopen(f"{served.url}/metrics/detailed?{query}") as answer:
             assert answer.headers["content-type"] == "text/plain; version=0.0.4; charset=utf-8"
             found = Scrape(answer.read().decode())
         with urllib.request.urlopen(f"{served.url}/metrics") as answer:

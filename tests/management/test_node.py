@@ -9,52 +9,52 @@ from minibroker.cli.rabbitmq_conf import read_configuration
 from .api_client import ApiClient
 
 
-def test_the_version_requires_no_login(url, ask):
+def test_the_version_requires_no_login(url, api):
     assert ApiClient(url, None).get("/version") == "3.10.8"
-    assert ask.get("/overview")["rabbitmq_version"] == "3.10.8"
+    assert api.get("/overview")["rabbitmq_version"] == "3.10.8"
 
 
-def test_the_effective_configuration_is_in_rabbitmq_conf_format(broker, ask, tmp_path):
+def test_the_effective_configuration_is_in_rabbitmq_conf_format(broker, api, tmp_path):
     with broker.listen("127.0.0.1") as server:
         path = tmp_path / "rabbitmq.conf"
-        path.write_bytes(ask("GET", "/config/effective").content)
+        path.write_bytes(api("GET", "/config/effective").content)
         found = read_configuration(str(path), {})
     assert [note for note in found.notes if "--web-mqtt" not in note] == []
     assert server.url.endswith(f":{found.settings['port']}")
     assert found.settings["consumer-timeout"] == str(broker.profile.consumer_timeout)
 
 
-def test_statistics_can_be_reset(ask):
-    ask.get("/overview?lengths_age=60&lengths_incr=5")
-    assert ask("DELETE", "/reset").status == 204
-    assert ask("DELETE", "/reset/elsewhere").status == 404
+def test_statistics_can_be_reset(api):
+    api.get("/overview?lengths_age=60&lengths_incr=5")
+    assert api("DELETE", "/reset").status == 204
+    assert api("DELETE", "/reset/elsewhere").status == 404
 
 
-def test_cluster_and_plugin_endpoints_respond_as_a_single_node(ask):
-    assert ask.get("/shovels") == ask.get("/stream/consumers/%2F") == []
-    assert ask("GET", "/shovels/none").status == 404
+def test_cluster_and_plugin_endpoints_respond_as_a_single_node(api):
+    assert api.get("/shovels") == api.get("/stream/consumers/%2F") == []
+    assert api("GET", "/shovels/none").status == 404
     arguments = {"x-queue-type": "quorum"}
-    ask("PUT", "/queues/%2F/q", {"durable": True, "arguments": arguments})
-    (replica,) = ask.get("/queues/quorum/%2F/q/status")
+    api("PUT", "/queues/%2F/q", {"durable": True, "arguments": arguments})
+    (replica,) = api.get("/queues/quorum/%2F/q/status")
     node = replica["Node Name"]
-    assert ask("POST", f"/queues/quorum/replicas/on/{node}/grow").status == 204
-    assert ask("POST", "/queues/quorum/replicas/on/elsewhere/grow").status == 404
-    assert ask("DELETE", "/queues/quorum/replicas/on/elsewhere/shrink").status == 202
+    assert api("POST", f"/queues/quorum/replicas/on/{node}/grow").status == 204
+    assert api("POST", "/queues/quorum/replicas/on/elsewhere/grow").status == 404
+    assert api("DELETE", "/queues/quorum/replicas/on/elsewhere/shrink").status == 202
     replicas = "/queues/quorum/%2F/q/replicas"
-    assert ask("POST", f"{replicas}/add", {"node": node}).status == 204
-    assert ask("POST", f"{replicas}/add", {"node": "elsewhere"}).reason == "node_not_running"
-    assert ask("DELETE", f"{replicas}/delete", {"node": "elsewhere"}).status == 204
-    assert ask("DELETE", f"{replicas}/delete", {"node": node}).reason == "last_node"
+    assert api("POST", f"{replicas}/add", {"node": node}).status == 204
+    assert api("POST", f"{replicas}/add", {"node": "elsewhere"}).reason == "node_not_running"
+    assert api("DELETE", f"{replicas}/delete", {"node": "elsewhere"}).status == 204
+    assert api("DELETE", f"{replicas}/delete", {"node": node}).reason == "last_node"
     for path in ("ets", "ets/relative", "ets/management", "ets/management/relative"):
-        assert ask.get(f"/nodes/{node}/memory/{path}") == {"ets_tables_memory": "no_tables"}
-    assert ask("POST", "/queues/%2F/q/actions", {"action": "sync"}).status == 204
-    assert ask("POST", "/queues/%2F/q/actions", {"action": "fly"}).status == 400
+        assert api.get(f"/nodes/{node}/memory/{path}") == {"ets_tables_memory": "no_tables"}
+    assert api("POST", "/queues/%2F/q/actions", {"action": "sync"}).status == 204
+    assert api("POST", "/queues/%2F/q/actions", {"action": "fly"}).status == 400
 
 
-def test_a_cluster_always_has_a_generated_id(ask):
-    found = {each["name"]: each["value"] for each in ask.get("/global-parameters")}
+def test_a_cluster_always_has_a_generated_id(api):
+    found = {each["name"]: each["value"] for each in api.get("/global-parameters")}
     assert found["internal_cluster_id"].startswith("rabbitmq-cluster-id-")
-    assert ask.get("/global-parameters/internal_cluster_id")["value"] in found.values()
+    assert api.get("/global-parameters/internal_cluster_id")["value"] in found.values()
 
 
 @pytest.mark.parametrize(
@@ -66,27 +66,27 @@ def test_a_cluster_always_has_a_generated_id(ask):
         "/health/checks/virtual-hosts",
     ],
 )
-def test_a_working_broker_passes_the_health_checks(ask, path):
-    assert ask("GET", path).content == b'{"status":"ok"}'
+def test_a_working_broker_passes_the_health_checks(api, path):
+    assert api("GET", path).content == b'{"status":"ok"}'
 
 
-def test_an_alarm_and_a_missing_listener_are_failures(ask, broker):
+def test_an_alarm_and_a_missing_listener_are_failures(api, broker):
     with broker.model.lock:
         broker.model.flow_control.block("memory", lambda: "full")
-    answer = ask("GET", "/health/checks/alarms")
+    answer = api("GET", "/health/checks/alarms")
     assert (answer.status, answer.json["status"]) == (503, "failed")
     with broker.model.lock:
         broker.model.flow_control.unblock("memory")
-    port = int(ask.url.rpartition(":")[2])
-    assert ask("GET", f"/health/checks/port-listener/{port}").status == 200
-    assert ask("GET", "/health/checks/port-listener/1").json["missing"] == 1
-    assert ask("GET", "/health/checks/protocol-listener/mqtt").status == 503
+    port = int(api.url.rpartition(":")[2])
+    assert api("GET", f"/health/checks/port-listener/{port}").status == 200
+    assert api("GET", "/health/checks/port-listener/1").json["missing"] == 1
+    assert api("GET", "/health/checks/protocol-listener/mqtt").status == 503
 
 
-def test_the_aliveness_test_fails_while_publishers_are_blocked(ask, broker):
+def test_the_aliveness_test_fails_while_publishers_are_blocked(api, broker):
     with broker.model.lock:
         broker.model.flow_control.block("memory", lambda: "full")
-    answer = ask("GET", "/aliveness-test/%2F")
+    answer = api("GET", "/aliveness-test/%2F")
     assert (answer.status, answer.json["status"]) == (503, "failed")
 
 
@@ -103,23 +103,23 @@ def test_the_aliveness_test_fails_while_publishers_are_blocked(ask, broker):
         ("quorum-queues-without-elected-leaders/vhost/%2F/pattern/q", 200),
     ],
 )
-def test_a_listener_check_passes_only_if_all_named_listeners_exist(ask, broker, check, status):
+def test_a_listener_check_passes_only_if_all_named_listeners_exist(api, broker, check, status):
     with broker.listen("127.0.0.1"):
-        assert ask("GET", f"/health/checks/{check}").status == status
+        assert api("GET", f"/health/checks/{check}").status == status
 
 
-def test_the_check_of_the_connection_limit_fails_when_that_is_reached(ask, broker):
+def test_the_check_of_the_connection_limit_fails_when_that_is_reached(api, broker):
     broker.set_limits(None, connections=1)
     path = "/health/checks/below-node-connection-limit"
-    assert ask("GET", path).status == 200
+    assert api("GET", path).status == 200
     with broker.connect():
-        assert ask("GET", path).status == 503
+        assert api("GET", path).status == 503
 
 
-def test_deprecated_features_are_listed_and_their_use_is_detected(ask):
-    states = {each["name"]: each["state"] for each in ask.get("/deprecated-features")}
+def test_deprecated_features_are_listed_and_their_use_is_detected(api):
+    states = {each["name"]: each["state"] for each in api.get("/deprecated-features")}
     assert states["global_qos"] == states["transient_nonexcl_queues"] == "permitted"
-    assert ask.get("/deprecated-features/used") == []
-    ask("PUT", "/queues/%2F/q", {"durable": False})
-    (used,) = ask.get("/deprecated-features/used")
+    assert api.get("/deprecated-features/used") == []
+    api("PUT", "/queues/%2F/q", {"durable": False})
+    (used,) = api.get("/deprecated-features/used")
     assert used["name"] == "transient_nonexcl_queues"

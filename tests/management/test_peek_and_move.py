@@ -27,8 +27,8 @@ def _two_queues(broker: Broker) -> None:
             channel.publish("", "a", body)
 
 
-def test_peek_returns_pages_in_the_format_of_get_and_removes_nothing(ask: ApiClient) -> None:
-    page = ask("POST", f"{Q}/peek", {"count": 1}).json
+def test_peek_returns_pages_in_the_format_of_get_and_removes_nothing(api: ApiClient) -> None:
+    page = api("POST", f"{Q}/peek", {"count": 1}).json
     assert page["messages"] == [
         {
             "number": 1, "state": "ready", "payload_bytes": 1, "redelivered": False,
@@ -36,23 +36,23 @@ def test_peek_returns_pages_in_the_format_of_get_and_removes_nothing(ask: ApiCli
             "payload": "1", "payload_encoding": "string",
         }
     ]  # fmt: skip
-    rest = ask("POST", f"{Q}/peek", {"after": page["next"], "truncate": 1}).json
+    rest = api("POST", f"{Q}/peek", {"after": page["next"], "truncate": 1}).json
     assert [each["payload"] for each in rest["messages"]] == ["/w=="]
     assert rest["next"] is None
     got = {"count": 5, "ackmode": "ack_requeue_false", "encoding": "auto"}
-    assert [each["redelivered"] for each in ask("POST", f"{Q}/get", got).json] == [False, False]
+    assert [each["redelivered"] for each in api("POST", f"{Q}/get", got).json] == [False, False]
 
 
-def test_messages_move_to_a_queue_and_to_an_exchange(ask: ApiClient) -> None:
-    assert ask("POST", f"{Q}/move", {"to": "b", "numbers": [2]}).json == {"count": 1, "left": []}
-    asked = {"exchange": "amq.direct", "routing_key": "k"}
+def test_messages_move_to_a_queue_and_to_an_exchange(api: ApiClient) -> None:
+    assert api("POST", f"{Q}/move", {"to": "b", "numbers": [2]}).json == {"count": 1, "left": []}
+    fields = {"exchange": "amq.direct", "routing_key": "k"}
     reason = "exchange 'amq.direct' has no queue for the routing key 'k'"
     left = [{"reason": reason, "count": 1}]
-    assert ask("POST", f"{Q}/move", asked).json == {"count": 0, "left": left}
+    assert api("POST", f"{Q}/move", fields).json == {"count": 0, "left": left}
     default = {"exchange": "amq.default", "routing_key": "b"}
-    assert ask("POST", f"{Q}/copy", default).json["count"] == 1
-    assert ask("POST", f"{Q}/delete", {"numbers": [1]}).json["count"] == 1
-    assert len(ask("POST", "/queues/%2F/b/peek").json["messages"]) == 2
+    assert api("POST", f"{Q}/copy", default).json["count"] == 1
+    assert api("POST", f"{Q}/delete", {"numbers": [1]}).json["count"] == 1
+    assert len(api("POST", "/queues/%2F/b/peek").json["messages"]) == 2
 
 
 @pytest.mark.parametrize(
@@ -69,17 +69,17 @@ def test_messages_move_to_a_queue_and_to_an_exchange(ask: ApiClient) -> None:
     ],
 )
 def test_an_invalid_request_is_rejected_with_the_reason(
-    ask: ApiClient, verb: str, body: dict[str, Any], reason: str
+    api: ApiClient, verb: str, body: dict[str, Any], reason: str
 ) -> None:
-    answer = ask("POST", f"{Q}/{verb}", body)
+    answer = api("POST", f"{Q}/{verb}", body)
     assert answer.status == 400
     assert reason in answer.reason
 
 
-def test_a_missing_object_is_not_found(ask: ApiClient) -> None:
-    assert ask("POST", "/queues/%2F/nope/peek").status == 404
-    assert ask("POST", f"{Q}/move", {"to": "nope"}).status == 404
-    assert ask("POST", "/exchanges/%2F/nope/peek").status == 404
+def test_a_missing_object_is_not_found(api: ApiClient) -> None:
+    assert api("POST", "/queues/%2F/nope/peek").status == 404
+    assert api("POST", f"{Q}/move", {"to": "nope"}).status == 404
+    assert api("POST", "/exchanges/%2F/nope/peek").status == 404
 
 
 def test_peek_and_move_require_read_permission(

@@ -8,34 +8,34 @@ import pytest
 
 
 @pytest.fixture(autouse=True)
-def _queue(ask):
-    ask("PUT", "/queues/%2F/q", {})
+def _queue(api):
+    api("PUT", "/queues/%2F/q", {})
 
 
-def publish(ask, body="x", key="q", **properties):
-    said = {
+def publish(api, body="x", key="q", **properties):
+    fields = {
         "routing_key": key,
         "payload": body,
         "payload_encoding": "string",
         "properties": properties,
     }
-    return ask("POST", "/exchanges/%2F/amq.default/publish", said)
+    return api("POST", "/exchanges/%2F/amq.default/publish", fields)
 
 
-def get(ask, ackmode="ack_requeue_true", count=10, **more):
-    said = {"count": count, "ackmode": ackmode, "encoding": "auto", **more}
-    return ask("POST", "/queues/%2F/q/get", said)
+def get(api, ackmode="ack_requeue_true", count=10, **more):
+    fields = {"count": count, "ackmode": ackmode, "encoding": "auto", **more}
+    return api("POST", "/queues/%2F/q/get", fields)
 
 
-def test_publish_reports_whether_the_message_was_routed(ask):
-    assert publish(ask).json == {"routed": True}
-    assert publish(ask, key="nowhere").json == {"routed": False}
+def test_publish_reports_whether_the_message_was_routed(api):
+    assert publish(api).json == {"routed": True}
+    assert publish(api, key="nowhere").json == {"routed": False}
 
 
-def test_get_returns_a_published_message_unchanged(ask):
+def test_get_returns_a_published_message_unchanged(api):
     headers = {"s": "é", "n": 1, "f": 1.5, "b": True, "l": [1, "x"], "t": {"a": 1}}
-    publish(ask, "é", message_id="1", priority=3, timestamp=1700000000, headers=headers, other=1)
-    (message,) = get(ask).json
+    publish(api, "é", message_id="1", priority=3, timestamp=1700000000, headers=headers, other=1)
+    (message,) = get(api).json
     assert message["payload"] == "é"
     assert message["payload_bytes"] == 2
     assert message["properties"] == {
@@ -46,9 +46,9 @@ def test_get_returns_a_published_message_unchanged(ask):
     }
 
 
-def test_a_binary_body_is_returned_as_base64(ask, broker):
+def test_a_binary_body_is_returned_as_base64(api, broker):
     broker.connect().channel().publish("", "q", b"\xff\x00\x01")
-    (message,) = get(ask, truncate=2).json
+    (message,) = get(api, truncate=2).json
     assert message["payload_encoding"] == "base64"
     assert base64.b64decode(message["payload"]) == b"\xff\x00"
     assert message["properties"] == []
@@ -63,37 +63,37 @@ def test_a_binary_body_is_returned_as_base64(ask, broker):
         ("reject_requeue_false", ["2"]),
     ],
 )
-def test_the_ackmode_determines_how_a_message_is_settled(ask, ackmode, left):
-    publish(ask, "1")
-    publish(ask, "2")
-    assert [each["payload"] for each in get(ask, ackmode, 1).json] == ["1"]
-    assert [each["payload"] for each in get(ask).json] == left
+def test_the_ackmode_determines_how_a_message_is_settled(api, ackmode, left):
+    publish(api, "1")
+    publish(api, "2")
+    assert [each["payload"] for each in get(api, ackmode, 1).json] == ["1"]
+    assert [each["payload"] for each in get(api).json] == left
 
 
-def test_a_full_queue_rejects_a_publish(ask):
+def test_a_full_queue_rejects_a_publish(api):
     limits = {"x-max-length": 0, "x-overflow": "reject-publish"}
-    ask("PUT", "/queues/%2F/full", {"arguments": limits})
-    assert "full" in publish(ask, key="full").reason
+    api("PUT", "/queues/%2F/full", {"arguments": limits})
+    assert "full" in publish(api, key="full").reason
 
 
 @pytest.mark.parametrize(
     "wrong",
     [{"priority": "high"}, {"headers": {"x": None}}, {"timestamp": 10**30}, {"message_id": 1}],
 )
-def test_an_invalid_property_is_reported(ask, wrong):
-    answer = publish(ask, **wrong)
+def test_an_invalid_property_is_reported(api, wrong):
+    answer = publish(api, **wrong)
     assert answer.status == 400
     assert next(iter(wrong)) in answer.reason
 
 
-def test_missing_keys_are_named_together(ask):
-    answer = ask("POST", "/exchanges/%2F/amq.default/publish", {"payload": "x", "properties": {}})
+def test_missing_keys_are_named_together(api):
+    answer = api("POST", "/exchanges/%2F/amq.default/publish", {"payload": "x", "properties": {}})
     assert answer.reason == "[{key_missing,routing_key},{key_missing,payload_encoding}]"
 
 
-def test_a_forbidden_publish_is_a_400_rather_than_a_401(ask):
-    ask("PUT", "/exchanges/%2F/inner", {"internal": True})
-    said = {"routing_key": "", "payload": "", "payload_encoding": "string", "properties": {}}
-    answer = ask("POST", "/exchanges/%2F/inner/publish", said)
+def test_a_forbidden_publish_is_a_400_rather_than_a_401(api):
+    api("PUT", "/exchanges/%2F/inner", {"internal": True})
+    fields = {"routing_key": "", "payload": "", "payload_encoding": "string", "properties": {}}
+    answer = api("POST", "/exchanges/%2F/inner/publish", fields)
     assert answer.status == 400
     assert answer.reason.startswith("403 ACCESS_REFUSED - cannot publish to internal exchange")

@@ -54,8 +54,8 @@ def channel(broker):
 
 
 @pytest.fixture
-def resend(ask):
-    return lambda queue="q", **edits: ask(
+def resend(api):
+    return lambda queue="q", **edits: api(
         "POST", f"/queues/%2F/{queue}/resend", {"number": 1, **edits}
     )
 
@@ -89,9 +89,9 @@ def test_the_body_and_every_property_keep_their_bytes(copy_of):
     assert encode_properties(copy.properties) == encode_properties(EVERYTHING)
 
 
-def test_headers_keep_their_types_when_the_decoded_ones_are_sent_back(ask, broker, channel, resend):
+def test_headers_keep_their_types_when_the_decoded_ones_are_sent_back(api, broker, channel, resend):
     channel.publish("", "q", b"", EVERYTHING)
-    (row,) = ask("POST", "/queues/%2F/q/peek", {"decode": "full"}).json["messages"]
+    (row,) = api("POST", "/queues/%2F/q/peek", {"decode": "full"}).json["messages"]
     resend(headers=row["typed_headers"])
     copy = broker.contents.peek("q").messages[1]
     assert encode_properties(copy.properties) == encode_properties(EVERYTHING)
@@ -225,19 +225,19 @@ def test_bcc_applies_again_only_on_the_original_route(broker, channel, resend):
 
 def test_resend_requires_read_and_write_permission(broker, channel, as_user):
     channel.publish("", "q", b"")
-    ask = as_user("ann")
+    api = as_user("ann")
     for read_pattern, write, status in (("^$", ".*", 401), ("q", "^$", 401), ("q", "default", 200)):
         broker.set_permissions("ann", read=read_pattern, write=write)
-        assert ask("POST", "/queues/%2F/q/resend", {"number": 1}).status == status
+        assert api("POST", "/queues/%2F/q/resend", {"number": 1}).status == status
     assert depths(broker)["q"] == 2
 
 
 def test_resend_checks_topic_permissions(broker, channel, as_user):
     channel.publish("", "q", b"")
-    ask = as_user("ann")
+    api = as_user("ann")
     broker.set_permissions("ann")
     broker.set_topic_permissions("ann", "/", "amq.topic", write="^mine$", read=".*")
-    answer = ask("POST", "/queues/%2F/q/resend", {"number": 1, "exchange": "amq.topic"})
+    answer = api("POST", "/queues/%2F/q/resend", {"number": 1, "exchange": "amq.topic"})
     assert "ACCESS_REFUSED" in answer.reason
 
 

@@ -24,11 +24,11 @@ from .api_client import ApiClient
 def test_a_server_can_also_serve_the_api():
     with Broker() as broker:
         with broker.listen("127.0.0.1", management=0) as server:
-            ask = ApiClient(server.management_url)
-            protocols = {each["protocol"] for each in ask.get("/overview")["listeners"]}
+            api = ApiClient(server.management_url)
+            protocols = {each["protocol"] for each in api.get("/overview")["listeners"]}
             assert protocols == {"amqp", "http"}
         with pytest.raises(ConnectionError):
-            ask("GET", "/overview")
+            api("GET", "/overview")
 
 
 def test_a_server_without_the_api_has_no_management_url():
@@ -46,28 +46,28 @@ def test_a_body_does_not_wait_for_the_tcp_ack_of_its_head(monkeypatch):
         client.request("GET", "/api/overview")
         client.getresponse().read()
         [served] = api._server.server_state.connections
-        made = served.transport.get_extra_info("socket")
-        assert made.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+        sock = served.transport.get_extra_info("socket")
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 def test_clients_that_connect_during_shutdown_are_closed_too():
     with Broker() as broker, ExitStack() as clients:
         api = serve(broker, "127.0.0.1", 0)
         urlopen(api.url).close()
-        server, came = api._server, []
+        server, late_clients = api._server, []
         shutdown = server.shutdown
 
         async def at_the_last_moment(sockets):
             for _ in range(4):  # leaves each connection at a different stage of being accepted
                 address = sockets[0].getsockname()
-                came.append(clients.enter_context(socket.create_connection(address, 20)))
+                late_clients.append(clients.enter_context(socket.create_connection(address, 20)))
                 await asyncio.sleep(0)
             await shutdown(sockets)
 
         server.shutdown = at_the_last_moment
         api.close()
-        assert len(came) == 4
-        for client in came:
+        assert len(late_clients) == 4
+        for client in late_clients:
             with suppress(ConnectionResetError):
                 assert client.recv(1) == b""
 
@@ -98,10 +98,10 @@ def test_an_unused_api_closes_immediately():
 def test_the_api_closes_after_a_test_has_frozen_the_time(monkeypatch):
     with Broker() as broker, ThreadPoolExecutor(1) as another:
         api = serve(broker, "127.0.0.1", 0)
-        ask = ApiClient(api.url)
-        ask.get("/overview")
+        client = ApiClient(api.url)
+        client.get("/overview")
         monkeypatch.setattr(time, "monotonic", lambda: 1e9)  # as freezegun does
-        ask.get("/overview")
+        client.get("/overview")
         monkeypatch.undo()
         another.submit(api.close).result(timeout=100)
 
@@ -109,9 +109,9 @@ def test_the_api_closes_after_a_test_has_frozen_the_time(monkeypatch):
 def test_it_can_be_mounted_in_another_application(broker):
     program = Starlette(routes=[Mount("/mq", app(broker))])
     with HostedApp(lambda: program, broker.model.on_error, "127.0.0.1") as hosted:
-        ask = ApiClient(f"{hosted.url}/mq")
-        assert ask("PUT", "/queues/%2F/a%2Fb", {}).status == 201
-        assert ask.get("/queues/%2F/a%2Fb")["name"] == "a/b"
+        api = ApiClient(f"{hosted.url}/mq")
+        assert api("PUT", "/queues/%2F/a%2Fb", {}).status == 201
+        assert api.get("/queues/%2F/a%2Fb")["name"] == "a/b"
 
 
 @pytest.mark.parametrize("prefix", ["/mq/", "mq"])

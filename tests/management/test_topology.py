@@ -9,62 +9,64 @@ import pytest
 from minibroker.common.time_slices import run_in_slices
 
 
-def test_a_virtual_host_gives_its_queues_a_type(ask):
-    said = {"description": "for tests", "tags": "a, b", "default_queue_type": "quorum"}
-    assert ask("PUT", "/vhosts/v", said).status == 201
-    assert ask.get("/vhosts/v")["tags"] == ["a", "b"]
+def test_a_virtual_host_gives_its_queues_a_type(api):
+    fields = {"description": "for tests", "tags": "a, b", "default_queue_type": "quorum"}
+    assert api("PUT", "/vhosts/v", fields).status == 201
+    assert api.get("/vhosts/v")["tags"] == ["a", "b"]
     for name, body in (("lasting", {"durable": True}), ("passing", {})):
-        ask("PUT", f"/queues/v/{name}", body)
-    types = {each["name"]: each["type"] for each in ask.get("/queues/v")}
+        api("PUT", f"/queues/v/{name}", body)
+    types = {each["name"]: each["type"] for each in api.get("/queues/v")}
     assert types == {"lasting": "quorum", "passing": "classic"}
-    assert ask("PUT", "/vhosts/v", {"default_queue_type": "tape"}).status == 400
+    assert api("PUT", "/vhosts/v", {"default_queue_type": "tape"}).status == 400
 
 
-@pytest.mark.parametrize("said", [{"default_queue_type": "tape"}, {"description": 1}, {"tags": 1}])
-def test_a_rejected_virtual_host_is_not_created(ask, broker, said):
-    assert ask("PUT", "/vhosts/v", said).status == 400
+@pytest.mark.parametrize(
+    "fields", [{"default_queue_type": "tape"}, {"description": 1}, {"tags": 1}]
+)
+def test_a_rejected_virtual_host_is_not_created(api, broker, fields):
+    assert api("PUT", "/vhosts/v", fields).status == 400
     assert "v" not in broker.vhosts
 
 
-def test_a_virtual_host_can_be_put_as_get_returned_it(ask):
-    shown = ask.get("/vhosts/%2F")
-    assert ask("PUT", "/vhosts/%2F", shown).status == 204
-    assert ask.get("/vhosts/%2F") == shown
+def test_a_virtual_host_can_be_put_as_get_returned_it(api):
+    shown = api.get("/vhosts/%2F")
+    assert api("PUT", "/vhosts/%2F", shown).status == 204
+    assert api.get("/vhosts/%2F") == shown
 
 
-def test_listing_queues_survives_a_concurrent_vhost_deletion(ask, broker, monkeypatch):
-    ask("PUT", "/vhosts/v", {})
-    ask("PUT", "/queues/v/q", {})
+def test_listing_queues_survives_a_concurrent_vhost_deletion(api, broker, monkeypatch):
+    api("PUT", "/vhosts/v", {})
+    api("PUT", "/queues/v/q", {})
 
     def after_its_end(guard, step):
         broker.delete_vhost("v")
         run_in_slices(guard, step)
 
     monkeypatch.setattr("minibroker.management.lists.run_in_slices", after_its_end)
-    assert ask("GET", "/queues").status == 200
+    assert api("GET", "/queues").status == 200
 
 
-def test_a_new_binding_is_found_at_its_location_header(ask):
-    ask("PUT", "/queues/%2F/a%2Fb", {})
+def test_a_new_binding_is_found_at_its_location_header(api):
+    api("PUT", "/queues/%2F/a%2Fb", {})
     path = "/bindings/%2F/e/amq.headers/q/a%2Fb"
     for body in ({}, {"routing_key": "k ~é"}, {"arguments": {"x-match": "all", "n": 1}}):
-        place = ask("POST", path, body).headers["location"]
-        found = ask.get(f"/bindings/%2F/e/amq.headers/q/{place}")
+        location = api("POST", path, body).headers["location"]
+        found = api.get(f"/bindings/%2F/e/amq.headers/q/{location}")
         assert found["routing_key"] == body.get("routing_key", "")
         assert found["arguments"] == body.get("arguments", {})
-    assert len(ask.get(path)) == 3
-    assert ask("DELETE", f"/bindings/%2F/e/amq.headers/q/{place}").status == 204
-    assert len(ask.get(path)) == 2
+    assert len(api.get(path)) == 3
+    assert api("DELETE", f"/bindings/%2F/e/amq.headers/q/{location}").status == 204
+    assert len(api.get(path)) == 2
 
 
-def test_a_queue_and_an_exchange_of_one_name_have_their_own_bindings(ask):
-    ask("PUT", "/queues/%2F/n", {})
-    ask("PUT", "/exchanges/%2F/n", {"type": "fanout"})
-    ask("POST", "/bindings/%2F/e/amq.direct/q/n", {})
-    ask("POST", "/bindings/%2F/e/amq.topic/e/n", {})
+def test_a_queue_and_an_exchange_of_one_name_have_their_own_bindings(api):
+    api("PUT", "/queues/%2F/n", {})
+    api("PUT", "/exchanges/%2F/n", {"type": "fanout"})
+    api("POST", "/bindings/%2F/e/amq.direct/q/n", {})
+    api("POST", "/bindings/%2F/e/amq.topic/e/n", {})
 
     def sources(path):
-        return [each["source"] for each in ask.get(path)]
+        return [each["source"] for each in api.get(path)]
 
     assert sources("/queues/%2F/n/bindings") == ["", "amq.direct"]
     assert sources("/exchanges/%2F/n/bindings/destination") == ["amq.topic"]
@@ -72,25 +74,25 @@ def test_a_queue_and_an_exchange_of_one_name_have_their_own_bindings(ask):
     assert sources("/bindings/%2F/e/amq.direct/e/n") == sources("/bindings/%2F/e/x/q/n") == []
 
 
-def test_exchanges_are_bound_to_exchanges(ask):
-    ask("PUT", "/exchanges/%2F/e", {"type": "fanout"})
-    assert ask("POST", "/bindings/%2F/e/amq.topic/e/e", {"routing_key": "a.*"}).status == 201
-    (binding,) = ask.get("/exchanges/%2F/e/bindings/destination")
+def test_exchanges_are_bound_to_exchanges(api):
+    api("PUT", "/exchanges/%2F/e", {"type": "fanout"})
+    assert api("POST", "/bindings/%2F/e/amq.topic/e/e", {"routing_key": "a.*"}).status == 201
+    (binding,) = api.get("/exchanges/%2F/e/bindings/destination")
     assert binding["destination_type"] == "exchange"
-    assert ask("DELETE", "/exchanges/%2F/amq.topic?if-unused=true").status == 401
-    assert ask("DELETE", "/exchanges/%2F/e").status == 204
-    assert ask.get("/exchanges/%2F/amq.topic/bindings/source") == []
+    assert api("DELETE", "/exchanges/%2F/amq.topic?if-unused=true").status == 401
+    assert api("DELETE", "/exchanges/%2F/e").status == 204
+    assert api.get("/exchanges/%2F/amq.topic/bindings/source") == []
 
 
-def test_a_policy_is_shown_on_the_queues_that_it_applies_to(ask, as_user, broker):
-    ask("PUT", "/queues/%2F/q", {})
-    said = {"pattern": "^q", "definition": {"max-length": 5}, "apply-to": "queues"}
-    assert ask("PUT", "/policies/%2F/p", said).status == 201
+def test_a_policy_is_shown_on_the_queues_that_it_applies_to(api, as_user, broker):
+    api("PUT", "/queues/%2F/q", {})
+    fields = {"pattern": "^q", "definition": {"max-length": 5}, "apply-to": "queues"}
+    assert api("PUT", "/policies/%2F/p", fields).status == 201
     assert (
-        ask("PUT", "/operator-policies/%2F/o", {**said, "definition": {"max-length": 3}}).status
+        api("PUT", "/operator-policies/%2F/o", {**fields, "definition": {"max-length": 3}}).status
         == 201
     )
-    queue = ask.get("/queues/%2F/q")
+    queue = api.get("/queues/%2F/q")
     assert (queue["policy"], queue["operator_policy"]) == ("p", "o")
     assert queue["effective_policy_definition"] == {"max-length": 3}
     ann = as_user("ann", "policymaker")
@@ -100,45 +102,45 @@ def test_a_policy_is_shown_on_the_queues_that_it_applies_to(ask, as_user, broker
     assert ann("DELETE", "/policies/%2F/p").status == 204
 
 
-def test_a_queue_limit_is_enforced(ask):
-    assert ask("PUT", "/vhost-limits/%2F/max-queues", {"value": 1}).status == 204
-    assert ask("PUT", "/queues/%2F/a", {}).status == 201
-    assert "queue limit" in ask("PUT", "/queues/%2F/b", {}).reason
-    assert ask("PUT", "/vhost-limits/%2F/max-queues", {"value": -1}).status == 204
-    assert ask.get("/vhost-limits")[0]["value"] == {"max-queues": -1}
-    assert ask("PUT", "/queues/%2F/b", {}).status == 201
+def test_a_queue_limit_is_enforced(api):
+    assert api("PUT", "/vhost-limits/%2F/max-queues", {"value": 1}).status == 204
+    assert api("PUT", "/queues/%2F/a", {}).status == 201
+    assert "queue limit" in api("PUT", "/queues/%2F/b", {}).reason
+    assert api("PUT", "/vhost-limits/%2F/max-queues", {"value": -1}).status == 204
+    assert api.get("/vhost-limits")[0]["value"] == {"max-queues": -1}
+    assert api("PUT", "/queues/%2F/b", {}).status == 201
 
 
-def test_shovels_and_tracing_are_rejected(ask):
+def test_shovels_and_tracing_are_rejected(api):
     shovel = {"value": {"src-queue": "a", "dest-queue": "b"}}
-    assert "not found" in ask("PUT", "/parameters/shovel/%2F/s", shovel).reason
-    assert ask("PUT", "/vhosts/v", {"tracing": True}).status == 400
+    assert "not found" in api("PUT", "/parameters/shovel/%2F/s", shovel).reason
+    assert api("PUT", "/vhosts/v", {"tracing": True}).status == 400
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_byte_counts_are_current(broker, ask, kind):
+def test_byte_counts_are_current(broker, api, kind):
     with broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
         for count in (1, 2):
             channel.publish("", "q", b"12345")
-            assert ask.get("/queues/%2F/q")["message_bytes"] == 5 * count
+            assert api.get("/queues/%2F/q")["message_bytes"] == 5 * count
         if kind == "stream":
             return
         delivery = channel.get("q")
-        assert ask.get("/queues/%2F/q")["message_bytes_ready"] == 5
+        assert api.get("/queues/%2F/q")["message_bytes_ready"] == 5
         channel.reject(delivery.entry.tag, requeue=True)
-        assert ask.get("/queues/%2F/q")["message_bytes_ready"] == 10
+        assert api.get("/queues/%2F/q")["message_bytes_ready"] == 10
         channel.consume("q", no_ack=True)
-        assert ask.get("/queues/%2F/q")["message_bytes"] == 0
+        assert api.get("/queues/%2F/q")["message_bytes"] == 0
 
 
-def test_listing_queues_scans_a_channels_unacked_messages_only_once(broker, ask):
+def test_listing_queues_scans_a_channels_unacked_messages_only_once(broker, api):
     class Counting(dict):
-        looks = 0
+        checks = 0
 
         def values(self):
-            self.looks += 1
+            self.checks += 1
             return super().values()
 
     channel = broker.connect().channel()
@@ -147,36 +149,36 @@ def test_listing_queues_scans_a_channels_unacked_messages_only_once(broker, ask)
         channel.declare_queue(f"q{size}")
         channel.consume(f"q{size}")
         channel.publish("", f"q{size}", bytes(size))
-    held.looks = 0
-    shown = ask.get("/queues")
+    held.checks = 0
+    shown = api.get("/queues")
     assert [each["message_bytes_unacknowledged"] for each in shown] == [1, 2, 3, 4, 5]
-    assert held.looks == 1
+    assert held.checks == 1
 
 
-def test_a_protected_virtual_host_cannot_be_deleted_until_unprotected(ask):
-    ask("PUT", "/vhosts/v", {})
-    assert ask("POST", "/vhosts/v/deletion/protection").status == 204
-    assert ask.get("/vhosts/v")["protected_from_deletion"]
-    refused = ask("DELETE", "/vhosts/v")
+def test_a_protected_virtual_host_cannot_be_deleted_until_unprotected(api):
+    api("PUT", "/vhosts/v", {})
+    assert api("POST", "/vhosts/v/deletion/protection").status == 204
+    assert api.get("/vhosts/v")["protected_from_deletion"]
+    refused = api("DELETE", "/vhosts/v")
     assert refused.status == 412
     assert refused.reason == "vhost 'v' is protected from deletion"
-    kept = ask.get("/definitions")
-    ask("DELETE", "/vhosts/v/deletion/protection")
-    assert ask("DELETE", "/vhosts/v").status == 204
-    ask("POST", "/definitions", kept)
-    assert ask("DELETE", "/vhosts/v").status == 412
+    exported = api.get("/definitions")
+    api("DELETE", "/vhosts/v/deletion/protection")
+    assert api("DELETE", "/vhosts/v").status == 204
+    api("POST", "/definitions", exported)
+    assert api("DELETE", "/vhosts/v").status == 412
 
 
-def test_putting_a_virtual_host_again_resets_omitted_metadata(ask):
-    ask("PUT", "/vhosts/v", {"description": "for tests", "tags": "a"})
-    ask("PUT", "/vhosts/v", {})
-    assert ask.get("/vhosts/v?columns=description,tags") == {"description": "", "tags": []}
+def test_putting_a_virtual_host_again_resets_omitted_metadata(api):
+    api("PUT", "/vhosts/v", {"description": "for tests", "tags": "a"})
+    api("PUT", "/vhosts/v", {})
+    assert api.get("/vhosts/v?columns=description,tags") == {"description": "", "tags": []}
 
 
 @pytest.mark.parametrize("wrong", [{}, {"value": {"max-queue": 2}}])
-def test_invalid_limits_do_not_replace_the_current_ones(ask, broker, wrong):
+def test_invalid_limits_do_not_replace_the_current_ones(api, broker, wrong):
     broker.set_limits(queues=1)
-    assert ask("PUT", "/parameters/vhost-limits/%2F/limits", wrong).status == 400
+    assert api("PUT", "/parameters/vhost-limits/%2F/limits", wrong).status == 400
     assert broker.vhosts["/"].limits.queues == 1
 
 
@@ -190,26 +192,26 @@ def test_invalid_limits_do_not_replace_the_current_ones(ask, broker, wrong):
         ("PUT", "/policies/%2F/p", {"pattern": "", "definition": {"expires": 1}, "priority": "1"}),
     ],
 )
-def test_arguments_and_policies_that_rabbitmq_rejects_are_rejected(ask, method, path, body):
-    assert ask(method, path, body).status == 400
+def test_arguments_and_policies_that_rabbitmq_rejects_are_rejected(api, method, path, body):
+    assert api(method, path, body).status == 400
 
 
-def test_unacked_stream_messages_are_not_counted_twice(ask, broker):
+def test_unacked_stream_messages_are_not_counted_twice(api, broker):
     channel = broker.connect().channel()
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     channel.publish("", "s", b"")
     channel.qos(1)
     channel.consume("s", arguments={"x-stream-offset": "first"})
-    for found in (ask.get("/queues/%2F/s"), ask.get("/overview")["queue_totals"]):
+    for found in (api.get("/queues/%2F/s"), api.get("/overview")["queue_totals"]):
         assert (found["messages"], found["messages_unacknowledged"]) == (1, 0)
 
 
-def test_a_queue_is_shown_with_its_current_expiry(ask, broker):
-    ask("PUT", "/queues/%2F/q", {"arguments": {"x-expires": 5000}})
+def test_a_queue_is_shown_with_its_current_expiry(api, broker):
+    api("PUT", "/queues/%2F/q", {"arguments": {"x-expires": 5000}})
     vhost = broker.vhosts["/"]
     with vhost.lock:
         vhost.set_expiry(vhost.queues["q"], 7000)
-    assert ask.get("/queues/%2F/q")["arguments"] == {"x-expires": 7000}
+    assert api.get("/queues/%2F/q")["arguments"] == {"x-expires": 7000}
 
 
 BINDINGS = "/bindings/%2F/e/amq.topic/q/jobs"
@@ -231,33 +233,33 @@ BINDINGS = "/bindings/%2F/e/amq.topic/q/jobs"
         ("", "~ %7E"),
     ],
 )
-def test_a_binding_is_found_by_every_form_of_its_properties_key(ask, key, forms):
-    ask("PUT", "/queues/%2F/jobs")
-    ask("POST", BINDINGS, {"routing_key": key, "arguments": {"other": 1}})
+def test_a_binding_is_found_by_every_form_of_its_properties_key(api, key, forms):
+    api("PUT", "/queues/%2F/jobs")
+    api("POST", BINDINGS, {"routing_key": key, "arguments": {"other": 1}})
     for form in forms.split():
-        ask("POST", BINDINGS, {"routing_key": key})
-        found = ask.get(f"{BINDINGS}/{form}")
+        api("POST", BINDINGS, {"routing_key": key})
+        found = api.get(f"{BINDINGS}/{form}")
         assert (found["routing_key"], found["arguments"]) == (key, {})
-        assert ask("DELETE", f"{BINDINGS}/{form}").status == 204
-        assert ask("GET", f"{BINDINGS}/{form}").status == 404
-    (with_arguments,) = ask.get(BINDINGS)
-    assert ask("DELETE", f"{BINDINGS}/{quote(with_arguments['properties_key'], '')}").status == 204
+        assert api("DELETE", f"{BINDINGS}/{form}").status == 204
+        assert api("GET", f"{BINDINGS}/{form}").status == 404
+    (with_arguments,) = api.get(BINDINGS)
+    assert api("DELETE", f"{BINDINGS}/{quote(with_arguments['properties_key'], '')}").status == 204
 
 
 @pytest.mark.parametrize(
     "path", ["/exchanges/%2F/{}/", "/exchanges/%2F/{}/bindings/source", "/bindings/%2F/e/{}/q/jobs"]
 )
-def test_an_empty_exchange_name_is_the_default_exchange(ask, path):
-    ask("PUT", "/queues/%2F/jobs")
-    assert ask.get(path.format("")) == ask.get(path.format("amq.default")) != []
+def test_an_empty_exchange_name_is_the_default_exchange(api, path):
+    api("PUT", "/queues/%2F/jobs")
+    assert api.get(path.format("")) == api.get(path.format("amq.default")) != []
 
 
-def test_the_export_has_transient_objects_and_restores_them(ask):
-    ask("PUT", "/queues/%2F/jobs")
-    ask("PUT", "/exchanges/%2F/events")
-    ask("POST", "/bindings/%2F/e/events/q/jobs")
-    exported = ask.get("/definitions/%2F")
+def test_the_export_has_transient_objects_and_restores_them(api):
+    api("PUT", "/queues/%2F/jobs")
+    api("PUT", "/exchanges/%2F/events")
+    api("POST", "/bindings/%2F/e/events/q/jobs")
+    exported = api.get("/definitions/%2F")
     assert [len(exported[kind]) for kind in ("queues", "exchanges", "bindings")] == [1, 1, 1]
-    ask("PUT", "/vhosts/copy")
-    assert ask("POST", "/definitions/copy", exported).status == 204
-    assert ask.get("/definitions/copy") == exported
+    api("PUT", "/vhosts/copy")
+    assert api("POST", "/definitions/copy", exported).status == 204
+    assert api.get("/definitions/copy") == exported

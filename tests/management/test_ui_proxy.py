@@ -16,12 +16,12 @@ BODY = {"count": 1, "ackmode": "ack_requeue_true", "encoding": "auto", "truncate
 
 
 @pytest.fixture
-def proxy(ask):
+def proxy(api):
     """Return a client of a proxy for a broker that, like RabbitMQ, ignores `decode`."""
 
     def send(method, path, content, _headers):
         fields = {name: value for name, value in json.loads(content).items() if name != "decode"}
-        answer = ask(method, path.removeprefix("/api"), fields)
+        answer = api(method, path.removeprefix("/api"), fields)
         return answer.status, "application/json", answer.content
 
     def fail(action, error):
@@ -32,14 +32,14 @@ def proxy(ask):
 
 
 @pytest.mark.parametrize("decode", [None, "summary", "full"])
-def test_the_proxy_returns_the_fields_that_minibroker_would(broker, ask, proxy, decode):
+def test_the_proxy_returns_the_fields_that_minibroker_would(broker, api, proxy, decode):
     channel = broker.connect().channel()
     channel.declare_queue("q")
     headers = {"task": "t", "id": "1", "compression": "application/x-gzip"}
     channel.publish("", "q", zlib.compress(b"[[1], {}]"), Properties(headers=headers))
-    ask("POST", GET, BODY)  # marks the message as redelivered
+    api("POST", GET, BODY)  # marks the message as redelivered
     body = {**BODY, "decode": decode}
-    assert proxy("POST", GET, body).json == ask("POST", GET, body).json
+    assert proxy("POST", GET, body).json == api("POST", GET, body).json
 
 
 def test_the_proxy_reports_errors(proxy):

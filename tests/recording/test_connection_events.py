@@ -8,62 +8,64 @@ from minibroker.recording.events import Blocked, Closed, NotRecorded, Opened, Pu
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from .talk import Talk, content, greeting
+from .conversation import Conversation, content, greeting
 
 
 def test_connection_is_opened_on_the_brokers_reply() -> None:
-    talk = Talk()
+    conversation = Conversation()
     client, server = greeting("test")
-    talk.recorder.received("client", client)
-    assert talk.events == []
-    talk.recorder.received("server", server)
-    assert talk.events == [Opened(1, 0, "client", 0.0, "test", "Test")]
+    conversation.recorder.received("client", client)
+    assert conversation.events == []
+    conversation.recorder.received("server", server)
+    assert conversation.events == [Opened(1, 0, "client", 0.0, "test", "Test")]
 
 
 def test_connection_name_is_preferred_over_the_product_name() -> None:
-    talk = Talk()
+    conversation = Conversation()
     names = {"product": "Test", "connection_name": "orders"}
-    talk.recorder.received("client", b"AMQP\x00\x00\x09\x01")
-    talk.client(spec.ConnectionStartOk(names), spec.ConnectionOpen(), channel=0)
-    talk.server(spec.ConnectionOpenOk(), channel=0)
-    assert talk.last(Opened).client == "orders"
+    conversation.recorder.received("client", b"AMQP\x00\x00\x09\x01")
+    conversation.client(spec.ConnectionStartOk(names), spec.ConnectionOpen(), channel=0)
+    conversation.server(spec.ConnectionOpenOk(), channel=0)
+    assert conversation.last(Opened).client == "orders"
 
 
 def test_secrets_are_in_no_event() -> None:
-    talk = Talk()
+    conversation = Conversation()
     client, server = greeting()
-    talk.recorder.received("client", client)
-    talk.recorder.received("server", server)
-    assert "dontwritethis" not in repr(talk.events)
+    conversation.recorder.received("client", client)
+    conversation.recorder.received("server", server)
+    assert "dontwritethis" not in repr(conversation.events)
 
 
 @pytest.mark.parametrize("sender", ["client", "server"])
 def test_close_has_its_code_text_and_failed_method(sender: str) -> None:
-    talk = Talk().open()
-    send = talk.client if sender == "client" else talk.server
+    conversation = Conversation().open()
+    send = conversation.client if sender == "client" else conversation.server
     send(spec.ConnectionClose(540, "no", 60, 40), channel=0)
-    assert talk.events == [Closed(1, 0, sender, 0.0, "/", 540, "no", "basic.publish")]  # type: ignore[arg-type]  # a valid literal
-    talk.recorder.ended("client", "gone")
-    assert len(talk.events) == 1
+    assert conversation.events == [Closed(1, 0, sender, 0.0, "/", 540, "no", "basic.publish")]  # type: ignore[arg-type]  # a valid literal
+    conversation.recorder.ended("client", "gone")
+    assert len(conversation.events) == 1
 
 
 def test_socket_closed_without_a_handshake_has_code_0() -> None:
-    talk = Talk().open()
-    talk.recorder.ended("server", "gone")
-    talk.recorder.ended("client", "gone, too")
-    assert talk.events == [Closed(1, 0, "server", 0.0, "/", 0, "gone")]
+    conversation = Conversation().open()
+    conversation.recorder.ended("server", "gone")
+    conversation.recorder.ended("client", "gone, too")
+    assert conversation.events == [Closed(1, 0, "server", 0.0, "/", 0, "gone")]
 
 
 def test_a_login_that_fails_is_a_close_without_a_virtual_host() -> None:
-    talk = Talk()
-    talk.server(spec.ConnectionClose(403, "ACCESS_REFUSED"), channel=0)
-    assert talk.events == [Closed(1, 0, "server", 0.0, "", 403, "ACCESS_REFUSED")]
+    conversation = Conversation()
+    conversation.server(spec.ConnectionClose(403, "ACCESS_REFUSED"), channel=0)
+    assert conversation.events == [Closed(1, 0, "server", 0.0, "", 403, "ACCESS_REFUSED")]
 
 
 def test_blocking_a_connection_is_recorded() -> None:
-    talk = Talk().open()
-    talk.server(spec.ConnectionBlocked("low on memory"), spec.ConnectionUnblocked(), channel=0)
-    assert talk.events == [
+    conversation = Conversation().open()
+    conversation.server(
+        spec.ConnectionBlocked("low on memory"), spec.ConnectionUnblocked(), channel=0
+    )
+    assert conversation.events == [
         Blocked(1, 0, "server", 0.0, "/", "low on memory"),
         Unblocked(1, 0, "server", 1.0, "/"),
     ]
@@ -72,24 +74,24 @@ def test_blocking_a_connection_is_recorded() -> None:
 def test_unreadable_data_stops_the_recording_once(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    talk = Talk().open()
-    talk.publish("e", "k")
-    talk.recorder.received("client", b"\x09" * 8)
-    talk.recorder.received("client", b"\x09" * 8)
-    talk.recorder.received("server", b"\x09" * 8)
-    talk.publish("e", "k")
-    talk.recorder.ended("client", "gone")
+    conversation = Conversation().open()
+    conversation.publish("e", "k")
+    conversation.recorder.received("client", b"\x09" * 8)
+    conversation.recorder.received("client", b"\x09" * 8)
+    conversation.recorder.received("server", b"\x09" * 8)
+    conversation.publish("e", "k")
+    conversation.recorder.ended("client", "gone")
     reason = "unknown AMQP 0-9-1 frame type 9"
-    assert talk.events[1:] == [NotRecorded(1, 0, "client", 1.0, "/", reason)]
+    assert conversation.events[1:] == [NotRecorded(1, 0, "client", 1.0, "/", reason)]
     assert caplog.messages == [f"connection 1: recording stopped: {reason}"]
 
 
 def test_the_frame_size_is_limited_as_it_was_negotiated() -> None:
-    talk = Talk().open()
-    talk.recorder.received(
+    conversation = Conversation().open()
+    conversation.recorder.received(
         "client", content(spec.BasicPublish("e", "k"), bytes(5000), frame_max=8192)
     )
-    assert "5008 bytes exceeds the limit of 4096" in talk.last(NotRecorded).reason
+    assert "5008 bytes exceeds the limit of 4096" in conversation.last(NotRecorded).reason
 
 
 @pytest.mark.parametrize(
@@ -99,16 +101,18 @@ def test_the_frame_size_is_limited_as_it_was_negotiated() -> None:
 def test_bodies_are_kept_as_configured(
     bodies: str, published: bytes | None, delivered: bytes | None
 ) -> None:
-    talk = Talk(bodies).open()  # type: ignore[arg-type]  # a valid literal
-    talk.publish("e", "k", b"x")
-    talk.recorder.received("server", content(spec.BasicReturn(312, "NO_ROUTE", "e", "k"), b"x"))
-    first, second = talk.events
+    conversation = Conversation(bodies).open()  # type: ignore[arg-type]  # a valid literal
+    conversation.publish("e", "k", b"x")
+    conversation.recorder.received(
+        "server", content(spec.BasicReturn(312, "NO_ROUTE", "e", "k"), b"x")
+    )
+    first, second = conversation.events
     assert isinstance(first, Published)
     assert (first.body, second.body) == (published, delivered)  # type: ignore[attr-defined]  # `Returned`
     assert (first.size, second.size) == (1, 1)  # type: ignore[attr-defined]  # `Returned`
 
 
 def test_the_broker_cannot_open_a_channel() -> None:
-    talk = Talk().open()
-    talk.recorder.received("server", method_frame(7, spec.QueueDeclareOk("q")))
-    assert talk.events == []
+    conversation = Conversation().open()
+    conversation.recorder.received("server", method_frame(7, spec.QueueDeclareOk("q")))
+    assert conversation.events == []

@@ -21,22 +21,22 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import method_frame
 
-from .talk import content, greeting
+from .conversation import content, greeting
 
-Ends: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 CHUNKS = st.lists(st.binary(min_size=1, max_size=300), max_size=6)
 TIMEOUT = 100
 
 
-class Line:
+class ProxiedConnection:
     """A client and a server with a proxy between them."""
 
-    def __init__(self, client: Ends, server: Ends, events: list[Event]) -> None:
+    def __init__(self, client: Streams, server: Streams, events: list[Event]) -> None:
         self.client = client
         self.server = server
         self.events = events
 
-    async def say(self, chunks: list[bytes], sender: str) -> bytes:
+    async def transfer(self, chunks: list[bytes], sender: str) -> bytes:
         """Send chunks followed by EOF, and return the bytes that the other end receives."""
         source, target = (
             (self.client, self.server) if sender == "client" else (self.server, self.client)
@@ -53,9 +53,9 @@ class Line:
 
 
 @asynccontextmanager
-async def line(**given: Any) -> AsyncIterator[Line]:
+async def proxied_connection(**given: Any) -> AsyncIterator[ProxiedConnection]:
     """Yield both ends of a connection through a proxy."""
-    accepted: asyncio.Queue[Ends] = asyncio.Queue()
+    accepted: asyncio.Queue[Streams] = asyncio.Queue()
 
     async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await accepted.put((reader, writer))
@@ -66,13 +66,13 @@ async def line(**given: Any) -> AsyncIterator[Line]:
     listener = given.pop("listener", events.append)
     async with RecordingProxy(
         f"amqp://127.0.0.1:{port}", listener, ProxySettings(**given)
-    ) as between:
-        client = await asyncio.open_connection("127.0.0.1", between.port)
-        there = await accepted.get()
+    ) as recording_proxy:
+        client = await asyncio.open_connection("127.0.0.1", recording_proxy.port)
+        upstream = await accepted.get()
         try:
-            yield Line(client, there, events)
+            yield ProxiedConnection(client, upstream, events)
         finally:
-            for _, writer in (client, there):
+            for _, writer in (client, upstream):
                 writer.close()
             server.close()
 
@@ -91,9 +91,9 @@ def test_arbitrary_bytes_pass_unchanged_in_both_directions(
     up: list[bytes], down: list[bytes]
 ) -> None:
     async def main() -> None:
-        async with line() as ends:
-            assert await ends.say(up, "client") == b"".join(up)
-            assert await ends.say(down, "server") == b"".join(down)
+        async with proxied_connection() as ends:
+            assert await ends.transfer(up, "client") == b"".join(up)
+            assert await ends.transfer(down, "server") == b"".join(down)
 
     run(main)
 
@@ -108,9 +108,9 @@ def test_amqp_passes_unchanged_and_is_recorded_for_any_chunking(cuts: list[int])
     chunks = [client[a:b] for a, b in pairwise(edges)]
 
     async def main() -> None:
-        async with line() as ends:
-            assert await ends.say(chunks, "client") == client
-            assert await ends.say([server], "server") == server
+        async with proxied_connection() as ends:
+            assert await ends.transfer(chunks, "client") == client
+            assert await ends.transfer([server], "server") == server
         assert [type(each) for each in ends.events] == [Opened, Published, Closed]
 
     run(main)
@@ -118,9 +118,9 @@ def test_amqp_passes_unchanged_and_is_recorded_for_any_chunking(cuts: list[int])
 
 def test_non_amqp_data_passes_and_is_reported_as_not_recorded() -> None:
     async def main() -> None:
-        async with line() as ends:
-            assert await ends.say([b"GET / HTTP/1.1\r\n"], "client") == b"GET / HTTP/1.1\r\n"
-            assert await ends.say([b"HTTP/1.1 400"], "server") == b"HTTP/1.1 400"
+        async with proxied_connection() as ends:
+            assert await ends.transfer([b"GET / HTTP/1.1\r\n"], "client") == b"GET / HTTP/1.1\r\n"
+            assert await ends.transfer([b"HTTP/1.1 400"], "server") == b"HTTP/1.1 400"
         (event,) = ends.events
         assert isinstance(event, NotRecorded)
 
@@ -129,12 +129,12 @@ def test_non_amqp_data_passes_and_is_reported_as_not_recorded() -> None:
 
 def test_heartbeats_pass_and_are_no_events() -> None:
     async def main() -> None:
-        async with line() as ends:
+        async with proxied_connection() as ends:
             client, server = greeting()
             beats = [HEARTBEAT_FRAME] * 3
             ends.client[1].write(client)
-            assert await ends.say([server, *beats], "server") == server + b"".join(beats)
-            assert await ends.say(beats, "client") == client + b"".join(beats)
+            assert await ends.transfer([server, *beats], "server") == server + b"".join(beats)
+            assert await ends.transfer(beats, "client") == client + b"".join(beats)
         assert [type(each) for each in ends.events] == [Opened, Closed]
 
     run(main)
@@ -142,7 +142,7 @@ def test_heartbeats_pass_and_are_no_events() -> None:
 
 def test_events_are_emitted_before_the_client_receives_the_reply() -> None:
     async def main() -> None:
-        async with line() as ends:
+        async with proxied_connection() as ends:
             client, server = greeting()
             ends.client[1].write(client)
             await ends.server[0].readexactly(len(client))
@@ -155,7 +155,7 @@ def test_events_are_emitted_before_the_client_receives_the_reply() -> None:
 
 def test_all_data_is_forwarded_when_the_broker_closes_first() -> None:
     async def main() -> None:
-        async with line() as ends:
+        async with proxied_connection() as ends:
             ends.client[1].write(greeting()[0])
             await ends.server[0].readexactly(8)
             last = method_frame(0, spec.ConnectionClose(320, "bye"))
@@ -170,7 +170,7 @@ def test_all_data_is_forwarded_when_the_broker_closes_first() -> None:
 
 def test_client_abort_is_recorded_with_code_0_and_reaches_the_broker() -> None:
     async def main() -> None:
-        async with line() as ends:
+        async with proxied_connection() as ends:
             client, server = greeting()
             ends.client[1].write(client)
             await ends.server[0].readexactly(len(client))
@@ -195,7 +195,7 @@ def test_waiting_for_the_broker_to_close_times_out(
     monkeypatch.setattr(proxy, "HALF_CLOSE_TIMEOUT", 0.01)
 
     async def main() -> None:
-        async with line() as ends:
+        async with proxied_connection() as ends:
             ends.client[1].write_eof()
             assert await ends.server[0].read() == b""
             assert await ends.client[0].read() == b""
@@ -205,7 +205,7 @@ def test_waiting_for_the_broker_to_close_times_out(
 
 def test_closing_the_proxy_closes_and_records_its_connections() -> None:
     async def main() -> None:
-        async with line() as ends:
+        async with proxied_connection() as ends:
             ends.client[1].write(greeting()[0])
             await ends.server[0].readexactly(8)
         assert await ends.client[0].read() == b""
@@ -219,19 +219,19 @@ def test_closing_the_proxy_closes_and_records_its_connections() -> None:
 def test_a_listener_that_fails_ends_the_recording_and_nothing_else(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    told: list[Event] = []
+    events: list[Event] = []
 
     def failing(event: Event) -> None:
-        told.append(event)
+        events.append(event)
         raise LookupError("it is broken")
 
     async def main() -> None:
-        async with line(listener=failing) as ends:
+        async with proxied_connection(listener=failing) as ends:
             client, server = greeting()
             ends.client[1].write(client)
             await ends.server[0].readexactly(len(client))
-            assert await ends.say([server, server], "server") == server + server
-        assert len(told) == 1
+            assert await ends.transfer([server, server], "server") == server + server
+        assert len(events) == 1
 
     run(main)
     assert caplog.messages == ["connection 1: recording stopped"]
@@ -246,7 +246,7 @@ def test_turn_ended_is_called_after_all_events_of_a_read() -> None:
         def ended() -> None:
             turns.append(len(events))
 
-        async with line(listener=events.append, turn_ended=ended) as ends:
+        async with proxied_connection(listener=events.append, turn_ended=ended) as ends:
             data = greeting()[0] + content(spec.BasicPublish("e", "k"), b"x") * 3
             ends.client[1].write(data)
             await ends.server[0].readexactly(len(data))
@@ -259,9 +259,9 @@ def test_turn_ended_is_called_after_all_events_of_a_read() -> None:
 
 def test_events_use_the_configured_clock() -> None:
     async def main() -> None:
-        async with line(now=lambda: 42.0) as ends:
+        async with proxied_connection(now=lambda: 42.0) as ends:
             data = greeting()[0] + content(spec.BasicPublish("e", "k"), b"x")
-            assert await ends.say([data], "client") == data
+            assert await ends.transfer([data], "client") == data
         assert {each.at for each in ends.events} == {42.0}
 
     run(main)
@@ -273,12 +273,14 @@ def test_client_is_disconnected_while_the_broker_is_unreachable(
     async def main() -> None:
         nobody = closed_port()
         events: list[Event] = []
-        async with RecordingProxy(f"amqp://u:secret@127.0.0.1:{nobody}", events.append) as between:
-            reader, writer = await asyncio.open_connection("127.0.0.1", between.port)
+        async with RecordingProxy(
+            f"amqp://u:secret@127.0.0.1:{nobody}", events.append
+        ) as recording_proxy:
+            reader, writer = await asyncio.open_connection("127.0.0.1", recording_proxy.port)
             assert await reader.read() == b""
             writer.close()
             with pytest.raises(OSError, match=f"amqp://127.0.0.1:{nobody} cannot be reached: "):
-                await between.check()
+                await recording_proxy.check()
         assert events == []
         (message,) = caplog.messages
         assert message.startswith(f"connection 1: amqp://127.0.0.1:{nobody} cannot be reached: ")
@@ -300,13 +302,13 @@ def test_connecting_to_an_unresponsive_broker_times_out(monkeypatch: pytest.Monk
 def test_urls_point_clients_to_the_proxy() -> None:
     async def main() -> None:
         upstream = "amqps://ann:p%40ss@host/test"
-        async with RecordingProxy(upstream, print) as between:
-            port = between.port
-            assert between.url == f"amqp://127.0.0.1:{port}/test"
-            assert between.url_with_login == f"amqp://ann:p%40ss@127.0.0.1:{port}/test"
-        await between.close()
-        async with RecordingProxy("amqp://host", print, ProxySettings("::1")) as between:
-            assert between.url == f"amqp://[::1]:{between.port}"
+        async with RecordingProxy(upstream, print) as recording_proxy:
+            port = recording_proxy.port
+            assert recording_proxy.url == f"amqp://127.0.0.1:{port}/test"
+            assert recording_proxy.url_with_login == f"amqp://ann:p%40ss@127.0.0.1:{port}/test"
+        await recording_proxy.close()
+        async with RecordingProxy("amqp://host", print, ProxySettings("::1")) as recording_proxy:
+            assert recording_proxy.url == f"amqp://[::1]:{recording_proxy.port}"
 
     run(main)
 

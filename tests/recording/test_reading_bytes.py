@@ -15,7 +15,7 @@ from minibroker.wire.amqp.constants import HEARTBEAT_FRAME, PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.properties import Properties
 
-from .talk import SECRET, content, greeting
+from .conversation import SECRET, content, greeting
 
 PROPERTIES = Properties(content_type="text/plain", headers={"n": 1})
 PUBLISH = spec.BasicPublish("e", "k", True)
@@ -32,13 +32,13 @@ CONVERSATION = b"".join(
 )
 
 
-def fed(pieces: list[bytes], keep_bodies: bool = True) -> list[Command]:
+def decode_chunks(pieces: list[bytes], keep_bodies: bool = True) -> list[Command]:
     stream = Stream(from_client=True, keep_bodies=keep_bodies)
     return [command for piece in pieces for command in stream.feed(piece)]
 
 
 def test_methods_and_contents_are_reassembled() -> None:
-    commands = fed([CONVERSATION])
+    commands = decode_chunks([CONVERSATION])
     assert [type(each.method).__name__ for each in commands] == [
         "ConnectionStartOk", "ConnectionSecureOk", "ConnectionTuneOk", "ConnectionOpen",
         "ConnectionUpdateSecret", "ChannelOpen", "BasicPublish", "BasicPublish", "QueueDeclare",
@@ -52,26 +52,28 @@ def test_methods_and_contents_are_reassembled() -> None:
 
 
 def test_result_does_not_depend_on_where_the_bytes_are_split(every: int) -> None:
-    whole = fed([CONVERSATION])
+    unsplit = decode_chunks([CONVERSATION])
     for at in range(1, len(CONVERSATION), every):
-        assert fed([CONVERSATION[:at], CONVERSATION[at:]]) == whole
-    assert fed([CONVERSATION[at : at + 1] for at in range(len(CONVERSATION))]) == whole
+        assert decode_chunks([CONVERSATION[:at], CONVERSATION[at:]]) == unsplit
+    assert decode_chunks([CONVERSATION[at : at + 1] for at in range(len(CONVERSATION))]) == unsplit
 
 
 @given(st.lists(st.integers(1, len(CONVERSATION) - 1), max_size=20))
 def test_result_does_not_depend_on_how_often_the_bytes_are_split(cuts: list[int]) -> None:
     edges = [0, *sorted(cuts), len(CONVERSATION)]
     pieces = [CONVERSATION[a:b] for a, b in pairwise(edges)]
-    assert fed(pieces) == fed([CONVERSATION])
+    assert decode_chunks(pieces) == decode_chunks([CONVERSATION])
 
 
 def test_only_sizes_are_recorded_without_keep_bodies() -> None:
-    commands = [each for each in fed([CONVERSATION], keep_bodies=False) if each.method == PUBLISH]
+    commands = [
+        each for each in decode_chunks([CONVERSATION], keep_bodies=False) if each.method == PUBLISH
+    ]
     assert [(each.body, each.size) for each in commands] == [(None, 12000), (None, 0), (None, 1)]
 
 
 def test_credentials_are_not_decoded() -> None:
-    commands = fed([CONVERSATION])
+    commands = decode_chunks([CONVERSATION])
     assert SECRET not in repr(commands).encode()
     assert "dontwritethis" not in repr(commands)
     assert commands[0].method == spec.ConnectionStartOk({"product": "Test", "password": "x"})
@@ -93,7 +95,7 @@ def test_credentials_do_not_appear_in_errors(login: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("data", "said"),
+    ("data", "expected"),
     [
         (b"GET / HTTP/1.1\r\n", "the client does not speak AMQP 0-9-1"),
         (PROTOCOL_HEADER + b"\x07" + bytes(7), "unknown AMQP 0-9-1 frame type 7"),
@@ -123,10 +125,10 @@ def test_credentials_do_not_appear_in_errors(login: bytes) -> None:
         ),
     ],
 )
-def test_unreadable_data_is_named_in_the_error(data: bytes, said: str) -> None:
+def test_unreadable_data_is_named_in_the_error(data: bytes, expected: str) -> None:
     for pieces in ([data], [data[at : at + 1] for at in range(len(data))]):
-        with pytest.raises(Unreadable, match=said):
-            fed(pieces)
+        with pytest.raises(Unreadable, match=expected):
+            decode_chunks(pieces)
 
 
 def test_earlier_commands_are_yielded_before_an_error() -> None:

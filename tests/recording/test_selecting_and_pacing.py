@@ -70,7 +70,7 @@ def test_a_channel_that_closes_ends_its_transaction() -> None:
     assert keys([*begun, Closed(*CLIENT, 200, ""), TWO]) == ["us.new"]
 
 
-class Time:
+class FakeClock:
     """A clock that advances only in `wait`."""
 
     def __init__(self) -> None:
@@ -83,9 +83,9 @@ class Time:
         return len(self.waits) > 3
 
 
-def played(speed: float | None, slow: float = 0.0) -> tuple[list[float], list[float]]:
+def replay_times(speed: float | None, slow: float = 0.0) -> tuple[list[float], list[float]]:
     """Return each message's replay time, in seconds after the first, and the wait durations."""
-    time, times = Time(), []
+    time, times = FakeClock(), []
     for _ in paced([ONE, TWO, THREE], speed, lambda: time.now, time.wait):
         times.append(round(time.now - 100, 6))
         time.now += slow
@@ -93,21 +93,21 @@ def played(speed: float | None, slow: float = 0.0) -> tuple[list[float], list[fl
 
 
 def test_first_message_is_immediate_and_the_rest_keep_their_timing() -> None:
-    assert played(1.0) == ([0.0, 0.01, 0.02], [0.0, 0.01, 0.01])
+    assert replay_times(1.0) == ([0.0, 0.01, 0.02], [0.0, 0.01, 0.01])
 
 
 def test_time_can_be_scaled() -> None:
-    assert played(10.0)[0] == [0.0, 0.001, 0.002]
-    assert played(0.5)[0] == [0.0, 0.02, 0.04]
-    assert played(None) == ([0.0, 0.0, 0.0], [0.0, 0.0, 0.0])
+    assert replay_times(10.0)[0] == [0.0, 0.001, 0.002]
+    assert replay_times(0.5)[0] == [0.0, 0.02, 0.04]
+    assert replay_times(None) == ([0.0, 0.0, 0.0], [0.0, 0.0, 0.0])
 
 
 def test_time_spent_publishing_is_subtracted_from_the_wait() -> None:
-    assert played(1.0, slow=0.004) == ([0.0, 0.01, 0.02], [0.0, 0.006, 0.006])
-    assert played(1.0, slow=0.015) == ([0.0, 0.015, 0.03], [0.0, 0.0, 0.0])
+    assert replay_times(1.0, slow=0.004) == ([0.0, 0.01, 0.02], [0.0, 0.006, 0.006])
+    assert replay_times(1.0, slow=0.015) == ([0.0, 0.015, 0.03], [0.0, 0.0, 0.0])
 
 
 def test_wait_callback_can_stop_the_replay() -> None:
-    time = Time()
+    time = FakeClock()
     many = [ONE, TWO, THREE, ONE, TWO]
     assert len(list(paced(many, None, lambda: time.now, time.wait))) == 3

@@ -109,7 +109,7 @@ GOOD = json.loads(encode_event(published()))
 
 
 @pytest.mark.parametrize(
-    ("change", "said"),
+    ("change", "expected"),
     [
         ({"event": "burnt"}, "unknown event 'burnt'"),
         ({"event": ["published"]}, "unknown event"),
@@ -122,8 +122,8 @@ GOOD = json.loads(encode_event(published()))
         ({"body64": 1}, "is not base64"),
     ],
 )
-def test_invalid_line_reports_the_reason(change: dict[str, Any], said: str) -> None:
-    with pytest.raises(ValueError, match=said):
+def test_invalid_line_reports_the_reason(change: dict[str, Any], expected: str) -> None:
+    with pytest.raises(ValueError, match=expected):
         decode_event(json.dumps(GOOD | change).encode())
 
 
@@ -145,7 +145,7 @@ def test_header_starts_with_the_format_and_version() -> None:
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "expected"),
     [
         (b"", "not a trace"),
         (b"\xff", "not a trace"),
@@ -158,8 +158,8 @@ def test_header_starts_with_the_format_and_version() -> None:
         (b'{"format": "minibroker-trace"}', "unsupported trace version None"),
     ],
 )
-def test_invalid_header_is_rejected(line: bytes, said: str) -> None:
-    with pytest.raises(ValueError, match=said):
+def test_invalid_header_is_rejected(line: bytes, expected: str) -> None:
+    with pytest.raises(ValueError, match=expected):
         Header.parse(line)
 
 

@@ -13,45 +13,47 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
 from ..fuzz.cost import cost_of
+from .conversation import Conversation, content, greeting
 from .samples import CLIENT, published
-from .talk import Talk, content, greeting
 
 MESSAGE = content(spec.BasicPublish("e", "k"), b"x" * 1000)
 
 
-def kinds_of(talk):
-    return [type(event) for event in talk.events]
+def kinds_of(conversation):
+    return [type(event) for event in conversation.events]
 
 
 def test_a_peer_that_is_not_logged_in_cannot_add_messages_to_a_recording():
-    talk = Talk()
+    conversation = Conversation()
     forged = method_frame(0, spec.ConnectionOpenOk()) + method_frame(0, spec.ConnectionBlocked("x"))
-    talk.recorder.received("client", greeting()[0] + forged + MESSAGE)
-    talk.server(spec.ConnectionClose(403, "ACCESS_REFUSED", 0, 0), channel=0)
-    assert kinds_of(talk) == [events.Closed]
+    conversation.recorder.received("client", greeting()[0] + forged + MESSAGE)
+    conversation.server(spec.ConnectionClose(403, "ACCESS_REFUSED", 0, 0), channel=0)
+    assert kinds_of(conversation) == [events.Closed]
 
 
 def test_a_peer_that_is_not_logged_in_gets_little_memory():
-    talk = Talk()
-    talk.recorder.received("client", greeting(frame_max=0)[0] + b"\3\0\1\x7f\xff\xff\xff")
-    cost = cost_of(lambda: [talk.recorder.received("client", bytes(65536)) for _ in range(200)])
+    conversation = Conversation()
+    conversation.recorder.received("client", greeting(frame_max=0)[0] + b"\3\0\1\x7f\xff\xff\xff")
+    cost = cost_of(
+        lambda: [conversation.recorder.received("client", bytes(65536)) for _ in range(200)]
+    )
     assert cost.memory < 500_000
-    assert "before its login" in talk.last(events.NotRecorded).reason
+    assert "before its login" in conversation.last(events.NotRecorded).reason
 
 
 def test_a_body_that_no_broker_accepts_is_not_collected():
-    talk = Talk().open()
-    talk.client(spec.BasicPublish("e", "k"))
+    conversation = Conversation().open()
+    conversation.client(spec.BasicPublish("e", "k"))
     header = b"\0\x3c\0\0" + (1 << 40).to_bytes(8) + b"\0\0"
-    talk.recorder.received("client", b"\2\0\1" + len(header).to_bytes(4) + header + b"\xce")
-    assert "exceeds the limit" in talk.last(events.NotRecorded).reason
+    conversation.recorder.received("client", b"\2\0\1" + len(header).to_bytes(4) + header + b"\xce")
+    assert "exceeds the limit" in conversation.last(events.NotRecorded).reason
 
 
 def test_unrecorded_replies_do_not_scan_the_pending_requests():
     def steps(count):
-        talk = Talk().open()
-        talk.client(*[spec.QueueDelete("q")] * count)
-        return cost_of(talk.server, *[spec.BasicQosOk()] * count).steps
+        conversation = Conversation().open()
+        conversation.client(*[spec.QueueDelete("q")] * count)
+        return cost_of(conversation.server, *[spec.BasicQosOk()] * count).steps
 
     assert steps(400) < 10 * steps(50)
 

@@ -18,7 +18,7 @@ FORKS = [
 """The `pytestmark` for a module whose tests fork."""
 
 
-def in_a_child(say: Callable[[], object]) -> str:
+def in_a_child(function: Callable[[], object]) -> str:
     """Call `function` in a forked child, and return its result or exception as a string.
 
     The child is killed after 10 seconds.
@@ -28,13 +28,13 @@ def in_a_child(say: Callable[[], object]) -> str:
     if not child:  # pragma: no cover -- in another process
         signal.alarm(10)
         try:
-            told = str(say())
+            result = str(function())
         except BaseException as error:  # noqa: BLE001 -- reported to the parent
-            told = f"{type(error).__name__}: {error}"
-        os.write(writer, told.encode())
+            result = f"{type(error).__name__}: {error}"
+        os.write(writer, result.encode())
         os._exit(0)
     os.close(writer)
     with os.fdopen(reader) as pipe:
-        told = pipe.read()
+        result = pipe.read()
     os.waitpid(child, 0)
-    return told
+    return result

@@ -26,16 +26,16 @@ TIMEOUT = 300
 """The time limit for one test, in seconds."""
 
 # Count one-second waits instead of elapsed time: a virtual machine may be paused for minutes.
-WATCHING = """
+WATCHDOG_PROGRAM = """
 import os, select, signal, sys
-watched, patience = map(int, sys.argv[1:])
+watched, timeout = map(int, sys.argv[1:])
 runs, seconds = False, 0
-while os.getppid() == watched and seconds < patience:
+while os.getppid() == watched and seconds < timeout:
     if select.select([0], [], [], 1)[0]:
-        said = os.read(0, 1000)
-        if not said:
+        commands = os.read(0, 1000)
+        if not commands:
             sys.exit()
-        runs, seconds = said.endswith(b"+"), 0
+        runs, seconds = commands.endswith(b"+"), 0
     elif runs:
         seconds += 1
 if os.getppid() == watched:
@@ -50,20 +50,20 @@ class Watch:
     current: Watch | None = None
     """This process's instance, if it has one."""
 
-    def __init__(self, patience: int = TIMEOUT) -> None:
+    def __init__(self, timeout: int = TIMEOUT) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-IS", "-c", WATCHING, str(os.getpid()), str(patience)],
+            [sys.executable, "-IS", "-c", WATCHDOG_PROGRAM, str(os.getpid()), str(timeout)],
             stdin=subprocess.PIPE,
             bufsize=0,
         )
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self) -> Generator[None, object, object]:
-        self.say(b"+")
+        self.send(b"+")
         try:
             return (yield)
         finally:
-            self.say(b"-")
+            self.send(b"-")
 
     def pytest_unconfigure(self) -> None:
         assert self._process.stdin is not None
@@ -71,15 +71,15 @@ class Watch:
         self._process.kill()  # a fork that a test left behind may still hold the pipe
         self._process.wait()
 
-    def say(self, what: bytes) -> None:
+    def send(self, command: bytes) -> None:
         """Send `+` to start the watchdog's timer, or `-` to stop it."""
         assert self._process.stdin is not None
         with suppress(OSError):
-            self._process.stdin.write(what)
+            self._process.stdin.write(command)
 
 
 def may_take_long() -> None:
     """Disable the watchdog for the current test, whose waits must all have their own timeouts."""
     faulthandler.cancel_dump_traceback_later()
     if Watch.current is not None:
-        Watch.current.say(b"-")
+        Watch.current.send(b"-")

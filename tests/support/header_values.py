@@ -52,14 +52,14 @@ EQUAL = ("longstr binary", "array table")
 """Groups that are equal in every version. Any other non-numeric value equals only itself."""
 
 
-def matching(wanted: str, version: str) -> set[str]:
+def matching(bound: str, version: str) -> set[str]:
     """Return the names of the header values that match a binding with the named value."""
-    if wanted == "void":
+    if bound == "void":
         return set(VALUES)
     if version == "3.10":
         numbers = [f"{INTEGERS} float double timestamp"]
     else:  # a message's timestamp is compared in milliseconds, a binding's in seconds
         numbers = [INTEGERS, "float double", "thousand timestamp"]
-        wanted = "long" if wanted == "timestamp" else wanted
+        bound = "long" if bound == "timestamp" else bound
     equal = (set(names.split()) for names in (*EQUAL, *numbers))
-    return next((names for names in equal if wanted in names), {wanted})
+    return next((names for names in equal if bound in names), {bound})

@@ -15,7 +15,7 @@ import faulthandler, threading
 from tests.support.hanging import Watch, may_take_long
 
 faulthandler.enable()
-Watch.current = Watch(patience=1)
+Watch.current = Watch(timeout=1)
 test = Watch.current.pytest_runtest_protocol()
 next(test)
 {before}

@@ -24,7 +24,7 @@ filterwarnings =
     error
     ignore:BlockingConnection is deprecated:DeprecationWarning
 """
-WRITTEN = ("conftest", "test_")
+PER_RUN_MODULES = ("conftest", "test_")
 """Name prefixes of the modules that belong to a single nested run."""
 
 
@@ -36,8 +36,8 @@ def clock() -> ManualClock:
 
 @pytest.fixture
 def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    with TestBroker(clock=clock) as made:
-        yield made
+    with TestBroker(clock=clock) as broker:
+        yield broker
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ class Project:
         sys.modules.update(self._imported)
         return result
 
-    def run_alone(self, tests: str, *arguments: str) -> pytest.RunResult:
+    def run_in_subprocess(self, tests: str, *arguments: str) -> pytest.RunResult:
         """Run tests in a subprocess. Use this for tests that change process-wide state."""
         self._pytester.makepyfile(dedent(tests))
         return self._pytester.runpytest_subprocess(*arguments)
@@ -82,7 +82,7 @@ class Project:
     def pytest_sessionfinish(self) -> None:
         """Record the modules that the nested run imported, before pytester unloads them."""
         loaded = sys.modules.items()
-        self._imported.update({n: each for n, each in loaded if not n.startswith(WRITTEN)})
+        self._imported.update({n: each for n, each in loaded if not n.startswith(PER_RUN_MODULES)})
 
 
 @pytest.fixture

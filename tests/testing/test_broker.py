@@ -30,7 +30,7 @@ def test_system_clock_can_be_used() -> None:
         assert clock is broker.clock
 
 
-class SetClock:
+class SettableClock:
     """A settable clock that is not a `ManualClock`, so the broker treats it as real time."""
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class SetClock:
 
 
 def test_missed_heartbeats_close_a_connection_unless_the_clock_is_manual() -> None:
-    for clock, is_gone in ((SetClock(), True), (ManualClock(), False)):
+    for clock, is_gone in ((SettableClock(), True), (ManualClock(), False)):
         with TestBroker(clock=clock) as broker:
             connection = pika.BlockingConnection(pika.URLParameters(f"{broker.url}?heartbeat=1"))
             for _ in range(4):  # as the timer thread does

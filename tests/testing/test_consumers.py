@@ -23,24 +23,24 @@ ORDERS, DONE = Queue("orders"), Queue("done")
 def broker(request: pytest.FixtureRequest) -> Iterator[TestBroker | RealBroker]:
     """Yield a `TestBroker` or a `RealBroker`."""
     if request.param == "own":
-        with TestBroker() as made:
-            yield made
+        with TestBroker() as broker:
+            yield broker
         return
-    with Broker() as there, there.listen(port=0) as listening:
+    with Broker() as upstream, upstream.listen(port=0) as listening:
         server = RealServer(listening.url)
-        with RealBroker(server) as made:
-            yield made
+        with RealBroker(server) as broker:
+            yield broker
         server.close()
 
 
 @pytest.fixture
-def impatient() -> Iterator[None]:
+def short_timeout() -> Iterator[None]:
     set_default_timeout(0.1)
     yield
     set_default_timeout(DEFAULT_TIMEOUT)
 
 
-def place(broker: TestBroker | RealBroker, order: object) -> None:
+def place_order(broker: TestBroker | RealBroker, order: object) -> None:
     with Connection(broker.url) as connection:
         connection.Producer().publish(order, routing_key="orders", declare=[ORDERS, DONE])
 
@@ -64,7 +64,7 @@ def test_consumer_is_consuming_on_return_and_stopped_on_exit(
 ) -> None:
     with broker.consumers() as run:
         consumer = run(work, broker.url)
-        place(broker, 2)
+        place_order(broker, 2)
         broker.settle()
         broker.assert_queue("done", bodies=[0.5])
         assert consumer.is_alive()
@@ -74,7 +74,7 @@ def test_consumer_is_consuming_on_return_and_stopped_on_exit(
 def test_consumer_exception_is_reraised_in_the_test(broker: TestBroker | RealBroker) -> None:
     test = ExitStack()
     consumer = test.enter_context(broker.consumers())(work, broker.url)
-    place(broker, 0)
+    place_order(broker, 0)
     while consumer.is_alive():
         time.sleep(0.001)
     with pytest.raises(ZeroDivisionError):
@@ -92,10 +92,10 @@ def test_exception_raised_by_stop_is_not_raised_again(broker: TestBroker | RealB
 
 
 def test_join_waits_for_a_consumer_that_returns(broker: TestBroker | RealBroker) -> None:
-    go_on = threading.Event()
+    resume = threading.Event()
 
     def fail() -> None:
-        go_on.wait()
+        resume.wait()
         raise LookupError("no such thing")
 
     with broker.consumers() as run:
@@ -104,7 +104,7 @@ def test_join_waits_for_a_consumer_that_returns(broker: TestBroker | RealBroker)
             TimeoutError, match=r"(?s)fail' is still running after 0 seconds\n.*go_on.wait"
         ):
             consumer.join(0)
-        go_on.set()
+        resume.set()
         with pytest.raises(LookupError, match="no such thing"):
             consumer.join()
 
@@ -125,10 +125,10 @@ def test_single_string_for_consumes_is_rejected(broker: TestBroker | RealBroker)
 
 
 def test_stop_function_is_called(broker: TestBroker | RealBroker) -> None:
-    told = threading.Event()
+    stopped = threading.Event()
     with broker.consumers() as run:
-        run(told.wait, stop=told.set, consumes=False)
-    assert told.is_set()
+        run(stopped.wait, stop=stopped.set, consumes=False)
+    assert stopped.is_set()
 
 
 def test_a_coroutine_is_cancelled(broker: TestBroker | RealBroker) -> None:
@@ -143,7 +143,7 @@ def test_a_coroutine_is_cancelled(broker: TestBroker | RealBroker) -> None:
 
     with broker.consumers() as run:
         run(consume, broker.url, consumes=["orders"])
-        place(broker, 3)
+        place_order(broker, 3)
         broker.settle()
         assert seen == [b"3"]
 
@@ -156,7 +156,7 @@ def test_stopping_one_consumer_does_not_affect_another(broker: TestBroker | Real
         broker.assert_queue("orders", consumers=1)
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_timeout_names_a_consumer_that_does_not_consume(broker: TestBroker | RealBroker) -> None:
     never = threading.Event()
 
@@ -166,12 +166,12 @@ def test_timeout_names_a_consumer_that_does_not_consume(broker: TestBroker | Rea
     with broker.consumers() as run:
         with pytest.raises(
             TimeoutError, match=r"dawdle' did not start consuming from 'mail' .*\n.*dawdle"
-        ) as told:
+        ) as caught:
             run(dawdle, stop=never.set, consumes=["mail"])
-        assert "never.wait()" in str(told.value)
+        assert "never.wait()" in str(caught.value)
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_timeout")
 def test_timeout_names_a_consumer_that_does_not_stop(broker: TestBroker | RealBroker) -> None:
     never = threading.Event()
     with broker.consumers() as run:
@@ -184,7 +184,7 @@ def test_timeout_names_a_consumer_that_does_not_stop(broker: TestBroker | RealBr
 @pytest.mark.parametrize("anew", [TestBroker.restart, lambda it: it.restore(it.save())])
 def test_consumer_can_be_run_after_a_restart_or_restore(anew) -> None:
     with TestBroker() as broker, broker.consumers() as run:
-        place(broker, 2)
+        place_order(broker, 2)
         anew(broker)
         consumer = run(work, broker.url, consumes=["orders"])
         consumer.stop()

@@ -8,7 +8,7 @@ from minibroker import Properties
 from minibroker.broker.local import LocalConnection
 from minibroker.testing import NotSettled, TestBroker
 
-BACK = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
+DEAD_LETTER_TO_JOBS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
 
 
 @pytest.fixture
@@ -17,7 +17,7 @@ def application(broker: TestBroker) -> LocalConnection:
     connection = broker.connect()
     channel = connection.channel()
     channel.declare_queue("jobs")
-    channel.declare_queue("wait", arguments={"x-message-ttl": 60_000, **BACK})
+    channel.declare_queue("wait", arguments={"x-message-ttl": 60_000, **DEAD_LETTER_TO_JOBS})
     channel.declare_queue("log", durable=True, arguments={"x-queue-type": "stream"})
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.bind_queue("jobs", "later", "")
@@ -59,8 +59,8 @@ def test_timeout_names_the_unfinished_consumer(
 
 
 def test_other_virtual_hosts_are_not_affected(broker: TestBroker) -> None:
-    with broker.at("shop") as shop, broker.connect() as here, shop.connect() as there:
-        for connection in (here, there):
+    with broker.at("shop") as shop, broker.connect() as in_default, shop.connect() as in_shop:
+        for connection in (in_default, in_shop):
             channel = connection.channel()
             channel.declare_queue("q")
             channel.publish("", "q", b"5")
@@ -92,10 +92,10 @@ def test_history_is_cleared_with_the_broker_lock_held(broker, monkeypatch) -> No
 
 def test_fault_history_of_other_virtual_hosts_is_kept(broker: TestBroker) -> None:
     broker.faults.on("publish").nack()
-    with broker.at("shop") as shop, broker.connect() as here, shop.connect() as there:
-        here.channel().publish("", "here", b"7")
-        there.channel().publish("", "there", b"7")
-        broker.faults.now(here).abort()
+    with broker.at("shop") as shop, broker.connect() as in_default, shop.connect() as in_shop:
+        in_default.channel().publish("", "here", b"7")
+        in_shop.channel().publish("", "there", b"7")
+        broker.faults.now(in_default).abort()
         shop.empty()
         assert [each.what for each in broker.faults.happened] == ["nack", "abort"]
         assert "there" not in str(broker.faults)

@@ -37,7 +37,7 @@ arguments = st.tuples(tables, st.none() | st.sampled_from(MODES)).map(
 )
 
 
-class Way(NamedTuple):
+class BindingSpec(NamedTuple):
     """A binding to create."""
 
     source: str
@@ -47,7 +47,7 @@ class Way(NamedTuple):
     arguments: Table
 
 
-class Made(NamedTuple):
+class ExchangeSpec(NamedTuple):
     """An exchange to declare."""
 
     type: str
@@ -57,14 +57,14 @@ class Made(NamedTuple):
 
 
 exchanges = st.builds(
-    Made,
+    ExchangeSpec,
     st.sampled_from((*INNER, "x-delayed-message", "x-delayed-message", "x-delayed-message")),
     st.sampled_from(INNER),
     st.sampled_from(HASHED),
     st.none() | st.sampled_from((*EXCHANGES, "missing")),
 )
-ways = st.builds(
-    Way,
+binding_specs = st.builds(
+    BindingSpec,
     st.sampled_from(EXCHANGES),
     st.sampled_from((*EXCHANGES, *QUEUES)),
     routing_keys | patterns,
@@ -80,24 +80,24 @@ headers = st.builds(
 )
 
 
-def build(channel: Channel, made: list[Made], bound: list[Way]) -> None:
-    weighing = set()
-    for name, each in zip(EXCHANGES, made, strict=True):
-        asked: dict[str, FieldValue] = {}
+def build(channel: Channel, declarations: list[ExchangeSpec], bound: list[BindingSpec]) -> None:
+    weighted = set()
+    for name, each in zip(EXCHANGES, declarations, strict=True):
+        options: dict[str, FieldValue] = {}
         if "x-consistent-hash" in {each.type, each.inner if "delayed" in each.type else ""}:
-            asked.update(each.hashed)
-            weighing.add(name)
+            options.update(each.hashed)
+            weighted.add(name)
         if each.type == "x-delayed-message":
-            asked["x-delayed-type"] = each.inner
+            options["x-delayed-type"] = each.inner
         if each.alternate is not None:
-            asked["alternate-exchange"] = each.alternate
-        channel.declare_exchange(name, each.type, arguments=asked)
+            options["alternate-exchange"] = each.alternate
+        channel.declare_exchange(name, each.type, arguments=options)
     for queue in QUEUES:
         channel.declare_queue(queue)
-    for way in bound:
-        key = way.weight if way.source in weighing else way.key
-        bind = channel.bind_queue if way.destination in QUEUES else channel.bind_exchange
-        bind(way.destination, way.source, key, way.arguments)
+    for binding in bound:
+        key = binding.weight if binding.source in weighted else binding.key
+        bind = channel.bind_queue if binding.destination in QUEUES else channel.bind_exchange
+        bind(binding.destination, binding.source, key, binding.arguments)
 
 
 def state(broker: TestBroker) -> object:
@@ -137,15 +137,15 @@ def counts(vhost: VHost) -> Counter[str]:
 
 @given(
     st.lists(exchanges, min_size=5, max_size=5),
-    st.lists(ways, min_size=5, max_size=20),
+    st.lists(binding_specs, min_size=5, max_size=20),
     st.sampled_from((*EXCHANGES, "")),
     routing_keys | st.sampled_from(QUEUES),
     headers,
     st.none() | st.sampled_from(["m1", "m2"]),
 )
 def test_explanation_predicts_the_routed_queues_and_changes_nothing(
-    made: list[Made],
-    bound: list[Way],
+    declarations: list[ExchangeSpec],
+    bound: list[BindingSpec],
     exchange: str,
     key: str,
     table: Table,
@@ -155,39 +155,39 @@ def test_explanation_predicts_the_routed_queues_and_changes_nothing(
     with TestBroker(clock=clock) as broker:
         vhost = broker.vhosts["/"]
         channel = broker.connect().channel()
-        build(channel, made, bound)
+        build(channel, declarations, bound)
         before = state(broker)
         properties = Properties(headers=table, message_id=message_id)
-        told = explain(vhost, exchange, key, properties=properties)
+        explanation = explain(vhost, exchange, key, properties=properties)
         assert state(broker) == before
         channel.publish(exchange, key, b"", properties)
         (published,) = broker.recorder.publications("/")
-        event("queues" if told.queues else "held" if told.held else "unroutable")
-        assert told.queues == published.queues, str(told)
-        assert told.unroutable == published.unroutable, str(told)
-        assert Counter(each.exchange for each in told.held) == held(vhost), str(told)
+        event("queues" if explanation.queues else "held" if explanation.held else "unroutable")
+        assert explanation.queues == published.queues, str(explanation)
+        assert explanation.unroutable == published.unroutable, str(explanation)
+        assert Counter(each.exchange for each in explanation.held) == held(vhost), str(explanation)
         arrived = counts(vhost)
-        assert set(arrived) == set(told.queues)
-        for each in told.held:
+        assert set(arrived) == set(explanation.queues)
+        for each in explanation.held:
             assert each.milliseconds in {500, 700}
         clock.advance(1)
-        assert set(counts(vhost) - arrived) == set(told.later), str(told)
-        json.dumps(told.as_dict())
-        assert_coherent(told)
+        assert set(counts(vhost) - arrived) == set(explanation.later), str(explanation)
+        json.dumps(explanation.as_dict())
+        assert_coherent(explanation)
 
 
-def assert_coherent(told: Explanation) -> None:
+def assert_coherent(explanation: Explanation) -> None:
     """Assert that an explanation's hops, queues and text agree."""
     matched = {
         binding.destination
-        for hop in told.hops
+        for hop in explanation.hops
         for binding in hop.bindings
         if binding.matched and binding.kind == "queue"
     }
-    assert matched == set(told.queues)
-    assert len({hop.exchange for hop in told.hops}) == len(told.hops)
-    text = str(told)
-    for hop in told.hops:
+    assert matched == set(explanation.queues)
+    assert len({hop.exchange for hop in explanation.hops}) == len(explanation.hops)
+    text = str(explanation)
+    for hop in explanation.hops:
         assert str(hop) in text
         for binding in hop.bindings:
             assert str(binding) in text

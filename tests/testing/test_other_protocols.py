@@ -43,35 +43,35 @@ SESSION = "mqtt-subscription-displayqos1"
 
 @pytest.fixture
 def broker() -> Iterator[TestBroker]:
-    with TestBroker() as made:
-        made.connect().channel().declare_queue("jobs", durable=True)
-        yield made
+    with TestBroker() as broker:
+        broker.connect().channel().declare_queue("jobs", durable=True)
+        yield broker
 
 
 @pytest.fixture
 def amqp(broker: TestBroker) -> Client:
     """Return a client that publishes to `jobs` and consumes from it one message at a time."""
-    made = Client(broker).login()
-    made.sender("/queues/jobs")
-    made.receiver("/queues/jobs", credit=1)
-    made.said.clear()
-    return made
+    client = Client(broker).login()
+    client.sender("/queues/jobs")
+    client.receiver("/queues/jobs", credit=1)
+    client.said.clear()
+    return client
 
 
 @pytest.fixture
 def display(broker: TestBroker) -> Device:
     """Return an MQTT subscriber whose session expires an hour after it disconnects."""
-    made = Device(broker, MQTT5)
-    made.connect("display", clean=False, session_expiry=3600)
-    made.subscribe("sensors/+/temp")
-    return made
+    device = Device(broker, MQTT5)
+    device.connect("display", clean=False, session_expiry=3600)
+    device.subscribe("sensors/+/temp")
+    return device
 
 
 @pytest.fixture
 def sensor(broker: TestBroker) -> Device:
-    made = Device(broker, MQTT5)
-    made.connect("sensor")
-    return made
+    device = Device(broker, MQTT5)
+    device.connect("sensor")
+    return device
 
 
 # -- `settle`
@@ -165,8 +165,8 @@ def test_connection_can_be_closed_in_each_protocol(
     amqp.publish(b"1")
     error: Any = record_of(amqp.heard(Close).error)
     assert error.description == "Connection forced: maintenance"
-    (said,) = sensor.publish(TOPIC)
-    assert (said.kind, said.codes[0]) == (mqtt.DISCONNECT, Reason.SERVER_SHUTTING_DOWN)
+    (reply,) = sensor.publish(TOPIC)
+    assert (reply.kind, reply.codes[0]) == (mqtt.DISCONNECT, Reason.SERVER_SHUTTING_DOWN)
     assert [error.code for error in broker.errors()] == [320, 320]
 
 
@@ -219,8 +219,8 @@ def to_amqp_1(broker: TestBroker) -> tuple[int, bytes]:
     )  # fmt: skip
     message = Transfer(0, 0, b"0", 0, settled=True).encoded() + section(DATA, b"21")
     login = frame(0, SaslInit("PLAIN", b"\0guest\0guest").encoded(), SASL)
-    said = b"".join(frame(0, each.encoded()) for each in records) + frame(0, message)
-    return port_of(broker.url), SASL_HEADER + login + AMQP1_HEADER + said
+    data = b"".join(frame(0, each.encoded()) for each in records) + frame(0, message)
+    return port_of(broker.url), SASL_HEADER + login + AMQP1_HEADER + data
 
 
 def to_mqtt(broker: TestBroker) -> tuple[int, bytes]:
@@ -236,10 +236,10 @@ def to_mqtt(broker: TestBroker) -> tuple[int, bytes]:
 def test_pending_data_is_read_and_a_clock_jump_disconnects_no_client(
     broker: TestBroker, to: Callable[[TestBroker], tuple[int, bytes]]
 ) -> None:
-    port, said = to(broker)
+    port, data = to(broker)
     with ExitStack() as closing:
         client = closing.enter_context(socket.create_connection(("127.0.0.1", port), 30))
-        client.sendall(said)
+        client.sendall(data)
         broker.assert_published(body=b"21", times=1)
         broker.clock.advance("1h")
         assert "socket" in [

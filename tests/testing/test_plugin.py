@@ -132,7 +132,7 @@ def test_marker_configures_the_broker(project: Project) -> None:
 
 
 @pytest.mark.parametrize(
-    ("marker", "said"),
+    ("marker", "expected"),
     [
         (
             "prefile='x'",
@@ -142,7 +142,7 @@ def test_marker_configures_the_broker(project: Project) -> None:
         ("'rabbitmq-4.3'", "@pytest.mark.broker only accepts keyword arguments"),
     ],
 )
-def test_invalid_marker_is_rejected(project: Project, marker: str, said: str) -> None:
+def test_invalid_marker_is_rejected(project: Project, marker: str, expected: str) -> None:
     result = project.run(
         f"""
         import pytest
@@ -152,7 +152,7 @@ def test_invalid_marker_is_rejected(project: Project, marker: str, said: str) ->
             pass
         """,
     )
-    assert said in result.stdout.str() + result.stderr.str()
+    assert expected in result.stdout.str() + result.stderr.str()
     assert result.ret != 0
 
 
@@ -306,7 +306,7 @@ def test_ini_option_sets_the_default_timeout(project: Project, option: str) -> N
             with pytest.raises(TimeoutError, match="within 0.01 seconds"):
                 broker.settle(consumed=["q"])
         """
-    project.run_alone(tests, "-o", f"{option}=0.01").assert_outcomes(passed=1)
+    project.run_in_subprocess(tests, "-o", f"{option}=0.01").assert_outcomes(passed=1)
     result = project.run(tests, "-o", f"{option}=long")
     assert f"{option} = long: " in result.stdout.str() + result.stderr.str()
 
@@ -461,7 +461,7 @@ def test_unused_fault_fails_the_test_in_strict_mode(project: Project) -> None:
 
 
 def test_plugin_works_with_pytest_asyncio(project: Project) -> None:
-    result = project.run_alone(
+    result = project.run_in_subprocess(
         """
         import aio_pika
         import pytest
@@ -487,7 +487,7 @@ def test_plugin_works_with_pytest_asyncio(project: Project) -> None:
 
 @pytest.mark.integration  # three interpreters
 def test_each_xdist_worker_has_its_own_server(project: Project) -> None:
-    result = project.run_alone(
+    result = project.run_in_subprocess(
         """
         import pika
         import pytest

@@ -77,9 +77,9 @@ def test_fixtures_of_an_earlier_plugin_are_not_replaced(tmp_path, python):
     (tmp_path / "own.py").write_text(OWN_PLUGIN)
     (tmp_path / "test_it.py").write_text(OWN_TESTS)
     plugins = "-p", "own", "-p", "minibroker.testing.plugin"
-    said = run_pytest(python(), tmp_path, *plugins, "-W", "error")
-    assert "\n1 failed, 2 passed in " in said, said
-    assert "AssertionError: assert 'redis' is None" in said
+    output = run_pytest(python(), tmp_path, *plugins, "-W", "error")
+    assert "\n1 failed, 2 passed in " in output, output
+    assert "AssertionError: assert 'redis' is None" in output
 
 
 @pytest.mark.integration
@@ -89,9 +89,9 @@ def test_pytest_6_explains_itself_only_when_a_fixture_is_requested(tmp_path):
         "def test_url(broker_url): pass\n"
         "def test_shared(broker_vhost): pass\n"
     )
-    said = run_pytest(pytest_6(), tmp_path, "-p", "minibroker.testing.plugin", "-W", "error")
-    assert "\n1 passed, 2 errors in " in said, said
-    assert said.count("\nMiniBroker's fixtures require pytest 7.0 or later, but this is 6.2") == 2
+    output = run_pytest(pytest_6(), tmp_path, "-p", "minibroker.testing.plugin", "-W", "error")
+    assert "\n1 passed, 2 errors in " in output, output
+    assert output.count("\nMiniBroker's fixtures require pytest 7.0 or later, but this is 6.2") == 2
 
 
 def test_packages_that_were_imported_before_pytest_cause_no_warning(tmp_path):
@@ -100,8 +100,8 @@ def test_packages_that_were_imported_before_pytest_cause_no_warning(tmp_path):
         "pytest.register_assert_rewrite('minibroker', 'minibroker_client')  # as for a wheel\n"
     )
     (tmp_path / "test_it.py").write_text("def test_it(): pass\n")
-    said = run_pytest(sys.executable, tmp_path, "-W", "error", before="import minibroker_client")
-    assert "\n1 passed in " in said, said
+    output = run_pytest(sys.executable, tmp_path, "-W", "error", before="import minibroker_client")
+    assert "\n1 passed in " in output, output
 
 
 def test_project_can_extend_and_import_the_fixtures(project):

@@ -11,7 +11,7 @@ from minibroker.testing import TestBroker
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
-WHOLE = """\
+FULL_TEXT = """\
 published (4):
   default exchange, routing key 'jobs': b'held' -> 'jobs'
   default exchange, routing key 'jobs': b'bad' -> 'jobs'
@@ -43,7 +43,7 @@ def test_summary_lists_published_dropped_and_remaining_messages(
     channel.reject(2, requeue=False)
     channel.publish("", "jbos", b"lost")
     channel.publish("later", "", b"late", Properties(headers={"x-delay": 1000}))
-    assert broker._summary() == WHOLE
+    assert broker._summary() == FULL_TEXT
 
 
 def test_pending_deadline_mentions_the_stopped_clock(broker: TestBroker, channel: Channel) -> None:

@@ -30,10 +30,10 @@ def test_a_message_is_read_as_it_was_written(
     values: dict[str, object], topic: str, body: bytes, identifier: int
 ) -> None:
     data = mqtt.publish(topic.encode(), body, identifier, mqtt.properties(values))
-    place = mqtt.split(data, 0, len(data))
-    assert place is not None
-    assert place[1] == len(data)
-    reader = Reader(data, *place)
+    bounds = mqtt.split(data, 0, len(data))
+    assert bounds is not None
+    assert bounds[1] == len(data)
+    reader = Reader(data, *bounds)
     assert reader.text() == topic
     assert (reader.number() if identifier else 0) == identifier
     assert reader.properties() == values
@@ -52,10 +52,10 @@ def test_truncated_properties_are_an_error(values: dict[str, object], data: st.D
 @pytest.mark.parametrize("size", [0, 127, 128, 16_383, 16_384, 2_097_151, 2_097_152])
 def test_a_length_takes_as_many_bytes_as_it_needs(size: int) -> None:
     data = mqtt.packet(mqtt.PUBLISH, bytes(size))
-    place = mqtt.split(data, 0, size)
-    assert place is not None
-    assert place == (len(data) - size, len(data))
-    assert all(mqtt.split(data[:end], 0, size) is None for end in range(place[0]))
+    bounds = mqtt.split(data, 0, size)
+    assert bounds is not None
+    assert bounds == (len(data) - size, len(data))
+    assert all(mqtt.split(data[:end], 0, size) is None for end in range(bounds[0]))
     if size:
         with pytest.raises(MQTTError):
             mqtt.split(data, 0, size - 1)

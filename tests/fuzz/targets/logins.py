@@ -122,9 +122,9 @@ def read_environment(data):
 
 @cache
 def broker():
-    with Broker(clock=ManualClock()) as made:
-        made.add_user("ann", password="secret")
-        return made  # logins only read its users
+    with Broker(clock=ManualClock()) as instance:
+        instance.add_user("ann", password="secret")
+        return instance  # logins only read its users
 
 
 def log_in(data):

@@ -13,8 +13,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.properties import Properties
 
+from ...recording.conversation import content, greeting
 from ...recording.samples import SAMPLES, published
-from ...recording.talk import content, greeting
 from ..target import Target
 from .files import JSON_TOKENS
 

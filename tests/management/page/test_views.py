@@ -150,7 +150,7 @@ def test_a_malformed_address_shows_a_view(opened, url):
 
 
 @pytest.fixture
-def tested(other_programs: None) -> Iterator[str]:
+def control_ui_url(other_programs: None) -> Iterator[str]:
     """Run `minibroker serve --test`, and yield the URL of its web UI."""
     command = [sys.executable, "-m", "minibroker", "serve", "--port", "0", "--test"]
     command += ["--management", "0"]
@@ -162,9 +162,9 @@ def tested(other_programs: None) -> Iterator[str]:
 
 
 def test_the_clock_of_a_test_broker_can_be_advanced(
-    opened: Callable[..., Any], tested: str
+    opened: Callable[..., Any], control_ui_url: str
 ) -> None:
-    page = opened(f"{tested}/#/test")
+    page = opened(f"{control_ui_url}/#/test")
     expect(page.get_by_text("2026-01-01T00:00:00")).to_be_visible()
     page.get_by_role("button", name="+ 1h").click()
     expect(page.get_by_text("2026-01-01T01:00:00")).to_be_visible()

@@ -146,10 +146,10 @@ class TestPublished:
         )
 
     def test_unknown_property_raises_type_error(self, broker: TestBroker) -> None:
-        said = "unknown message property 'corelation_id'; did you mean 'correlation_id'\\?"
-        for ask in (broker.published, broker.assert_published, broker.assert_not_published):
-            with pytest.raises(TypeError, match=said):
-                ask(corelation_id="7")
+        expected = "unknown message property 'corelation_id'; did you mean 'correlation_id'\\?"
+        for query in (broker.published, broker.assert_published, broker.assert_not_published):
+            with pytest.raises(TypeError, match=expected):
+                query(corelation_id="7")
         with pytest.raises(TypeError, match="unknown message property 'zzz'$"):
             broker.published(zzz=1)
 
@@ -189,7 +189,7 @@ class TestQueues:
         broker.assert_queue("orders", bodies=lambda bodies: len(bodies) == 2)
 
     @pytest.mark.parametrize(
-        ("asked", "said"),
+        ("criteria", "expected"),
         [
             ({"ready": 3}, "  ready: 2, expected 3"),
             ({"unacked": 1}, "  unacked: 0, expected 1"),
@@ -211,18 +211,18 @@ class TestQueues:
         ids=["ready", "unacked", "consumers", "fewer", "another", "function"],
     )
     def test_assert_queue_shows_each_mismatch(
-        self, broker: TestBroker, asked: dict[str, object], said: str
+        self, broker: TestBroker, criteria: dict[str, object], expected: str
     ) -> None:
         with pytest.raises(AssertionError) as failed:
-            broker.assert_queue("orders", **asked)
+            broker.assert_queue("orders", **criteria)
         assert str(failed.value) == (
-            f"queue 'orders' is not as expected\n{said}\nready messages in 'orders' (2):\n{TWO}"
+            f"queue 'orders' is not as expected\n{expected}\nready messages in 'orders' (2):\n{TWO}"
         )
 
     def test_missing_queue_suggests_the_closest_name(self, broker: TestBroker) -> None:
-        for ask in (broker.messages, broker.unacked, broker.assert_queue):
+        for query in (broker.messages, broker.unacked, broker.assert_queue):
             with pytest.raises(AssertionError) as failed:
-                ask("order")
+                query("order")
             assert str(failed.value) == (
                 "queue 'order' does not exist; did you mean 'orders'?\n"
                 "existing queues: 'dead', 'orders'"

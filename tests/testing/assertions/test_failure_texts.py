@@ -20,9 +20,9 @@ NEEDS = "content_type='application/json', or expect bytes"
 
 @pytest.fixture
 def channel(broker):
-    made = broker.connect().channel()
-    made.declare_queue("q")
-    return made
+    channel = broker.connect().channel()
+    channel.declare_queue("q")
+    return channel
 
 
 def failed(call, *args, **kwargs):
@@ -66,9 +66,9 @@ def test_requeue_count_is_shown(broker, channel):
     assert "requeued" not in broker._summary()
     for _ in range(3):
         channel.reject(channel.get("q").entry.tag, requeue=True)
-    (there,) = broker.messages("q")
-    assert there.requeued == 3
-    assert str(there).endswith("b'7' (requeued 3 times)")
+    (queued,) = broker.messages("q")
+    assert queued.requeued == 3
+    assert str(queued).endswith("b'7' (requeued 3 times)")
     assert "b'7' -> 'q' (requeued 3 times)" in broker._summary()
     channel.get("q")
     assert "most often requeued: default exchange, routing key 'q': b'7' (requeued 3 times)" in (

@@ -21,8 +21,8 @@ JSON = Properties(content_type="application/json", message_id="m1", headers={"te
 @pytest.fixture
 def broker() -> Iterator[TestBroker]:
     """Yield a broker whose clock starts at a fixed time."""
-    with TestBroker(clock=ManualClock(1_000_000)) as made:
-        yield made
+    with TestBroker(clock=ManualClock(1_000_000)) as broker:
+        yield broker
 
 
 @pytest.fixture
@@ -41,7 +41,7 @@ def published(broker: TestBroker) -> PublishedMessage:
     return message
 
 
-def given_up(broker: TestBroker) -> DeadMessage:
+def only_dead_letter(broker: TestBroker) -> DeadMessage:
     (death,) = broker.dead_letters()
     return death
 
@@ -110,7 +110,7 @@ class TestDeadMessage:
         channel.publish("", "orders", b"1")
         channel.get("orders")
         channel.reject(1, requeue=False)
-        death = given_up(broker)
+        death = only_dead_letter(broker)
         assert (death.queue, death.reason, death.to) == ("orders", "rejected", ("dead",))
         assert death.dead_lettered
         assert str(death) == "queue 'orders' (rejected, dead-lettered to 'dead'): b'1'"
@@ -118,14 +118,14 @@ class TestDeadMessage:
     def test_shows_that_no_queue_received_it(self, broker: TestBroker, channel: Channel) -> None:
         channel.delete_queue("dead")
         channel.publish("", "orders", b"1", Properties(expiration="0"))
-        assert str(given_up(broker)) == (
+        assert str(only_dead_letter(broker)) == (
             "queue 'orders' (expired, dead-lettered to the default exchange with routing key "
             "'dead', but reached no queue): b'1'"
         )
 
     def test_shows_that_it_was_dropped(self, broker: TestBroker, channel: Channel) -> None:
         channel.publish("", "dead", b"1", Properties(expiration="0"))
-        death = given_up(broker)
+        death = only_dead_letter(broker)
         assert (death.dead_lettered, death.to) == (False, ())
         why = "dropped because there is no dead-letter exchange"
         assert str(death) == f"queue 'dead' (expired, {why}): b'1'"
@@ -133,7 +133,9 @@ class TestDeadMessage:
     def test_shows_the_missing_exchange(self, broker: TestBroker, channel: Channel) -> None:
         channel.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
         channel.publish("", "q", b"1", Properties(expiration="0"))
-        assert "(expired, dropped because there is no exchange 'dlx')" in str(given_up(broker))
+        assert "(expired, dropped because there is no exchange 'dlx')" in str(
+            only_dead_letter(broker)
+        )
 
 
 def test_long_value_is_truncated_with_its_length() -> None:

@@ -18,7 +18,7 @@ def expired(broker: TestBroker) -> object:
     return broker.assert_dead_lettered(reason="expired")
 
 
-QUESTIONS: dict[str, Callable[[TestBroker], object]] = {
+QUERIES: dict[str, Callable[[TestBroker], object]] = {
     "published": lambda broker: broker.assert_published(body=b"1"),
     "queue": lambda broker: broker.assert_queue("q", ready=1),
     "peek": lambda broker: [each.raw for each in broker.messages("q")] == [b"1"],
@@ -28,9 +28,9 @@ QUESTIONS: dict[str, Callable[[TestBroker], object]] = {
 }
 
 
-@pytest.mark.parametrize("ask", QUESTIONS.values(), ids=QUESTIONS)
+@pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
 def test_query_sees_data_that_a_client_has_just_sent(
-    ask: Callable[[TestBroker], object],
+    query: Callable[[TestBroker], object],
 ) -> None:
     dead = {"x-message-ttl": 1000, "x-dead-letter-exchange": ""}
     with (
@@ -43,7 +43,7 @@ def test_query_sees_data_that_a_client_has_just_sent(
             lambda _: threading.Event().wait(0.05)
         )  # keeps the server busy, so that it reads the publish late
         channel.basic_publish("", "q", b"1", pika.BasicProperties(message_id="7"))
-        assert ask(broker) is not False
+        assert query(broker) is not False
 
 
 def test_query_in_a_fault_callback_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -66,9 +66,9 @@ def test_explain_covers_each_binding_and_publishes_nothing() -> None:
         channel.declare_queue("q")
         channel.bind_queue("q", "amq.topic", "order.*")
         assert broker.explain("amq.topic", "order.new").queues == ("q",)
-        told = broker.explain("amq.topic", "order.new.big")
-        assert told.unroutable
-        assert "order.*" in str(told)
+        explanation = broker.explain("amq.topic", "order.new.big")
+        assert explanation.unroutable
+        assert "order.*" in str(explanation)
         assert broker.published() == []
 
 
@@ -96,5 +96,5 @@ def test_messages_of_two_priorities_are_listed_in_delivery_order(broker) -> None
     for number, priority in enumerate((0, 0, 0, 9, 9, 9, 9, 9, 9)):
         channel.publish("", "q", b"%d" % number, Properties(priority=priority))
     channel.reject(channel.get("q").entry.tag, requeue=True)
-    there = [each.body for each in broker.messages("q")]
-    assert there == [channel.get("q").entry.message.body for _ in range(9)]
+    queued = [each.body for each in broker.messages("q")]
+    assert queued == [channel.get("q").entry.message.body for _ in range(9)]

@@ -30,8 +30,8 @@ class Application:
         self.app.conf.update(broker_connection_retry_on_startup=True, timezone="Europe/Rome")
         start = clock.now()
 
-        def note(what: object) -> None:
-            self.done.append((what, (clock.now() - start) // 1000))
+        def note(label: object) -> None:
+            self.done.append((label, (clock.now() - start) // 1000))
 
         self.note = self.app.task(name="note", shared=False)(note)
 
@@ -43,13 +43,13 @@ class Application:
         with testing.start_worker(self.app, **options) as started:
             yield started
 
-    def send(self, what: object, **options: int | datetime) -> None:
+    def send(self, label: object, **options: int | datetime) -> None:
         """Send the task, with a countdown or another option."""
-        self.note.apply_async((what,), **options)
+        self.note.apply_async((label,), **options)
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _no_sockets_for_others(leaves_sockets: None) -> None:
+def _collect_leaked_sockets(leaves_sockets: None) -> None:
     """Collect the sockets that Celery leaves open."""
 
 
@@ -62,8 +62,8 @@ def clock() -> ManualClock:
 @pytest.fixture
 def broker(clock: ManualClock) -> Iterator[TestBroker]:
     """Yield a test broker, and make Kombu's in-process transport use it."""
-    with TestBroker(clock=clock) as made, use(made):
-        yield made
+    with TestBroker(clock=clock) as broker, use(broker):
+        yield broker
 
 
 @pytest.fixture(params=["in process", "over a socket"])
@@ -74,9 +74,9 @@ def application(
     state: Any = import_module("celery._state")
     pools: Any = import_module("kombu.pools")
     url = "minibroker+memory://" if request.param == "in process" else broker.url
-    made = Application(broker, clock, url)
-    yield made
-    made.app.close()
+    application = Application(broker, clock, url)
+    yield application
+    application.app.close()
     pools.reset()  # or the next application with this URL would get closed connections
-    state._deregister_app(made.app)
+    state._deregister_app(application.app)
     state._set_current_app(None)

@@ -68,7 +68,7 @@ def test_clock_may_be_earlier_than_system_boot(
         broker.settle()
         assert application.done == []
         clock.advance("1m")
-        assert [what for what, _ in application.done] == ["late"]
+        assert [label for label, _ in application.done] == ["late"]
 
 
 def test_retries_run_on_time_during_one_long_advance(
@@ -133,7 +133,7 @@ def test_task_that_expires_before_its_eta_does_not_run(
         application.broker.settle()
         clock.advance("1m")
         application.broker.settle()
-        assert [what for what, _ in application.done] == ["in time"]
+        assert [label for label, _ in application.done] == ["in time"]
 
 
 def test_patches_are_removed_on_exit(application: Application) -> None:

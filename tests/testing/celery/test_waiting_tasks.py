@@ -53,14 +53,14 @@ def test_delivery_is_matched_to_its_task_by_id() -> None:
 
 
 def test_matching_a_delivery_checks_no_other_tasks() -> None:
-    waiting, asked = ScheduledTasks(), []
+    waiting, calls = ScheduledTasks(), []
     for name in map(str, range(100)):
         waiting.add(
-            1, ScheduledTask(name, lambda: None, lambda name=name: bool(asked.append(name)))
+            1, ScheduledTask(name, lambda: None, lambda name=name: bool(calls.append(name)))
         )
     with Broker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("q")
         channel.publish("", "q", b"", Properties(headers={"id": "7"}))
         assert waiting.is_scheduled(channel.get("q").entry)
-    assert asked == ["7"]
+    assert calls == ["7"]

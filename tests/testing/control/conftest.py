@@ -17,9 +17,9 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def broker() -> Iterator[TestBroker]:
-    with TestBroker() as made:
-        yield made
-        made.faults.take_unused()  # many tests inspect a fault without triggering it
+    with TestBroker() as broker:
+        yield broker
+        broker.faults.take_unused()  # many tests inspect a fault without triggering it
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def target(broker: TestBroker) -> Target:
 
 
 @pytest.fixture
-def ask(target: Target) -> Iterator[Caller]:
+def api(target: Target) -> Iterator[Caller]:
     endpoint = serve_control(target)
     with Caller(endpoint.url) as caller:
         yield caller

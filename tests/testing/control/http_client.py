@@ -59,9 +59,9 @@ class Caller:
         """Send a request, assert that it fails with `status`, and return the error message."""
         got, answer = self.call(method, path, **fields)
         assert got == status, (got, answer)
-        said = answer["error"]
-        assert isinstance(said, str)
-        return said
+        message = answer["error"]
+        assert isinstance(message, str)
+        return message
 
     def __enter__(self) -> Self:
         return self

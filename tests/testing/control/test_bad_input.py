@@ -29,25 +29,25 @@ def test_bad_fields_are_no_internal_errors(target, monkeypatch):
 
 
 @pytest.mark.parametrize("value", [b"NaN", b"1e999", rb'"\ud800"', b"[" * 600 + b"]" * 600])
-def test_json_that_cannot_be_stored_is_rejected(ask, value):
-    assert ask.raw("POST", "/publish", b'{"headers": {"a": %s}}' % value, JSON)[0] == 400
+def test_json_that_cannot_be_stored_is_rejected(api, value):
+    assert api.raw("POST", "/publish", b'{"headers": {"a": %s}}' % value, JSON)[0] == 400
 
 
-def test_an_invalid_url_is_rejected(ask):
-    assert ask.raw("GET", "x://[/")[0] == 400
+def test_an_invalid_url_is_rejected(api):
+    assert api.raw("GET", "x://[/")[0] == 400
 
 
 def test_values_that_json_lacks_become_strings():
-    with closing(Endpoint(lambda *_: [float("nan")])) as made, Caller(made.url) as caller:
+    with closing(Endpoint(lambda *_: [float("nan")])) as endpoint, Caller(endpoint.url) as caller:
         assert caller.get("/") == ["nan"]
 
 
 def test_silent_connections_make_room_for_a_request(monkeypatch):
     monkeypatch.setattr(endpoint, "MAX_CONNECTIONS", 3)
-    with closing(Endpoint(lambda *_: "ok")) as made, ExitStack() as stack:
-        address = made.server_address
+    with closing(Endpoint(lambda *_: "ok")) as sock, ExitStack() as stack:
+        address = sock.server_address
         silent = [stack.enter_context(socket.create_connection(address, 100)) for _ in range(3)]
-        with Caller(made.url) as caller:
+        with Caller(sock.url) as caller:
             assert caller.get("/") == "ok"
         assert silent[0].recv(1) == b""
 
@@ -55,7 +55,7 @@ def test_silent_connections_make_room_for_a_request(monkeypatch):
 def test_a_connection_without_a_request_is_closed(monkeypatch):
     monkeypatch.setattr(endpoint._Handler, "timeout", 0.001)
     with (
-        closing(Endpoint(lambda *_: "ok")) as made,
-        socket.create_connection(made.server_address, 100) as client,
+        closing(Endpoint(lambda *_: "ok")) as sock,
+        socket.create_connection(sock.server_address, 100) as client,
     ):
         assert client.recv(1) == b""

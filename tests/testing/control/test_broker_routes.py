@@ -29,13 +29,13 @@ def channel(broker: TestBroker) -> Iterator[Any]:
         connection.close()
 
 
-def test_queue_list_includes_a_clients_latest_changes(ask: Caller, channel: Any) -> None:
+def test_queue_list_includes_a_clients_latest_changes(api: Caller, channel: Any) -> None:
     channel.queue_declare("orders", arguments={"x-max-length": 10})
     channel.basic_qos(prefetch_count=1)
     channel.basic_consume("orders", print, consumer_tag="tag")
     for body in "one", "two", "three":
         channel.basic_publish("", "orders", body.encode())
-    (shown,) = ask.get("/queues")["queues"]
+    (shown,) = api.get("/queues")["queues"]
     assert (shown["name"], shown["ready"], shown["unacked"], shown["consumers"]) == (
         "orders",
         2,
@@ -43,34 +43,34 @@ def test_queue_list_includes_a_clients_latest_changes(ask: Caller, channel: Any)
         1,
     )
     assert shown["arguments"] == {"x-max-length": 10}
-    one = ask.get("/queues/orders")
+    one = api.get("/queues/orders")
     assert one.pop("consumer_details") == [
         {"tag": "tag", "queue": "orders", "no_ack": False, "prefetch": 1}
     ]
     assert one == shown
-    messages = ask.get("/queues/orders/messages")
+    messages = api.get("/queues/orders/messages")
     assert [each["body"] for each in messages["messages"]] == ["two", "three"]
     assert [each["body"] for each in messages["unacked"]] == ["one"]
     assert (messages["ready_count"], messages["unacked_count"]) == (2, 1)
-    assert len(ask.get("/queues/orders/messages", limit=1)["messages"]) == 1
-    assert ask.get("/queues/orders")["ready"] == 2  # no message was consumed
+    assert len(api.get("/queues/orders/messages", limit=1)["messages"]) == 1
+    assert api.get("/queues/orders")["ready"] == 2  # no message was consumed
 
 
-def test_a_queue_is_purged(ask: Caller, channel: Any) -> None:
+def test_a_queue_is_purged(api: Caller, channel: Any) -> None:
     channel.queue_declare("a/b")
     channel.basic_publish("", "a/b", b"x")
-    assert ask.done("DELETE", "/queues/a%2Fb/messages") == {"purged": 1}
-    assert ask.get("/queues/a%2Fb")["ready"] == 0
+    assert api.done("DELETE", "/queues/a%2Fb/messages") == {"purged": 1}
+    assert api.get("/queues/a%2Fb")["ready"] == 0
 
 
-def test_exchanges_and_bindings_are_shown(ask: Caller, channel: Any) -> None:
+def test_exchanges_and_bindings_are_shown(api: Caller, channel: Any) -> None:
     channel.exchange_declare("events", "topic")
     channel.queue_declare("q")
     channel.queue_bind("q", "events", "a.#")
-    exchanges = {each["name"]: each["type"] for each in ask.get("/exchanges")["exchanges"]}
+    exchanges = {each["name"]: each["type"] for each in api.get("/exchanges")["exchanges"]}
     assert exchanges["events"] == "topic"
     assert exchanges[""] == "direct"
-    (binding,) = ask.get("/bindings")["bindings"]
+    (binding,) = api.get("/bindings")["bindings"]
     assert (binding["source"], binding["destination"], binding["routing_key"]) == (
         "events",
         "q",
@@ -78,34 +78,34 @@ def test_exchanges_and_bindings_are_shown(ask: Caller, channel: Any) -> None:
     )
 
 
-def test_unknown_name_is_404_with_the_known_names(ask: Caller, channel: Any) -> None:
+def test_unknown_name_is_404_with_the_known_names(api: Caller, channel: Any) -> None:
     channel.queue_declare("orders")
     for method, path in (
         ("GET", "/queues/order"),
         ("GET", "/queues/order/messages"),
         ("DELETE", "/queues/order/messages"),
     ):
-        assert "did you mean 'orders'?" in ask.refused(method, path, 404)
+        assert "did you mean 'orders'?" in api.refused(method, path, 404)
     for path in ("/queues", "/exchanges", "/bindings", "/connections", "/queues/q/messages"):
-        assert "virtual host 'v' does not exist" in ask.refused("GET", path, 404, vhost="v")
-    ask.refused("DELETE", "/connections/99", 404)
-    ask.refused("DELETE", "/vhosts/v", 404)
-    ask.refused("GET", "/queues/orders/messages", 400, limit="x")
+        assert "virtual host 'v' does not exist" in api.refused("GET", path, 404, vhost="v")
+    api.refused("DELETE", "/connections/99", 404)
+    api.refused("DELETE", "/vhosts/v", 404)
+    api.refused("GET", "/queues/orders/messages", 400, limit="x")
 
 
-def test_a_connection_is_shown_and_closed(ask: Caller, channel: Any) -> None:
-    (shown,) = ask.get("/connections")["connections"]
+def test_a_connection_is_shown_and_closed(api: Caller, channel: Any) -> None:
+    (shown,) = api.get("/connections")["connections"]
     assert (shown["user"], shown["vhost"], shown["channels"][0]["number"]) == ("guest", "/", 1)
-    assert ask.get("/connections", vhost="/")["connections"] == [shown]
-    assert ask.done("DELETE", f"/connections/{shown['number']}") == {"closed": shown["name"]}
+    assert api.get("/connections", vhost="/")["connections"] == [shown]
+    assert api.done("DELETE", f"/connections/{shown['number']}") == {"closed": shown["name"]}
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="closed by the test"):
         channel.connection.process_data_events(20)
-    assert ask.get("/connections")["connections"] == []
+    assert api.get("/connections")["connections"] == []
 
 
-def test_publish_accepts_all_fields(ask: Caller, channel: Any) -> None:
+def test_publish_accepts_all_fields(api: Caller, channel: Any) -> None:
     channel.queue_declare("q")
-    said = ask.post(
+    response = api.post(
         "/publish",
         routing_key="q",
         body="ä",
@@ -113,34 +113,38 @@ def test_publish_accepts_all_fields(ask: Caller, channel: Any) -> None:
         properties={"message_id": "7", "priority": 3, "timestamp": 1_767_225_600},
         mandatory=True,
     )
-    assert (said["queues"], said["unroutable"], said["mandatory"]) == (["q"], False, True)
+    assert (response["queues"], response["unroutable"], response["mandatory"]) == (
+        ["q"],
+        False,
+        True,
+    )
     got, properties, body = channel.basic_get("q", auto_ack=True)
     assert got is not None
     assert body == "ä".encode()
     assert properties.headers == {"x": [1, None]}
     assert (properties.message_id, properties.priority) == ("7", 3)
     assert properties.timestamp == 1_767_225_600
-    ask.post("/publish", routing_key="q", body_base64=base64.b64encode(b"\0\xff").decode())
+    api.post("/publish", routing_key="q", body_base64=base64.b64encode(b"\0\xff").decode())
     assert channel.basic_get("q", auto_ack=True)[2] == b"\0\xff"
-    ask.post("/publish", routing_key="q", body_json={"a": 1})
+    api.post("/publish", routing_key="q", body_json={"a": 1})
     got, properties, body = channel.basic_get("q", auto_ack=True)
     assert (body, properties.content_type) == (b'{"a": 1}', "application/json")
-    ask.post("/publish", routing_key="q")
+    api.post("/publish", routing_key="q")
     assert channel.basic_get("q", auto_ack=True)[2] == b""
-    assert ask.post("/publish", routing_key="nobody")["unroutable"]
+    assert api.post("/publish", routing_key="nobody")["unroutable"]
 
 
-def test_consumer_receives_a_message_published_over_http(ask: Caller, channel: Any) -> None:
+def test_consumer_receives_a_message_published_over_http(api: Caller, channel: Any) -> None:
     got: list[bytes] = []
     channel.queue_declare("q")
     channel.basic_consume("q", lambda *args: got.append(args[3]), auto_ack=True)
-    ask.post("/publish", routing_key="q", body="x")
+    api.post("/publish", routing_key="q", body="x")
     channel.connection.process_data_events(0)  # the delivery precedes the HTTP response
     assert got == [b"x"]
 
 
 @pytest.mark.parametrize(
-    ("fields", "status", "said"),
+    ("fields", "status", "expected"),
     [
         ({"exchange": "none"}, 404, "NOT_FOUND - no exchange 'none' in vhost '/'"),
         ({"exchange": "amq.rabbitmq.trace"}, 409, "ACCESS_REFUSED"),
@@ -159,60 +163,62 @@ def test_consumer_receives_a_message_published_over_http(ask: Caller, channel: A
     ],
 )
 def test_invalid_publish_reports_the_reason(
-    ask: Caller, broker: TestBroker, fields: dict[str, object], status: int, said: str
+    api: Caller, broker: TestBroker, fields: dict[str, object], status: int, expected: str
 ) -> None:
-    assert said in ask.refused("POST", "/publish", status, **fields)
+    assert expected in api.refused("POST", "/publish", status, **fields)
     assert broker.published() == []
-    assert ask.get("/connections")["connections"] == []
+    assert api.get("/connections")["connections"] == []
 
 
 def test_publish_fails_immediately_while_publishers_are_blocked(
-    ask: Caller, broker: TestBroker
+    api: Caller, broker: TestBroker
 ) -> None:
     broker.model.flow_control.block("disk", lambda: "an example")
-    assert "an example" in ask.refused("POST", "/publish", 409, routing_key="q", body="x")
+    assert "an example" in api.refused("POST", "/publish", 409, routing_key="q", body="x")
 
 
 def test_reset_keeps_only_the_initial_virtual_hosts(
-    ask: Caller, broker: TestBroker, channel: Any
+    api: Caller, broker: TestBroker, channel: Any
 ) -> None:
     channel.exchange_declare("e")
     channel.queue_declare("q")
     channel.basic_publish("", "q", b"x", pika.BasicProperties(message_id="7"))
-    ask.post("/vhosts", name="other")
-    names = [each["name"] for each in ask.post("/reset")["vhosts"]]
+    api.post("/vhosts", name="other")
+    names = [each["name"] for each in api.post("/reset")["vhosts"]]
     assert names == ["/", "shop"]
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="reset by the test"):
         channel.connection.process_data_events(20)
-    assert ask.get("/queues")["queues"] == []
-    assert "e" not in [each["name"] for each in ask.get("/exchanges")["exchanges"]]
-    assert ask.get("/published")["published"] == []
-    assert ask.get("/connections")["connections"] == []
+    assert api.get("/queues")["queues"] == []
+    assert "e" not in [each["name"] for each in api.get("/exchanges")["exchanges"]]
+    assert api.get("/published")["published"] == []
+    assert api.get("/connections")["connections"] == []
 
 
-def test_every_test_can_have_a_virtual_host_of_its_own(ask: Caller, broker: TestBroker) -> None:
-    made = ask.post("/vhosts")
-    assert made["name"] in broker.vhosts
-    with pika.BlockingConnection(pika.URLParameters(made["url"])) as connection:
+def test_every_test_can_have_a_virtual_host_of_its_own(api: Caller, broker: TestBroker) -> None:
+    created = api.post("/vhosts")
+    assert created["name"] in broker.vhosts
+    with pika.BlockingConnection(pika.URLParameters(created["url"])) as connection:
         connection.channel().queue_declare("q")
-        assert [each["name"] for each in ask.get("/queues", vhost=made["name"])["queues"]] == ["q"]
-        assert ask.get("/queues")["queues"] == []
-        assert ask.done("DELETE", f"/vhosts/{made['name']}") == {"deleted": made["name"]}
+        assert [each["name"] for each in api.get("/queues", vhost=created["name"])["queues"]] == [
+            "q"
+        ]
+        assert api.get("/queues")["queues"] == []
+        assert api.done("DELETE", f"/vhosts/{created['name']}") == {"deleted": created["name"]}
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="is deleted"):
             connection.process_data_events(20)
-    assert [each["name"] for each in ask.get("/vhosts")["vhosts"]] == ["/"]
-    assert ask.post("/vhosts", name="a b")["url"].endswith("/a%20b")
+    assert [each["name"] for each in api.get("/vhosts")["vhosts"]] == ["/"]
+    assert api.post("/vhosts", name="a b")["url"].endswith("/a%20b")
 
 
-def test_invalid_virtual_host_creation_or_deletion_reports_the_reason(ask: Caller) -> None:
-    assert "'/' already exists" in ask.refused("POST", "/vhosts", 409, name="/")
-    assert "255 bytes" in ask.refused("POST", "/vhosts", 400, name="x" * 256)
-    assert "use POST /reset to empty it" in ask.refused("DELETE", "/vhosts/%2F", 409)
+def test_invalid_virtual_host_creation_or_deletion_reports_the_reason(api: Caller) -> None:
+    assert "'/' already exists" in api.refused("POST", "/vhosts", 409, name="/")
+    assert "255 bytes" in api.refused("POST", "/vhosts", 400, name="x" * 256)
+    assert "use POST /reset to empty it" in api.refused("DELETE", "/vhosts/%2F", 409)
 
 
-def test_concurrent_requests_are_handled(ask: Caller, broker: TestBroker, channel: Any) -> None:
+def test_concurrent_requests_are_handled(api: Caller, broker: TestBroker, channel: Any) -> None:
     channel.queue_declare("q")
-    url = ask.connection.host, ask.connection.port
+    url = api.connection.host, api.connection.port
 
     def publish() -> None:
         with Caller(f"http://{url[0]}:{url[1]}") as own:
@@ -225,8 +231,8 @@ def test_concurrent_requests_are_handled(ask: Caller, broker: TestBroker, channe
         thread.start()
     for thread in threads:
         thread.join()
-    assert ask.get("/queues/q")["ready"] == 80
-    assert ask.get("/clock")["iso"] == "2026-01-01T00:01:20.000+00:00"
+    assert api.get("/queues/q")["ready"] == 80
+    assert api.get("/clock")["iso"] == "2026-01-01T00:01:20.000+00:00"
 
 
 def test_publish_cost_does_not_grow_with_the_history(target, broker: TestBroker) -> None:

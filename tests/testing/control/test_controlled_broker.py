@@ -85,17 +85,17 @@ def test_reset_recreates_the_initial_virtual_hosts(target: Target) -> None:
     assert not target.broker.vhosts["/"].queues
 
 
-def test_settle_without_a_virtual_host_waits_for_all_of_them(target: Target, ask: Caller) -> None:
+def test_settle_without_a_virtual_host_waits_for_all_of_them(target: Target, api: Caller) -> None:
     target.broker.add_vhost("other")
     with target.broker.connect("other") as connection:
         channel = connection.channel()
         channel.declare_queue("q")
         channel.publish("", "q", b"held")
         channel.consume("q", tag="tag")
-        assert ask.post("/settle", vhost="/", timeout=0)["settled"]
-        status, said = ask.call("POST", "/settle", timeout=0)
+        assert api.post("/settle", vhost="/", timeout=0)["settled"]
+        status, response = api.call("POST", "/settle", timeout=0)
         assert status == 409
-        assert "holds 1 unacked from queue 'q': b'held'" in said["error"]
+        assert "holds 1 unacked from queue 'q': b'held'" in response["error"]
 
 
 # -- Borrowed servers
@@ -106,11 +106,11 @@ def test_borrowed_server_runs_calls_in_its_loop_and_is_not_closed() -> None:
         with TestBroker() as broker:
             server = Server(broker)
             await server.listen("127.0.0.1", 0)
-            asked = BorrowedServer(server)
-            broker.hosted.append(asked)
+            borrowed = BorrowedServer(server)
+            broker.hosted.append(borrowed)
             assert broker.url == f"amqp://guest:guest@{server.url[7:]}/%2F"
             found = await asyncio.to_thread(
-                asked.call_in_loop, lambda each: (each, threading.get_ident())
+                borrowed.call_in_loop, lambda each: (each, threading.get_ident())
             )
             assert found == (server, threading.get_ident())
             await asyncio.to_thread(broker.settle, 1.0)

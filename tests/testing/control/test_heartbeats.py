@@ -26,7 +26,7 @@ HEADER_AND_BODY = struct.pack(">BHIHHQHB", 2, 1, 14, 60, 0, 1, 0, 0xCE) + struct
 """The content frames of a one-byte message on channel 1."""
 
 
-class Wanting(Client):
+class HeartbeatClient(Client):
     """A client that requests heartbeats regardless of the broker's proposal, as many do."""
 
     def send(self, channel: int, method: MethodRecord) -> None:
@@ -38,12 +38,12 @@ class Wanting(Client):
 def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> None:
     port = urlsplit(target.server.url).port
     assert port is not None
-    with Client(port) as other, Wanting(port) as wanting:
+    with Client(port) as other, HeartbeatClient(port) as heartbeat_client:
         target.server.call_in_loop(lambda server: send_heartbeats(server, 0.001))
-        heard = b""
-        while len(heard) < 3 * len(HEARTBEAT):
-            heard += wanting.socket.recv(len(HEARTBEAT))
-        assert heard == 3 * HEARTBEAT
+        received = b""
+        while len(received) < 3 * len(HEARTBEAT):
+            received += heartbeat_client.socket.recv(len(HEARTBEAT))
+        assert received == 3 * HEARTBEAT
         other.socket.setblocking(False)
         with pytest.raises(BlockingIOError):
             other.socket.recv(1)
@@ -53,9 +53,9 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
     """The aiormq client mistakes a heartbeat for the reply to `connection.open`, and fails."""
     port = urlsplit(target.server.url).port
     assert port is not None
-    looked = []
+    checks = []
 
-    class Opening(Wanting):
+    class Opening(HeartbeatClient):
         def send(self, channel: int, method: MethodRecord) -> None:
             if isinstance(method, spec.ConnectionOpen):
                 target.barrier()  # the broker has now read the heartbeat interval
@@ -65,17 +65,17 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
                 with pytest.raises(BlockingIOError):
                     self.socket.recv(1)
                 self.socket.settimeout(20)
-                looked.append(method)
+                checks.append(method)
             super().send(channel, method)
 
     with Opening(port):
-        assert looked
+        assert checks
 
 
 def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Target) -> None:
     port = urlsplit(target.server.url).port
     assert port is not None
-    with Wanting(port) as held:
+    with HeartbeatClient(port) as held:
         target.broker.model.flow_control.block("disk", lambda: "an example")
         held.send(1, spec.BasicPublish("", "q"))
         held.socket.sendall(HEADER_AND_BODY)

@@ -33,15 +33,15 @@ def echo(method: str, path: str, fields: dict[str, object]) -> object:
 
 @pytest.fixture
 def endpoint() -> Iterator[Endpoint]:
-    made = Endpoint(echo)
-    yield made
-    made.close()
+    endpoint = Endpoint(echo)
+    yield endpoint
+    endpoint.close()
 
 
 @pytest.fixture
 def caller(endpoint: Endpoint) -> Iterator[Caller]:
-    with Caller(endpoint.url) as made:
-        yield made
+    with Caller(endpoint.url) as caller:
+        yield caller
 
 
 def test_query_and_body_fields_reach_the_handler(caller: Caller) -> None:
@@ -59,10 +59,10 @@ def test_query_and_body_fields_reach_the_handler(caller: Caller) -> None:
 
 def test_error_response_has_a_reason_and_keeps_the_connection_open(caller: Caller) -> None:
     assert caller.call("GET", "/wrong") == (409, {"error": "it is so", "holds": ["a"]})
-    made = caller.connection.sock
+    sock = caller.connection.sock
     assert caller.refused("GET", "/broken", 500).endswith("RuntimeError('an example')")
     assert caller.get("/a")["path"] == "/a"
-    assert caller.connection.sock is made
+    assert caller.connection.sock is sock
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ def test_every_loopback_host_name_is_accepted(endpoint: Endpoint) -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "body", "headers", "status", "said"),
+    ("method", "path", "body", "headers", "status", "expected"),
     [
         ("POST", "/a", b"{}", {}, 415, "Content-Type must be application/json"),
         ("POST", "/a", b"x=1", {"Content-Type": "text/plain"}, 415, "application/json"),
@@ -114,12 +114,12 @@ def test_malformed_request_reports_the_reason(
     body: bytes | None,
     headers: dict[str, str],
     status: int,
-    said: str,
+    expected: str,
 ) -> None:
     with Caller(endpoint.url) as caller:
         got, answer = caller.raw(method, path, body, headers)
         assert got == status
-        assert said in answer["error"]
+        assert expected in answer["error"]
 
 
 @pytest.mark.parametrize(
@@ -141,9 +141,9 @@ def test_malformed_request_reports_the_reason(
 def test_invalid_http_closes_the_connection(endpoint: Endpoint, sent: bytes, status: int) -> None:
     parts = urlsplit(endpoint.url)
     assert parts.hostname is not None
-    with socket.create_connection((parts.hostname, parts.port), timeout=20) as made:
-        made.sendall(sent.replace(b"{host}", parts.netloc.encode()))
-        answer = b"".join(iter(lambda: made.recv(65536), b""))
+    with socket.create_connection((parts.hostname, parts.port), timeout=20) as sock:
+        sock.sendall(sent.replace(b"{host}", parts.netloc.encode()))
+        answer = b"".join(iter(lambda: sock.recv(65536), b""))
     head, _, body = answer.partition(b"\r\n\r\n")
     if status:  # an unknown version is treated as HTTP/0.9, whose responses have no headers
         assert head.startswith(b"HTTP/1.1 %d " % status)
@@ -159,12 +159,12 @@ def test_unused_body_is_not_parsed_as_the_next_request(caller: Caller) -> None:
 
 
 def test_waiting_request_does_not_block_other_requests() -> None:
-    go_on = threading.Event()
+    resume = threading.Event()
 
     def answer(method: str, path: str, fields: dict[str, object]) -> object:
         if path == "/wait":
-            return go_on.wait(20)
-        go_on.set()
+            return resume.wait(20)
+        resume.set()
         return None
 
     endpoint = Endpoint(answer)
@@ -191,9 +191,9 @@ def test_client_disconnecting_before_the_response_is_not_an_error(
     endpoint = Endpoint(answer)
     parts = urlsplit(endpoint.url)
     assert parts.hostname is not None
-    with socket.create_connection((parts.hostname, parts.port), timeout=20) as made:
-        made.sendall(b"GET /a HTTP/1.1\r\nHost: %s\r\n\r\n" % parts.netloc.encode())
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    with socket.create_connection((parts.hostname, parts.port), timeout=20) as sock:
+        sock.sendall(b"GET /a HTTP/1.1\r\nHost: %s\r\n\r\n" % parts.netloc.encode())
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     gone.set()
     assert seen.wait(20)
     for thread in threading.enumerate():
@@ -227,10 +227,10 @@ def test_request_is_answered_once_a_file_descriptor_is_available(
 ) -> None:
     accept, left = socket.socket.accept, [OSError(errno.EMFILE, "none")] * 3
 
-    def scarce(made: socket.socket) -> object:
+    def scarce(sock: socket.socket) -> object:
         if left:
             raise left.pop()
-        return accept(made)
+        return accept(sock)
 
     monkeypatch.setattr(socket.socket, "accept", scarce)
     with Caller(endpoint.url) as caller:

@@ -61,8 +61,8 @@ def test_time_is_shown_in_milliseconds_up_to_the_year_9999() -> None:
 @pytest.fixture
 def connection() -> Iterator[LocalConnection]:
     """Yield a connection with an unacked message, routed from exchange `e` to queue `q`."""
-    with TestBroker() as broker, broker.connect() as made:
-        channel = made.channel()
+    with TestBroker() as broker, broker.connect() as connection:
+        channel = connection.channel()
         channel.declare_exchange("e", "topic", durable=True)
         channel.declare_exchange("f", "fanout")
         channel.declare_queue("dead")
@@ -72,16 +72,16 @@ def connection() -> Iterator[LocalConnection]:
         properties = Properties(content_type="text/plain", headers={"n": 1}, message_id="7")
         channel.publish("e", "a.b", b"\xff", properties, mandatory=True)
         channel.consume("q", tag="tag")
-        yield made
+        yield connection
 
 
-def asked(connection: LocalConnection) -> TestBroker:
+def broker_of(connection: LocalConnection) -> TestBroker:
     assert isinstance(connection.broker_ref, TestBroker)
     return connection.broker_ref
 
 
 def test_published_message_is_shown_with_its_queues(connection: LocalConnection) -> None:
-    broker = asked(connection)
+    broker = broker_of(connection)
     (published,) = map(views.published_view, broker.published())
     assert published == {
         "exchange": "e",
@@ -103,7 +103,7 @@ def test_published_message_is_shown_with_its_queues(connection: LocalConnection)
 def test_queued_and_dead_lettered_messages_are_shown(
     connection: LocalConnection,
 ) -> None:
-    broker = asked(connection)
+    broker = broker_of(connection)
     (held,) = map(views.queued_view, broker.unacked("q"))
     assert (held["body_base64"], held["redelivered"], held["expires"]) == ("/w==", False, None)
     connection.channels[0].reject(1, requeue=False)

@@ -15,10 +15,10 @@ def request(**fields: object) -> Request:
 
 
 def test_fields_are_read_by_type() -> None:
-    made = request(a="x", b=1.5, c=3, d=True, e={"x": 1}, vhost="shop")
-    assert (made.string("a"), made.number("b"), made.integer("c")) == ("x", 1.5, 3)
-    assert (made.boolean("d"), made.table("e"), made.vhost) == (True, {"x": 1}, "shop")
-    assert made.has("a")
+    parsed = request(a="x", b=1.5, c=3, d=True, e={"x": 1}, vhost="shop")
+    assert (parsed.string("a"), parsed.number("b"), parsed.integer("c")) == ("x", 1.5, 3)
+    assert (parsed.boolean("d"), parsed.table("e"), parsed.vhost) == (True, {"x": 1}, "shop")
+    assert parsed.has("a")
 
 
 def test_numbers_in_a_query_are_parsed_from_strings() -> None:
@@ -27,9 +27,9 @@ def test_numbers_in_a_query_are_parsed_from_strings() -> None:
 
 
 def test_missing_field_has_its_default() -> None:
-    made = request(a=None)
-    assert (made.string("a", "x"), made.number("a", 2), made.integer("b", 3)) == ("x", 2, 3)
-    assert (made.boolean("a"), made.table("a"), made.vhost, made.has("a")) == (
+    parsed = request(a=None)
+    assert (parsed.string("a", "x"), parsed.number("a", 2), parsed.integer("b", 3)) == ("x", 2, 3)
+    assert (parsed.boolean("a"), parsed.table("a"), parsed.vhost, parsed.has("a")) == (
         False,
         {},
         "/",
@@ -38,7 +38,7 @@ def test_missing_field_has_its_default() -> None:
 
 
 @pytest.mark.parametrize(
-    ("read", "said"),
+    ("read", "expected"),
     [
         (lambda: request().string("a"), "'a' is required"),
         (lambda: request(a=1).string("a"), "'a' must be a string, got 1"),
@@ -60,11 +60,11 @@ def test_missing_field_has_its_default() -> None:
         (lambda: request(body=1).message_body(), "'body' must be a string, got 1"),
     ],
 )
-def test_a_wrong_field_is_named_with_its_value(read: Callable[[], object], said: str) -> None:
+def test_a_wrong_field_is_named_with_its_value(read: Callable[[], object], expected: str) -> None:
     with pytest.raises(HttpError) as caught:
         read()
     assert caught.value.status == 400
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
 
 
 def test_a_body_is_text_or_bytes_or_json() -> None:

@@ -13,16 +13,16 @@ if TYPE_CHECKING:
     from .http_client import Caller
 
 
-def told(about: str, asked: Request) -> object:
-    return about, asked.name, asked.fields
+def echo(about: str, request: Request) -> object:
+    return about, request.name, request.fields
 
 
 TABLE = Router(
     [
-        Route("GET", "/queues", told, "all", ("vhost",)),
-        Route("GET", "/queues/{name}", told, "one"),
-        Route("DELETE", "/queues/{name}", told, "no more"),
-        Route("POST", "/", told, "the beginning"),
+        Route("GET", "/queues", echo, "all", ("vhost",)),
+        Route("GET", "/queues/{name}", echo, "one"),
+        Route("DELETE", "/queues/{name}", echo, "no more"),
+        Route("POST", "/", echo, "the beginning"),
     ]
 )
 
@@ -34,7 +34,7 @@ def test_names_in_a_path_are_decoded_after_it_was_split() -> None:
 
 
 @pytest.mark.parametrize(
-    ("method", "path", "fields", "status", "said"),
+    ("method", "path", "fields", "status", "expected"),
     [
         ("GET", "/queue", {}, 404, "unknown path /queue (did you mean /queues?); GET / lists"),
         ("GET", "/x/y/z", {}, 404, "unknown path /x/y/z; GET / lists"),
@@ -51,21 +51,21 @@ def test_names_in_a_path_are_decoded_after_it_was_split() -> None:
     ],
 )
 def test_unknown_path_method_or_field_is_named(
-    method: str, path: str, fields: dict[str, object], status: int, said: str
+    method: str, path: str, fields: dict[str, object], status: int, expected: str
 ) -> None:
     with pytest.raises(HttpError) as caught:
         TABLE.dispatch("x", method, path, fields)
     assert caught.value.status == status
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
 
 
 # -- The route table
 
 
-def test_index_lists_all_routes(ask: Caller) -> None:
-    said = ask.get("/")
-    assert said["minibroker"] == "test"
-    listed = {(each["method"], each["path"]): each for each in said["routes"]}
+def test_index_lists_all_routes(api: Caller) -> None:
+    response = api.get("/")
+    assert response["minibroker"] == "test"
+    listed = {(each["method"], each["path"]): each for each in response["routes"]}
     assert listed["GET", "/"] == {
         "method": "GET",
         "path": "/",
@@ -73,7 +73,7 @@ def test_index_lists_all_routes(ask: Caller) -> None:
         "fields": [],
     }
     assert listed["POST", "/clock/advance"]["fields"] == ["by", "heartbeats"]
-    assert len(listed) == len(said["routes"]) == len(routes().routes)
+    assert len(listed) == len(response["routes"]) == len(routes().routes)
 
 
 def test_no_route_is_hidden_by_another_one() -> None:
@@ -83,10 +83,10 @@ def test_no_route_is_hidden_by_another_one() -> None:
         assert table._find(route.method, path)[0] is route
 
 
-def test_every_get_without_required_fields_succeeds(ask: Caller) -> None:
+def test_every_get_without_required_fields_succeeds(api: Caller) -> None:
     for route in routes().routes:
         if route.method == "GET" and "{" not in route.path and route.path != "/journey":
-            assert ask.call("GET", route.path)[0] == 200
+            assert api.call("GET", route.path)[0] == 200
 
 
 def test_control_api_can_listen_on_a_chosen_loopback_address(target: Target) -> None:

@@ -16,36 +16,36 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-def test_snapshot_can_be_restored_repeatedly(ask: Caller, broker: TestBroker) -> None:
+def test_snapshot_can_be_restored_repeatedly(api: Caller, broker: TestBroker) -> None:
     connection = broker.connect()
     connection.channel().declare_queue("q")
-    ask.post("/publish", routing_key="q", body="x")
-    saved = ask.post("/snapshots", name="filled")
+    api.post("/publish", routing_key="q", body="x")
+    saved = api.post("/snapshots", name="filled")
     assert (saved["name"], saved["queues"], saved["iso"][:4]) == ("filled", 1, "2026")
-    assert ask.get("/snapshots") == {"snapshots": [saved]}
+    assert api.get("/snapshots") == {"snapshots": [saved]}
     for _ in range(2):
-        ask.post("/reset")
-        assert ask.get("/queues")["queues"] == []
-        assert ask.post("/snapshots/filled/restore") == saved
-        assert [each["body"] for each in ask.get("/queues/q/messages")["messages"]] == ["x"]
+        api.post("/reset")
+        assert api.get("/queues")["queues"] == []
+        assert api.post("/snapshots/filled/restore") == saved
+        assert [each["body"] for each in api.get("/queues/q/messages")["messages"]] == ["x"]
     with pytest.raises(ConnectionForced):
         connection.channel()
 
 
-def test_unknown_snapshot_error_lists_the_saved_ones(ask: Caller) -> None:
-    assert "'name' is required" in ask.refused("POST", "/snapshots", 400)
-    ask.post("/snapshots", name="a/b")
-    text = ask.refused("POST", "/snapshots/a%2Fbc/restore", 404)
+def test_unknown_snapshot_error_lists_the_saved_ones(api: Caller) -> None:
+    assert "'name' is required" in api.refused("POST", "/snapshots", 400)
+    api.post("/snapshots", name="a/b")
+    text = api.refused("POST", "/snapshots/a%2Fbc/restore", 404)
     assert text == "snapshot 'a/bc' does not exist; did you mean 'a/b'?"
-    ask.refused("DELETE", "/snapshots/x", 404)
-    assert ask.done("DELETE", "/snapshots/a%2Fb") == {"deleted": "a/b"}
-    assert ask.get("/snapshots") == {"snapshots": []}
+    api.refused("DELETE", "/snapshots/x", 404)
+    assert api.done("DELETE", "/snapshots/a%2Fb") == {"deleted": "a/b"}
+    assert api.get("/snapshots") == {"snapshots": []}
 
 
 def test_broker_with_a_data_directory_cannot_be_restored(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
         endpoint = serve_control(Target(broker, broker.server))
-        with Caller(endpoint.url) as ask:
-            ask.post("/snapshots", name="s")
-            assert "cannot restore a snapshot" in ask.refused("POST", "/snapshots/s/restore", 409)
+        with Caller(endpoint.url) as api:
+            api.post("/snapshots", name="s")
+            assert "cannot restore a snapshot" in api.refused("POST", "/snapshots/s/restore", 409)
         endpoint.close()

@@ -43,8 +43,8 @@ def compare_profiles(serve: Callable[[str], Address]) -> Iterator[Callable[..., 
     """Yield a function that starts two brokers with given profiles and returns their comparison."""
     with ExitStack() as stack:
 
-        def start(measure: str = "rabbitmq-3.10", target: str = "rabbitmq-3.10") -> Comparison:
-            return stack.enter_context(closing(Comparison(serve(measure), serve(target))))
+        def start(reference: str = "rabbitmq-3.10", target: str = "rabbitmq-3.10") -> Comparison:
+            return stack.enter_context(closing(Comparison(serve(reference), serve(target))))
 
         yield start
 
@@ -64,9 +64,9 @@ def test_a_difference_is_found_and_shrunk(compare_profiles: Callable[..., Compar
     assert difference is not None
     assert difference.expected["0.0"][0]["reply_code"] == 503
     assert difference.found["0.1"][0]["reply_code"] == 406
-    kept = outcome.as_json()
-    assert Program.from_json(kept["program"]) == outcome.program
-    assert kept["record"][0]["0.0"] == kept["expected"]["0.0"]
+    stored = outcome.as_json()
+    assert Program.from_json(stored["program"]) == outcome.program
+    assert stored["record"][0]["0.0"] == stored["expected"]["0.0"]
 
 
 def test_no_socket_is_leaked_when_the_second_broker_is_unreachable(address: Address) -> None:
@@ -82,10 +82,10 @@ Answer = Callable[[int], Json]
 
 
 @pytest.fixture
-def answers(serve: Callable[[str], Address]) -> Iterator[Comparison]:
+def stubbed(serve: Callable[[str], Address]) -> Iterator[Comparison]:
     """Yield a comparison whose broker results the test replaces with stubs."""
-    with closing(Comparison(serve("rabbitmq-3.10"), serve("rabbitmq-3.10"))) as made:
-        yield made
+    with closing(Comparison(serve("rabbitmq-3.10"), serve("rabbitmq-3.10"))) as comparison:
+        yield comparison
 
 
 def always(what: Json) -> Answer:
@@ -93,7 +93,7 @@ def always(what: Json) -> Answer:
 
 
 @pytest.mark.parametrize(
-    ("measure", "target", "kind"),
+    ("reference", "target", "kind"),
     [
         (lambda n: n + 1, always(0), UNSTEADY),
         (always({"reply_code": 541}), always(0), BROKEN),
@@ -103,47 +103,51 @@ def always(what: Json) -> Answer:
     ],
 )
 def test_differing_record_is_checked_again(
-    answers: Comparison, monkeypatch: pytest.MonkeyPatch, measure: Answer, target: Answer, kind: str
+    stubbed: Comparison,
+    monkeypatch: pytest.MonkeyPatch,
+    reference: Answer,
+    target: Answer,
+    kind: str,
 ) -> None:
-    asked = {answers._reference: 0, answers._target: 0}
-    answering = {answers._reference: measure, answers._target: target}
+    runs = {stubbed._reference: 0, stubbed._target: 0}
+    answering = {stubbed._reference: reference, stubbed._target: target}
 
     def execute(_: Program, observer: Observer, *__: object) -> list[Json]:
-        asked[observer] += 1
-        return [{"n": answering[observer](asked[observer] - 1)}]
+        runs[observer] += 1
+        return [{"n": answering[observer](runs[observer] - 1)}]
 
     monkeypatch.setattr(comparison, "execute", execute)
-    assert answers.compare(PROGRAM).kind == kind
+    assert stubbed.compare(PROGRAM).kind == kind
 
 
 def test_shrinking_avoids_programs_that_crash_the_reference_broker(
-    answers: Comparison, monkeypatch: pytest.MonkeyPatch
+    stubbed: Comparison, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def execute(program: Program, observer: Observer, *_: object) -> list[Json]:
-        if observer == answers._target:
+        if observer == stubbed._target:
             return [{"n": 0}]
         return [{"n": {"reply_code": 541} if len(program.operations) < 3 else 1}]
 
     monkeypatch.setattr(comparison, "execute", execute)
-    outcome = answers.compare(PROGRAM)
+    outcome = stubbed.compare(PROGRAM)
     assert (outcome.kind, len(outcome.program.operations)) == (DIFFERENT, 3)
 
 
 @pytest.mark.parametrize(("apart", "kind"), [(0, UNSTEADY), (1, DIFFERENT)])
 def test_timing_only_difference_is_not_reported(
-    answers: Comparison, monkeypatch: pytest.MonkeyPatch, apart: int, kind: str
+    stubbed: Comparison, monkeypatch: pytest.MonkeyPatch, apart: int, kind: str
 ) -> None:
     def execute(program: Program, observer: Observer, *_: object) -> list[Json]:
         at_once = any(each.times > 1 for each in program.operations)
-        return [{"n": (1 if at_once else apart) if observer == answers._target else 0}]
+        return [{"n": (1 if at_once else apart) if observer == stubbed._target else 0}]
 
     monkeypatch.setattr(comparison, "execute", execute)
     twice = Operation(0, 1, "basic.publish", {"routing_key": "~q"}, body="m", times=2)
-    assert answers.compare(Program([*PROGRAM.operations, twice])).kind == kind
+    assert stubbed.compare(Program([*PROGRAM.operations, twice])).kind == kind
 
 
 def test_thorough_limits_are_used_only_after_a_difference(
-    answers: Comparison, monkeypatch: pytest.MonkeyPatch
+    stubbed: Comparison, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen: list[WaitLimits] = []
 
@@ -153,7 +157,7 @@ def test_thorough_limits_are_used_only_after_a_difference(
         return []
 
     monkeypatch.setattr(comparison, "execute", execute)
-    assert answers.compare(PROGRAM).kind == EQUAL
+    assert stubbed.compare(PROGRAM).kind == EQUAL
     assert [each.pause for each in seen] == [0.0, 0.0]
 
 

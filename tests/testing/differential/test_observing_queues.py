@@ -33,10 +33,10 @@ def test_exclusive_queue_is_counted_through_its_own_connection(
     clients[1].connection, clients[2].connection = RawConnection(address), RawConnection(address)
     declare(clients[2].connection, "mine", exclusive=True)
     declare(clients[1].connection, "every")
-    wanted = ["every", "mine", "none"]
+    queues = ["every", "mine", "none"]
     expected = {"every": (1, 0), "mine": (1, 0), "none": None}
-    assert observer.counts(wanted, clients) == expected
-    assert observer.counts(wanted, clients) == expected
+    assert observer.counts(queues, clients) == expected
+    assert observer.counts(queues, clients) == expected
     assert observer.counts(["mine"], clients[:2]) == {}, "only the owner can inspect the queue"
     for client in clients:
         client.perform(Operation(0, 0, "connection.drop"))

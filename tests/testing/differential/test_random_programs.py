@@ -75,11 +75,11 @@ def test_busy_channel_is_mostly_a_receiving_one(builder: ProgramBuilder) -> None
 @pytest.mark.parametrize("flavour", ["classic", "quorum", "brief"])
 def test_a_queue_is_mostly_declared_with_its_own_settings(flavour: str) -> None:
     maker = QueueMaker(Chooser(1), flavour)
-    made = [maker.declare() for _ in range(1000)]
-    usual = max(map(repr, made), key=[repr(each) for each in made].count)
-    assert [repr(each) for each in made].count(usual) > 1000 / 8
-    assert {"~q1", "~q2", ""} <= {each["queue"] for each in made}
-    assert any(each.get("passive") for each in made)
+    generated = [maker.declare() for _ in range(1000)]
+    usual = max(map(repr, generated), key=[repr(each) for each in generated].count)
+    assert [repr(each) for each in generated].count(usual) > 1000 / 8
+    assert {"~q1", "~q2", ""} <= {each["queue"] for each in generated}
+    assert any(each.get("passive") for each in generated)
 
 
 def test_flavours_generate_different_queues() -> None:
@@ -93,9 +93,9 @@ def test_flavours_generate_different_queues() -> None:
 
 def test_server_named_queue_is_exclusive_so_that_it_is_cleaned_up() -> None:
     maker = QueueMaker(Chooser(1), "classic")
-    made = [each for each in (maker.declare() for _ in range(1000)) if each["queue"] == ""]
-    assert made
-    assert all(each["exclusive"] and not each.get("nowait") for each in made)
+    generated = [each for each in (maker.declare() for _ in range(1000)) if each["queue"] == ""]
+    assert generated
+    assert all(each["exclusive"] and not each.get("nowait") for each in generated)
 
 
 def test_all_topology_operations_are_generated(builder: ProgramBuilder) -> None:
@@ -151,10 +151,10 @@ def test_all_message_operations_are_generated(builder: ProgramBuilder) -> None:
 
 def test_direct_reply_to_request_gets_a_reply(builder: ProgramBuilder) -> None:
     builder._reply_to()
-    consumed, asked, got, answered, *_ = builder.operations
+    consumed, request, got, answered, *_ = builder.operations
     assert consumed.arguments["queue"] == REPLY_TO
-    assert asked.properties["reply_to"] == REPLY_TO
-    assert got.arguments["queue"] == asked.arguments["routing_key"]
+    assert request.properties["reply_to"] == REPLY_TO
+    assert got.arguments["queue"] == request.arguments["routing_key"]
     assert answered.arguments["routing_key"] == "<reply-1>"
 
 
@@ -245,31 +245,31 @@ def test_millisecond_ttls_are_followed_by_a_pause(programs) -> None:
 # -- Generated values
 
 
-def sent(table: Json) -> None:
+def assert_encodable(table: Json) -> None:
     encode_table(table_from_json(table))
 
 
 def test_every_value_can_be_sent() -> None:
     random = Chooser(1)
     for _ in range(MANY):
-        sent({"a": random.any_value()})
-        sent(random.headers())
-        sent(random.bind_arguments())
+        assert_encodable({"a": random.any_value()})
+        assert_encodable(random.headers())
+        assert_encodable(random.bind_arguments())
         encode_properties(properties_from_json(random.properties(KEYS)))
     for name, values in BAD_ARGUMENTS.items():
         for value in values:
-            sent({name: value})
+            assert_encodable({name: value})
 
 
 def test_rare_properties_and_headers_are_generated_too() -> None:
     random = Chooser(1)
-    made = [random.properties(KEYS) for _ in range(10 * MANY)]
-    assert {name for each in made for name in each} == {
+    generated = [random.properties(KEYS) for _ in range(10 * MANY)]
+    assert {name for each in generated for name in each} == {
         "app_id", "content_encoding", "content_type", "correlation_id", "delivery_mode",
         "expiration", "headers", "message_id", "priority", "reply_to", "timestamp", "type",
         "user_id",
     }  # fmt: skip
-    found = {name for each in made for name in each.get("headers", {})}
+    found = {name for each in generated for name in each.get("headers", {})}
     assert {"CC", "BCC", "x-death", "h1"} <= found
 
 

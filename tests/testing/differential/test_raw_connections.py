@@ -25,13 +25,13 @@ from minibroker.wire.as_json import Json, table_from_json
 from minibroker.wire.properties import Properties
 
 
-def soon() -> float:
+def short_deadline() -> float:
     return monotonic() + 10
 
 
 def call(link: RawConnection, method: spec.MethodRecord, channel: int = 1) -> Command:
     link.send(channel, method)
-    (incoming,) = link.receive(soon())
+    (incoming,) = link.receive(short_deadline())
     return incoming
 
 
@@ -57,7 +57,7 @@ def test_end_of_the_socket_is_reported_once(link: RawConnection) -> None:
     )
     assert call(link, spec.ConnectionCloseOk(), channel=0) is END
     assert link.closed
-    assert link.receive(soon()) == []
+    assert link.receive(short_deadline()) == []
     link.close()
     link.send(0, spec.ConnectionCloseOk())
 

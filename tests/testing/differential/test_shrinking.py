@@ -52,13 +52,13 @@ def test_pause_keeps_its_duration() -> None:
 
 
 def test_number_of_attempts_is_limited() -> None:
-    asked = []
+    attempts = []
 
     def never(program: Program) -> bool:
-        asked.append(program)
+        attempts.append(program)
         return False
 
     program = Program([*NOISE, PUBLISH])
     assert shrink(program, never, max_tries=5) is not None
-    assert len(asked) == 5
+    assert len(attempts) == 5
     assert shrink(program, never, max_tries=1000).operations == program.operations

@@ -25,10 +25,10 @@ def channel(channel: Channel) -> Channel:
 
 
 @pytest.fixture
-def sentence(channel: Channel, vhost: VHost) -> Callable[..., str]:
+def explain_binding(channel: Channel, vhost: VHost) -> Callable[..., str]:
     """Return a function that creates one binding and returns its explanation for a message."""
 
-    def ask(
+    def run(
         type: str,
         bound: str = "",
         key: str = "",
@@ -37,16 +37,16 @@ def sentence(channel: Channel, vhost: VHost) -> Callable[..., str]:
     ) -> str:
         channel.declare_exchange("x", type)
         channel.bind_queue("q", "x", bound, arguments or {})
-        told = explain(vhost, "x", key, headers)
-        (binding,) = told.hops[0].bindings
-        assert binding.matched == (told.queues == ("q",))
+        explanation = explain(vhost, "x", key, headers)
+        (binding,) = explanation.hops[0].bindings
+        assert binding.matched == (explanation.queues == ("q",))
         return f"{'+' if binding.matched else '-'} {binding.because}"
 
-    return ask
+    return run
 
 
 @pytest.mark.parametrize(
-    ("type", "bound", "key", "said"),
+    ("type", "bound", "key", "expected"),
     [
         ("fanout", "a", "b", "+ fanout matches every message"),
         ("direct", "a.b", "a.b", "+ routing key 'a.b' is the binding key"),
@@ -66,13 +66,13 @@ def sentence(channel: Channel, vhost: VHost) -> Callable[..., str]:
     ],
 )
 def test_key_binding_explains_the_comparison(
-    sentence: Callable[..., str], type: str, bound: str, key: str, said: str
+    explain_binding: Callable[..., str], type: str, bound: str, key: str, expected: str
 ) -> None:
-    assert sentence(type, bound, key) == said
+    assert explain_binding(type, bound, key) == expected
 
 
 @pytest.mark.parametrize(
-    ("arguments", "headers", "said"),
+    ("arguments", "headers", "expected"),
     [
         (
             {"x-match": "all", "type": "doc"},
@@ -131,12 +131,12 @@ def test_key_binding_explains_the_comparison(
     ],
 )
 def test_headers_binding_shows_actual_and_expected_values(
-    sentence: Callable[..., str],
+    explain_binding: Callable[..., str],
     arguments: Table,
     headers: Table,
-    said: str,
+    expected: str,
 ) -> None:
-    assert sentence("headers", arguments=arguments, headers=headers) == said
+    assert explain_binding("headers", arguments=arguments, headers=headers) == expected
 
 
 def test_hash_binding_names_the_owner_of_the_bucket(channel: Channel, vhost: VHost) -> None:
@@ -146,17 +146,17 @@ def test_hash_binding_names_the_owner_of_the_bucket(channel: Channel, vhost: VHo
     channel.bind_queue("r", "x", "3")
     exchange = vhost.exchanges["x"]
     assert isinstance(exchange, ConsistentHashExchange)
-    told = explain(vhost, "x", "k")
+    explanation = explain(vhost, "x", "k")
     assert not exchange._limits, "explain must not fill the exchange's cache"
-    (winner,) = told.queues
+    (winner,) = explanation.queues
     loser = {"q": "r", "r": "q"}[winner]
     buckets = {"q": 2, "r": 3}
-    said = {binding.destination: binding.because for binding in told.hops[0].bindings}
-    assert said[winner] == (
+    reasons = {binding.destination: binding.because for binding in explanation.hops[0].bindings}
+    assert reasons[winner] == (
         f"the hash of routing key 'k' maps to this binding, which has {buckets[winner]} of 5 "
         "buckets"
     )
-    assert said[loser] == (
+    assert reasons[loser] == (
         f"the hash of routing key 'k' maps to queue '{winner}'; this binding has "
         f"{buckets[loser]} of 5 buckets"
     )
@@ -174,9 +174,9 @@ def test_round_robin_binding_names_the_next_queue_without_advancing(
         channel.bind_queue(queue, "x", "")
     for queue in ("q", "r", "q"):
         for _ in range(2):
-            told = explain(vhost, "x", "k")
-            assert list(told.queues) == [queue]
-            assert told.hops[0].bindings[0].because == f"round-robin selects queue '{queue}'"
+            explanation = explain(vhost, "x", "k")
+            assert list(explanation.queues) == [queue]
+            assert explanation.hops[0].bindings[0].because == f"round-robin selects queue '{queue}'"
         before = vhost.queues[queue].message_count
         channel.publish("x", "k", b"")
         assert vhost.queues[queue].message_count == before + 1

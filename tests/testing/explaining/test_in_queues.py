@@ -124,9 +124,11 @@ def test_waiting_consumer_receives_a_message_that_the_queue_would_not_store() ->
     with TestBroker() as broker:
         channel = prepared(broker, {"x-max-length": 0, "x-message-ttl": 0}, 0)
         channel.consume("q")
-        told = explain(broker.vhosts["/"], "", "q")
-        assert told.reports[0].takes
-        assert told.reports[0].notes == ["delivers it to a consumer immediately (consumers: 1)"]
+        explanation = explain(broker.vhosts["/"], "", "q")
+        assert explanation.reports[0].takes
+        assert explanation.reports[0].notes == [
+            "delivers it to a consumer immediately (consumers: 1)"
+        ]
         channel.publish("", "q", b"")
         assert len(channel.unacked) == 1
 
@@ -136,11 +138,11 @@ def test_consumers_without_credit_leave_it_in_the_queue() -> None:
         channel = prepared(broker, {}, 1)
         channel.qos(1)
         channel.consume("q")
-        told = explain(broker.vhosts["/"], "", "q")
-        assert told.reports[0].notes == [
+        explanation = explain(broker.vhosts["/"], "", "q")
+        assert explanation.reports[0].notes == [
             "stores it: its consumers are at their prefetch limit or on standby"
         ]
         assert (
             "queue 'q' stores it: its consumers are at their prefetch limit or on standby"
-            in str(told)
+            in str(explanation)
         )

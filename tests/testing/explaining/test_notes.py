@@ -24,10 +24,10 @@ def channel(channel: Channel) -> Channel:
 
 @pytest.mark.usefixtures("channel")
 def test_similar_queue_name_is_suggested(vhost: VHost) -> None:
-    told = explain(vhost, "", "jbos")
-    assert told.unroutable
-    assert told.hops[0].notes == ["there is no queue 'jbos'; did you mean 'jobs'?"]
-    assert "note: there is no queue 'jbos'; did you mean 'jobs'?" in str(told)
+    explanation = explain(vhost, "", "jbos")
+    assert explanation.unroutable
+    assert explanation.hops[0].notes == ["there is no queue 'jbos'; did you mean 'jobs'?"]
+    assert "note: there is no queue 'jbos'; did you mean 'jobs'?" in str(explanation)
 
 
 @pytest.mark.usefixtures("channel")
@@ -82,9 +82,9 @@ def test_delayed_exchange_explains_why_it_does_not_delay(
 ) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "topic"})
     channel.bind_queue("jobs", "later", "#")
-    told = explain(vhost, "later", "k", headers)
-    assert told.hops[0].notes == [note]
-    assert told.queues == ("jobs",)
+    explanation = explain(vhost, "later", "k", headers)
+    assert explanation.hops[0].notes == [note]
+    assert explanation.queues == ("jobs",)
 
 
 def test_keys_that_are_not_hashed_are_mentioned(channel: Channel, vhost: VHost) -> None:

@@ -48,13 +48,15 @@ def test_alternate_exchange_is_used_if_no_binding_matched(channel: Channel, vhos
     channel.declare_exchange("lost", "fanout")
     channel.declare_queue("found")
     channel.bind_queue("found", "lost")
-    told = explain(vhost, "orders", "k")
-    assert told.queues == ("found",)
-    assert told.hops[0].alternate is not None
-    assert str(told.hops[0].alternate) == (
+    explanation = explain(vhost, "orders", "k")
+    assert explanation.queues == ("found",)
+    assert explanation.hops[0].alternate is not None
+    assert str(explanation.hops[0].alternate) == (
         "+ alternate exchange 'lost' is used: no binding matched"
     )
-    assert str(told.hops[1]) == "exchange 'lost' (fanout), the alternate of exchange 'orders'"
+    assert (
+        str(explanation.hops[1]) == "exchange 'lost' (fanout), the alternate of exchange 'orders'"
+    )
 
 
 def test_binding_to_an_unbound_exchange_prevents_the_alternate(
@@ -64,13 +66,13 @@ def test_binding_to_an_unbound_exchange_prevents_the_alternate(
     channel.declare_exchange("lost", "fanout")
     channel.declare_exchange("empty", "fanout")
     channel.bind_exchange("empty", "orders")
-    told = explain(vhost, "orders")
-    assert told.unroutable
-    assert str(told.hops[0].alternate) == (
+    explanation = explain(vhost, "orders")
+    assert explanation.unroutable
+    assert str(explanation.hops[0].alternate) == (
         "- alternate exchange 'lost' is not used: a binding matched, even if that exchange "
         "routes to no queue"
     )
-    assert "goes to no queue: unroutable, returned if it is mandatory" in str(told)
+    assert "goes to no queue: unroutable, returned if it is mandatory" in str(explanation)
 
 
 def test_missing_alternate_exchange_is_named(channel: Channel, vhost: VHost) -> None:
@@ -85,10 +87,10 @@ def test_missing_alternate_exchange_is_named(channel: Channel, vhost: VHost) -> 
 def test_visited_alternate_exchange_is_not_visited_again(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("one", "direct", arguments={"alternate-exchange": "two"})
     channel.declare_exchange("two", "direct", arguments={"alternate-exchange": "one"})
-    told = explain(vhost, "one", "k")
-    assert [hop.exchange for hop in told.hops] == ["one", "two"]
-    assert told.hops[1].alternate is not None
-    assert told.hops[1].alternate.because == "no binding matched; already visited"
+    explanation = explain(vhost, "one", "k")
+    assert [hop.exchange for hop in explanation.hops] == ["one", "two"]
+    assert explanation.hops[1].alternate is not None
+    assert explanation.hops[1].alternate.because == "no binding matched; already visited"
 
 
 def test_exchange_cycle_is_visited_once(channel: Channel, vhost: VHost) -> None:
@@ -108,37 +110,39 @@ def test_cc_and_bcc_add_keys_and_bcc_is_hidden_from_header_bindings(
         channel.bind_queue(name, "x", name)
     channel.bind_exchange("h", "x", "one")
     channel.bind_queue("three", "h", "", {"BCC": None})
-    told = explain(vhost, "x", "two", {"CC": ["one"], "BCC": ["one"]})
-    assert told.queues == ("two", "one")
-    assert [binding.because for binding in told.hops[0].bindings] == [
+    explanation = explain(vhost, "x", "two", {"CC": ["one"], "BCC": ["one"]})
+    assert explanation.queues == ("two", "one")
+    assert [binding.because for binding in explanation.hops[0].bindings] == [
         "CC key 'one' and BCC key 'one' are the binding key",
         "routing key 'two' is the binding key",
         "none of routing key 'two', CC key 'one', BCC key 'one' is 'three'",
         "CC key 'one' and BCC key 'one' are the binding key",
     ]
-    assert told.hops[1].bindings[0].because == ("x-match defaults to all: header 'BCC' is missing")
+    assert explanation.hops[1].bindings[0].because == (
+        "x-match defaults to all: header 'BCC' is missing"
+    )
 
 
 def test_delayed_message_is_explained_for_its_release(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
     channel.declare_queue("jobs")
     channel.bind_queue("jobs", "later", "k")
-    told = explain(vhost, "later", "k", {"x-delay": 1500})
-    assert (told.queues, told.later, told.unroutable) == ((), ("jobs",), False)
-    assert "held for 1500 ms, and then:" in str(told)
-    assert "later to queue 'jobs'" in str(told)
+    explanation = explain(vhost, "later", "k", {"x-delay": 1500})
+    assert (explanation.queues, explanation.later, explanation.unroutable) == ((), ("jobs",), False)
+    assert "held for 1500 ms, and then:" in str(explanation)
+    assert "later to queue 'jobs'" in str(explanation)
     assert vhost.timers.next is None
 
 
 def test_missing_exchange_gives_404_with_a_suggestion(channel: Channel, vhost: VHost) -> None:
     channel.declare_exchange("orders", "fanout")
-    told = explain(vhost, "Orders", "k")
-    assert told.refused == "404 NOT_FOUND - no exchange 'Orders' in vhost '/'"
-    assert told.notes == [
+    explanation = explain(vhost, "Orders", "k")
+    assert explanation.refused == "404 NOT_FOUND - no exchange 'Orders' in vhost '/'"
+    assert explanation.notes == [
         "there is no exchange 'Orders'; did you mean 'orders'? (it differs only in case)"
     ]
-    assert not told.unroutable
-    assert "the channel would be closed" in str(told)
+    assert not explanation.unroutable
+    assert "the channel would be closed" in str(explanation)
 
 
 @pytest.mark.parametrize(
@@ -169,13 +173,13 @@ def test_rejected_publish_is_explained_with_the_channel_error_text(
     refused: str | None,
 ) -> None:
     properties = Properties(headers=headers, expiration=expiration)
-    told = explain(vhost, exchange, "k", properties=properties)
-    assert told.refused is not None
+    explanation = explain(vhost, exchange, "k", properties=properties)
+    assert explanation.refused is not None
     if refused is not None:
-        assert told.refused == refused
+        assert explanation.refused == refused
     with pytest.raises(AMQPError) as raised:
         channel.publish(exchange, "k", b"", properties)
-    assert told.refused.endswith(f" - {raised.value}")
+    assert explanation.refused.endswith(f" - {raised.value}")
 
 
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
@@ -190,12 +194,12 @@ def test_direct_reply_to_address_is_distinguished_from_a_queue(profile: str) -> 
         assert got is not None
         address = got.entry.message.properties.reply_to
         assert address is not None
-        told = explain(vhost, "", address)
-        assert told.hops[0].bindings[0].kind == "reply"
+        explanation = explain(vhost, "", address)
+        assert explanation.hops[0].bindings[0].kind == "reply"
         route = vhost.router.plan(vhost.exchanges[""], got.entry.message)
         assert route.queues  # explaining the address sent no message to it
-        assert (told.replies or told.queues) == (address,)
-        assert bool(told.replies) == vhost.profile.replies_leave_at_once
+        assert (explanation.replies or explanation.queues) == (address,)
+        assert bool(explanation.replies) == vhost.profile.replies_leave_at_once
         channel.close()
         dead = explain(vhost, "", address)
         assert dead.hops[0].notes == [

@@ -7,19 +7,19 @@ import json
 from minibroker.model.explaining import BindingReport, Explanation, HoldReport, Hop, QueueReport
 
 
-def told(*hops: Hop) -> Explanation:
+def explanation_of(*hops: Hop) -> Explanation:
     return Explanation("x", "k", {}, ["routing key 'k'"], hops=list(hops))
 
 
 def test_queues_and_unroutable_are_derived_from_the_queue_reports() -> None:
-    explanation = told()
+    explanation = explanation_of()
     assert (explanation.queues, explanation.unroutable) == ((), True)
     explanation.reports.append(QueueReport("q", "classic", True, []))
     assert (explanation.queues, explanation.unroutable) == (("q",), False)
-    held = told()
+    held = explanation_of()
     held.held.append(HoldReport("d", 5))
     assert not held.unroutable
-    refused = told()
+    refused = explanation_of()
     refused.refused = "404 NOT_FOUND"
     assert not refused.unroutable
 
@@ -29,11 +29,11 @@ def test_text_shows_50_unmatched_bindings_and_the_dict_has_all() -> None:
     for number in range(60):
         hop.bindings.append(BindingReport(f"q{number}", "queue", "a", {}, False, "no"))
     hop.bindings.append(BindingReport("last", "queue", "k", {}, True, "yes"))
-    lines = str(told(hop)).splitlines()
+    lines = str(explanation_of(hop)).splitlines()
     assert len([line for line in lines if line.endswith(": no")]) == 50
     assert "    - 10 more bindings do not match" in lines
     assert "    + queue 'last' by 'k': yes" in lines
-    table = told(hop).as_dict()
+    table = explanation_of(hop).as_dict()
     assert len(table["hops"][0]["bindings"]) == 61  # type: ignore[index]  # untyped JSON
 
 
@@ -47,6 +47,9 @@ def test_chain_of_1000_exchanges_does_not_recurse() -> None:
         )
         hops.append(following)
         hop = following
-    text = str(told(*hops))
+    text = str(explanation_of(*hops))
     assert f"exchange {hop.exchange!r} (fanout), bound" in text
-    assert json.loads(json.dumps(told(*hops).as_dict()))["hops"][0]["exchange"] == first.exchange
+    assert (
+        json.loads(json.dumps(explanation_of(*hops).as_dict()))["hops"][0]["exchange"]
+        == first.exchange
+    )

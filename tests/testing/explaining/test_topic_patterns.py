@@ -22,7 +22,7 @@ VHOST = VHost("/", BrokerModel(lambda: 0, str))
 patterns = st.lists(st.sampled_from(["a", "b", "*", "#", ""]), max_size=6).map(".".join)
 
 
-def exchange_takes(pattern: str, key: str) -> bool:
+def exchange_matches(pattern: str, key: str) -> bool:
     exchange = TopicExchange(ExchangeDeclaration("x", "topic"), VHOST)
     exchange.bind(Binding(exchange, exchange, pattern, {}))
     return bool(exchange.match(Message("x", key, PLAIN, b""), (key,)))
@@ -33,7 +33,7 @@ def test_explanation_agrees_with_the_exchange_and_covers_the_whole_key(
     pattern: str, key: str
 ) -> None:
     found = match_wildcards(pattern, key)
-    assert (found is not None) == exchange_takes(pattern, key)
+    assert (found is not None) == exchange_matches(pattern, key)
     if found is None:
         assert describe_mismatch(pattern, key)
         return

@@ -25,9 +25,9 @@ def clock() -> ManualClock:
 
 @pytest.fixture
 def broker(clock: ManualClock) -> Iterator[TestBroker]:
-    with TestBroker(clock=clock) as made:
-        yield made
-        made.faults.take_unused()  # many tests inspect a fault without triggering it
+    with TestBroker(clock=clock) as broker:
+        yield broker
+        broker.faults.take_unused()  # many tests inspect a fault without triggering it
 
 
 @pytest.fixture
@@ -38,27 +38,27 @@ def faults(broker: TestBroker) -> Faults:
 @pytest.fixture
 def channel(broker: TestBroker) -> Channel:
     """Return channel 1 of connection 1, in confirm mode, with a queue `q`."""
-    made = broker.connect().channel()
-    made.confirm_select()
-    made.declare_queue("q", durable=True)
-    return made
+    channel = broker.connect().channel()
+    channel.confirm_select()
+    channel.declare_queue("q", durable=True)
+    return channel
 
 
 @pytest.fixture
 def dial(broker: TestBroker) -> Iterator[Callable[..., Any]]:
     """Yield a function that opens a pika connection, optionally with a connection name."""
-    made: list[Any] = []
+    connections: list[Any] = []
 
     def connect(name: str | None = None) -> Any:
         parameters = pika.URLParameters(broker.url)
         if name is not None:
             parameters.client_properties = {"connection_name": name}
-        made.append(pika.BlockingConnection(parameters))
-        return made[-1]
+        connections.append(pika.BlockingConnection(parameters))
+        return connections[-1]
 
     yield connect
     broker.close()  # otherwise, closing a half-open connection would wait for a reply
-    for each in made:
+    for each in connections:
         if each.is_open:
             with suppress(pika.exceptions.AMQPError):
                 each.close()

@@ -322,8 +322,8 @@ def test_block_notifies_publishers_and_ends_when_the_clock_advances(
     assert channel.flow_control.blocked
     clock.advance("1s")
     assert not channel.flow_control.blocked
-    told = [item for item in drained(channel) if isinstance(item, Blocked | Unblocked)]
-    assert told == [Blocked("low on memory"), Unblocked()]
+    notifications = [item for item in drained(channel) if isinstance(item, Blocked | Unblocked)]
+    assert notifications == [Blocked("low on memory"), Unblocked()]
 
 
 def test_half_open_raises_for_an_in_process_connection(
@@ -511,9 +511,9 @@ def test_reordering_copies_entries_and_leaves_the_originals_unchanged(
     before = [(entry.seq, entry.tag, entry.message.body) for entry in entries]
     queue = channel.vhost.queues["q"]
     assert isinstance(queue, Queue)
-    made = reordered(queue, entries, [2, 0, 1])
-    assert [entry.message.body for entry in made] == [b"2", b"0", b"1"]
-    assert [(entry.seq, entry.tag) for entry in made] == [(1, 1), (2, 2), (3, 3)]
+    result = reordered(queue, entries, [2, 0, 1])
+    assert [entry.message.body for entry in result] == [b"2", b"0", b"1"]
+    assert [(entry.seq, entry.tag) for entry in result] == [(1, 1), (2, 2), (3, 3)]
     assert [(entry.seq, entry.tag, entry.message.body) for entry in entries] == before
 
 
@@ -524,7 +524,7 @@ def test_reordering_swaps_a_single_entry_with_the_next(channel: Channel) -> None
     assert got is not None
     queue = channel.vhost.queues["q"]
     assert isinstance(queue, Queue)
-    (made,) = reordered(queue, [got.entry], [0])
-    assert (made.seq, got.entry.seq) == (2, 1)
+    (result,) = reordered(queue, [got.entry], [0])
+    assert (result.seq, got.entry.seq) == (2, 1)
     assert [(entry.seq, entry.message.body) for entry in queue.ready] == [(1, b"1"), (3, b"2")]
     channel.ack(got.entry.tag)  # the new entry has replaced this one

@@ -26,9 +26,9 @@ from minibroker_client.exceptions import ConnectionLost
 
 def test_server_uses_faulty_sockets(broker: TestBroker, dial: Any) -> None:
     connection = dial()
-    (made,) = broker.server.call_in_loop(lambda server: list(server.connections))
-    assert isinstance(made, FaultySocket)
-    assert isinstance(made.transport, FaultyTransport)
+    (accepted,) = broker.server.call_in_loop(lambda server: list(server.connections))
+    assert isinstance(accepted, FaultySocket)
+    assert isinstance(accepted.transport, FaultyTransport)
     connection.close()
     broker.settle()
     assert broker.server.call_in_loop(lambda server: len(server.connections)) == 0
@@ -49,29 +49,29 @@ def test_half_open_socket_is_not_read(
     broker.settle()  # must not wait for data that will never be read
 
 
-def greeted(url: str) -> bytes:
+def first_reply_byte(url: str) -> bytes:
     """Send the AMQP protocol header. Return the reply's first byte, or b"" on a disconnect."""
     parts = urlsplit(url)
-    with socket.create_connection((parts.hostname, parts.port or 0), timeout=20) as made:
+    with socket.create_connection((parts.hostname, parts.port or 0), timeout=20) as sock:
         try:
-            made.sendall(b"AMQP\0\0\x09\x01")
-            return made.recv(1)
+            sock.sendall(b"AMQP\0\0\x09\x01")
+            return sock.recv(1)
         except ConnectionError:
             return b""
 
 
 def test_client_that_connects_to_a_killed_broker_is_dropped(broker: TestBroker) -> None:
     url = broker.url
-    assert greeted(url) == b"\x01"
+    assert first_reply_byte(url) == b"\x01"
     broker.faults.clients.down = True  # the broker is down, but its listeners are still open
-    assert greeted(url) == b""
+    assert first_reply_byte(url) == b""
     broker.faults.clients.down = False
-    assert greeted(url) == b"\x01"
+    assert first_reply_byte(url) == b"\x01"
 
 
 def test_server_in_the_tests_event_loop_also_drops_its_clients(broker: TestBroker) -> None:
-    async def ask(server: Server) -> bytes:
-        return await asyncio.to_thread(greeted, server.url)
+    async def probe(server: Server) -> bytes:
+        return await asyncio.to_thread(first_reply_byte, server.url)
 
     async def main() -> None:
         async with broker.serve("127.0.0.1", 0) as server:
@@ -81,11 +81,11 @@ def test_server_in_the_tests_event_loop_also_drops_its_clients(broker: TestBroke
             try:
                 await asyncio.to_thread(connection.process_data_events, 20)
             except pika.exceptions.StreamLostError:
-                assert await ask(server) == b""
+                assert await probe(server) == b""
             else:
                 raise AssertionError("it was not cut")
             await asyncio.to_thread(broker.restart)
-            assert await ask(server) == b"\x01"
+            assert await probe(server) == b"\x01"
 
     asyncio.run(main())
 

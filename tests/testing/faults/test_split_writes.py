@@ -13,12 +13,12 @@ import pytest
 from minibroker.testing.faults.faulty_socket import FaultyTransport, Split
 
 
-class Far:
+class RemoteEnd:
     """The remote end of a socket pair, which reads once per event-loop iteration."""
 
-    def __init__(self, made: socket.socket) -> None:
-        self.socket = made
-        made.setblocking(False)
+    def __init__(self, sock: socket.socket) -> None:
+        self.socket = sock
+        sock.setblocking(False)
 
     def read(self) -> bytes | None:
         """Return the available bytes, or None if there are none yet."""
@@ -36,27 +36,29 @@ class Far:
         return found
 
 
-class Near(asyncio.Protocol):
+class RecordingProtocol(asyncio.Protocol):
     """A protocol that stores the bytes that it receives."""
 
     def __init__(self) -> None:
-        self.got = b""
+        self.received = b""
         self.lost = asyncio.Event()
 
     def data_received(self, data: bytes) -> None:
-        self.got += data
+        self.received += data
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost.set()
 
 
 @asynccontextmanager
-async def wired(split: Split | None = None) -> AsyncIterator[tuple[FaultyTransport, Near, Far]]:
-    near, far = socket.socketpair()
+async def connected_transport(
+    split: Split | None = None,
+) -> AsyncIterator[tuple[FaultyTransport, RecordingProtocol, RemoteEnd]]:
+    local, remote = socket.socketpair()
     loop = asyncio.get_running_loop()
-    inner, protocol = await loop.connect_accepted_socket(Near, near)
-    with far:
-        yield FaultyTransport(inner, loop, 1, lambda: split), protocol, Far(far)
+    inner, protocol = await loop.connect_accepted_socket(RecordingProtocol, local)
+    with remote:
+        yield FaultyTransport(inner, loop, 1, lambda: split), protocol, RemoteEnd(remote)
         inner.abort()
         await protocol.lost.wait()
 
@@ -72,10 +74,10 @@ def test_pieces_have_a_fixed_or_seeded_random_size() -> None:
 
 
 async def written(split: Split | None, *some: bytes) -> list[bytes]:
-    async with wired(split) as (wire, _, far):
+    async with connected_transport(split) as (wire, _, remote):
         for each in some:
             wire.write(each)
-        return await far.pieces(sum(map(len, some)))
+        return await remote.pieces(sum(map(len, some)))
 
 
 def test_each_piece_is_sent_in_its_own_loop_iteration() -> None:
@@ -85,41 +87,41 @@ def test_each_piece_is_sent_in_its_own_loop_iteration() -> None:
 
 def test_close_sends_pending_pieces_first() -> None:
     async def closed() -> None:
-        async with wired(Split(1, None)) as (wire, near, far):
+        async with connected_transport(Split(1, None)) as (wire, local, remote):
             wire.writelines([b"good", b"bye"])
             wire.close()
             assert wire.is_closing()
             assert wire.get_write_buffer_size() == 6
-            assert b"".join(await far.pieces(7)) == b"goodbye"
-            await near.lost.wait()
-            assert far.read() == b""
+            assert b"".join(await remote.pieces(7)) == b"goodbye"
+            await local.lost.wait()
+            assert remote.read() == b""
 
     asyncio.run(closed())
 
 
 def test_frozen_transport_passes_nothing_and_stays_open() -> None:
     async def dead() -> None:
-        async with wired() as (wire, near, far):
+        async with connected_transport() as (wire, local, remote):
             wire.freeze()
             await asyncio.sleep(0)
-            far.socket.send(b"in")
+            remote.socket.send(b"in")
             wire.write(b"out")
             wire.resume_reading()
             wire.close()
             for _ in range(5):
                 await asyncio.sleep(0)
-            assert (near.got, far.read()) == (b"", None)
+            assert (local.received, remote.read()) == (b"", None)
             wire.abort()
-            await near.lost.wait()
+            await local.lost.wait()
 
     asyncio.run(dead())
 
 
 def test_freeze_or_abort_discards_unsent_pieces(monkeypatch) -> None:
     async def forgotten(end: str) -> None:
-        async with wired(Split(1, None)) as (wire, _, far):
+        async with connected_transport(Split(1, None)) as (wire, _, remote):
             wire.write(b"123456")
-            assert await far.pieces(2) == [b"1", b"2"]
+            assert await remote.pieces(2) == [b"1", b"2"]
             getattr(wire, end)()
             for _ in range(3):
                 await asyncio.sleep(0)
@@ -134,10 +136,10 @@ def test_freeze_or_abort_discards_unsent_pieces(monkeypatch) -> None:
 
 def test_pieces_for_a_disconnected_client_are_discarded() -> None:
     async def gone() -> None:
-        async with wired(Split(1, None)) as (wire, near, far):
+        async with connected_transport(Split(1, None)) as (wire, local, remote):
             wire.write(bytes(100_000))
-            far.socket.close()
-            await near.lost.wait()
+            remote.socket.close()
+            await local.lost.wait()
             await asyncio.sleep(0)
             assert wire.get_write_buffer_size() == 0
 

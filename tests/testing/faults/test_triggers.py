@@ -228,9 +228,9 @@ def test_fault_count_is_exact_with_many_threads(
 
     def publish() -> None:
         with broker.connect() as connection:
-            made = connection.channel()
+            opened = connection.channel()
             for _ in range(50):
-                made.publish("", "q", b"1")
+                opened.publish("", "q", b"1")
 
     threads = [threading.Thread(target=publish) for _ in range(4)]
     for thread in threads:
@@ -245,9 +245,9 @@ def test_fault_count_is_exact_with_many_threads(
 
 @pytest.fixture
 def connection(broker: TestBroker) -> Connection:
-    made = broker.connect()
-    made.name = "connection 7 (orders)"
-    return made
+    connection = broker.connect()
+    connection.name = "connection 7 (orders)"
+    return connection
 
 
 @pytest.fixture
@@ -347,26 +347,26 @@ def test_unknown_kind_of_event_is_rejected() -> None:
 
 
 def test_fault_record_str_includes_the_time() -> None:
-    made = FaultRecord(1_704_067_201_500, "nack", "nack() at publish to exchange 'x'")
-    assert str(made) == "2024-01-01 00:00:01.500  nack() at publish to exchange 'x'"
-    assert made == FaultRecord(1_704_067_201_500, "nack", "nack() at publish to exchange 'x'")
+    record = FaultRecord(1_704_067_201_500, "nack", "nack() at publish to exchange 'x'")
+    assert str(record) == "2024-01-01 00:00:01.500  nack() at publish to exchange 'x'"
+    assert record == FaultRecord(1_704_067_201_500, "nack", "nack() at publish to exchange 'x'")
 
 
 # -- Rejecting valid logins
 
 
 def test_refused_user_fails_verification_with_the_correct_password() -> None:
-    asked: list[str] = []
+    calls: list[str] = []
 
     def refuses(name: str) -> bool:
-        asked.append(name)
-        return len(asked) == 1
+        calls.append(name)
+        return len(calls) == 1
 
     users = RefusingUsers(refuses)
     assert not users.verify("guest", b"guest")
     assert users.verify("guest", b"guest")
     assert not users.verify("guest", b"wrong")
-    assert asked == ["guest", "guest", "guest"]
+    assert calls == ["guest", "guest", "guest"]
     assert users.exists("guest")
 
 
@@ -375,11 +375,11 @@ def test_delivery_is_not_visible_until_its_faults_are_matched(
 ) -> None:
     taken, hit = [], []
 
-    def while_a_consumer_looks(_: str) -> bool:  # consumers read without the lock
+    def drain_during_match(_: str) -> bool:  # consumers read without the lock
         taken.extend(deliveries(channel))
         return True
 
-    faults.on("delivery", queue=while_a_consumer_looks).call(hit.append)
+    faults.on("delivery", queue=drain_during_match).call(hit.append)
     channel.consume("q")
     channel.publish("", "q", b"1")
     taken += deliveries(channel)

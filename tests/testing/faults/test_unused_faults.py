@@ -116,18 +116,18 @@ def test_cleared_fault_is_still_reported(broker):
 def test_close_warns_at_the_line_that_created_the_fault(end):
     broker = TestBroker()
     broker.faults.on("publish").nack()
-    with pytest.warns(UsageWarning, match="there was no publish") as told:
+    with pytest.warns(UsageWarning, match="there was no publish") as caught:
         getattr(broker, end)()
-    assert [each.filename for each in told] == [__file__]
+    assert [each.filename for each in caught] == [__file__]
     broker.close()
 
 
 def test_warning_stays_a_warning_under_the_error_filter():
-    with warnings.catch_warnings(record=True) as told:
+    with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("error")
         with TestBroker() as broker:
             broker.faults.on("publish").nack()
-    assert [each.category for each in told] == [UsageWarning]
+    assert [each.category for each in caught] == [UsageWarning]
 
 
 def test_strict_broker_raises_after_closing():

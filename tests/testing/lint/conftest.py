@@ -14,11 +14,11 @@ from minibroker.testing.lint import RULES, lint
 def found(broker: TestBroker) -> Callable[..., list[str]]:
     """Return a function that lists the findings of one rule, or of all non-optional rules."""
 
-    def ask(code: str | None = None, ignore: Iterable[str] = ()) -> list[str]:
+    def run(code: str | None = None, ignore: Iterable[str] = ()) -> list[str]:
         vhost = broker.vhosts["/"]
         rule = () if code is None or not RULES[code].optional else (code,)
         findings = lint(vhost, broker.recorder, ignore, rule)
         vhost._check()
         return [str(each) for each in findings if code in {None, each.code}]
 
-    return ask
+    return run

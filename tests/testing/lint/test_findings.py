@@ -55,9 +55,9 @@ def test_single_string_instead_of_a_list_is_rejected(broker: TestBroker, where: 
 def test_optional_rule_runs_only_when_enabled(broker: TestBroker, channel: Channel) -> None:
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", b"")
-    asked = (broker.vhosts["/"], broker.recorder, ["unread-queue", "leaked-connection"])
-    assert lint(*asked) == []
-    (finding,) = lint(*asked, ["transient-in-durable"])
+    arguments = (broker.vhosts["/"], broker.recorder, ["unread-queue", "leaked-connection"])
+    assert lint(*arguments) == []
+    (finding,) = lint(*arguments, ["transient-in-durable"])
     assert finding.code == "transient-in-durable"
 
 
@@ -111,8 +111,8 @@ def test_every_rule_has_a_description() -> None:
 
 
 def test_rules_see_only_their_own_virtual_host(broker: TestBroker) -> None:
-    for place in (broker, broker.at("other")):
-        channel = place.connect().channel()
+    for scope in (broker, broker.at("other")):
+        channel = scope.connect().channel()
         channel.declare_queue("q")
         channel.publish("", "q", b"")
         got = channel.get("q")

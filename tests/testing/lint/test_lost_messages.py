@@ -68,11 +68,11 @@ def test_expired_message_is_reported_unless_the_queue_is_temporary(
     channel.declare_queue("q", arguments={"x-message-ttl": 10, **arguments})
     channel.publish("", "q", b"")
     clock.advance(1)
-    wanted = [
+    expected = [
         "expired-without-dlx: 1 message was dropped from queue 'q' on expiration, and the "
         "queue has no dead-letter exchange"
     ]
-    assert found("expired-without-dlx") == ([] if passing else wanted)
+    assert found("expired-without-dlx") == ([] if passing else expected)
 
 
 def test_message_dropped_by_a_full_queue_is_reported(channel: Channel, found: Found) -> None:
@@ -102,14 +102,14 @@ def test_missing_dead_letter_exchange_is_reported_before_any_loss(
     channel: Channel, found: Found
 ) -> None:
     channel.declare_queue("q", arguments={"x-dead-letter-exchange": "dlx"})
-    said = "dead-letter-exchange-missing: queue 'q' dead-letters to exchange 'dlx', which"
-    assert found("dead-letter-exchange-missing") == [f"{said} does not exist"]
+    expected = "dead-letter-exchange-missing: queue 'q' dead-letters to exchange 'dlx', which"
+    assert found("dead-letter-exchange-missing") == [f"{expected} does not exist"]
     channel.publish("", "q", b"")
     reject(channel, "q")
-    assert found("dead-letter-exchange-missing") == [f"{said} does not exist: 1 message lost"]
+    assert found("dead-letter-exchange-missing") == [f"{expected} does not exist: 1 message lost"]
     channel.declare_exchange("dlx", "fanout")
     assert found("dead-letter-exchange-missing") == [
-        f"{said} did not exist when it was needed: 1 message lost"
+        f"{expected} did not exist when it was needed: 1 message lost"
     ]
 
 

@@ -61,7 +61,7 @@ class TestUnreadQueue:
         assert names == ["jobs.later", "short-lived"]
 
     @pytest.mark.parametrize(
-        "look",
+        "inspect",
         [
             lambda broker: broker.assert_queue("q", ready=1),
             lambda broker: broker.messages("q"),
@@ -69,12 +69,12 @@ class TestUnreadQueue:
         ],
     )
     def test_queue_inspected_by_the_test_is_exempt(
-        self, broker: TestBroker, channel: Channel, found: Found, look: Callable[..., object]
+        self, broker: TestBroker, channel: Channel, found: Found, inspect: Callable[..., object]
     ) -> None:
         channel.declare_queue("q")
         channel.publish("", "q", b"")
         assert found("unread-queue") != []
-        look(broker)
+        inspect(broker)
         assert found("unread-queue") == []
 
     def test_parked_dead_letters_are_exempt(self, channel: Channel, found: Found) -> None:
@@ -118,14 +118,14 @@ class TestUnroutablePublish:
         channel.publish("", "jbos", b"", mandatory=mandatory)
         channel.publish("x", "b", b"", mandatory=mandatory)
         channel.publish("x", "b", b"", mandatory=mandatory)
-        wanted = [
+        expected = [
             "unroutable-publish: 1 message was published to the default exchange with "
             f"routing key 'jbos' by {BY}, but no queue received it: there is no queue 'jbos'; "
             "did you mean 'jobs'?",
             "unroutable-publish: 2 messages were published to exchange 'x' with routing key "
             f"'b' by {BY}, but no queue received them: routing key 'b' is not 'a'",
         ]
-        assert found("unroutable-publish") == ([] if mandatory else wanted)
+        assert found("unroutable-publish") == ([] if mandatory else expected)
 
     def test_late_binding_is_named(self, channel: Channel, found: Found) -> None:
         channel.declare_exchange("x", "fanout")
@@ -269,11 +269,11 @@ def test_overflow_rejection_is_reported_unless_confirms_are_enabled(
         channel.confirm_select()
     for _ in range(3):
         channel.publish("", "q", b"")
-    wanted = [
+    expected = [
         "refused-without-confirms: queue 'q' was full and rejected 2 messages; the publisher "
         "was not notified, because confirms are not enabled"
     ]
-    assert found("refused-without-confirms") == ([] if confirms else wanted)
+    assert found("refused-without-confirms") == ([] if confirms else expected)
 
 
 @pytest.mark.parametrize("mode", ["plain", "confirms", "transaction"])
@@ -288,11 +288,11 @@ def test_unconfirmed_persistent_message_is_reported_when_enabled(
     channel.publish("", "q", b"", PERSISTENT)
     if mode == "transaction":
         channel.tx_commit()
-    wanted = [
+    expected = [
         f"unconfirmed-publish: {BY} published 1 persistent message to durable queues without "
         "confirms, so it cannot detect lost messages"
     ]
-    assert found("unconfirmed-publish") == (wanted if mode == "plain" else [])
+    assert found("unconfirmed-publish") == (expected if mode == "plain" else [])
     assert not [text for text in found() if text.startswith("unconfirmed-publish")]
 
 

@@ -23,11 +23,11 @@ from minibroker_client import Connection
 
 
 @pytest.fixture
-def taken() -> Iterator[socket.socket]:
+def other_listener() -> Iterator[socket.socket]:
     """Yield a listening loopback socket that represents another program."""
-    with socket.create_server(("127.0.0.1", 0)) as made:
-        made.setblocking(False)
-        yield made
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        yield listener
 
 
 def port_of(listening: socket.socket) -> int:
@@ -35,7 +35,7 @@ def port_of(listening: socket.socket) -> int:
     return port
 
 
-def nobody_came(listening: socket.socket) -> bool:
+def has_no_connections(listening: socket.socket) -> bool:
     try:
         listening.accept()[0].close()
     except BlockingIOError:
@@ -82,40 +82,40 @@ CLIENTS = [by_pika, by_pika_in_a_thread, by_py_amqp, by_our_client, by_aio_pika,
 @pytest.mark.parametrize("declare", CLIENTS)
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1", "rabbitmq.invalid"])
 def test_connection_reaches_the_test_broker_and_not_the_original_address(
-    taken: socket.socket, declare: Callable[[str], None], host: str
+    other_listener: socket.socket, declare: Callable[[str], None], host: str
 ) -> None:
-    url = f"amqp://{host}:{port_of(taken)}/"
+    url = f"amqp://{host}:{port_of(other_listener)}/"
     with TestBroker() as broker, broker.instead_of(url):
         declare(url)
         broker.assert_queue("q", ready=0)
-    assert nobody_came(taken)
+    assert has_no_connections(other_listener)
 
 
-def test_redirect_ends_with_the_context(taken: socket.socket) -> None:
-    with TestBroker() as broker, broker.instead_of(f"amqp://localhost:{port_of(taken)}"):
+def test_redirect_ends_with_the_context(other_listener: socket.socket) -> None:
+    with TestBroker() as broker, broker.instead_of(f"amqp://localhost:{port_of(other_listener)}"):
         pass
-    with socket.create_connection(("localhost", port_of(taken))):
-        assert not nobody_came(taken)
+    with socket.create_connection(("localhost", port_of(other_listener))):
+        assert not has_no_connections(other_listener)
 
 
-def test_other_addresses_are_not_redirected(taken: socket.socket) -> None:
+def test_other_addresses_are_not_redirected(other_listener: socket.socket) -> None:
     with (
         TestBroker() as broker,
         broker.instead_of("amqp://rabbitmq.invalid"),
-        socket.create_connection(("127.0.0.1", port_of(taken))),
+        socket.create_connection(("127.0.0.1", port_of(other_listener))),
     ):
-        assert not nobody_came(taken)
+        assert not has_no_connections(other_listener)
 
 
-def test_leftover_thread_is_refused(taken: socket.socket) -> None:
+def test_leftover_thread_is_refused(other_listener: socket.socket) -> None:
     """Simulate a worker that keeps reconnecting, each time from a new thread."""
-    ended, told = threading.Event(), []
+    ended, errors = threading.Event(), []
 
     def connect() -> None:
         try:
-            socket.create_connection(("127.0.0.1", port_of(taken))).close()
+            socket.create_connection(("127.0.0.1", port_of(other_listener))).close()
         except ConnectionRefusedError as error:
-            told.append(str(error))
+            errors.append(str(error))
 
     def work() -> None:
         ended.wait()
@@ -124,12 +124,12 @@ def test_leftover_thread_is_refused(taken: socket.socket) -> None:
         again.join()
 
     worker = threading.Thread(target=work)
-    with TestBroker() as broker, broker.instead_of(f"amqp://localhost:{port_of(taken)}"):
+    with TestBroker() as broker, broker.instead_of(f"amqp://localhost:{port_of(other_listener)}"):
         worker.start()
     ended.set()
     worker.join()
-    assert nobody_came(taken)
-    assert "was redirected to the broker of a test that has finished" in told[0]
+    assert has_no_connections(other_listener)
+    assert "was redirected to the broker of a test that has finished" in errors[0]
 
 
 def test_virtual_host_and_user_of_the_url_are_created() -> None:

@@ -50,20 +50,20 @@ def test_settle_waits_for_pending_sends() -> None:
 
 
 def test_callback_can_query_the_broker() -> None:
-    asked: list[int] = []
-    heard = threading.Event()
+    calls: list[int] = []
+    notified = threading.Event()
     with TestBroker() as broker, connect(broker) as connection:
         channel = connection.channel()
 
-        def ask(*delivery):
-            asked.append(len(broker.published()))
-            heard.set()
+        def query_broker(*delivery):
+            calls.append(len(broker.published()))
+            notified.set()
 
         channel.queue_declare("q")
-        channel.basic_consume("q", ask, auto_ack=True)
+        channel.basic_consume("q", query_broker, auto_ack=True)
         channel.basic_publish("", "q", b"1")
-        assert heard.wait(20)
-    assert asked == [1]
+        assert notified.wait(20)
+    assert calls == [1]
 
 
 @pytest.mark.parametrize("closed_by", ["its context", "nobody"])

@@ -64,7 +64,7 @@ def test_the_real_time_is_back():
 
 
 def test_program_sees_the_broker_time_with_either_library(project) -> None:
-    project.run_alone(PROGRAM).assert_outcomes(passed=4)
+    project.run_in_subprocess(PROGRAM).assert_outcomes(passed=4)
 
 
 def test_import_error_names_the_missing_libraries(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,47 +18,47 @@ Connect = Callable[[], Connection]
 
 
 @pytest.fixture
-def there() -> Iterator[Broker]:
+def upstream() -> Iterator[Broker]:
     """Yield the broker that acts as the real one, with user bob and password hunter22."""
-    with Broker() as made:
-        made.users.add("bob")
-        bob = made.users.get("bob")
+    with Broker() as broker:
+        broker.users.add("bob")
+        bob = broker.users.get("bob")
         bob.password = hash_password("hunter22", os.urandom(4))
         bob.permissions["/"] = ALL
-        yield made
+        yield broker
 
 
 @pytest.fixture
-def there_url(there: Broker) -> Iterator[str]:
+def upstream_url(upstream: Broker) -> Iterator[str]:
     """Yield the upstream broker's URL, with credentials."""
-    with there.listen(port=0) as server:
+    with upstream.listen(port=0) as server:
         yield server.url.replace("//", "//bob:hunter22@", 1)
 
 
 @pytest.fixture
-def server(there_url: str) -> Iterator[RealServer]:
+def server(upstream_url: str) -> Iterator[RealServer]:
     """Yield the run-wide handle for the upstream broker."""
-    made = RealServer(there_url)
-    yield made
-    made.close()
+    server = RealServer(upstream_url)
+    yield server
+    server.close()
 
 
 @pytest.fixture
 def broker(server: RealServer) -> Iterator[RealBroker]:
     """Yield the per-test handle for the upstream broker."""
-    with RealBroker(server) as made:
-        yield made
+    with RealBroker(server) as broker:
+        yield broker
 
 
 @pytest.fixture
 def connect(broker: RealBroker) -> Iterator[Connect]:
     """Yield a function that opens a connection through the test's proxy."""
-    made: list[Connection] = []
+    connections: list[Connection] = []
 
-    def connecting() -> Connection:
-        made.append(Connection(broker.url))
-        return made[-1].connect()
+    def open_connection() -> Connection:
+        connections.append(Connection(broker.url))
+        return connections[-1].connect()
 
-    yield connecting
-    for each in made:
+    yield open_connection
+    for each in connections:
         each.close()

@@ -23,26 +23,26 @@ SHARED = (
     "dead_letters", "assert_dead_lettered", "settle", "settle_async", "empty",
 )  # fmt: skip
 JSON = {"content_type": "application/json", "headers": {"a": 1}}
-LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+DEAD_LETTERING = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
 @pytest.fixture(params=["real", "own"])
-def either(request: pytest.FixtureRequest) -> Iterator[RealBroker | TestBroker]:
+def any_broker(request: pytest.FixtureRequest) -> Iterator[RealBroker | TestBroker]:
     """Yield a `RealBroker` or a `TestBroker`, which must behave alike."""
     if request.param == "real":
         yield request.getfixturevalue("broker")
     else:
-        with TestBroker() as made:
-            yield made
+        with TestBroker() as broker:
+            yield broker
 
 
 @pytest.fixture
-def raw(either: RealBroker | TestBroker) -> Iterator[Any]:
+def raw(any_broker: RealBroker | TestBroker) -> Iterator[Any]:
     """Yield a raw channel over TCP, with two messages in the queue `orders`."""
-    with Connection(either.url) as connection:
+    with Connection(any_broker.url) as connection:
         raw = connection.channel().raw
         raw.call(QueueDeclare("dead"))
-        raw.call(QueueDeclare("orders", arguments=LETTERS))
+        raw.call(QueueDeclare("orders", arguments=DEAD_LETTERING))
         for body in (b'{"n": 1}', b'{"n": 2}'):
             raw.publish("", "orders", body, raw.properties(JSON))
         raw.call(QueueDeclare("orders", passive=True))  # waits until both are enqueued
@@ -56,13 +56,13 @@ def test_the_signatures_are_the_same(name: str) -> None:
 
 
 def test_empty_clears_the_broker_while_clients_stay_connected(
-    either: RealBroker | TestBroker, raw: Any
+    any_broker: RealBroker | TestBroker, raw: Any
 ) -> None:
-    either.empty()
-    either.assert_not_published()
-    either.assert_queue("orders", ready=0)
+    any_broker.empty()
+    any_broker.assert_not_published()
+    any_broker.assert_queue("orders", ready=0)
     raw.publish("", "orders", b"3", raw.properties(JSON))
-    either.assert_queue("orders", bodies=[3])
+    any_broker.assert_queue("orders", bodies=[3])
 
 
 def failure(call: Any, *arguments: object, **named: object) -> str:
@@ -75,41 +75,46 @@ def failure(call: Any, *arguments: object, **named: object) -> str:
 
 
 @pytest.mark.usefixtures("raw")
-def test_published_messages_are_asserted_and_reported(either: RealBroker | TestBroker) -> None:
-    assert either.assert_published(body={"n": 2}, headers={"a": 1}, times=1).routing_key == "orders"
-    assert [each.body for each in either.published()] == [{"n": 1}, {"n": 2}]
-    either.assert_not_published(routing_key="other")
-    assert failure(either.assert_published, body={"n": 1}, times=2) == (
+def test_published_messages_are_asserted_and_reported(any_broker: RealBroker | TestBroker) -> None:
+    assert (
+        any_broker.assert_published(body={"n": 2}, headers={"a": 1}, times=1).routing_key
+        == "orders"
+    )
+    assert [each.body for each in any_broker.published()] == [{"n": 1}, {"n": 2}]
+    any_broker.assert_not_published(routing_key="other")
+    assert failure(any_broker.assert_published, body={"n": 1}, times=2) == (
         "1 message was published with body={'n': 1}, expected 2:\n"
         "  1. default exchange, routing key 'orders': {'n': 1}"
     )
 
 
 @pytest.mark.usefixtures("raw")
-def test_queue_contents_are_asserted_and_reported(either: RealBroker | TestBroker) -> None:
-    either.assert_queue("orders", ready=2, unacked=0, consumers=0, bodies=[{"n": 1}, {"n": 2}])
-    assert [each.body for each in either.messages("orders")] == [{"n": 1}, {"n": 2}]
-    assert failure(either.assert_queue, "orders", ready=3, consumers=0) == (
+def test_queue_contents_are_asserted_and_reported(any_broker: RealBroker | TestBroker) -> None:
+    any_broker.assert_queue("orders", ready=2, unacked=0, consumers=0, bodies=[{"n": 1}, {"n": 2}])
+    assert [each.body for each in any_broker.messages("orders")] == [{"n": 1}, {"n": 2}]
+    assert failure(any_broker.assert_queue, "orders", ready=3, consumers=0) == (
         "queue 'orders' is not as expected\n"
         "  ready: 2, expected 3\n"
         "ready messages in 'orders' (2):\n"
         "  1. default exchange, routing key 'orders': {'n': 1}\n"
         "  2. default exchange, routing key 'orders': {'n': 2}"
     )
-    text = failure(either.assert_queue, "oders", ready=3)
+    text = failure(any_broker.assert_queue, "oders", ready=3)
     assert text.startswith("queue 'oders' does not exist; did you mean 'orders'?\n")
     assert text.endswith(" queues: 'dead', 'orders'")
 
 
-def test_dead_letters_are_asserted_and_reported(either: RealBroker | TestBroker, raw: Any) -> None:
+def test_dead_letters_are_asserted_and_reported(
+    any_broker: RealBroker | TestBroker, raw: Any
+) -> None:
     tag = raw.get("orders").delivery.tag
-    assert [each.body for each in either.unacked("orders")] == [{"n": 1}]
+    assert [each.body for each in any_broker.unacked("orders")] == [{"n": 1}]
     raw.reject(tag, requeue=False)
     raw.call(QueueDeclare("orders", passive=True))
-    dead = either.assert_dead_lettered("orders", reason="rejected", to="dead", times=1)
+    dead = any_broker.assert_dead_lettered("orders", reason="rejected", to="dead", times=1)
     assert (dead.body, dead.headers, dead.to) == ({"n": 1}, {"a": 1}, ("dead",))
-    assert len(either.dead_letters()) == 1
-    assert failure(either.assert_dead_lettered, "orders", reason="expired") == (
+    assert len(any_broker.dead_letters()) == 1
+    assert failure(any_broker.assert_dead_lettered, "orders", reason="expired") == (
         "no message was dead-lettered with queue='orders' and reason='expired'\n"
         "dead-lettered or dropped messages:\n"
         "  1. queue 'orders' (rejected, dead-lettered to 'dead'): {'n': 1}"
@@ -119,7 +124,7 @@ def test_dead_letters_are_asserted_and_reported(either: RealBroker | TestBroker,
 def test_a_dead_letter_that_was_consumed_counts_too(broker: RealBroker, connect: Connect) -> None:
     raw = connect().channel().raw
     raw.call(QueueDeclare("dead"))
-    raw.call(QueueDeclare("orders", arguments=LETTERS))
+    raw.call(QueueDeclare("orders", arguments=DEAD_LETTERING))
     raw.publish("", "orders", b"1", raw.properties({}))
     fetched = raw.get("orders")
     assert fetched is not None
@@ -170,22 +175,22 @@ def test_exclusive_queue_skips_the_test(broker: RealBroker, connect: Connect) ->
 
 
 def test_an_assertion_of_a_queue_may_take_a_moment_to_come_true(
-    there: Broker, server: RealServer
+    upstream: Broker, server: RealServer
 ) -> None:
     with RealBroker(server) as broker, Connection(broker.url) as connection:
         connection.channel().raw.call(QueueDeclare("q"))
-        asked: list[str] = []
+        calls: list[str] = []
         state = server.control.state
 
         def late(queue: str) -> Any:
-            asked.append(queue)
-            if len(asked) == 3:
-                there.connect(user="bob").channel().publish("", "q", b"1")
+            calls.append(queue)
+            if len(calls) == 3:
+                upstream.connect(user="bob").channel().publish("", "q", b"1")
             return state(queue)
 
         server.control.state = late  # type: ignore[method-assign]  # publishes during the check
         broker.assert_queue("q", ready=1)
-    assert len(asked) >= 3
+    assert len(calls) >= 3
 
 
 # -- The broker summary in a failed test's report

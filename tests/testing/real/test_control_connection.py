@@ -18,17 +18,17 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def control(there_url: str) -> Iterator[ControlConnection]:
+def control(upstream_url: str) -> Iterator[ControlConnection]:
     """Yield a control connection, which connects on first use."""
-    made = ControlConnection(there_url)
-    yield made
-    made.close()
+    control = ControlConnection(upstream_url)
+    yield control
+    control.close()
 
 
 @pytest.fixture
-def channel(there: Broker) -> Channel:
+def channel(upstream: Broker) -> Channel:
     """Return an in-process channel on the upstream broker."""
-    return there.connect(user="bob").channel()
+    return upstream.connect(user="bob").channel()
 
 
 def test_product_names_the_broker(control: ControlConnection) -> None:
@@ -82,9 +82,9 @@ def test_deleting_an_exclusive_queue_waits_and_then_raises(
 
 
 def test_rejected_login_raises_without_the_password(
-    there: Broker,
+    upstream: Broker,
 ) -> None:
-    with there.listen(port=0) as server:
+    with upstream.listen(port=0) as server:
         control = ControlConnection(server.url.replace("//", "//bob:hunter23@", 1))
         with pytest.raises(OSError, match="ACCESS_REFUSED") as refused:
             control.product()
@@ -96,10 +96,10 @@ def test_rejected_login_raises_without_the_password(
 
 
 def test_control_connection_reconnects_after_a_lost_connection(
-    control: ControlConnection, there: Broker
+    control: ControlConnection, upstream: Broker
 ) -> None:
     assert not control.has("queue", "q")
-    for vhost in there.vhosts.values():
+    for vhost in upstream.vhosts.values():
         for connection in list(vhost.connections):
             connection.close(ConnectionForced("by the test"))
     with suppress(OSError):  # the call that detects the lost connection may fail

@@ -20,23 +20,23 @@ from minibroker_client import Connection
 
 @pytest.fixture
 def proxy(server: RealServer) -> Iterator[RealProxy]:
-    made = RealProxy(server)
-    yield made
-    made.clean_up()
+    proxy = RealProxy(server)
+    yield proxy
+    proxy.clean_up()
 
 
 def test_existence_is_checked_before_a_declaration_is_forwarded(
-    proxy: RealProxy, server: RealServer, there: Broker, monkeypatch: pytest.MonkeyPatch
+    proxy: RealProxy, server: RealServer, upstream: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked = []
-    queues = there.vhosts["/"].queues
-    monkeypatch.setattr(server.control, "has", lambda *what: asked.append((*what, list(queues))))
+    calls = []
+    queues = upstream.vhosts["/"].queues
+    monkeypatch.setattr(server.control, "has", lambda *what: calls.append((*what, list(queues))))
     with Connection(proxy.guest_url) as connection:
         channel = connection.channel().raw
         channel.declare_queue("q")
         channel.declare_exchange("amq.topic", passive=True)
         channel.declare_exchange("e", "topic")
-    assert asked == [("queue", "q", []), ("exchange", "e", ["q"])]
+    assert calls == [("queue", "q", []), ("exchange", "e", ["q"])]
 
 
 def test_catch_up_waits_for_everything_that_was_sent(proxy: RealProxy) -> None:
@@ -66,7 +66,7 @@ def sent(mechanism: str, response: bytes) -> bytes:
     return PROTOCOL_HEADER + method_frame(0, method) + TUNE
 
 
-async def passed_on(data: bytes, size: int = 1000) -> bytes:
+async def forwarded(data: bytes, size: int = 1000) -> bytes:
     """Feed `data` to the proxy's reader in chunks of `size`, and return the forwarded bytes."""
     client = asyncio.StreamReader()
     reader = ClientReader(client, ("bob", "hunter22"), pytest.fail)
@@ -91,7 +91,7 @@ async def passed_on(data: bytes, size: int = 1000) -> bytes:
 def test_guest_login_is_replaced_for_any_chunk_size(
     mechanism: str, response: bytes, size: int
 ) -> None:
-    passed = asyncio.run(passed_on(sent(mechanism, response), size))
+    passed = asyncio.run(forwarded(sent(mechanism, response), size))
     assert passed.startswith(PROTOCOL_HEADER)
     assert passed.endswith(TUNE)
     frame = passed[len(PROTOCOL_HEADER) : -len(TUNE)]
@@ -110,7 +110,7 @@ def test_guest_login_is_replaced_for_any_chunk_size(
     ],
 )
 def test_other_data_is_forwarded_unchanged(data: bytes) -> None:
-    assert asyncio.run(passed_on(data)) == data
+    assert asyncio.run(forwarded(data)) == data
 
 
 def test_publish_after_nowait_declarations_is_seen(proxy: RealProxy) -> None:

@@ -11,7 +11,7 @@ from minibroker.wire.amqp.spec import QueueDeclare
 
 from .conftest import Connect
 
-LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+DEAD_LETTERING = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 QUORUM = {"x-queue-type": "quorum"}
 
 
@@ -19,7 +19,7 @@ QUORUM = {"x-queue-type": "quorum"}
 def raw(connect: Connect) -> Any:
     raw = connect().channel().raw
     raw.call(QueueDeclare("dead"))
-    raw.call(QueueDeclare("orders", arguments=LETTERS))
+    raw.call(QueueDeclare("orders", arguments=DEAD_LETTERING))
     return raw
 
 
@@ -61,13 +61,13 @@ def test_republished_dead_letter_is_not_a_new_death(broker: RealBroker, raw) -> 
 
 
 def test_a_dead_letter_counts_once_also_if_it_is_redelivered_when_first_seen(
-    broker: RealBroker, raw, there
+    broker: RealBroker, raw, upstream
 ) -> None:
     """RabbitMQ 4 marks a message as redelivered when it dead-letters it between quorum queues."""
     raw.publish("", "orders", b"1", raw.properties({}))
     raw.reject(raw.get("orders").delivery.tag, requeue=False)
     broker.assert_queue("dead", ready=1)
-    with there.connect(user="bob") as unseen:
+    with upstream.connect(user="bob") as unseen:
         unseen.channel().get("dead")
     broker.assert_dead_lettered(times=1)
     raw.reject(raw.get("dead").delivery.tag, requeue=True)

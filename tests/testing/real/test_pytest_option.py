@@ -18,16 +18,16 @@ TWO_PROCESSES = ("-p", "xdist", "-n", "2")
 
 
 def run(project: Project, url: str, tests: str, *arguments: str) -> pytest.RunResult:
-    run = project.run_alone if "xdist" in arguments else project.run
+    run = project.run_in_subprocess if "xdist" in arguments else project.run
     return run(tests, f"--minibroker-real={url}", "-rs", *arguments)
 
 
 def test_the_same_tests_run_and_each_finds_the_broker_empty(
-    project: Project, there: Broker, there_url: str
+    project: Project, upstream: Broker, upstream_url: str
 ) -> None:
     result = run(
         project,
-        there_url,
+        upstream_url,
         """
         import pika
         import pytest
@@ -61,11 +61,11 @@ def test_the_same_tests_run_and_each_finds_the_broker_empty(
 
 
 def test_topology_is_declared_before_each_test_and_not_in_its_history(
-    project: Project, there: Broker, there_url: str
+    project: Project, upstream: Broker, upstream_url: str
 ) -> None:
     result = run(
         project,
-        there_url,
+        upstream_url,
         """
         import pika
         import pytest
@@ -94,9 +94,9 @@ def test_topology_is_declared_before_each_test_and_not_in_its_history(
     )
     result.assert_outcomes(passed=2)
     assert result.stdout.str().count("once\n") == 2
-    where = there_url.partition("@")[2]
+    where = upstream_url.partition("@")[2]
     result.stdout.fnmatch_lines([f"minibroker: running tests on RabbitMQ *, amqp://{where}"])
-    assert not there.vhosts["/"].queues
+    assert not upstream.vhosts["/"].queues
 
 
 OTHERS = """
@@ -132,9 +132,9 @@ def test_fails(broker, broker_url, broker_connection):
 
 
 def test_skip_reasons_and_failures_never_show_the_password(
-    project: Project, there_url: str
+    project: Project, upstream_url: str
 ) -> None:
-    result = run(project, there_url, OTHERS, "--showlocals", "--tb=long", "-vv")
+    result = run(project, upstream_url, OTHERS, "--showlocals", "--tb=long", "-vv")
     result.assert_outcomes(skipped=6, failed=1)
     result.stdout.fnmatch_lines(
         ["E * queue 'q' is not as expected", "E *  ready: 1, expected 2", "*broker activity*"]
@@ -151,10 +151,10 @@ def test_skip_reasons_and_failures_never_show_the_password(
     )
 
 
-def test_celery_tests_are_skipped_with_a_reason(project: Project, there_url: str) -> None:
+def test_celery_tests_are_skipped_with_a_reason(project: Project, upstream_url: str) -> None:
     result = run(
         project,
-        there_url,
+        upstream_url,
         """
         import pytest
         from celery import Celery
@@ -187,17 +187,17 @@ def test_celery_tests_are_skipped_with_a_reason(project: Project, there_url: str
 
 @pytest.mark.parametrize("workers", [(), TWO_PROCESSES])
 def test_unreachable_broker_is_one_error_for_the_run(
-    project: Project, there: Broker, workers: tuple[str, ...]
+    project: Project, upstream: Broker, workers: tuple[str, ...]
 ) -> None:
-    with there.listen(port=0) as server:
+    with upstream.listen(port=0) as server:
         url = server.url.replace("//", "//bob:hunter22@", 1)
     result = run(project, url, "def test_it(broker): pass\ndef test_too(broker): pass", *workers)
-    said = result.stdout.str() + result.stderr.str()
+    output = result.stdout.str() + result.stderr.str()
     assert result.ret == pytest.ExitCode.USAGE_ERROR
-    assert said.count("cannot connect") == 1
-    assert "--minibroker-real: " in said
-    assert "Traceback" not in said
-    assert "hunter22" not in said
+    assert output.count("cannot connect") == 1
+    assert "--minibroker-real: " in output
+    assert "Traceback" not in output
+    assert "hunter22" not in output
 
 
 def test_broker_lost_during_the_run_is_one_line_per_test(
@@ -245,15 +245,15 @@ def test_collecting_does_not_connect_to_the_broker(project: Project) -> None:
 
 
 def test_each_xdist_worker_can_have_its_own_virtual_host(
-    project: Project, there: Broker, there_url: str
+    project: Project, upstream: Broker, upstream_url: str
 ) -> None:
-    bob = there.users.get("bob")
+    bob = upstream.users.get("bob")
     for name in ("tests-gw0", "tests-gw1"):
-        there.add_vhost(name)
+        upstream.add_vhost(name)
         bob.permissions[name] = bob.permissions["/"]
     result = run(
         project,
-        there_url.rstrip("/") + "/tests-{worker}",
+        upstream_url.rstrip("/") + "/tests-{worker}",
         """
         import pytest
 

@@ -17,17 +17,17 @@ def test_server_describes_the_broker_without_the_password(server: RealServer) ->
     assert "hunter" not in repr(server)
 
 
-def test_the_virtual_host_is_that_of_the_url(there: Broker, there_url: str) -> None:
-    there.add_vhost("my tests")
-    there.users.get("bob").permissions["my tests"] = there.users.get("bob").permissions["/"]
-    server = RealServer(there_url.rstrip("/") + "/my%20tests")
+def test_the_virtual_host_is_that_of_the_url(upstream: Broker, upstream_url: str) -> None:
+    upstream.add_vhost("my tests")
+    upstream.users.get("bob").permissions["my tests"] = upstream.users.get("bob").permissions["/"]
+    server = RealServer(upstream_url.rstrip("/") + "/my%20tests")
     front = RealProxy(server)
     assert server.vhost == "my tests"
     with Connection(front.guest_url) as connection:
         connection.channel().raw.call(QueueDeclare("q"))
-        assert list(there.vhosts["my tests"].queues) == ["q"]
+        assert list(upstream.vhosts["my tests"].queues) == ["q"]
     front.clean_up()
-    assert list(there.vhosts["my tests"].queues) == []
+    assert list(upstream.vhosts["my tests"].queues) == []
     server.close()
 
 
@@ -39,8 +39,8 @@ def test_closed_proxy_is_unreachable(server: RealServer) -> None:
         Connection(front.guest_url).connect()
 
 
-def test_closing_twice_does_nothing(there_url: str) -> None:
-    server = RealServer(there_url)
+def test_closing_twice_does_nothing(upstream_url: str) -> None:
+    server = RealServer(upstream_url)
     for _ in range(2):
         server.close()
 

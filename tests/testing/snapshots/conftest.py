@@ -15,29 +15,29 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.testing.snapshots import Snapshot
 
-LATER = 1_900_000_000_123
+FORK_START = 1_900_000_000_123
 """The start time of a fork's clock."""
 
 
 @pytest.fixture
-def make(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
+def make_broker(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
     """Yield a broker factory. Each broker is checked and closed after the test."""
     brokers: list[Broker] = []
 
-    def made(**kwargs: Any) -> Broker:
+    def create(**kwargs: Any) -> Broker:
         brokers.append(Broker(**{"clock": clock, **kwargs}))
         return brokers[-1]
 
-    yield made
+    yield create
     for broker in brokers:
         broker._check()
         broker.close()
 
 
 @pytest.fixture
-def broker(make: Callable[..., Broker]) -> Broker:
+def broker(make_broker: Callable[..., Broker]) -> Broker:
     """Return the broker to take snapshots of."""
-    return make()
+    return make_broker()
 
 
 @pytest.fixture
@@ -46,14 +46,14 @@ def channel(broker: Broker) -> Channel:
 
 
 @pytest.fixture
-def fork(make: Callable[..., Broker], broker: Broker) -> Callable[..., Broker]:
+def fork(make_broker: Callable[..., Broker], broker: Broker) -> Callable[..., Broker]:
     """Return a function that creates a broker from a snapshot, by default a new one of `broker`."""
 
     def forked(snapshot: Snapshot | None = None, **kwargs: Any) -> Broker:
         snapshot = take(broker) if snapshot is None else snapshot
-        made = make(**{"clock": ManualClock(LATER), **kwargs})
-        apply(made, snapshot)
-        made._check()
-        return made
+        restored = make_broker(**{"clock": ManualClock(FORK_START), **kwargs})
+        apply(restored, snapshot)
+        restored._check()
+        return restored
 
     return forked

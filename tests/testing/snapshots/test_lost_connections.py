@@ -40,11 +40,11 @@ def test_unacked_messages_are_requeued_in_place_as_redelivered(
     taken = [channel.get("q") for _ in range(3)]
     assert taken[1] is not None
     channel.ack(taken[1].entry.tag)
-    made = fork()
-    assert flags(made) == [(b"1", True), (b"3", True), (b"4", False)]
+    restored = fork()
+    assert flags(restored) == [(b"1", True), (b"3", True), (b"4", False)]
     assert flags(broker) == [(b"4", False)]
     assert broker.vhosts["/"].queues["q"].unacked == 2
-    assert made.vhosts["/"].queues["q"].unacked == 0
+    assert restored.vhosts["/"].queues["q"].unacked == 0
 
 
 def test_uncommitted_acks_and_publishes_are_not_in_a_fork(
@@ -66,9 +66,9 @@ def test_quorum_queue_counts_the_requeue(channel: Channel, fork: Callable[..., B
     publish(channel, b"1", b"2")
     channel.consume("q")
     for rounds in (1, 2):
-        made = fork()
-        there = made.connect().channel()
-        got = there.get("q")
+        restored = fork()
+        other_channel = restored.connect().channel()
+        got = other_channel.get("q")
         assert got is not None
         assert got.entry.message.headers["x-delivery-count"] == rounds
         channel.recover()
@@ -82,15 +82,15 @@ def test_delivery_limit_applies_in_the_fork_but_not_in_the_broker(
     channel.declare_queue("q", durable=True, arguments={**QUORUM, **dead, "x-delivery-limit": 0})
     publish(channel, b"1", b"2")
     channel.get("q")
-    made = fork()
-    assert (bodies(made, "q"), bodies(made, "dead")) == ([b"2"], [b"1"])
+    restored = fork()
+    assert (bodies(restored, "q"), bodies(restored, "dead")) == ([b"2"], [b"1"])
     assert (bodies(broker, "q"), bodies(broker, "dead")) == ([b"2"], [])
 
 
 def test_delayed_retry_in_a_quorum_queue_becomes_ready_on_time(
-    make: Callable[..., Broker], clock: ManualClock, fork: Callable[..., Broker]
+    make_broker: Callable[..., Broker], clock: ManualClock, fork: Callable[..., Broker]
 ) -> None:
-    original = make(profile="rabbitmq-4.3")
+    original = make_broker(profile="rabbitmq-4.3")
     channel = original.connect().channel()
     retry: dict[str, Any] = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
     channel.declare_queue("q", durable=True, arguments={**QUORUM, **retry})
@@ -99,12 +99,12 @@ def test_delayed_retry_in_a_quorum_queue_becomes_ready_on_time(
     assert got is not None
     channel.reject(got.entry.tag)
     clock.advance("400ms")
-    made = fork(take(original), profile="rabbitmq-4.3")
-    there: Any = made.clock
-    there.advance("599ms")
-    assert bodies(made, "q") == []
-    there.advance("1ms")
-    assert flags(made) == [(b"1", True)]
+    restored = fork(take(original), profile="rabbitmq-4.3")
+    fork_clock: Any = restored.clock
+    fork_clock.advance("599ms")
+    assert bodies(restored, "q") == []
+    fork_clock.advance("1ms")
+    assert flags(restored) == [(b"1", True)]
 
 
 def test_requeued_messages_over_the_length_limit_are_dropped(
@@ -156,12 +156,12 @@ def test_queue_expiry_starts_when_consumers_are_lost(
     channel.declare_queue("q", arguments={"x-expires": 1000})
     channel.consume("q")
     clock.advance("5s")
-    made = fork()
-    there: Any = made.clock
-    there.advance("999ms")
-    assert "q" in made.vhosts["/"].queues
-    there.advance("1ms")
-    assert "q" not in made.vhosts["/"].queues
+    restored = fork()
+    fork_clock: Any = restored.clock
+    fork_clock.advance("999ms")
+    assert "q" in restored.vhosts["/"].queues
+    fork_clock.advance("1ms")
+    assert "q" not in restored.vhosts["/"].queues
 
 
 def test_connections_requeue_in_the_order_of_their_unacked_messages(
@@ -184,9 +184,9 @@ def test_undrained_deliveries_are_requeued_unless_auto_ack(
     channel.consume("lost", no_ack=True)
     publish(channel, b"1", b"2")
     publish(channel, b"1", queue="lost")
-    made = fork()
-    assert flags(made) == [(b"1", True), (b"2", True)]
-    assert flags(made, "lost") == []
+    restored = fork()
+    assert flags(restored) == [(b"1", True), (b"2", True)]
+    assert flags(restored, "lost") == []
     assert sum(isinstance(each, Entry) for each in channel.connection.delivery_queue) == 3
 
 
@@ -201,9 +201,9 @@ def test_fork_equals_the_broker_after_its_connections_close(
         for name in ("b", "a", "c"):
             each.qos(1)
             each.consume(name)
-    made = fork()
+    restored = fork()
     channel.connection.close()
-    assert contents(made) == contents(broker)
+    assert contents(restored) == contents(broker)
 
 
 def test_queue_expiry_runs_after_earlier_timers_with_the_same_deadline(
@@ -215,11 +215,11 @@ def test_queue_expiry_runs_after_earlier_timers_with_the_same_deadline(
     channel.qos(1)
     channel.consume("q")
     publish(channel, b"1", b"2")
-    made = fork()
-    there: Any = made.clock
-    there.advance("1s")
-    assert "q" not in made.vhosts["/"].queues
-    assert bodies(made, "dead") == [b"1", b"2"]
+    restored = fork()
+    fork_clock: Any = restored.clock
+    fork_clock.advance("1s")
+    assert "q" not in restored.vhosts["/"].queues
+    assert bodies(restored, "dead") == [b"1", b"2"]
 
 
 def test_queue_that_only_loses_a_consumer_checks_its_head(
@@ -233,10 +233,10 @@ def test_queue_that_only_loses_a_consumer_checks_its_head(
     publish(channel, b"1", queue="other")  # reaches the channel's prefetch limit
     channel.publish("", "q", b"low", Properties(expiration="1000"))
     channel.publish("", "q", b"high", Properties(priority=5, expiration="100"))
-    made = fork()
-    there: Any = made.clock
-    there.advance("100ms")
-    assert bodies(made, "q") == [b"low"]
+    restored = fork()
+    fork_clock: Any = restored.clock
+    fork_clock.advance("100ms")
+    assert bodies(restored, "q") == [b"low"]
 
 
 def test_uncommitted_quorum_acks_are_requeued_in_delivery_order(

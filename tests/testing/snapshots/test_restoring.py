@@ -49,11 +49,11 @@ def test_forks_and_the_original_are_independent(
 
 
 def test_cached_routes_do_not_hide_restored_bindings(
-    broker: Broker, channel: Channel, make: Callable[..., Broker]
+    broker: Broker, channel: Channel, make_broker: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
     channel.bind_queue("q", "amq.topic", "a.*")
-    used = make()
+    used = make_broker()
     with used.connect() as connection:
         connection.channel().publish("amq.topic", "a.b", b"nowhere")
         connection.channel().declare_queue("q")
@@ -74,11 +74,13 @@ def test_restore_replaces_the_state_and_closes_connections(
     snapshot = take(broker)
     before = contents(broker)
     with broker.connect() as other:
-        there = other.channel()
-        there.get("q")
-        there.declare_queue("new", arguments={"x-expires": 1000})
-        there.declare_exchange("x", "x-delayed-message", arguments={"x-delayed-type": "direct"})
-        there.publish("x", "", b"held", Properties(headers={"x-delay": 5}))
+        other_channel = other.channel()
+        other_channel.get("q")
+        other_channel.declare_queue("new", arguments={"x-expires": 1000})
+        other_channel.declare_exchange(
+            "x", "x-delayed-message", arguments={"x-delayed-type": "direct"}
+        )
+        other_channel.publish("x", "", b"held", Properties(headers={"x-delay": 5}))
         broker.add_vhost("more")
         broker.add_user("ann")
         broker.set_policy("p", ".*", {"max-length": 1})
@@ -112,9 +114,9 @@ def test_network_client_is_notified_and_can_reconnect(broker: Broker) -> None:
 
 
 def test_remaining_ttl_continues_from_the_restore(
-    make: Callable[..., Broker], clock: ManualClock
+    make_broker: Callable[..., Broker], clock: ManualClock
 ) -> None:
-    broker = make()
+    broker = make_broker()
     channel = broker.connect().channel()
     channel.declare_queue("q", arguments={"x-message-ttl": 1000})
     channel.publish("", "q", b"1")
@@ -129,10 +131,10 @@ def test_remaining_ttl_continues_from_the_restore(
 
 
 def test_different_profile_is_rejected_without_changes(
-    broker: Broker, channel: Channel, make: Callable[..., Broker]
+    broker: Broker, channel: Channel, make_broker: Callable[..., Broker]
 ) -> None:
     channel.declare_queue("q")
-    other = make(profile=next(name for name in PROFILES if name != broker.profile.name))
+    other = make_broker(profile=next(name for name in PROFILES if name != broker.profile.name))
     open_one = other.connect()
     before = contents(other)
     with pytest.raises(ValueError, match="profile") as caught:
@@ -144,9 +146,9 @@ def test_different_profile_is_rejected_without_changes(
 
 
 def test_broker_with_a_data_directory_is_rejected_without_changes(
-    broker: Broker, make: Callable[..., Broker], tmp_path: Path
+    broker: Broker, make_broker: Callable[..., Broker], tmp_path: Path
 ) -> None:
-    logged = make(data=tmp_path)
+    logged = make_broker(data=tmp_path)
     logged.connect().channel().declare_queue("q", durable=True)
     with pytest.raises(
         ValueError, match=r"with a data directory \(data=\.\.\.\).*Broker\.snapshot"
@@ -155,8 +157,8 @@ def test_broker_with_a_data_directory_is_rejected_without_changes(
     assert list(logged.vhosts["/"].queues) == ["q"]
 
 
-def test_closed_broker_is_rejected(broker: Broker, make: Callable[..., Broker]) -> None:
-    closed = make()
+def test_closed_broker_is_rejected(broker: Broker, make_broker: Callable[..., Broker]) -> None:
+    closed = make_broker()
     closed.close()
     with pytest.raises(ConnectionForced, match="the broker is closed"):
         apply(closed, take(broker))
@@ -172,10 +174,10 @@ def test_restored_messages_count_toward_the_memory_limit(
         channel.publish("amq.fanout", "", body)
     channel.get("q")
     channel.get("r")
-    made = fork(memory_limit=10_000)
-    assert made.memory_used == 10 + 6 * 400
-    made.connect().channel().purge_queue("q")
-    assert made.memory_used == 10 + 4 * 400
+    restored = fork(memory_limit=10_000)
+    assert restored.memory_used == 10 + 6 * 400
+    restored.connect().channel().purge_queue("q")
+    assert restored.memory_used == 10 + 4 * 400
     full = fork(memory_limit=1000, blocked_timeout=0)
     assert full.model.alarm is not None
     assert full.model.alarm.active
@@ -185,15 +187,15 @@ def test_restored_messages_count_toward_the_memory_limit(
 
 
 def test_restored_deadlines_fire_with_the_system_clock(
-    broker: Broker, channel: Channel, make: Callable[..., Broker]
+    broker: Broker, channel: Channel, make_broker: Callable[..., Broker]
 ) -> None:
     dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("dead")
     channel.declare_queue("q", arguments={**dead, "x-message-ttl": 20})
     channel.publish("", "q", b"1")
-    made = make(clock=None)
-    apply(made, take(broker))
-    connection = made.connect()
+    restored = make_broker(clock=None)
+    apply(restored, take(broker))
+    connection = restored.connect()
     connection.channel().consume("dead")
     delivered: Any = connection.drain(10)
     assert delivered.message.body == b"1"
@@ -202,13 +204,16 @@ def test_restored_deadlines_fire_with_the_system_clock(
 def test_restored_messages_are_not_recorded_as_published(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("q", arguments={"x-message-ttl": 1000, "x-dead-letter-exchange": "x"})
     publish(broker, b"1", b"2")
-    with TestBroker() as made:
-        apply(made, take(broker))
-        assert made.recorder.publications("/") == []
-        assert made.recorder.trails == {}
-        made.clock.advance("1s")
-        assert [each.reason for each in made.recorder.dead_letters("/")] == ["expired", "expired"]
-        made._check()
+    with TestBroker() as restored:
+        apply(restored, take(broker))
+        assert restored.recorder.publications("/") == []
+        assert restored.recorder.trails == {}
+        restored.clock.advance("1s")
+        assert [each.reason for each in restored.recorder.dead_letters("/")] == [
+            "expired",
+            "expired",
+        ]
+        restored._check()
 
 
 def test_administrative_changes_in_one_fork_do_not_affect_another(
@@ -228,9 +233,9 @@ def test_administrative_changes_in_one_fork_do_not_affect_another(
 
 
 def test_delayed_retries_count_toward_the_memory_limit(
-    make: Callable[..., Broker], fork: Callable[..., Broker]
+    make_broker: Callable[..., Broker], fork: Callable[..., Broker]
 ) -> None:
-    original = make(profile="rabbitmq-4.3")
+    original = make_broker(profile="rabbitmq-4.3")
     channel = original.connect().channel()
     retry: dict[str, Any] = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum", **retry})
@@ -238,10 +243,10 @@ def test_delayed_retries_count_toward_the_memory_limit(
     got = channel.get("q")
     assert got is not None
     channel.reject(got.entry.tag)
-    made = fork(take(original), profile="rabbitmq-4.3", memory_limit=10_000)
-    assert made.memory_used == 405
-    made.connect().channel().purge_queue("q")
-    assert made.memory_used == 0
+    restored = fork(take(original), profile="rabbitmq-4.3", memory_limit=10_000)
+    assert restored.memory_used == 405
+    restored.connect().channel().purge_queue("q")
+    assert restored.memory_used == 0
 
 
 @pytest.mark.parametrize("enabled", [True, False])

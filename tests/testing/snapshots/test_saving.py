@@ -20,7 +20,7 @@ from ...broker.restarts import Restarts
 from .contents import bodies, contents, entries
 
 
-def passed(broker: Broker, duration: str) -> None:
+def advance(broker: Broker, duration: str) -> None:
     assert isinstance(broker.clock, ManualClock)
     broker.clock.advance(duration)
 
@@ -53,13 +53,13 @@ def test_exchanges_of_all_types_route_in_a_fork_as_they_did(
     channel.bind_queue("one", "y", "")
     channel.bind_queue("two", "y", "")
     channel.bind_exchange("y", "x", key, binding)
-    made = fork()
-    assert contents(made) == contents(broker)
-    for each in (broker, made):
+    restored = fork()
+    assert contents(restored) == contents(broker)
+    for each in (broker, restored):
         each.connect().channel().publish("x", "k", b"m", Properties(headers={"h": "1"}))
     for name in ("one", "two"):
-        assert bodies(made, name) == bodies(broker, name)
-    assert bodies(made, "one") + bodies(made, "two") != []
+        assert bodies(restored, name) == bodies(broker, name)
+    assert bodies(restored, "one") + bodies(restored, "two") != []
 
 
 def test_predeclared_exchanges_have_their_bindings(
@@ -67,9 +67,9 @@ def test_predeclared_exchanges_have_their_bindings(
 ) -> None:
     channel.declare_queue("q")
     channel.bind_queue("q", "amq.topic", "a.#")
-    made = fork()
-    made.connect().channel().publish("amq.topic", "a.b", b"m")
-    assert bodies(made, "q") == [b"m"]
+    restored = fork()
+    restored.connect().channel().publish("amq.topic", "a.b", b"m")
+    assert bodies(restored, "q") == [b"m"]
 
 
 def test_delayed_messages_are_released_on_time(
@@ -81,13 +81,13 @@ def test_delayed_messages_are_released_on_time(
     for delay, body in ((3000, b"3"), (2000, b"2a"), (2000, b"2b")):
         channel.publish("later", "", body, Properties(headers={"x-delay": delay}))
     clock.advance("1500ms")
-    made = fork()
-    passed(made, "499ms")
-    assert bodies(made, "q") == []
-    passed(made, "1ms")
-    assert bodies(made, "q") == [b"2a", b"2b"]
-    passed(made, "1s")
-    assert bodies(made, "q") == [b"2a", b"2b", b"3"]
+    restored = fork()
+    advance(restored, "499ms")
+    assert bodies(restored, "q") == []
+    advance(restored, "1ms")
+    assert bodies(restored, "q") == [b"2a", b"2b"]
+    advance(restored, "1s")
+    assert bodies(restored, "q") == [b"2a", b"2b", b"3"]
 
 
 def test_priority_and_sequence_order_is_preserved(
@@ -96,10 +96,10 @@ def test_priority_and_sequence_order_is_preserved(
     channel.declare_queue("q", arguments={"x-max-priority": 5})
     for number, priority in enumerate((None, 5, 0, 9, 3)):
         channel.publish("", "q", b"%d" % number, Properties(priority=priority))
-    made = fork()
-    assert bodies(made, "q") == [b"1", b"3", b"4", b"0", b"2"]
-    made.connect().channel().publish("", "q", b"new", Properties(priority=3))
-    assert bodies(made, "q") == [b"1", b"3", b"4", b"new", b"0", b"2"]
+    restored = fork()
+    assert bodies(restored, "q") == [b"1", b"3", b"4", b"0", b"2"]
+    restored.connect().channel().publish("", "q", b"new", Properties(priority=3))
+    assert bodies(restored, "q") == [b"1", b"3", b"4", b"new", b"0", b"2"]
 
 
 def test_remaining_message_ttl_is_preserved(
@@ -110,13 +110,13 @@ def test_remaining_message_ttl_is_preserved(
     channel.publish("", "q", b"longer")
     clock.advance("4s")
     channel.publish("", "q", b"longest")
-    made = fork()
-    passed(made, "5999ms")
-    assert bodies(made, "q") == [b"m", b"longer", b"longest"]
-    passed(made, "1ms")
-    assert bodies(made, "q") == [b"longest"]
-    passed(made, "4s")
-    assert bodies(made, "q") == []
+    restored = fork()
+    advance(restored, "5999ms")
+    assert bodies(restored, "q") == [b"m", b"longer", b"longest"]
+    advance(restored, "1ms")
+    assert bodies(restored, "q") == [b"longest"]
+    advance(restored, "4s")
+    assert bodies(restored, "q") == []
 
 
 def test_remaining_queue_expiry_is_preserved(
@@ -124,11 +124,11 @@ def test_remaining_queue_expiry_is_preserved(
 ) -> None:
     channel.declare_queue("q", arguments={"x-expires": 10_000})
     clock.advance("4s")
-    made = fork()
-    passed(made, "5999ms")
-    assert "q" in made.vhosts["/"].queues
-    passed(made, "1ms")
-    assert "q" not in made.vhosts["/"].queues
+    restored = fork()
+    advance(restored, "5999ms")
+    assert "q" in restored.vhosts["/"].queues
+    advance(restored, "1ms")
+    assert "q" not in restored.vhosts["/"].queues
 
 
 def test_stream_offsets_and_entry_ages_are_preserved(
@@ -144,15 +144,15 @@ def test_stream_offsets_and_entry_ages_are_preserved(
     channel.publish("", "old", b"a")
     clock.advance("4s")
     channel.publish("", "old", b"b")
-    made = fork()
-    stream = made.vhosts["/"].queues["s"]
+    restored = fork()
+    stream = restored.vhosts["/"].queues["s"]
     assert isinstance(stream, Stream)
     assert (stream.offsets.first, stream.offsets.next, stream.size) == (2, 5, 3)
-    assert bodies(made, "s") == [b"2", b"3", b"4"]
-    passed(made, "5999ms")
-    assert bodies(made, "old") == [b"a", b"b"]
-    passed(made, "1ms")
-    assert bodies(made, "old") == [b"b"]
+    assert bodies(restored, "s") == [b"2", b"3", b"4"]
+    advance(restored, "5999ms")
+    assert bodies(restored, "old") == [b"a", b"b"]
+    advance(restored, "1ms")
+    assert bodies(restored, "old") == [b"b"]
 
 
 def test_dead_letters_keep_their_history_and_continue_counting(
@@ -164,11 +164,11 @@ def test_dead_letters_keep_their_history_and_continue_counting(
     channel.declare_queue("dead", arguments={**back, "x-message-ttl": 1000})
     channel.publish("", "work", b"m")
     channel.reject(_get(channel, "work").tag, requeue=False)
-    made = fork()
-    passed(made, "1s")
-    there = made.connect().channel()
-    there.reject(_get(there, "work").tag, requeue=False)
-    deaths = _get(there, "dead").message.deaths
+    restored = fork()
+    advance(restored, "1s")
+    other_channel = restored.connect().channel()
+    other_channel.reject(_get(other_channel, "work").tag, requeue=False)
+    deaths = _get(other_channel, "dead").message.deaths
     assert [(each.queue, each.reason, each.count) for each in deaths] == [
         ("work", "rejected", 2),
         ("dead", "expired", 1),
@@ -188,16 +188,16 @@ def test_policies_apply_in_a_fork_and_can_be_deleted_there(
     broker.set_policy("lower", "^q", {"max-length": 1}, operator=True)
     channel.declare_queue("q", arguments={"x-max-length": 3})
     channel.declare_exchange("qx")
-    made = fork()
-    assert contents(made) == contents(broker)
-    queue = made.vhosts["/"].queues["q"]
+    restored = fork()
+    assert contents(restored) == contents(broker)
+    queue = restored.vhosts["/"].queues["q"]
     assert queue.settings.max_length == 1
-    assert made.vhosts["/"].exchanges["qx"].alternate == "other"
-    made.delete_policy("lower", operator=True)
+    assert restored.vhosts["/"].exchanges["qx"].alternate == "other"
+    restored.delete_policy("lower", operator=True)
     assert queue.settings.max_length == 2
-    made.delete_policy("limit")
+    restored.delete_policy("limit")
     assert queue.settings.max_length == 3
-    assert made.vhosts["/"].exchanges["qx"].alternate is None
+    assert restored.vhosts["/"].exchanges["qx"].alternate is None
     assert broker.vhosts["/"].queues["q"].settings.max_length == 1
 
 
@@ -210,12 +210,12 @@ def test_users_permissions_passwords_limits_and_virtual_hosts_are_preserved(
     broker.set_limits("mine", queues=1)
     broker.set_limits(None, connections=9)
     broker.connect("mine", "ann").channel().declare_queue("there")
-    made = fork()
-    assert contents(made) == contents(broker)
-    assert list(made.vhosts) == ["/", "mine"]
-    assert made.users.verify("ann", b"secret")
-    made.set_permissions("ann", "/")
-    made.set_limits("mine")
+    restored = fork()
+    assert contents(restored) == contents(broker)
+    assert list(restored.vhosts) == ["/", "mine"]
+    assert restored.users.verify("ann", b"secret")
+    restored.set_permissions("ann", "/")
+    restored.set_limits("mine")
     assert list(broker.users.get("ann").permissions) == ["mine"]
     assert broker.vhosts["mine"].limits.queues == 1
 
@@ -234,9 +234,9 @@ def test_simultaneous_deadlines_keep_their_order(
         channel.declare_queue(name, arguments=dead if name != "dead" else None)
     for name in ("second", "third", "first"):
         channel.publish("", name, name.encode(), Properties(expiration="1000"))
-    made = fork()
-    passed(made, "1s")
-    assert bodies(made, "dead") == [b"second", b"third", b"first"]
+    restored = fork()
+    advance(restored, "1s")
+    assert bodies(restored, "dead") == [b"second", b"third", b"first"]
 
 
 def test_snapshot_and_broker_do_not_affect_each_other(
@@ -260,15 +260,15 @@ def test_snapshot_and_broker_do_not_affect_each_other(
     broker.set_limits(None, queues=1)
     broker.set_policy("p", ".*", {"max-length": 1})
     broker.delete_vhost("/")
-    made = fork(snapshot)
-    assert bodies(made, "q") == [b"1", b"2", b"3"]
-    assert contents(made)["users"] == before["users"]
-    assert contents(made)["limits"] == before["limits"]
-    assert contents(made)["vhost /"] == before["vhost /"]
+    restored = fork(snapshot)
+    assert bodies(restored, "q") == [b"1", b"2", b"3"]
+    assert contents(restored)["users"] == before["users"]
+    assert contents(restored)["limits"] == before["limits"]
+    assert contents(restored)["vhost /"] == before["vhost /"]
 
 
 def test_snapshot_of_a_durable_broker_leaves_its_pages_on_disk(
-    clock: ManualClock, make: Callable[..., Broker]
+    clock: ManualClock, make_broker: Callable[..., Broker]
 ) -> None:
     world = Restarts(clock)
     channel = world.channel()
@@ -283,11 +283,11 @@ def test_snapshot_of_a_durable_broker_leaves_its_pages_on_disk(
     queues: Any = world.broker.vhosts["/"].queues
     pages = [isinstance(piece, Page) for _, _, piece in queues["q"].ready.pieces()]
     assert any(pages)
-    made = make()
-    apply(made, take(world.broker))
+    restored = make_broker()
+    apply(restored, take(world.broker))
     assert [isinstance(piece, Page) for _, _, piece in queues["q"].ready.pieces()] == pages
     expected = [b"%d" % number for number in range(count)]
-    assert bodies(made, "q") == bodies(made, "s") == expected
+    assert bodies(restored, "q") == bodies(restored, "s") == expected
     world.broker._check()
     world.close()
 
@@ -301,41 +301,41 @@ def test_requeued_messages_stay_in_front_as_redelivered(
     taken = [_get(channel, "q") for _ in range(2)]
     channel.reject(taken[1].tag)
     channel.ack(taken[0].tag)
-    made = fork()
+    restored = fork()
     found = [
-        (each.message.body, each.redelivered) for each in entries(made.vhosts["/"].queues["q"])
+        (each.message.body, each.redelivered) for each in entries(restored.vhosts["/"].queues["q"])
     ]
     assert found == [(b"2", True), (b"3", False)]
 
 
 def test_quorum_queue_continues_its_priority_cycle(
-    make: Callable[..., Broker], fork: Callable[..., Broker]
+    make_broker: Callable[..., Broker], fork: Callable[..., Broker]
 ) -> None:
-    original = make(profile="rabbitmq-4.2")
+    original = make_broker(profile="rabbitmq-4.2")
     channel = original.connect().channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     for number, priority in enumerate((0, 9, 9, 9, 0)):
         channel.publish("", "q", b"%d" % number, Properties(priority=priority))
     channel.ack(_get(channel, "q").tag)
-    there = fork(take(original), profile="rabbitmq-4.2").connect().channel()
-    assert [_get(there, "q").message.body for _ in range(4)] == [b"2", b"0", b"3", b"4"]
+    other_channel = fork(take(original), profile="rabbitmq-4.2").connect().channel()
+    assert [_get(other_channel, "q").message.body for _ in range(4)] == [b"2", b"0", b"3", b"4"]
 
 
 @pytest.mark.parametrize("acked", [True, False])
-def test_quorum_queue_without_ready_messages_continues_its_priority_cycle(make, fork, acked):
-    original = make(profile="rabbitmq-4.2")
+def test_quorum_queue_without_ready_messages_continues_its_priority_cycle(make_broker, fork, acked):
+    original = make_broker(profile="rabbitmq-4.2")
     channel = original.connect().channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": "quorum"})
     channel.publish("", "q", b"first")
     first = _get(channel, "q")
     if acked:
         channel.ack(first.tag)
-    there = fork(take(original), profile="rabbitmq-4.2").connect().channel()
+    other_channel = fork(take(original), profile="rabbitmq-4.2").connect().channel()
     if not acked:
-        assert _get(there, "q").message.body == b"first"
+        assert _get(other_channel, "q").message.body == b"first"
     for number, priority in enumerate((0, 9, 9, 9)):
-        there.publish("", "q", b"%d" % number, Properties(priority=priority))
-    assert [_get(there, "q").message.body for _ in range(4)] == [b"1", b"0", b"2", b"3"]
+        other_channel.publish("", "q", b"%d" % number, Properties(priority=priority))
+    assert [_get(other_channel, "q").message.body for _ in range(4)] == [b"1", b"0", b"2", b"3"]
 
 
 def test_message_expiring_with_its_queue_is_dead_lettered_if_its_timer_was_first(
@@ -351,10 +351,10 @@ def test_message_expiring_with_its_queue_is_dead_lettered_if_its_timer_was_first
     channel.publish("", "q", b"1", Properties(expiration="1500"))
     clock.advance("500ms")
     channel.declare_queue("q", arguments=arguments)
-    made = fork()
-    passed(made, "1s")
-    assert "q" not in made.vhosts["/"].queues
-    assert bodies(made, "dead") == [b"1"]
+    restored = fork()
+    advance(restored, "1s")
+    assert "q" not in restored.vhosts["/"].queues
+    assert bodies(restored, "dead") == [b"1"]
 
 
 # -- The `Snapshot` object
@@ -383,9 +383,9 @@ def test_snapshot_does_not_keep_the_broker_alive() -> None:
     channel.publish("x", "", b"held", Properties(headers={"x-delay": 1000}))
     broker.set_policy("p", ".*", {"max-length": 5})
     snapshot = take(broker)
-    there = weakref.ref(broker)
+    reference = weakref.ref(broker)
     broker.close()
     del broker, channel
     gc.collect()
-    assert there() is None
+    assert reference() is None
     assert len(snapshot.vhosts[0].queues) == 3

@@ -24,7 +24,7 @@ from ...support.counting import calls
 from ...support.platforms import requires
 
 
-def back(queue: str) -> dict[str, str]:
+def dead_letters_to(queue: str) -> dict[str, str]:
     """Return the queue arguments that dead-letter messages to `queue`."""
     return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
 
@@ -33,8 +33,10 @@ def declare_retries(broker: TestBroker) -> None:
     """Declare queues that redeliver a message one minute after it is rejected from `jobs`."""
     with broker.connect() as connection:
         channel = connection.channel()
-        channel.declare_queue("jobs", arguments=back("wait"))
-        channel.declare_queue("wait", arguments={"x-message-ttl": 60_000, **back("jobs")})
+        channel.declare_queue("jobs", arguments=dead_letters_to("wait"))
+        channel.declare_queue(
+            "wait", arguments={"x-message-ttl": 60_000, **dead_letters_to("jobs")}
+        )
 
 
 def publish(broker: TestBroker, queue: str, body: bytes = b"7") -> None:
@@ -66,9 +68,9 @@ def blocking_worker(
 @pytest.fixture
 def broker() -> Iterator[TestBroker]:
     """Yield a broker with retry queues."""
-    with TestBroker() as made:
-        declare_retries(made)
-        yield made
+    with TestBroker() as broker:
+        declare_retries(broker)
+        yield broker
 
 
 def test_each_retry_happens_on_time(broker: TestBroker) -> None:
@@ -178,14 +180,14 @@ def test_consumer_in_the_test_thread_is_driven(broker: TestBroker) -> None:
 
 
 def test_due_messages_are_in_the_consumer_socket_after_advance(broker: TestBroker) -> None:
-    came: list[bytes] = []
+    received: list[bytes] = []
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
-        connection.channel().basic_consume("jobs", lambda *given: came.append(given[3]), True)
+        connection.channel().basic_consume("jobs", lambda *given: received.append(given[3]), True)
         for number in range(1, 11):
             publish(broker, "wait")
             broker.clock.advance("1m")
             connection.process_data_events(0)
-            assert len(came) == number
+            assert len(received) == number
 
 
 def test_advance_async_lets_consumers_in_the_same_loop_work(broker: TestBroker) -> None:
@@ -227,8 +229,8 @@ def test_warning_names_a_consumer_whose_event_loop_is_blocked(
             await broker.settle_async()
 
     asyncio.run(run())
-    told = [(each.filename, str(each.message)) for each in recwarn]
-    assert [file for file, text in told if "advance_async()" in text and "'biller'" in text] == (
+    caught = [(each.filename, str(each.message)) for each in recwarn]
+    assert [file for file, text in caught if "advance_async()" in text and "'biller'" in text] == (
         [__file__] if named else []
     )
 
@@ -268,7 +270,7 @@ def test_no_warning_for_a_coroutine_that_holds_a_delivery_and_advances(
     assert not [each for each in recwarn if issubclass(each.category, UsageWarning)]
 
 
-OUTSIDE = """
+WORKER_PROGRAM = """
 import sys, pika
 channel = pika.BlockingConnection(pika.URLParameters(sys.argv[1])).channel()
 channel.queue_declare("tries")
@@ -286,7 +288,7 @@ channel.start_consuming()
 def test_consumer_in_another_process_gets_a_grace_period(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    worker = subprocess.Popen([sys.executable, "-W", "ignore", "-c", OUTSIDE, broker.url])
+    worker = subprocess.Popen([sys.executable, "-W", "ignore", "-c", WORKER_PROGRAM, broker.url])
     try:
         broker.settle(60, consumed=["jobs"])
         monkeypatch.setattr(
@@ -331,16 +333,16 @@ def test_consumers_of_brokers_that_share_a_clock_work_in_time_order() -> None:
 
 
 @pytest.fixture
-def waits(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+def forbid_waiting(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Fail the test if the clock waits for a consumer."""
     monkeypatch.setattr("minibroker.testing.waiting.settling.Settler.wait_for_change", pytest.fail)
 
 
 @requires("list of the sockets of a process")
-@pytest.mark.usefixtures("waits")
+@pytest.mark.usefixtures("forbid_waiting")
 def test_consumer_that_only_holds_a_delivery_is_not_waited_for(broker: TestBroker) -> None:
     """The consumer is in this thread, idle on its socket, or blocked without a timeout."""
-    told = threading.Event()
+    released = threading.Event()
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as own:
         channel = own.channel()
         channel.basic_qos(prefetch_count=1)
@@ -351,10 +353,10 @@ def test_consumer_that_only_holds_a_delivery_is_not_waited_for(broker: TestBroke
     with blocking_worker(broker.url, "jobs", lambda *_: None):
         broker.clock.advance("1m")
         broker.assert_queue("jobs", unacked=1)
-    with blocking_worker(broker.url, "jobs", lambda *_: told.wait()):
+    with blocking_worker(broker.url, "jobs", lambda *_: released.wait()):
         broker.clock.advance("1m")
         broker.assert_queue("jobs", unacked=1)
-        told.set()
+        released.set()
 
 
 def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
@@ -369,11 +371,11 @@ def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
 
     with blocking_worker(broker.url, "jobs", hang):
         publish(broker, "jobs")
-        with pytest.warns(UserWarning, match="stopped waiting for consumers") as told:
+        with pytest.warns(UserWarning, match="stopped waiting for consumers") as caught:
             broker.clock.advance("1m")
         broker.clock.advance("1m")
         done.set()
-    (warning,) = told
+    (warning,) = caught
     assert "consumer 'ctag1." in str(warning.message)
     assert "of connection " in str(warning.message)
     assert "holds 1 unacked from queue 'jobs': b'7'" in str(warning.message)
@@ -381,7 +383,7 @@ def test_slow_consumer_is_waited_for_once_and_named_in_a_warning(
 
 
 @requires("list of the sockets of a process")
-@pytest.mark.usefixtures("waits")
+@pytest.mark.usefixtures("forbid_waiting")
 def test_consumer_can_query_the_broker_and_advance_the_clock(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -448,6 +450,6 @@ def test_consumer_that_takes_one_message_at_a_time_is_driven_without_pauses(
         if connection.delivery_queue:
             channel.ack(connection.drain(0).tag)
 
-    made = calls(lambda: broker.clock.advance("1s", drive=take_one))
+    called = calls(lambda: broker.clock.advance("1s", drive=take_one))
     broker.assert_queue("jobs", ready=0, unacked=0)
-    assert made.count("wait_until_idle") < 50
+    assert called.count("wait_until_idle") < 50

@@ -209,15 +209,15 @@ def test_deliveries_can_be_drained_during_a_check(broker: TestBroker) -> None:
     channel.declare_queue("q")
     channel.consume("q", no_ack=True)
 
-    class Meanwhile:
+    class RacingItem:
         """Consumes a delivery when it is inspected, to simulate a race with another thread."""
 
         @property
         def __class__(self):
             connection.delivery_queue.pop()
-            return Meanwhile
+            return RacingItem
 
-    deque.append(connection.delivery_queue, Meanwhile())
+    deque.append(connection.delivery_queue, RacingItem())
     channel.publish("", "q", b"1")
     broker.settle(timeout=1)
 
@@ -245,8 +245,8 @@ def test_cost_of_a_check_does_not_grow_with_deliveries_in_flight(
 
 
 def test_sockets_are_checked_after_running_work(broker: TestBroker, monkeypatch) -> None:
-    looks = []
-    monkeypatch.setattr(settling, "unread_by", lambda _: looks.append("sockets"))
-    with broker.settler.customized(lambda _: False, lambda: looks.append("work") or []):
+    checks = []
+    monkeypatch.setattr(settling, "unread_by", lambda _: checks.append("sockets"))
+    with broker.settler.customized(lambda _: False, lambda: checks.append("work") or []):
         broker.settle()
-    assert looks[:2] == ["work", "sockets"]  # a task's last message may be in a socket
+    assert checks[:2] == ["work", "sockets"]  # a task's last message may be in a socket

@@ -28,23 +28,23 @@ from minibroker.testing.waiting import pika_connections
 from minibroker.testing.waiting.threads import current_frames
 
 KIT = str(Path(minibroker.testing.__file__).parent)
-LONG = 20.0
+DEADLOCK_TIMEOUT = 20.0
 
 
 @contextmanager
-def standing(call: Callable[[], object], line: int) -> Iterator[bool]:
+def suspended_at(call: Callable[[], object], line: int) -> Iterator[bool]:
     """Run `call` in a thread, and suspend it at the n-th line that it executes in the test kit.
 
     Yield whether the call reached that line.
     """
-    stands, go_on, lines = threading.Event(), threading.Event(), count()
+    suspended, resume, lines = threading.Event(), threading.Event(), count()
 
     def trace(frame, event, _):
         if not frame.f_code.co_filename.startswith(KIT):
             return None
         if event == "line" and next(lines) == line:
-            stands.set()
-            go_on.wait(LONG)
+            suspended.set()
+            resume.wait(DEADLOCK_TIMEOUT)
         return trace
 
     def run() -> None:
@@ -53,19 +53,19 @@ def standing(call: Callable[[], object], line: int) -> Iterator[bool]:
 
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
-    while thread.is_alive() and not stands.wait(0.001):
+    while thread.is_alive() and not suspended.wait(0.001):
         pass
     try:
-        yield stands.is_set()
+        yield suspended.is_set()
     finally:
-        go_on.set()
-        thread.join(LONG)
+        resume.set()
+        thread.join(DEADLOCK_TIMEOUT)
 
 
-def ends(call: Callable[[], object]) -> bool:
+def finishes(call: Callable[[], object]) -> bool:
     thread = threading.Thread(target=call, daemon=True)
     thread.start()
-    thread.join(LONG)
+    thread.join(DEADLOCK_TIMEOUT)
     return not thread.is_alive()
 
 
@@ -73,7 +73,7 @@ def look_up() -> None:
     socket.getaddrinfo("127.0.0.1", 5672)
 
 
-def lead_elsewhere() -> None:
+def redirect_address() -> None:
     with addresses.redirected("rabbitmq.invalid", 5672, 1):
         assert socket.getaddrinfo("rabbitmq.invalid", 5672)[0][4] == ("127.0.0.1", 1)
 
@@ -83,21 +83,21 @@ def close_loops() -> None:
     pika_connections.close_loops()
 
 
-@pytest.mark.parametrize("call", [look_up, lead_elsewhere, close_loops, current_frames])
+@pytest.mark.parametrize("call", [look_up, redirect_address, close_loops, current_frames])
 def test_suspended_thread_does_not_block_another_at_any_line(call) -> None:
-    lead_elsewhere()
+    redirect_address()
     for line in count():
-        with standing(call, line) as stands:
-            assert ends(call)
-        if not stands:
+        with suspended_at(call, line) as suspended:
+            assert finishes(call)
+        if not suspended:
             break
     assert line > 2
 
 
 def test_garbage_collection_is_reenabled_after_concurrent_stack_inspection() -> None:
     for line in range(8):
-        with standing(current_frames, line):
-            second = standing(current_frames, 4)
+        with suspended_at(current_frames, line):
+            second = suspended_at(current_frames, 4)
             second.__enter__()
         second.__exit__(None, None, None)
         assert gc.isenabled()
@@ -105,10 +105,10 @@ def test_garbage_collection_is_reenabled_after_concurrent_stack_inspection() -> 
 
 def test_endpoint_closed_before_its_thread_starts_shuts_down(monkeypatch) -> None:
     begin, run = threading.Event(), Endpoint._run
-    monkeypatch.setattr(Endpoint, "_run", lambda self: begin.wait(LONG) and run(self))
+    monkeypatch.setattr(Endpoint, "_run", lambda self: begin.wait(DEADLOCK_TIMEOUT) and run(self))
     endpoint = Endpoint(lambda *_: None)
     threading.Timer(0.05, begin.set).start()
-    assert ends(endpoint.close)
+    assert finishes(endpoint.close)
 
 
 def test_wait_for_a_server_times_out_while_holding_the_broker_lock(monkeypatch) -> None:
@@ -123,7 +123,7 @@ def test_wait_for_a_server_times_out_while_holding_the_broker_lock(monkeypatch) 
                 broker.settle(0.01)
             with pytest.raises(TimeoutError):
                 broker.kill()
-            assert time.monotonic() - began < LONG
+            assert time.monotonic() - began < DEADLOCK_TIMEOUT
 
 
 def test_incremental_work_progresses_even_if_the_lock_is_slow(monkeypatch) -> None:

@@ -48,16 +48,16 @@ def test_only_the_default_timeout_is_disabled_in_a_debugger() -> None:
 def test_wait_checks_once_more_after_the_deadline(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    now, looks = [0.0], iter([False, True])
+    now, results = [0.0], iter([False, True])
     monkeypatch.setattr(deadline_module, "monotonic", lambda: now[0])
 
-    def look(messages: object) -> bool:
+    def check(messages: object) -> bool:
         now[0] += 1000
-        return next(looks)
+        return next(results)
 
     with TestBroker() as broker, broker.connect() as connection:
         connection.channel().declare_queue("q")
-        broker.assert_queue("q", bodies=look, within=5)
+        broker.assert_queue("q", bodies=check, within=5)
 
 
 def test_settle_times_out_and_the_broker_closes_with_frozen_time(
@@ -81,9 +81,9 @@ def test_settle_times_out_and_the_broker_closes_with_frozen_time(
 
 def test_no_wait_uses_a_clock_that_a_test_can_freeze() -> None:
     kit = Path(deadline_module.__file__).parents[1]
-    asked = re.compile(r"time\.monotonic|from time import .*monotonic")
+    forbidden = re.compile(r"time\.monotonic|from time import .*monotonic")
     files = [*kit.rglob("*.py"), *(kit.parent / "common").glob("t*.py")]
-    assert [file for file in files if asked.search(file.read_text())] == []
+    assert [file for file in files if forbidden.search(file.read_text())] == []
 
 
 @pytest.mark.parametrize("text", ["2s", "2"])

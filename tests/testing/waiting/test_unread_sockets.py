@@ -105,23 +105,25 @@ def publish_unread(broker: TestBroker, monkeypatch: pytest.MonkeyPatch) -> Itera
 
     This simulates a busy machine.
     """
-    server, asked = broker.server, threading.Event()
-    ask = server.call_in_loop
-    monkeypatch.setattr(server, "call_in_loop", lambda *question: (asked.set(), ask(*question))[1])
+    server, called = broker.server, threading.Event()
+    call_in_loop = server.call_in_loop
+    monkeypatch.setattr(
+        server, "call_in_loop", lambda *arguments: (called.set(), call_in_loop(*arguments))[1]
+    )
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     channel = connection.channel()
     channel.queue_declare("q", durable=True)
 
     def publish(body: bytes) -> None:
-        stands = threading.Event()
-        asked.set()
-        asked.clear()
-        server.call_soon(lambda _: (stands.set(), asked.wait()))
-        stands.wait()
+        suspended = threading.Event()
+        called.set()
+        called.clear()
+        server.call_soon(lambda _: (suspended.set(), called.wait()))
+        suspended.wait()
         channel.basic_publish("", "q", body, pika.BasicProperties(delivery_mode=2))
 
     yield publish
-    asked.set()
+    called.set()
     with suppress(pika.exceptions.AMQPError):
         connection.close()
 

@@ -26,7 +26,7 @@ def texts(recorder: Recorder, index: int = 0) -> list[str]:
     return [step.text for step in recorder.trails[recorder.publications("/")[index].message].steps]
 
 
-def whats(recorder: Recorder, index: int = 0) -> list[str]:
+def step_kinds(recorder: Recorder, index: int = 0) -> list[str]:
     return [step.what for step in recorder.trails[recorder.publications("/")[index].message].steps]
 
 
@@ -52,18 +52,26 @@ def test_publish_records_the_target_queues(
     for name in ("q", "r"):
         channel.bind_queue(name, "amq.fanout", "")
     channel.publish("amq.fanout", "k", b"1")
-    (told,) = recorder.publications("/")
-    assert (told.time, told.vhost, told.message.body) == (clock.now(), "/", b"1")
-    assert sorted(told.queues) == ["q", "r"]
-    assert (told.held, told.mandatory, told.unroutable) == (False, False, False)
-    assert told.by == "channel 1 of connection 1"
-    assert whats(recorder) == ["published", "entered", "entered"]
+    (publication,) = recorder.publications("/")
+    assert (publication.time, publication.vhost, publication.message.body) == (
+        clock.now(),
+        "/",
+        b"1",
+    )
+    assert sorted(publication.queues) == ["q", "r"]
+    assert (publication.held, publication.mandatory, publication.unroutable) == (
+        False,
+        False,
+        False,
+    )
+    assert publication.by == "channel 1 of connection 1"
+    assert step_kinds(recorder) == ["published", "entered", "entered"]
 
 
 def test_message_routed_to_no_queue_is_unroutable(channel: Channel, recorder: Recorder) -> None:
     channel.publish("amq.direct", "nowhere", b"1", mandatory=True)
-    (told,) = recorder.publications("/")
-    assert (told.queues, told.unroutable, told.mandatory) == ((), True, True)
+    (publication,) = recorder.publications("/")
+    assert (publication.queues, publication.unroutable, publication.mandatory) == ((), True, True)
     assert texts(recorder)[0] == (
         "published to exchange 'amq.direct' with routing key 'nowhere' by channel 1 of "
         "connection 1; routed to no queue (unroutable)"
@@ -87,15 +95,15 @@ def test_delayed_message_is_not_unroutable(
     channel: Channel, recorder: Recorder, clock: ManualClock, later: str
 ) -> None:
     channel.publish(later, "k", b"1", delayed(30))
-    (told,) = recorder.publications("/")
-    assert (told.queues, told.held, told.unroutable) == ((), True, False)
+    (publication,) = recorder.publications("/")
+    assert (publication.queues, publication.held, publication.unroutable) == ((), True, False)
     assert texts(recorder)[0].endswith("; delayed by an exchange for 1800000 ms")
     clock.advance("29m59s")
-    assert whats(recorder) == ["published"]
+    assert step_kinds(recorder) == ["published"]
     assert channel.declare_queue("q").message_count == 0
     clock.advance("1s")
     assert channel.declare_queue("q").message_count == 1
-    assert (told.queues, told.held, told.unroutable) == (("q",), False, False)
+    assert (publication.queues, publication.held, publication.unroutable) == (("q",), False, False)
 
 
 def test_journey_continues_when_a_delayed_message_is_released(
@@ -119,8 +127,8 @@ def test_delayed_message_without_a_queue_on_release_is_unroutable(
 ) -> None:
     channel.publish(later, "other", b"1", delayed(30))
     clock.advance("30m")
-    (told,) = recorder.publications("/")
-    assert told.unroutable
+    (publication,) = recorder.publications("/")
+    assert publication.unroutable
     assert texts(recorder)[1:] == ["released by exchange 'later'; routed to no queue (dropped)"]
 
 
@@ -129,8 +137,8 @@ def test_delayed_message_is_dropped_with_its_exchange(
 ) -> None:
     channel.publish(later, "k", b"1", delayed(30))
     channel.delete_exchange(later)
-    (told,) = recorder.publications("/")
-    assert told.unroutable
+    (publication,) = recorder.publications("/")
+    assert publication.unroutable
     assert texts(recorder)[1:] == [
         "dropped when exchange 'later', which was delaying it, was deleted"
     ]
@@ -147,7 +155,7 @@ def test_publish_in_a_transaction_is_recorded_at_commit(
     assert recorder.publications("/") == []
     channel.tx_commit()
     assert [each.queues for each in recorder.publications("/")] == [("q",)]
-    assert whats(recorder) == ["published", "entered"]
+    assert step_kinds(recorder) == ["published", "entered"]
 
 
 def test_rolled_back_publish_is_not_recorded(channel: Channel, recorder: Recorder) -> None:
@@ -175,8 +183,8 @@ def test_message_delayed_after_a_commit_is_not_unroutable(
     channel.tx_select()
     channel.publish(later, "k", b"1", delayed(30))
     channel.tx_commit()
-    (told,) = recorder.publications("/")
-    assert (told.queues, told.held, told.unroutable) == ((), True, False)
+    (publication,) = recorder.publications("/")
+    assert (publication.queues, publication.held, publication.unroutable) == ((), True, False)
     clock.advance("30m")
     assert channel.declare_queue("q").message_count == 1
 
@@ -197,9 +205,9 @@ def test_ack_in_a_transaction_is_recorded_at_commit(channel: Channel, recorder: 
     got = channel.get("q")
     assert got is not None
     channel.ack(got.entry.tag)
-    assert whats(recorder)[-1] == "delivered"
+    assert step_kinds(recorder)[-1] == "delivered"
     channel.tx_commit()
-    assert whats(recorder)[-1] == "acked"
+    assert step_kinds(recorder)[-1] == "acked"
 
 
 # -- Settling
@@ -209,7 +217,7 @@ def test_acked_delivery_leaves_its_queue(channel: Channel, recorder: Recorder) -
     channel.consume("q", tag="c")
     channel.publish("", "q", b"1")
     channel.ack(delivery(channel).tag)
-    assert whats(recorder) == ["published", "entered", "delivered", "acked"]
+    assert step_kinds(recorder) == ["published", "entered", "delivered", "acked"]
     assert texts(recorder)[-1] == "acked and removed from queue 'q'"
 
 
@@ -218,13 +226,13 @@ def test_multiple_ack_is_recorded_for_each_message(channel: Channel, recorder: R
     for body in (b"1", b"2"):
         channel.publish("", "q", body)
     channel.ack(0, multiple=True)
-    assert [whats(recorder, index)[-1] for index in (0, 1)] == ["acked", "acked"]
+    assert [step_kinds(recorder, index)[-1] for index in (0, 1)] == ["acked", "acked"]
 
 
 def test_auto_ack_journey_ends_with_the_delivery(channel: Channel, recorder: Recorder) -> None:
     channel.consume("q", tag="c", no_ack=True)
     channel.publish("", "q", b"1")
-    assert whats(recorder) == ["published", "entered", "delivered"]
+    assert step_kinds(recorder) == ["published", "entered", "delivered"]
 
 
 def test_get_is_recorded_with_its_channel(channel: Channel, recorder: Recorder) -> None:
@@ -275,7 +283,7 @@ def test_recover_records_requeues(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q")
     channel.recover()
-    assert whats(recorder)[-1] == "requeued"
+    assert step_kinds(recorder)[-1] == "requeued"
     assert texts(recorder)[-1] == (
         "channel 1 of connection 1 called basic.recover: requeued to queue 'q'"
     )
@@ -298,7 +306,7 @@ def test_message_nacked_after_its_queue_was_deleted_is_dropped(
 def test_auto_ack_get_ends_the_journey(channel: Channel, recorder: Recorder) -> None:
     channel.publish("", "q", b"1")
     channel.get("q", no_ack=True)
-    assert whats(recorder) == ["published", "entered", "delivered"]
+    assert step_kinds(recorder) == ["published", "entered", "delivered"]
     assert texts(recorder)[-1] == ("fetched from queue 'q' by channel 1 of connection 1 (auto-ack)")
     assert list(recorder.read) == [("/", "q")]
 
@@ -313,7 +321,7 @@ def test_direct_reply_is_published_before_it_is_delivered_in_every_profile() -> 
             channel.consume("amq.rabbitmq.reply-to", no_ack=True)
             assert channel.reply_queue is not None
             channel.publish("", channel.reply_queue.name, b"1")
-            assert whats(broker.recorder) == ["published", "delivered"]
+            assert step_kinds(broker.recorder) == ["published", "delivered"]
             assert "unroutable" not in texts(broker.recorder)[0]
 
 
@@ -356,8 +364,8 @@ def test_message_is_tracked_in_a_broker_with_a_data_directory(
             channel.tx_commit()
         channel.qos(1)
         channel.consume("two", arguments={"x-stream-offset": "first"} if kind == "stream" else None)
-        assert whats(broker.recorder) == ["published", "entered", "entered", "delivered"]
-        assert whats(broker.recorder, 1) == ["published", "entered", "entered"]
+        assert step_kinds(broker.recorder) == ["published", "entered", "entered", "delivered"]
+        assert step_kinds(broker.recorder, 1) == ["published", "entered", "entered"]
         assert len(broker.recorder.trails) == 2
 
 
@@ -371,8 +379,8 @@ def test_paged_out_message_keeps_its_trail(tmp_path: Path) -> None:
         broker.vhosts["/"].queues["long"].page_out(1 << 60)
         channel.consume("long", tag="c")
         trails = broker.recorder.trails.values()
-        whole = [["published", "entered", "delivered"]] * 2000
-        assert [[step.what for step in each.steps] for each in trails] == whole
+        expected = [["published", "entered", "delivered"]] * 2000
+        assert [[step.what for step in each.steps] for each in trails] == expected
 
 
 # -- The delivery queue reports its items without changing them

@@ -11,7 +11,7 @@ from minibroker.testing import TestBroker
 CLIENT = "Pika Python Client Library"
 
 
-def got(broker):
+def recorded_errors(broker):
     """Return (reply code, awaited) for each recorded error."""
     return [(each.code, each.awaited) for each in broker.recorder.errors.for_vhost("/")]
 
@@ -43,7 +43,7 @@ def test_error_of_an_in_process_call_is_recorded(broker, channel):
 def test_error_sent_by_a_server_is_recorded_once(broker, remote):
     with pytest.raises(pika.exceptions.ChannelClosedByBroker):
         remote.queue_declare("nothing", passive=True)
-    assert got(broker) == [(404, True)]
+    assert recorded_errors(broker) == [(404, True)]
     assert CLIENT in broker.errors()[0].to
 
 
@@ -54,7 +54,7 @@ def test_asynchronous_error_is_a_finding_until_the_client_recovers(broker, remot
     else:
         remote.basic_ack(7)
     broker.settle()
-    assert got(broker) == [(404 if wrong == "publish" else 406, False)]
+    assert recorded_errors(broker) == [(404 if wrong == "publish" else 406, False)]
     assert findings(broker) == ["unhandled-error"]
     assert findings(broker, but=["unhandled-error:40[46]"]) == []
     remote.connection.channel()
@@ -76,7 +76,7 @@ def test_publish_error_in_confirm_mode_counts_as_awaited(broker, remote):
     remote.confirm_delivery()
     with pytest.raises(pika.exceptions.ChannelClosedByBroker):
         remote.basic_publish("nowhere", "", b"7")
-    assert got(broker) == [(404, True)]
+    assert recorded_errors(broker) == [(404, True)]
     assert findings(broker) == []
     assert findings(broker, "swallowed-error") == ["swallowed-error"]
 
@@ -109,10 +109,10 @@ def test_consumer_timeout_cancels_the_consumer_in_a_newer_profile():
     ("url", "code"), [("guest:wrong@{}", 403), ("guest:guest@{}/elsewhere", 530)]
 )
 def test_failed_login_is_recorded(broker, url, code):
-    place = broker.server.url.removeprefix("amqp://")
+    address = broker.server.url.removeprefix("amqp://")
     with pytest.raises(pika.exceptions.AMQPConnectionError):
-        pika.BlockingConnection(pika.URLParameters("amqp://" + url.format(place)))
-    assert got(broker) == [(code, True)]
+        pika.BlockingConnection(pika.URLParameters("amqp://" + url.format(address)))
+    assert recorded_errors(broker) == [(code, True)]
 
 
 def test_injected_error_is_not_a_finding(broker, channel):
@@ -133,9 +133,9 @@ def test_aborted_connection_records_no_error(broker, remote):
 
 def test_errors_of_other_virtual_hosts_or_before_a_reset_are_excluded(broker):
     other = broker.at("other")
-    for place in (broker, other):
+    for scope in (broker, other):
         with pytest.raises(AMQPError):
-            place.connect().channel().declare_queue("nothing", passive=True)
+            scope.connect().channel().declare_queue("nothing", passive=True)
     assert len(broker.errors()) == len(other.errors()) == 1
     other.close()
     assert len(broker.errors()) == 1

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 MIDNIGHT = 1_704_067_200_000
-WHOLE = """\
+FULL_TEXT = """\
 message 'm1' to exchange 'orders', routing key 'new'
   DAY 00:00:00.000  published to exchange 'orders' with routing key 'new' by channel 1 of \
 connection 1; routed to queue 'work'
@@ -75,7 +75,7 @@ def retried(broker: TestBroker, channel: Channel, clock: ManualClock) -> Journey
 def test_journey_covers_a_rejection_a_retry_queue_and_a_redelivery(
     broker: TestBroker, channel: Channel, clock: ManualClock
 ) -> None:
-    assert str(retried(broker, channel, clock)) == WHOLE
+    assert str(retried(broker, channel, clock)) == FULL_TEXT
 
 
 def test_journey_includes_manual_moves_and_deletions(broker: TestBroker, channel: Channel) -> None:

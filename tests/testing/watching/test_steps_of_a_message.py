@@ -14,10 +14,10 @@ MIDNIGHT = 1_704_067_200_000
 
 def trail(*steps: tuple[int, str]) -> Trail:
     """Return a trail with a step for each (number, text) pair."""
-    made = Trail(Message("", "q", PLAIN, b""), "/")
+    result = Trail(Message("", "q", PLAIN, b""), "/")
     for number, text in steps:
-        made.add(Step(MIDNIGHT, "published", text, number=number))
-    return made
+        result.add(Step(MIDNIGHT, "published", text, number=number))
+    return result
 
 
 @pytest.fixture
@@ -90,13 +90,13 @@ def test_message_dead_lettered_10000_times_can_be_formatted() -> None:
 
 
 def test_middle_steps_of_a_long_trail_are_only_counted() -> None:
-    made = trail()
+    result = trail()
     kept = 0
     for number in range(1000):
-        kept += made.add(Step(MIDNIGHT, "ab"[number % 2], str(number), number=number))
-    assert kept == len(made.steps) < 300
-    assert made.count("a") == made.count("b") == 500
-    lines = made.lines()
+        kept += result.add(Step(MIDNIGHT, "ab"[number % 2], str(number), number=number))
+    assert kept == len(result.steps) < 300
+    assert result.count("a") == result.count("b") == 500
+    lines = result.lines()
     assert lines[99:102] == [
         "2024-01-01 00:00:00.000  99",
         "2024-01-01 00:00:00.000  ... steps omitted: 400 a, 400 b ...",

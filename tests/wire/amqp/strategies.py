@@ -70,19 +70,19 @@ def properties(
     return st.builds(Properties, **each)
 
 
-def carried(value: Any) -> Any:
+def round_tripped(value: Any) -> Any:
     """Return the expected result of encoding and decoding `value`."""
     if isinstance(value, datetime):
         return value.astimezone(UTC).replace(microsecond=0)
     if isinstance(value, Mapping):
-        return {name: carried(each) for name, each in value.items()}
+        return {name: round_tripped(each) for name, each in value.items()}
     if isinstance(value, list | tuple):
-        return [carried(each) for each in value]
+        return [round_tripped(each) for each in value]
     return bytes(value) if isinstance(value, bytearray) else value
 
 
 @st.composite
-def damaged(draw: st.DrawFn, encoded: st.SearchStrategy[bytes]) -> bytes:
+def corrupted(draw: st.DrawFn, encoded: st.SearchStrategy[bytes]) -> bytes:
     """Generate an encoding with some bytes replaced, deleted or inserted."""
     data = bytearray(draw(encoded))
     for _ in range(draw(st.integers(1, 3))):

@@ -21,7 +21,7 @@ from minibroker.wire.amqp import (
 )
 from minibroker.wire.properties import FIELDS
 
-from .strategies import NEAR_MOMENTS, SIMPLE, carried, decimals, properties, tables
+from .strategies import NEAR_MOMENTS, SIMPLE, decimals, properties, round_tripped, tables
 
 
 # pamqp reads decimals as unsigned, and timestamps after 2106 as milliseconds.
@@ -30,7 +30,7 @@ from .strategies import NEAR_MOMENTS, SIMPLE, carried, decimals, properties, tab
 )
 def test_pamqp_reads_the_tables_that_are_written(values: dict[str, Any]) -> None:
     encoded = encode_table(values)
-    assert pamqp_decode.field_table(encoded) == (len(encoded), carried(values))
+    assert pamqp_decode.field_table(encoded) == (len(encoded), round_tripped(values))
 
 
 # pamqp writes 32-bit floats, truncates names to 128 bytes and cannot encode bytes.
@@ -45,7 +45,7 @@ def test_pamqp_reads_the_tables_that_are_written(values: dict[str, Any]) -> None
 )
 def test_the_tables_that_pamqp_writes_are_read(values: dict[str, Any]) -> None:
     encoded = pamqp_encode.field_table(values)
-    assert decode_table(encoded) == (carried(values), len(encoded))
+    assert decode_table(encoded) == (round_tripped(values), len(encoded))
 
 
 # Type letters that pamqp reads differently are omitted: it also treats octet 0 as void.
@@ -76,14 +76,14 @@ def test_pamqp_reads_the_properties_that_are_written(original: Properties) -> No
     peer = Basic.Properties()
     peer.unmarshal(int.from_bytes(encoded[:2]), encoded[2:])
     for name, theirs in NAMES.items():
-        assert getattr(peer, theirs) == carried(getattr(original, name))
+        assert getattr(peer, theirs) == round_tripped(getattr(original, name))
 
 
 @given(PEERS)
 def test_the_properties_that_pamqp_writes_are_read(original: Properties) -> None:
     written: dict[str, Any] = {NAMES[name]: value for name, value in original.as_dict().items()}
     encoded = Basic.Properties(**written).marshal()
-    expected = {name: carried(value) for name, value in original.as_dict().items()}
+    expected = {name: round_tripped(value) for name, value in original.as_dict().items()}
     decoded, end = decode_properties(encoded)
     assert decoded.as_dict() == expected
     assert end == len(encoded)

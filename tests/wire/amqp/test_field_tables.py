@@ -19,7 +19,7 @@ from minibroker.errors import SyntaxInvalid
 from minibroker.wire.amqp import decode_table, encode_table
 from minibroker.wire.fields import MAX_DEPTH, FarTimestamp, type_class
 
-from .strategies import SIMPLE, TABLES, carried, damaged
+from .strategies import SIMPLE, TABLES, corrupted, round_tripped
 
 NOON = datetime(2026, 11, 23, 12, tzinfo=UTC)
 NOON_SECONDS = struct.pack(">Q", 1795435200)
@@ -38,7 +38,7 @@ class Price(Decimal):
     pass
 
 
-class Claimed(bytes):
+class OversizedBytes(bytes):
     """Bytes that report a length above AMQP's limit, without allocating 4 GiB."""
 
     def __len__(self) -> int:
@@ -194,7 +194,7 @@ def test_a_name_has_up_to_255_bytes_of_utf8() -> None:
 def test_a_round_trip_preserves_the_type_class(values: dict[str, Any]) -> None:
     encoded = encode_table(values)
     decoded, end = decode_table(encoded)
-    assert decoded == carried(values)
+    assert decoded == round_tripped(values)
     assert end == len(encoded)
     assert list(map(type_class, decoded.values())) == list(map(type_class, values.values()))
 
@@ -206,7 +206,7 @@ def nested(depth: int) -> dict[str, Any]:
     return inner
 
 
-def boxes(depth: int) -> bytes:
+def nested_arrays(depth: int) -> bytes:
     """Encode a table with arrays nested to the given depth."""
     body = b""
     for _ in range(depth):
@@ -222,11 +222,11 @@ def test_tables_and_arrays_round_trip_up_to_the_depth_limit() -> None:
     assert decode_table(encode_table(deep))[0] == deep
     with pytest.raises(ValueError, match="nested too deep"):
         encode_table({"in": deep})
-    assert decode_table(boxes(MAX_DEPTH))[1] == len(boxes(MAX_DEPTH))
+    assert decode_table(nested_arrays(MAX_DEPTH))[1] == len(nested_arrays(MAX_DEPTH))
     with pytest.raises(SyntaxInvalid, match="array at byte 506 is nested over 100 deep"):
-        decode_table(boxes(MAX_DEPTH + 1))
+        decode_table(nested_arrays(MAX_DEPTH + 1))
     with pytest.raises(SyntaxInvalid, match="nested over 100 deep"):
-        decode_table(boxes(5000))
+        decode_table(nested_arrays(5000))
 
 
 @pytest.mark.parametrize(
@@ -256,7 +256,7 @@ def test_tables_and_arrays_round_trip_up_to_the_depth_limit() -> None:
             ValueError,
             ["'then[0]'", "1969", "a timestamp cannot be before 1970"],
         ),
-        ({"ok": 1, "huge": Claimed(b"abc")}, ValueError, ["'huge'", "b'abc'", "4294967295"]),
+        ({"ok": 1, "huge": OversizedBytes(b"abc")}, ValueError, ["'huge'", "b'abc'", "4294967295"]),
         ([1], TypeError, ["[1] is not a field table"]),
         (None, TypeError, ["None is not a field table"]),
     ],
@@ -345,7 +345,7 @@ def test_a_truncated_table_is_rejected(values: dict[str, Any], data: st.DataObje
         decode_table(table(encoded[4:-1] if len(encoded) > 4 else b"\x00"))
 
 
-def survives(data: bytes) -> None:
+def check_decoding(data: bytes) -> None:
     """Assert that `data` is either rejected or decoded to a table that can be encoded again."""
     try:
         values, end = decode_table(data)
@@ -366,20 +366,20 @@ FIELDS = st.builds(
 
 @given(st.binary(max_size=40))
 def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
-    survives(data)
-    survives(table(data))
+    check_decoding(data)
+    check_decoding(table(data))
 
 
 @given(st.lists(FIELDS, max_size=4).map(b"".join))
 def test_arbitrary_octets_after_a_type_letter_are_decoded_or_rejected(body: bytes) -> None:
-    survives(table(body))
-    survives(field(b"F" + table(body)))
+    check_decoding(table(body))
+    check_decoding(field(b"F" + table(body)))
 
 
-@given(damaged(TABLES.map(encode_table)))
+@given(corrupted(TABLES.map(encode_table)))
 def test_a_corrupt_table_is_decoded_or_rejected(data: bytes) -> None:
-    survives(data)
-    survives(table(data[4:]))
+    check_decoding(data)
+    check_decoding(table(data[4:]))
 
 
 @pytest.mark.parametrize("seconds", [LAST_SECOND + 1, 1_767_225_600_000, (1 << 64) - 1])

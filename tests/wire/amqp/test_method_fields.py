@@ -13,7 +13,7 @@ from minibroker.errors import FrameInvalid, SyntaxInvalid
 from minibroker.wire.amqp.layout import Layout
 
 from .records import domains
-from .strategies import TABLES, carried
+from .strategies import TABLES, round_tripped
 
 EXAMPLES: list[tuple[str, list[Any], bytes]] = [
     ("", [], b""),
@@ -64,7 +64,7 @@ def test_any_layout_round_trips(words: list[str], data: st.DataObject) -> None:
     values = [data.draw(domains(TABLES)[word]) for word in words]
     layout = Layout(" ".join(words))
     encoded = layout.encode(values)
-    assert layout.decode(encoded) == [carried(value) for value in values]
+    assert layout.decode(encoded) == [round_tripped(value) for value in values]
     if encoded:
         with pytest.raises((FrameInvalid, SyntaxInvalid)):
             layout.decode(encoded[: data.draw(st.integers(0, len(encoded) - 1))])

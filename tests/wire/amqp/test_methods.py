@@ -14,7 +14,7 @@ from minibroker.wire.amqp import decode_method, encode_method, spec
 from minibroker.wire.amqp.spec import BY_ID, LAYOUTS, method_name
 
 from .records import domains, records
-from .strategies import TABLES, carried, damaged
+from .strategies import TABLES, corrupted, round_tripped
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
@@ -32,7 +32,7 @@ def test_methods_round_trip(record: type[MethodRecord], data: st.DataObject) -> 
     assert struct.unpack_from(">HH", encoded) == LAYOUTS[record][:2]
     read = decode_method(encoded)
     assert type(read) is record
-    assert list(read) == [carried(value) for value in method]
+    assert list(read) == [round_tripped(value) for value in method]
 
 
 def test_a_method_truncated_at_any_byte_is_rejected() -> None:
@@ -70,7 +70,7 @@ def test_an_invalid_field_value_is_not_encoded(method: MethodRecord) -> None:
         encode_method(method)
 
 
-@given(damaged(ANY.map(encode_method)))
+@given(corrupted(ANY.map(encode_method)))
 def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
     if len(data) < 4:
         return
@@ -91,8 +91,8 @@ def test_the_name_of_a_method_is_that_of_its_record() -> None:
     for record, (class_id, method_id, layout) in LAYOUTS.items():
         name = method_name(class_id, method_id)
         assert name.replace("-", "").replace(".", "") == record.__name__.lower()
-        carried = [word for word, reserved in layout._fields if not reserved]
-        assert len(carried) == len(record._fields)  # type: ignore[attr-defined]  # a NamedTuple
+        round_tripped = [word for word, reserved in layout._fields if not reserved]
+        assert len(round_tripped) == len(record._fields)  # type: ignore[attr-defined]  # a NamedTuple
 
 
 def test_an_unknown_method_is_named_by_its_ids() -> None:

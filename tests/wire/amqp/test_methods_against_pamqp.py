@@ -23,7 +23,7 @@ from minibroker.wire.amqp.frames import body_frames, header_frame, method_frame
 from minibroker.wire.amqp.spec import LAYOUTS, method_name
 
 from .records import SHORT_TEXTS, domains, numbers, records
-from .strategies import NEAR_MOMENTS, SIMPLE, carried, properties, tables
+from .strategies import NEAR_MOMENTS, SIMPLE, properties, round_tripped, tables
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
@@ -68,7 +68,7 @@ def methods(
     return st.builds(lambda method, named: method._replace(**named), drawn, names)
 
 
-def theirs(method: MethodRecord) -> Any:
+def to_pamqp(method: MethodRecord) -> Any:
     """Convert a method to the equivalent pamqp object."""
     class_id, method_id, _ = LAYOUTS[type(method)]
     kind = commands.INDEX_MAPPING[class_id << 16 | method_id]
@@ -88,7 +88,7 @@ def values(method: MethodRecord, peer: Any) -> tuple[list[Any], list[Any]]:
     name = type(method).__name__
     fields: tuple[str, ...] = method._fields  # type: ignore[attr-defined]  # a NamedTuple
     return (
-        [_read(carried(value)) for value in method],
+        [_read(round_tripped(value)) for value in method],
         [getattr(peer, RENAMED.get((name, field), field)) for field in fields],
     )
 
@@ -108,7 +108,7 @@ def check_that_each_reads_the_other(method: MethodRecord, channel: int) -> None:
     assert (size, number) == (len(ours), channel)
     mine, other = values(method, peer)
     assert mine == other
-    written = marshal(theirs(method), channel)
+    written = marshal(to_pamqp(method), channel)
     assert [_read(value) for value in decode_method(written[7:-1])] == mine
 
 
@@ -120,7 +120,7 @@ def test_methods_are_encoded_and_decoded_as_in_pamqp(
 ) -> None:
     method, channel = data.draw(methods(record, EQUAL)), data.draw(CHANNELS)
     if record not in FILLED:
-        assert method_frame(channel, method) == marshal(theirs(method), channel)
+        assert method_frame(channel, method) == marshal(to_pamqp(method), channel)
     check_that_each_reads_the_other(method, channel)
 
 
@@ -141,7 +141,7 @@ def test_pamqp_reads_content_headers(channel: int, size: int, written: Propertie
     assert isinstance(peer, ContentHeader)
     assert [peer.class_id, peer.weight, peer.body_size] == [60, 0, size]
     assert peer.properties.message_id == written.message_id
-    assert (peer.properties.headers or None) == (carried(written.headers) or None)
+    assert (peer.properties.headers or None) == (round_tripped(written.headers) or None)
 
 
 @given(CHANNELS, numbers(64), st.text(min_size=1, max_size=50))

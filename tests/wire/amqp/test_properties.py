@@ -16,7 +16,7 @@ from minibroker.wire.amqp import decode_properties, encode_properties
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import FIELDS
 
-from .strategies import MOMENTS, TABLES, carried, damaged, properties
+from .strategies import MOMENTS, TABLES, corrupted, properties, round_tripped
 
 NOON = datetime(2026, 11, 23, 12, tzinfo=UTC)
 NOON_SECONDS = struct.pack(">Q", 1795435200)
@@ -113,7 +113,9 @@ def test_a_timestamp_is_written_in_whole_seconds() -> None:
 def test_properties_round_trip(original: Properties) -> None:
     encoded = encode_properties(original)
     assert decode_properties(encoded) == (
-        original.replace(headers=carried(original.headers), timestamp=carried(original.timestamp)),
+        original.replace(
+            headers=round_tripped(original.headers), timestamp=round_tripped(original.timestamp)
+        ),
         len(encoded),
     )
 
@@ -197,7 +199,7 @@ def test_truncated_properties_are_rejected(original: Properties, data: st.DataOb
 
 @given(
     st.binary(max_size=30)
-    | damaged(properties(TABLES, MOMENTS, st.text(max_size=4)).map(encode_properties))
+    | corrupted(properties(TABLES, MOMENTS, st.text(max_size=4)).map(encode_properties))
 )
 def test_arbitrary_bytes_are_decoded_or_rejected(data: bytes) -> None:
     try:

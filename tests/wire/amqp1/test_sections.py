@@ -35,9 +35,9 @@ BODIES = {
 }
 
 
-def bare(kept: StoredSections, body: bytes) -> bytes:
+def bare(stored: StoredSections, body: bytes) -> bytes:
     """Reassemble the bare message and its footer."""
-    return kept.before + (b"" if kept.holds_body else body) + kept.after
+    return stored.before + (b"" if stored.holds_body else body) + stored.after
 
 
 @pytest.mark.parametrize("name", BODIES)
@@ -47,9 +47,9 @@ def test_the_bare_message_and_its_footer_are_preserved(name: str) -> None:
     assert (message.body, message.is_data) == (body, is_data)
     assert (message.header.ttl, message.properties.subject) == (5, "s")
     assert (message.annotations, message.application) == ({"x-opt-a": 1}, {"k": "v"})
-    kept = StoredSections.unpacked(message.stored.packed())
-    assert kept == message.stored
-    assert bare(kept, message.body) == BARE + encoded + END
+    stored = StoredSections.unpacked(message.stored.packed())
+    assert stored == message.stored
+    assert bare(stored, message.body) == BARE + encoded + END
 
 
 @pytest.mark.parametrize("body", [section(DATA, b"body"), section(VALUE, None)])

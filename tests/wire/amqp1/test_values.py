@@ -97,9 +97,9 @@ def test_a_value_round_trips_with_its_type(value: object) -> None:
 @given(VALUES, st.data())
 @settings(deadline=None)
 def test_a_truncated_value_is_rejected(value: object, data: st.DataObject) -> None:
-    whole = encode(value)
+    encoded = encode(value)
     with pytest.raises(SyntaxInvalid):
-        decode(whole[: data.draw(st.integers(0, len(whole) - 1))])
+        decode(encoded[: data.draw(st.integers(0, len(encoded) - 1))])
 
 
 @given(st.binary(max_size=60))
@@ -167,8 +167,8 @@ def test_a_value_can_be_skipped_and_passed_through_undecoded(value):
     assert skip(b"@" + data + b"@", 1) == len(data) + 1
     with pytest.raises(SyntaxInvalid):
         skip(data[:-1], 0)
-    whole = encode({"a": value, 1: None})
-    assert encode(split_map(whole)) == whole
+    encoded = encode({"a": value, 1: None})
+    assert encode(split_map(encoded)) == encoded
 
 
 def test_nesting_depth_is_limited() -> None:

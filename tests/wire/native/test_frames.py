@@ -122,15 +122,15 @@ def test_small_pieces_are_joined_and_large_ones_are_not() -> None:
 def test_an_incomplete_body_is_garbage_collected_without_errors(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    heard: list[object] = []
-    monkeypatch.setattr(sys, "unraisablehook", heard.append)
+    received: list[object] = []
+    monkeypatch.setattr(sys, "unraisablehook", received.append)
     body = LargeBody(100)
     body.add(b"half")
     in_a_circle: list[object] = [body]
     in_a_circle.append(in_a_circle)
     del body, in_a_circle
     gc.collect()
-    assert heard == []
+    assert received == []
 
 
 ANY = st.sampled_from(list(LAYOUTS)).flatmap(lambda record: records(record, domains(TABLES)))

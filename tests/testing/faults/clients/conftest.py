@@ -18,14 +18,14 @@ TIMEOUT = 100
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
-class Blocking:
+class BlockingClient:
     """`pika.BlockingConnection` with a channel in confirm mode."""
 
     def __init__(self, parameters: Any) -> None:
         self.connection: Any = pika.BlockingConnection(parameters)
         self.channel: Any = self.connection.channel()
         self.channel.confirm_delivery()
-        self.got: list[tuple[bytes, bool]] = []
+        self.received: list[tuple[bytes, bool]] = []
 
     def publish(self, body: bytes) -> None:
         """Publish a message and wait for its confirm. Errors from pika propagate."""
@@ -35,30 +35,30 @@ class Blocking:
         """Start a consumer that appends (body, redelivered) to `received`."""
 
         def take(channel: Any, method: Any, _: object, body: bytes) -> None:
-            self.got.append((body, method.redelivered))
+            self.received.append((body, method.redelivered))
             if ack:
                 channel.basic_ack(method.delivery_tag)
 
         self.channel.basic_consume("q", take)
 
-    def wait(self, count: int) -> list[tuple[bytes, bool]]:
+    def drain_until_received(self, count: int) -> list[tuple[bytes, bool]]:
         """Process events until `count` messages have arrived, and return the messages.
 
         If the connection or the channel closes first, its error is raised.
         """
-        while len(self.got) < count:
+        while len(self.received) < count:
             self.connection.process_data_events(TIMEOUT)
-            self.ask()
-        return self.got
+            self.round_trip()
+        return self.received
 
-    def consume_until_the_end(self) -> None:
+    def consume_until_closed(self) -> None:
         """Consume until the connection or the channel closes, and raise its error."""
         self.consume()
         while True:
-            self.handle()
-            self.ask()
+            self.process_events()
+            self.round_trip()
 
-    def handle(self) -> None:
+    def process_events(self) -> None:
         """Run the callbacks for the frames received so far."""
         self.connection.process_data_events(0)
 
@@ -67,12 +67,12 @@ class Blocking:
         with suppress(pika.exceptions.AMQPError):
             self.connection.close()
 
-    def ask(self) -> None:
+    def round_trip(self) -> None:
         """Send a synchronous request, which raises the channel's error if it has closed."""
         self.channel.queue_declare("q", passive=True)
 
 
-class ThreadSafe(Blocking):
+class ThreadedClient(BlockingClient):
     """`pika.Connection`, which runs callbacks in its own threads, with a confirm channel."""
 
     def __init__(self, parameters: Any) -> None:
@@ -81,7 +81,7 @@ class ThreadSafe(Blocking):
         try:
             self.connection = pika.Connection(
                 parameters,
-                lambda made, _: failed.append(made),
+                lambda connection, _: failed.append(connection),
                 lambda _, reason: self.confirms.put(reason),
             )
         except pika.exceptions.AMQPError:
@@ -89,34 +89,36 @@ class ThreadSafe(Blocking):
                 each.ioloop.close()  # pika leaves that to the garbage collector
             raise
         self.channel = self.connection.channel()
-        self.ends: list[Exception] = []
-        self.channel._channel.add_on_close_callback(lambda _, reason: self.ends.append(reason))
+        self.close_reasons: list[Exception] = []
+        self.channel._channel.add_on_close_callback(
+            lambda _, reason: self.close_reasons.append(reason)
+        )
         self.channel.confirm_delivery(self.confirms.put)
-        self.got = []
+        self.received = []
 
     def publish(self, body: bytes) -> None:
         super().publish(body)
-        self.ask()  # raises if the channel or the connection has closed
+        self.round_trip()  # raises if the channel or the connection has closed
         answer = self.confirms.get(timeout=TIMEOUT)
         if isinstance(answer, Exception):
             raise answer
         if isinstance(answer.method, pika.spec.Basic.Nack):
             raise pika.exceptions.NackError([])
 
-    def wait(self, count: int) -> list[tuple[bytes, bool]]:
-        while len(self.got) < count:
-            self.ask()
-        return self.got
+    def drain_until_received(self, count: int) -> list[tuple[bytes, bool]]:
+        while len(self.received) < count:
+            self.round_trip()
+        return self.received
 
-    def handle(self) -> None:
+    def process_events(self) -> None:
         """Do nothing, because pika's threads run the callbacks."""
 
-    def ask(self) -> None:
+    def round_trip(self) -> None:
         """Send a synchronous request. Raise the close reason instead of pika's generic error."""
         try:
-            super().ask()
+            super().round_trip()
         except pika.exceptions.ChannelWrongStateError:
-            raise self.ends[0] from None
+            raise self.close_reasons[0] from None
 
     def close(self) -> None:
         super().close()
@@ -124,27 +126,29 @@ class ThreadSafe(Blocking):
         self.connection._connection.ioloop.close()  # pika leaves the loop open
 
 
-@pytest.fixture(params=[Blocking, ThreadSafe], ids=["BlockingConnection", "Connection"])
-def dial(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Callable[..., Blocking]]:
+@pytest.fixture(params=[BlockingClient, ThreadedClient], ids=["BlockingConnection", "Connection"])
+def dial(
+    request: pytest.FixtureRequest, broker: TestBroker
+) -> Iterator[Callable[..., BlockingClient]]:
     """Yield a factory for pika clients of each class. Keywords set connection parameters."""
-    made: list[Blocking] = []
+    clients: list[BlockingClient] = []
 
-    def connect(**options: Any) -> Blocking:
+    def connect(**options: Any) -> BlockingClient:
         parameters = pika.URLParameters(broker.url)
         for name, value in options.items():
             setattr(parameters, name, value)
-        made.append(request.param(parameters))
-        return made[-1]
+        clients.append(request.param(parameters))
+        return clients[-1]
 
     yield connect
     broker.close()
-    for each in made:
+    for each in clients:
         each.close()
 
 
 @pytest.fixture
-def client(broker: TestBroker, dial: Callable[..., Blocking]) -> Blocking:
+def client(broker: TestBroker, dial: Callable[..., BlockingClient]) -> BlockingClient:
     """Return a client with a durable queue `q`."""
-    made = dial()
-    made.channel.queue_declare("q", durable=True)
-    return made
+    client = dial()
+    client.channel.queue_declare("q", durable=True)
+    return client

@@ -27,7 +27,7 @@ class Worker:
 
     def __init__(self, connection: Any, channel: Any) -> None:
         self.connection, self.channel = connection, channel
-        self.got: asyncio.Queue[tuple[bytes, bool]] = asyncio.Queue()
+        self.received: asyncio.Queue[tuple[bytes, bool]] = asyncio.Queue()
 
     async def consume(self) -> None:
         """Start a consumer that records and acks every message."""
@@ -35,7 +35,7 @@ class Worker:
         await queue.consume(self._take)
 
     async def _take(self, message: Any) -> None:
-        self.got.put_nowait((message.body, message.redelivered))
+        self.received.put_nowait((message.body, message.redelivered))
         await message.ack()
 
     async def publish(self, body: bytes) -> None:
@@ -46,7 +46,7 @@ class Worker:
 
     async def next(self) -> tuple[bytes, bool]:
         """Wait for the next message, and return its body and redelivered flag."""
-        return await asyncio.wait_for(self.got.get(), TIMEOUT)
+        return await asyncio.wait_for(self.received.get(), TIMEOUT)
 
 
 @asynccontextmanager

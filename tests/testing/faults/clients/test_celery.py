@@ -59,13 +59,13 @@ class Application:
 def application(broker: TestBroker) -> Iterator[Application]:
     state: Any = import_module("celery._state")
     pools: Any = import_module("kombu.pools")
-    made = Application(broker.url)
-    yield made
-    made.app.close()
+    application = Application(broker.url)
+    yield application
+    application.app.close()
     pools.reset()  # or the next application with this URL would get closed connections
-    state._deregister_app(made.app)
+    state._deregister_app(application.app)
     state._set_current_app(None)
-    del made
+    del application
     with warnings.catch_warnings():  # Celery leaves the result backend's sockets open
         warnings.simplefilter("ignore", ResourceWarning)
         gc.collect()

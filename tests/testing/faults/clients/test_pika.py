@@ -10,7 +10,7 @@ import pika
 import pytest
 
 from ..outboxes import bodies
-from .conftest import TIMEOUT, Blocking
+from .conftest import TIMEOUT, BlockingClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from minibroker.testing import TestBroker
     from minibroker.testing.faults import Faults
 
-    Dial = Callable[..., Blocking]
+    Dial = Callable[..., BlockingClient]
 
 errors: Any = pika.exceptions
 CLOSED = errors.ConnectionClosedByBroker
@@ -47,7 +47,7 @@ def start(function: Callable[[], object]) -> tuple[threading.Thread, list[object
 
 
 @pytest.mark.parametrize(
-    ("action", "arguments", "error", "text", "there"),
+    ("action", "arguments", "error", "text", "enqueued"),
     [
         ("close_connection", (320, "later"), CLOSED, "320, .*later", b"12"),
         ("close_channel", (406, "no more"), CHANNEL_CLOSED, "406, .*no more", b"12"),
@@ -62,12 +62,12 @@ def start(function: Callable[[], object]) -> tuple[threading.Thread, list[object
 def test_publisher_gets_the_documented_exception(
     broker: TestBroker,
     faults: Faults,
-    client: Blocking,
+    client: BlockingClient,
     action: str,
     arguments: tuple[Any, ...],
     error: type[Exception] | None,
     text: str,
-    there: bytes,
+    enqueued: bytes,
 ) -> None:
     getattr(faults.after(publish=2), action)(*arguments)
     client.publish(b"1")
@@ -76,17 +76,17 @@ def test_publisher_gets_the_documented_exception(
     else:
         with pytest.raises(error, match=text):
             client.publish(b"2")
-    assert b"".join(bodies(broker) if broker.vhosts["/"].queues else []) == there
+    assert b"".join(bodies(broker) if broker.vhosts["/"].queues else []) == enqueued
     assert faults.happened[0].what == action
 
 
 def test_publisher_waits_forever_for_a_lost_confirm(
-    broker: TestBroker, faults: Faults, client: Blocking, clock: ManualClock
+    broker: TestBroker, faults: Faults, client: BlockingClient, clock: ManualClock
 ) -> None:
-    heard = threading.Event()
-    faults.after(publish=1).lose_confirm().call(lambda _: heard.set())
+    fired = threading.Event()
+    faults.after(publish=1).lose_confirm().call(lambda _: fired.set())
     thread, seen = start(lambda: client.publish(b"1"))
-    assert heard.wait(TIMEOUT)
+    assert fired.wait(TIMEOUT)
     clock.advance("30d")
     assert (bodies(broker), seen) == ([b"1"], [])
     faults.now().abort()
@@ -95,12 +95,12 @@ def test_publisher_waits_forever_for_a_lost_confirm(
 
 
 def test_publisher_waits_until_a_delayed_confirm_is_sent(
-    broker: TestBroker, faults: Faults, client: Blocking, clock: ManualClock
+    broker: TestBroker, faults: Faults, client: BlockingClient, clock: ManualClock
 ) -> None:
-    heard = threading.Event()
-    faults.after(publish=1).delay_confirm("5s").call(lambda _: heard.set())
+    fired = threading.Event()
+    faults.after(publish=1).delay_confirm("5s").call(lambda _: fired.set())
     thread, seen = start(lambda: client.publish(b"1"))
-    assert heard.wait(TIMEOUT)
+    assert fired.wait(TIMEOUT)
     clock.advance("4s")
     assert (bodies(broker), seen) == ([b"1"], [])
     clock.advance("1s")
@@ -109,12 +109,12 @@ def test_publisher_waits_until_a_delayed_confirm_is_sent(
 
 
 def test_blocked_publisher_is_notified(
-    broker: TestBroker, faults: Faults, client: Blocking, clock: ManualClock
+    broker: TestBroker, faults: Faults, client: BlockingClient, clock: ManualClock
 ) -> None:
-    told: queue.Queue[str] = queue.Queue()
+    notifications: queue.Queue[str] = queue.Queue()
     connection = client.connection
-    connection.add_on_connection_blocked_callback(lambda *_: told.put("blocked"))
-    connection.add_on_connection_unblocked_callback(lambda *_: told.put("unblocked"))
+    connection.add_on_connection_blocked_callback(lambda *_: notifications.put("blocked"))
+    connection.add_on_connection_unblocked_callback(lambda *_: notifications.put("unblocked"))
     faults.after(publish=1).block("5s")
     client.publish(b"1")
     thread, seen = start(lambda: client.publish(b"2"))
@@ -124,8 +124,8 @@ def test_blocked_publisher_is_notified(
     assert (bodies(broker), seen) == ([b"1"], [])
     clock.advance("1s")
     thread.join()
-    client.handle()
-    assert [told.get(timeout=TIMEOUT) for _ in range(2)] == ["blocked", "unblocked"]
+    client.process_events()
+    assert [notifications.get(timeout=TIMEOUT) for _ in range(2)] == ["blocked", "unblocked"]
     assert (bodies(broker), seen) == ([b"1", b"2"], [None])
 
 
@@ -138,13 +138,13 @@ def is_blocked(server: Server) -> bool:
 
 
 def test_a_consumer_gets_a_delivery_twice(
-    broker: TestBroker, faults: Faults, client: Blocking
+    broker: TestBroker, faults: Faults, client: BlockingClient
 ) -> None:
     faults.after(delivery=1).deliver_twice()
     client.publish(b"1")
     client.publish(b"2")
     client.consume()
-    assert sorted(client.wait(3)) == [(b"1", False), (b"1", True), (b"2", False)]
+    assert sorted(client.drain_until_received(3)) == [(b"1", False), (b"1", True), (b"2", False)]
     broker.settle(TIMEOUT)
     broker.assert_queue("q", ready=0, unacked=0)
 
@@ -161,7 +161,7 @@ def test_a_consumer_gets_a_delivery_twice(
 def test_message_is_redelivered_after_a_channel_or_connection_fault(
     broker: TestBroker,
     faults: Faults,
-    client: Blocking,
+    client: BlockingClient,
     dial: Dial,
     action: str,
     arguments: tuple[int, ...],
@@ -170,51 +170,51 @@ def test_message_is_redelivered_after_a_channel_or_connection_fault(
     client.publish(b"1")
     getattr(faults.after(delivery=1), action)(*arguments)
     with pytest.raises(error):
-        client.consume_until_the_end()
+        client.consume_until_closed()
     if action == "kill":
         broker.restart()
     again = dial()
     again.consume()
-    assert again.wait(1) == [(b"1", True)]
+    assert again.drain_until_received(1) == [(b"1", True)]
 
 
 def test_message_is_redelivered_after_a_lost_ack(
-    broker: TestBroker, faults: Faults, client: Blocking, dial: Dial
+    broker: TestBroker, faults: Faults, client: BlockingClient, dial: Dial
 ) -> None:
-    heard = threading.Event()
-    faults.after(ack=1).lose_ack().call(lambda _: heard.set())
+    fired = threading.Event()
+    faults.after(ack=1).lose_ack().call(lambda _: fired.set())
     client.publish(b"1")
     client.consume()
-    assert client.wait(1) == [(b"1", False)]
-    assert heard.wait(TIMEOUT)
+    assert client.drain_until_received(1) == [(b"1", False)]
+    assert fired.wait(TIMEOUT)
     broker.assert_queue("q", unacked=1)
     faults.now().abort()
     again = dial()
     again.consume()
-    assert again.wait(1) == [(b"1", True)]
+    assert again.drain_until_received(1) == [(b"1", True)]
 
 
 def test_requeued_messages_are_reordered(
-    broker: TestBroker, faults: Faults, client: Blocking, dial: Dial
+    broker: TestBroker, faults: Faults, client: BlockingClient, dial: Dial
 ) -> None:
     for number in range(6):
         client.publish(b"%d" % number)
     faults.after(requeue=1).out_of_order(seed=1)
     client.consume(ack=False)
-    client.wait(6)
+    client.drain_until_received(6)
     client.close()
     again = dial()
     again.consume()
-    came = [body for body, _ in again.wait(6)]
-    assert came != sorted(came)
-    assert sorted(came) == [b"%d" % number for number in range(6)]
+    received = [body for body, _ in again.drain_until_received(6)]
+    assert received != sorted(received)
+    assert sorted(received) == [b"%d" % number for number in range(6)]
 
 
 # -- Faults on other operations
 
 
 def test_close_fault_works_for_each_kind_of_client_request(
-    faults: Faults, client: Blocking, dial: Dial
+    faults: Faults, client: BlockingClient, dial: Dial
 ) -> None:
     client.publish(b"1")
     faults.after(get=1).close_channel(404, "not today")
@@ -245,10 +245,10 @@ def test_half_open_socket_is_silent_until_heartbeats_are_missed(
     client.channel.queue_declare("q", durable=True)
     client.publish(b"1")
     client.channel.basic_get("q")
-    heard = threading.Event()
-    faults.after(publish=1).half_open().call(lambda _: heard.set())
+    fired = threading.Event()
+    faults.after(publish=1).half_open().call(lambda _: fired.set())
     thread, seen = start(lambda: client.publish(b"2"))
-    assert heard.wait(TIMEOUT)
+    assert fired.wait(TIMEOUT)
     clock.advance("59s")
     assert seen == []
     clock.advance("3m")
@@ -261,7 +261,7 @@ def test_half_open_socket_is_silent_until_heartbeats_are_missed(
 
 
 def test_split_writes_arrive_intact(
-    broker: TestBroker, faults: Faults, client: Blocking, dial: Dial
+    broker: TestBroker, faults: Faults, client: BlockingClient, dial: Dial
 ) -> None:
     for number, splitting in enumerate(({"size": 1}, {"seed": 7})):
         faults.split_writes(**splitting)
@@ -269,30 +269,30 @@ def test_split_writes_arrive_intact(
         body = bytes(range(256)) * 4
         other.publish(body)
         other.consume()
-        assert other.wait(1) == [(body, False)], number
+        assert other.drain_until_received(1) == [(body, False)], number
         other.close()
 
 
 def test_confirmed_messages_survive_a_restart(
-    broker: TestBroker, client: Blocking, dial: Dial
+    broker: TestBroker, client: BlockingClient, dial: Dial
 ) -> None:
     client.publish(b"1")
     broker.kill()
     with pytest.raises(LOST):
-        client.ask()
+        client.round_trip()
     with pytest.raises(errors.AMQPConnectionError):
         dial()
     broker.restart()
     again = dial()
     again.consume()
-    assert again.wait(1) == [(b"1", False)]
+    assert again.drain_until_received(1) == [(b"1", False)]
 
 
 def test_now_closes_connections_immediately(faults: Faults, dial: Dial) -> None:
     one, other = dial(), dial()
     faults.now("connection 2").close_connection(320, "maintenance")
     with pytest.raises(CLOSED, match="320, .*maintenance"):
-        other.ask()
+        other.round_trip()
     faults.now().abort()
     with pytest.raises(LOST):
-        one.ask()
+        one.round_trip()

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from minibroker.recording.connection import Bodies
     from minibroker.wire.amqp.spec import MethodRecord
 
-__all__ = ["SECRET", "Talk", "content", "greeting"]
+__all__ = ["SECRET", "Conversation", "content", "greeting"]
 
 SECRET = b"\0guest\0dontwritethis"
 E = TypeVar("E", bound=Event)
@@ -34,14 +34,14 @@ def content(
 
 def greeting(vhost: str = "/", frame_max: int = 4096) -> tuple[bytes, bytes]:
     """Return the client's bytes and the broker's bytes of a connection handshake."""
-    said = [
+    from_client = [
         spec.ConnectionStartOk({"product": "Test", "password": "x"}, "PLAIN", SECRET),
         spec.ConnectionSecureOk(SECRET),
         spec.ConnectionTuneOk(10, frame_max, 0),
         spec.ConnectionOpen(vhost),
         spec.ConnectionUpdateSecret(SECRET, "expired"),
     ]
-    answered = [
+    from_broker = [
         spec.ConnectionStart(),
         spec.ConnectionSecure(b"?"),
         spec.ConnectionTune(10, frame_max, 0),
@@ -49,12 +49,12 @@ def greeting(vhost: str = "/", frame_max: int = 4096) -> tuple[bytes, bytes]:
         spec.ConnectionUpdateSecretOk(),
     ]
     return (
-        PROTOCOL_HEADER + b"".join(method_frame(0, each) for each in said),
-        b"".join(method_frame(0, each) for each in answered),
+        PROTOCOL_HEADER + b"".join(method_frame(0, each) for each in from_client),
+        b"".join(method_frame(0, each) for each in from_broker),
     )
 
 
-class Talk:
+class Conversation:
     """Feeds frames to a recorder whose clock advances by one millisecond per event."""
 
     def __init__(self, bodies: Bodies = "all") -> None:
@@ -63,7 +63,7 @@ class Talk:
             1, self.events.append, lambda: float(len(self.events)), bodies
         )
 
-    def open(self, vhost: str = "/") -> Talk:
+    def open(self, vhost: str = "/") -> Conversation:
         """Open the connection and channel 1, and discard the resulting events."""
         client, server = greeting(vhost)
         self.recorder.received("client", client)
@@ -82,10 +82,10 @@ class Talk:
         for method in methods:
             self.recorder.received("server", method_frame(channel, method))
 
-    def call(self, method: MethodRecord, answer: MethodRecord) -> None:
+    def call(self, method: MethodRecord, reply: MethodRecord) -> None:
         """Send a request from the client and its reply from the broker."""
         self.client(method)
-        self.server(answer)
+        self.server(reply)
 
     def publish(
         self, exchange: str, key: str, body: bytes = b"", properties: Properties = PLAIN
