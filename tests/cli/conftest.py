@@ -13,7 +13,7 @@ __all__ = ["make_log", "running", "whole"]
 
 @pytest.fixture
 def nobody():
-    """Host and port where nobody listens: it is bound, so that no other has it."""
+    """Yield a `host:port` that refuses connections. It stays bound, so no server can use it."""
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{bound.getsockname()[1]}"

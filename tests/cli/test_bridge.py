@@ -141,7 +141,7 @@ def test_an_idle_link_has_no_line(caplog: pytest.LogCaptureFixture) -> None:
     ]
 
 
-# -- in a process of its own
+# -- In a subprocess
 
 
 @pytest.fixture
@@ -152,7 +152,7 @@ def served() -> Iterator[str]:
 
 @pytest.fixture
 def bridge() -> Iterator[Callable[..., subprocess.Popen[str]]]:
-    """Start the command with these arguments."""
+    """Yield a function that starts `minibroker bridge` with the given arguments."""
     made: list[subprocess.Popen[str]] = []
 
     def started(*arguments: str) -> subprocess.Popen[str]:
@@ -171,7 +171,7 @@ def bridge() -> Iterator[Callable[..., subprocess.Popen[str]]]:
 
 
 def spooled(directory: Path, *bodies: bytes) -> str:
-    """A directory with these messages in queue `q`; its URL."""
+    """Store messages in queue `q` of a data directory, and return the directory's URL."""
     url = f"file://{directory}"
     with Connection(url) as connection:
         raw = connection.channel().raw
@@ -184,7 +184,7 @@ def spooled(directory: Path, *bodies: bytes) -> str:
 
 
 def received(url: str, number: int) -> list[Any]:
-    """So many messages of queue `out`."""
+    """Consume `number` messages from queue `out`."""
     got: list[Any] = []
     with Connection(url) as connection:
         channel = connection.channel()
@@ -228,7 +228,7 @@ def test_one_command_sets_up_a_new_data_directory(tmp_path: Path, served: str, b
         "--to", served, "--exchange", "readings", "--declare", "--name", "up",
     )  # fmt: skip
     with Connection(served) as there:
-        until(lambda: is_there(there, "readings"))  # the target is the last to be opened
+        until(lambda: is_there(there, "readings"))  # the target is opened last
         there.channel().raw.call(ExchangeDeclare("readings", "topic", durable=True))
     process.terminate()
     process.communicate(timeout=TIMEOUT)
@@ -258,7 +258,7 @@ def test_a_file_has_several_links(tmp_path: Path, served: str, bridge: Any) -> N
 
 
 def test_a_second_signal_exits_immediately(tmp_path: Path, bridge: Any) -> None:
-    # A target that answers nothing: connecting to it takes its time.
+    # The target never replies, so the bridge blocks while connecting.
     import socket  # noqa: PLC0415 -- for this test alone
 
     with socket.create_server(("127.0.0.1", 0)) as silent:

@@ -106,7 +106,7 @@ def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
             users.write_text("[[users]]\nname = 'bob'\npassword = 'b'")
             served.process.send_signal(signal.SIGHUP)
             served.line("reloaded users")
-            assert code_of(before.next()) == 320  # ann is gone
+            assert code_of(before.next()) == 320  # ann was deleted
         with Client(served.port, user="bob", password="b", tls=trusting(authority)) as after:
             assert serial_of(after) != serial
             assert isinstance(after.call(spec.QueueDeclare("q")), spec.QueueDeclareOk)

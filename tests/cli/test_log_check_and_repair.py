@@ -60,7 +60,7 @@ def test_dumping_a_corrupt_log_exits_with_1(
     whole: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
     path = make_log(damaged(whole, sparse_of(whole), 100))
-    assert main(["log", "dump", str(path)]) == 0  # the damage lies before the checkpoint
+    assert main(["log", "dump", str(path)]) == 0  # the corruption precedes the checkpoint
     assert main(["log", "dump", "--all", str(path)]) == 1
     assert '"damaged": "the record is corrupt"' in capsys.readouterr().out
 

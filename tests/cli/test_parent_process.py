@@ -28,12 +28,12 @@ words = [sys.executable, "-m", "minibroker", "serve", "--port", "0"]
 subprocess.Popen([*words, "--parent-pid", str(os.getpid()), *sys.argv[1:]])
 sys.stdin.read()
 """
-"""The parent of a broker: it starts one and does nothing more."""
+"""A program that starts a broker as its child, and then waits."""
 
 
 @contextmanager
 def waiting(*command: str) -> Iterator[subprocess.Popen[str]]:
-    """A process that ends when its standard input does, or sooner."""
+    """Yield a Python process, which by default exits when its standard input is closed."""
     words = command or ("-c", "import sys; sys.stdin.read()")
     with subprocess.Popen(
         [sys.executable, *words],
@@ -58,12 +58,12 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
         assert parent.stderr is not None
         assert parent.stdout.readline().startswith("ready amqp://")
         parent.kill()
-        # Both pipes are the broker's, too: they end with it.
+        # The broker inherited both pipes, so they close when it exits.
         log = parent.stderr.read()
         assert parent.stdout.read() == ""
     assert f"process {parent.pid} has exited: stopping" in log
     assert not (tmp_path / "ready.json").exists()
-    with Served("--data", data) as served:  # its log is not open any more
+    with Served("--data", data) as served:  # the data directory is no longer locked
         assert served.end()[0] == 0
 
 
@@ -97,7 +97,7 @@ def test_the_brokers_own_process_id_is_rejected() -> None:
 
 
 def watched(make: Callable[[], Parent], end: Callable[[], object]) -> None:
-    """Returns when the loop was told of the end; fails if it is not."""
+    """Watch a parent process, call `end`, and assert that the event loop is notified."""
 
     async def run() -> None:
         parent = make()

@@ -173,7 +173,7 @@ def test_clients_are_disconnected_while_the_broker_is_unreachable(out: Path) -> 
 
 
 def wrong(capsys: Capture, *arguments: str) -> str:
-    """What it says when it cannot start."""
+    """Run a `record` command that must fail to start, and return its error message."""
     assert main(["record", *arguments]) == 2
     captured = capsys.readouterr()
     assert captured.out == ""
@@ -224,7 +224,7 @@ def test_an_existing_trace_is_replaced_only_with_overwrite(upstream: str, out: P
     assert list(read_trace(out)) == []
 
 
-# -- its arguments
+# -- Arguments
 
 
 def test_the_help_describes_the_command(capsys: Capture) -> None:

@@ -56,7 +56,7 @@ def trace(tmp_path: Path) -> Path:
 
 
 def contents(broker: Broker) -> dict[str, list[tuple[bytes, bytes]]]:
-    """The messages of all queues: properties as they are carried, and bodies."""
+    """Return the encoded properties and the body of each message, by queue."""
     channel = broker.connect("/").channel()
     found: dict[str, list[tuple[bytes, bytes]]] = {}
     for name in sorted(broker.vhosts["/"].queues):
@@ -204,7 +204,7 @@ def test_the_summary_reads_past_the_last_selected_message() -> None:
 
 
 class Time:
-    """A clock that only goes on while it is waited, and then as long as it is said."""
+    """A clock that advances only in `wait`, by the requested time."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -253,7 +253,7 @@ def test_a_lost_connection_ends_the_replay_with_the_counts_so_far(
 def test_an_out_of_range_timestamp_fails_only_its_own_message(
     target: Broker, url: str, tmp_path: Path, capsys: Capture
 ) -> None:
-    """Milliseconds in the place of seconds pass; what is over them may be too much."""
+    """A timestamp in milliseconds is accepted, but a larger one may be out of range."""
     far = [1_700_000_000_000, 1_700_000_000_000_000_000]
     times = [published("", "q", properties=Properties(timestamp=FarTimestamp(at))) for at in far]
     trace = write(tmp_path / "trace", queue("q"), *times, published("", "q", b"last"))
@@ -290,7 +290,7 @@ def test_a_signal_ends_it_between_two_messages(tmp_path: Path, url: str) -> None
 
 
 def fill(url: str) -> None:
-    """What an application does, with a bit of everything."""
+    """Act as an application that uses bindings, properties, confirms and transactions."""
     with pika.BlockingConnection(pika.URLParameters(url)) as connection:
         channel = connection.channel()
         channel.exchange_declare("rt.events", "topic", auto_delete=False)
@@ -334,7 +334,7 @@ def test_a_recorded_and_replayed_session_gives_the_same_messages(
     assert sorted(expected) == ["amq.gen", "rt.jobs", "rt.log"]
     assert [len(each) for each in expected.values()] == [101, 101, 50]
     assert contents(target) == expected
-    target.connect("/").channel().declare_queue(  # as it was declared there, or it is refused
+    target.connect("/").channel().declare_queue(  # must match the recorded declaration
         "rt.jobs", durable=True, arguments={"x-max-priority": 5}
     )
 
@@ -365,7 +365,7 @@ def test_a_trace_from_another_broker_gives_the_same_result(
     assert replayed == expected
 
 
-# -- its arguments
+# -- Arguments
 
 
 def test_the_help_describes_the_command(capsys: Capture) -> None:

@@ -151,7 +151,7 @@ def test_a_missing_virtual_host_raises_a_client_error(targets: Targets) -> None:
 def test_a_rejected_message_does_not_affect_other_messages(
     amqp_server: AmqpServer, name: Callable[[str], str], capsys: Capture
 ) -> None:
-    """Also on RabbitMQ: a refusal closes the channel, with all that is on it."""
+    """A rejection closes the channel and discards its pending publishes, also on RabbitMQ."""
     jobs, none = name("jobs"), name("none")
     refused = [
         published(none, "k"),

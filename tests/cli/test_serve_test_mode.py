@@ -32,7 +32,7 @@ LADDER = {
 
 
 class Trialled(Served):
-    """A broker for tests, and somebody who tells it what to do."""
+    """`minibroker serve --test`, with a client for its control API."""
 
     def __init__(self, directory: Path, *arguments: str) -> None:
         path = directory / "ready.json"
@@ -66,7 +66,7 @@ def test_another_process_can_advance_the_clock_for_a_client(tmp_path: Path) -> N
         where = urlsplit(served.said["control"]).netloc
         command = [sys.executable, "-c", program, where]
         assert subprocess.check_output(command, text=True, timeout=100) == "200\n"
-        client.process_data_events(0)  # it was written before that was answered
+        client.process_data_events(0)  # the delivery preceded the control API's reply
         assert got == [b"late"]
         assert served.ask.post("/settle")["settled"]
 
@@ -75,7 +75,7 @@ def test_a_client_that_misses_its_heartbeats_is_disconnected(tmp_path: Path) -> 
     with Trialled(tmp_path) as served:
         parameters = pika.URLParameters(f"{served.url}?heartbeat=30")
         client = pika.BlockingConnection(parameters)
-        with served.client() as other:  # the broker proposes none
+        with served.client() as other:  # the broker proposes no heartbeats
             assert len(served.ask.get("/connections")["connections"]) == 2
             served.ask.post("/clock/advance", by="5m")
             assert len(served.ask.get("/connections")["connections"]) == 2
@@ -209,7 +209,7 @@ def test_a_normal_server_does_not_import_the_test_kit() -> None:
     assert said == "[]\n"
 
 
-# -- its directory
+# -- The data directory
 
 
 def test_the_marker_file_stores_the_time_between_runs(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from .served import TIMEOUT
 
 
 class WindowsLoop(asyncio.SelectorEventLoop):
-    """A loop without signals."""
+    """An event loop that does not support signal handlers."""
 
     def add_signal_handler(self, *_: Any) -> NoReturn:
         raise NotImplementedError

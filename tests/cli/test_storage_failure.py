@@ -30,7 +30,7 @@ REASON = "ZeroDivisionError: on purpose"
 
 
 def blocked(ready: Path) -> str:
-    """Why no messages are taken, as the ready file says it soon."""
+    """Wait until the ready file reports that publishers are blocked, and return the reason."""
     look_again = threading.Event()
     for _ in range(2000):
         if said := json.loads(ready.read_text())["blocked"]:
@@ -51,7 +51,7 @@ def test_publishers_get_the_reason_immediately_and_consumers_continue(
             for number in range(3):
                 queue.put(number)
             assert queue.get(timeout=100).payload == 0
-            queue.put(3)  # this one is in memory when the log ends
+            queue.put(3)  # this message is in memory when storage fails
             assert "has failed permanently" in served.line("storage")
             with Connection(url) as other:
                 channel = other.channel()

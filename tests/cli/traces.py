@@ -22,7 +22,7 @@ __all__ = ["bound", "exchange", "published", "queue", "write"]
 
 
 def origin(at: float = 0.0, vhost: str = "/") -> Origin:
-    """Channel 1 of connection 1."""
+    """Return an origin on channel 1 of connection 1."""
     return 1, 1, "client", at, vhost
 
 
@@ -30,7 +30,6 @@ def published(
     exchange: str, key: str, body: bytes | None = b"x", *, at: float = 0.0, vhost: str = "/",
     properties: Properties = PLAIN, mandatory: bool = False,
 ) -> Published:  # fmt: skip
-    """A message that was published."""
     size = 3 if body is None else len(body)
     where = origin(at, vhost)
     return Published(*where, exchange, key, mandatory, 0, size, properties, body)
@@ -40,24 +39,21 @@ def queue(
     name: str, *, exclusive: bool = False, server_named: bool = False, vhost: str = "/",
     durable: bool = False,
 ) -> QueueDeclared:  # fmt: skip
-    """A queue that was declared."""
     return QueueDeclared(
         *origin(vhost=vhost), name, durable, exclusive, False, {}, False, server_named
     )
 
 
 def exchange(name: str, type: str = "topic", vhost: str = "/") -> ExchangeDeclared:
-    """An exchange that was declared."""
     return ExchangeDeclared(*origin(vhost=vhost), name, type, False, False, False, {}, False)
 
 
 def bound(source: str, destination: str, key: str = "#", to_queue: bool = True) -> Bound:
-    """A queue, or an exchange, that was bound."""
     return Bound(*origin(), source, destination, to_queue, key, {})
 
 
 def write(path: Path, *events: Event) -> Path:
-    """A trace of them."""
+    """Write the events to a trace file and return its path."""
     with TraceWriter(path, Header(), overwrite=True) as writer:
         for event in events:
             writer.write(event)

@@ -25,19 +25,19 @@ LOOPBACK = Address("127.0.0.1", 0, None, None)
 
 @pytest.fixture
 def broker(make_broker: Callable[..., Broker]) -> Broker:
-    """A broker as RabbitMQ 3.10, with which the errors were recorded."""
+    """Return a broker with the RabbitMQ 3.10 profile, the source of the expected errors."""
     return make_broker(profile="rabbitmq-3.10")
 
 
 @pytest.fixture
 def client(broker: Broker) -> Client:
-    """A client with channel 1 open."""
+    """Return a client with channel 1 open."""
     return Client(broker).open(1)
 
 
 @pytest.fixture(params=["asyncio", "uvloop"])
 def serve(request: pytest.FixtureRequest) -> Iterator[Callable[..., HostedServer]]:
-    """`serve(broker, settings)`: servers on either loop, closed when the test is over."""
+    """Yield a function that starts a server on asyncio or uvloop until the end of the test."""
     uvloop = request.param == "uvloop"
     if uvloop:
         pytest.importorskip("uvloop")
@@ -56,7 +56,7 @@ def serve(request: pytest.FixtureRequest) -> Iterator[Callable[..., HostedServer
 
 @pytest.fixture
 def running() -> Iterator[Broker]:
-    """A broker with the time of the system."""
+    """Yield a broker that uses the system clock."""
     with Broker(profile="rabbitmq-3.10") as broker:
         yield broker
         broker._check()
@@ -64,7 +64,7 @@ def running() -> Iterator[Broker]:
 
 @pytest.fixture
 def stopped(clock: ManualClock) -> Iterator[Broker]:
-    """A broker whose time stands still."""
+    """Yield a broker that uses a manual clock."""
     with Broker(profile="rabbitmq-3.10", clock=clock) as broker:
         yield broker
         broker._check()

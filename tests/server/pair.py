@@ -25,7 +25,7 @@ __all__ = ["PLAIN", "Client", "Frames", "Outlet", "Said", "frame", "publishing",
 
 FRAME_MAX = 131_072
 PLAIN = b"\x00\x00"
-"""Encoded properties of which there are none."""
+"""The encoding of empty properties."""
 CAPABILITIES = (
     "publisher_confirms",
     "exchange_exchange_bindings",
@@ -39,7 +39,7 @@ Record = TypeVar("Record", bound="MethodRecord")
 
 
 class Said(NamedTuple):
-    """What the server said: a method, and the content that came with it."""
+    """A method from the server, with its content if it has any."""
 
     channel: int
     method: MethodRecord
@@ -48,39 +48,37 @@ class Said(NamedTuple):
 
 
 class Outlet:
-    """The owner of a socket that there is not: it counts and remembers."""
+    """Replaces the socket layer of a connection, and records wake-ups and log events."""
 
     def __init__(self) -> None:
         self.woken_times = 0
         self.events: list[tuple[str, dict[str, object]]] = []
 
     def wake(self) -> None:
-        """The connection has something to take."""
         self.woken_times += 1
 
     def log(self, event: str, **fields: object) -> None:
-        """Something for the log."""
         self.events.append((event, fields))
 
 
 class Frames:
-    """Reads what the server writes, strictly."""
+    """Decodes a server's output, and asserts that the frames are valid."""
 
     def __init__(self) -> None:
         self.frame_max = 4096
         self.heartbeats = 0
         self.largest = 0
-        """Bytes of the largest frame so far."""
+        """The size of the largest frame so far, in bytes."""
         self._open: dict[int, tuple[MethodRecord, bytes | None, bytes, int]] = {}
 
     def read(self, data: bytes) -> list[Said]:
-        """What whole frames say; the data has to end with one."""
+        """Decode data that ends at a frame boundary."""
         said: list[Said] = []
         at = 0
         while at < len(data):
             kind, channel, size = struct.unpack_from(">BHI", data, at)
             stop = at + 7 + size
-            assert data[stop] == 0xCE, "no frame end"
+            assert data[stop] == 0xCE, "missing frame end marker"
             self.largest = max(self.largest, size + 8)
             assert not self.frame_max or size + 8 <= self.frame_max, "a frame is too large"
             self._frame(kind, channel, data[at + 7 : stop], said)
@@ -92,7 +90,7 @@ class Frames:
             assert (channel, payload) == (0, b"")
             self.heartbeats += 1
         elif kind == METHOD:
-            assert channel not in self._open, "a method within a content"
+            assert channel not in self._open, "a method frame interrupts a message's content"
             method = decode_method(payload)
             if isinstance(method, WITH_CONTENT):
                 self._open[channel] = (method, None, b"", 0)
@@ -121,7 +119,7 @@ class Frames:
 
 
 class Client:
-    """A client of a broker, and the server's side of its connection."""
+    """An AMQP 0-9-1 client and the server side of its connection."""
 
     def __init__(
         self,
@@ -139,29 +137,29 @@ class Client:
         self.frames = Frames()
         self.capabilities = capabilities
 
-    # -- bytes
+    # -- Bytes
 
     def feed(self, data: bytes) -> list[Said]:
-        """Send bytes, and say what comes back."""
+        """Send bytes and return the replies."""
         self.server.receive(data)
         return self.said()
 
     def said(self) -> list[Said]:
-        """What the server has to say."""
+        """Return the server's pending output as methods."""
         return self.frames.read(self.raw())
 
     def raw(self) -> bytes:
-        """The bytes that the server has to write."""
+        """Return the server's pending output as bytes."""
         return b"".join(self.server.take())
 
-    # -- methods
+    # -- Methods
 
     def send(self, channel: int, *methods: MethodRecord) -> list[Said]:
-        """Send methods, and say what comes back."""
+        """Send methods and return the replies."""
         return self.feed(b"".join(method_frame(channel, method) for method in methods))
 
     def ask(self, channel: int, method: MethodRecord, answer: type[Record]) -> Record:
-        """Send a method that has one answer and nothing else."""
+        """Send a method and return its only reply, which must be of type `answer`."""
         said = self.send(channel, method)
         assert len(said) == 1, said
         assert said[0].channel == channel
@@ -173,11 +171,11 @@ class Client:
         return self.feed(publishing(channel, body, **fields))  # type: ignore[arg-type]  # passed on
 
     def declare(self, channel: int, queue: str, **fields: object) -> str:
-        """Declare a queue, durable where nothing else is said."""
+        """Declare a queue, which is durable by default."""
         method = spec.QueueDeclare(queue, **{"durable": True, **fields})  # type: ignore[arg-type]  # passed on
         return self.ask(channel, method, spec.QueueDeclareOk).queue
 
-    # -- the beginning
+    # -- Handshake
 
     def greet(self) -> spec.ConnectionStart:
         """Send the protocol header."""
@@ -186,13 +184,13 @@ class Client:
         return said.method
 
     def start_ok(self, properties: Table | None = None) -> spec.ConnectionStartOk:
-        """The answer to `connection.start`."""
+        """Return the reply to `connection.start`."""
         if properties is None:
             properties = {"capabilities": dict.fromkeys(self.capabilities, True)}
         return spec.ConnectionStartOk(properties, "PLAIN", b"\x00guest\x00guest")
 
     def login(self) -> spec.ConnectionTune:
-        """Up to tuning."""
+        """Log in and return the server's `connection.tune`."""
         self.greet()
         return self.ask(0, self.start_ok(), spec.ConnectionTune)
 
@@ -204,7 +202,7 @@ class Client:
         frame_max: int = FRAME_MAX,
         heartbeat: int = 0,
     ) -> Client:
-        """The whole handshake, and these channels."""
+        """Complete the handshake and open the given channels."""
         tune = self.login()
         most = tune.channel_max if channel_max is None else channel_max
         assert self.send(0, spec.ConnectionTuneOk(most, frame_max, heartbeat)) == []
@@ -227,7 +225,7 @@ def publishing(  # the fields of basic.publish and of its content
     header: bytes = PLAIN,
     frame_max: int = FRAME_MAX,
 ) -> bytes:
-    """The frames of a publish."""
+    """Return the method, header and body frames of a publish."""
     method = spec.BasicPublish(exchange, key, mandatory, immediate)
     if properties is not None:
         header = encode_properties(properties)
@@ -235,10 +233,10 @@ def publishing(  # the fields of basic.publish and of its content
 
 
 def frame(kind: int, channel: int, payload: bytes, end: int = 0xCE) -> bytes:
-    """Any frame, with whatever is in it."""
+    """Return a frame without validating its type, payload or end marker."""
     return struct.pack(">BHI", kind, channel, len(payload)) + payload + bytes((end,))
 
 
 def raw_method(channel: int, class_id: int, method_id: int, fields: bytes = b"") -> bytes:
-    """The frame of a method with any ids and any fields."""
+    """Return a method frame without validating its IDs or fields."""
     return frame(METHOD, channel, struct.pack(">HH", class_id, method_id) + fields)

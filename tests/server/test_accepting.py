@@ -23,7 +23,7 @@ ATTEMPTS = 20
 
 
 class Scarce(socket.socket):
-    """A listening socket in a process that has no file left, so many times."""
+    """A listening socket whose next `left` calls to `accept` fail with EMFILE."""
 
     left = 0
     asked = 0
@@ -72,7 +72,7 @@ def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
         acceptor.close()
         acceptor.close()
         assert acceptor.sockets == ()
-        await asyncio.sleep(0.01)  # the clients' ends are closed
+        await asyncio.sleep(0.01)  # let the server close its sockets
 
     asyncio.run(run())
     begin, end = [record.getMessage() for record in caplog.records]
@@ -118,7 +118,7 @@ def test_the_last_descriptors_are_reserved_for_storage(monkeypatch: pytest.Monke
         os.close(free)
         monkeypatch.setattr(
             descriptors, "max_open_files", lambda: free + 1
-        )  # there would be one more
+        )  # one descriptor is left
         with pytest.raises(TooManyFiles):
             ensure_spare_descriptors(made.fileno())
         monkeypatch.setattr(descriptors, "max_open_files", lambda: None)
@@ -155,7 +155,7 @@ def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
         with socket.create_connection(listening.getsockname()):
             await until(lambda: bool(protocols))
         acceptor.close()
-        await asyncio.sleep(0.01)  # the client's end is closed
+        await asyncio.sleep(0.01)  # let the server close its socket
 
     asyncio.run(run())
     assert told == ["setting up a new client connection: on purpose"]
@@ -187,6 +187,6 @@ def test_a_failed_socket_registration_is_retried(
             await until(lambda: bool(protocols))
         assert failures == []
         acceptor.close()
-        await asyncio.sleep(0.01)  # the client's end is closed
+        await asyncio.sleep(0.01)  # let the server close its socket
 
     asyncio.run(run())

@@ -193,7 +193,7 @@ def test_only_clients_past_their_grace_period_are_dropped():
 
 @pytest.fixture(params=[False, True], ids=["asyncio", "uvloop"])
 def tls_server(request, stopped):
-    """A TLS server, and a client context that trusts it."""
+    """Yield a TLS server, and a client context that trusts it."""
     if request.param:
         pytest.importorskip("uvloop")
     authority = pytest.importorskip("trustme").CA()

@@ -20,22 +20,22 @@ if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
 
 TURN = 100
-"""Messages in one turn: what is done once a turn is a part of the budget."""
+"""Messages per event-loop iteration. The budget includes the overhead of each iteration."""
 BUDGET = 11
 
 
 class Nobody:
-    """The owner of a socket that there is not."""
+    """Replaces the socket layer of a connection, and does nothing."""
 
     def wake(self) -> None:
-        """Nobody sleeps."""
+        """Ignore the wake-up."""
 
     def log(self, event: str, **fields: object) -> None:
-        """Nobody logs."""
+        """Discard the event."""
 
 
 def connected(broker: Broker, *methods: MethodRecord) -> AMQPConnection:
-    """A connection with channel 1 open, on which these methods were called."""
+    """Return a connection that has opened channel 1 and received these methods on it."""
     connection = AMQPConnection(broker, ServerSettings(), Peer(loopback=True), Nobody())
     connection.receive(b"AMQP\x00\x00\x09\x01")
     start = spec.ConnectionStartOk({}, "PLAIN", b"\x00guest\x00guest")

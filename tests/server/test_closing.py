@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def ends(client: socket.socket) -> None:
-    """The server has closed the socket."""
+    """Assert that the server has closed the socket."""
     client.settimeout(10)
     assert client.recv(1) == b""
 
@@ -33,7 +33,10 @@ async def with_a_client_at_the_door(
     then: Callable[[Server], object],
     turns: int = 0,
 ) -> None:
-    """Do something some turns of the loop after a client was taken: at 0 it has no connection."""
+    """Accept a client, run `turns` event-loop iterations, and call `then`.
+
+    With zero iterations, the server has not yet created the client's connection.
+    """
     async with broker.serve("127.0.0.1", 0, tls=context) as server:
         (acceptor,) = server._servers
         assert isinstance(acceptor, Acceptor)
@@ -46,7 +49,7 @@ async def with_a_client_at_the_door(
             if asyncio.iscoroutine(done):
                 await done
             others = asyncio.all_tasks() - {asyncio.current_task()}
-            assert not others, "they would outlive their loop"
+            assert not others, "tasks are still pending after the server closed"
             await asyncio.to_thread(ends, client)
 
 
@@ -103,7 +106,7 @@ def test_two_threads_may_close_a_server(
 ) -> None:
     server = serve(running)
     server.close()
-    # The loop is closed, and its thread ends in a moment.
+    # The loop is closed, and its thread is about to exit.
     monkeypatch.setattr(server._thread, "is_alive", lambda: True)
     server.close()
 

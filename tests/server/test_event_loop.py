@@ -23,7 +23,7 @@ from .socket_client import Caller, inside
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-# -- turns
+# -- Event-loop iterations
 
 
 def test_a_session_from_beginning_to_end(
@@ -112,7 +112,7 @@ def test_pika_sees_nothing_unusual(running: Broker, serve: Callable[..., HostedS
     connection.close()
 
 
-# -- an error of the broker
+# -- Internal errors
 
 
 def test_an_internal_error_is_541_and_is_logged(
@@ -170,7 +170,7 @@ def test_a_write_error_closes_one_connection_and_the_iteration_continues(
     assert "internal error" in caplog.text
 
 
-# -- the log
+# -- Logging
 
 
 def test_connections_and_errors_are_logged(
@@ -209,7 +209,7 @@ def test_nothing_is_logged_below_the_log_level(
     assert caplog.records == []
 
 
-# -- the end
+# -- Shutdown
 
 
 def test_closing_notifies_all_clients_and_waits_for_their_replies(
@@ -291,7 +291,7 @@ def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
         (said,) = second.read(1)
         assert isinstance(said.method, spec.ConnectionClose)
         ending.join(0.1)
-        assert ending.is_alive()  # it waits for the answer
+        assert ending.is_alive()  # the server waits for `close-ok`
         second.send(method_frame(0, spec.ConnectionCloseOk()))
         assert second.receive() == b""
         ending.join()

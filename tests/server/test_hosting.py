@@ -29,14 +29,14 @@ ANYWHERE = Address("localhost", 0, None, None)
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    """A broker with the time of the system."""
+    """Yield a broker that uses the system clock."""
     with Broker() as broker:
         yield broker
         broker._check()
 
 
 def working(url: str) -> None:
-    """A client does something there."""
+    """Assert that a client can connect, declare a queue and disconnect."""
     with Caller(url) as caller:
         caller.open(1)
         caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
@@ -44,12 +44,11 @@ def working(url: str) -> None:
 
 
 def refused(url: str) -> None:
-    """Nobody listens there."""
     with pytest.raises((ConnectionRefusedError, FileNotFoundError)):
         Caller(url)
 
 
-# -- a thread of its own
+# -- In a dedicated thread
 
 
 def test_a_server_listens_until_its_with_block_ends(broker: Broker) -> None:
@@ -119,7 +118,7 @@ def test_a_unix_socket_is_removed_when_the_server_closes(broker: Broker, tmp_pat
         working(server.url)
     assert not path.exists()
     with broker.listen(unix=str(path)) as server:
-        path.unlink()  # somebody was quicker
+        path.unlink()  # simulates removal by another process
     refused(server.url)
 
 
@@ -160,11 +159,11 @@ def test_clients_are_offered_the_configured_settings(broker: Broker) -> None:
         assert caller.ask(0, start_ok, spec.ConnectionTune).channel_max == 7
 
 
-# -- the loop of an application
+# -- In an application's event loop
 
 
 async def working_here(url: str) -> None:
-    """As `working`, in another thread than the loop's."""
+    """Call `assert_serving` in a thread, so that the event loop keeps running."""
     await asyncio.to_thread(working, url)
 
 

@@ -15,7 +15,7 @@ from minibroker_client import Connection, aio
 
 
 def kind(uvloop: bool | None) -> str:
-    """The module of a new loop's class."""
+    """Return the name of the package that implements a new event loop."""
     loop = new_event_loop(uvloop)
     try:
         return type(loop).__module__.partition(".")[0]

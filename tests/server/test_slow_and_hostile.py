@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 MIB = 1 << 20
 
 
-# -- clients that do not read
+# -- Clients that do not read
 
 
 def test_a_slow_reader_of_a_large_backlog_holds_a_window_and_no_more(
@@ -45,18 +45,18 @@ def test_a_slow_reader_of_a_large_backlog_holds_a_window_and_no_more(
         slow.open(1)
         other.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
-        for _ in range(30):  # each of which is a turn of the server at least
+        for _ in range(30):  # each takes at least one event-loop iteration
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
             assert inside(server, waiting) <= WRITE_BUFFER + 2 * DELIVERY_WINDOW + 2 * MIB
         passive = spec.QueueDeclare("q", passive=True)
         ready = other.ask(1, passive, spec.QueueDeclareOk).message_count
-        assert ready >= count - 16  # what the kernel's buffers hold is out of reach
+        assert ready >= count - 16  # some messages are in the kernel's buffers
         said = slow.read(1 + count)
         assert [len(each.body) for each in said[1:]] == [MIB] * count
 
 
 def waiting(server: Server) -> int:
-    """Bytes for clients that a server holds, whether encoded or not."""
+    """Return the number of bytes that the server holds for clients, encoded or not."""
     total = 0
     for each in server.connections:
         protocol = each.protocol
@@ -113,7 +113,7 @@ def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
                 pass
             with model.lock:
                 model.flow_control.unblock(LOG_BEHIND)
-        slow.send(message * 1000)  # more than the kernel takes: it returns if the server reads
+        slow.send(message * 1000)  # exceeds the kernel's buffers, so the server must read
 
 
 def test_a_client_that_closes_without_reading_is_dropped_after_a_timeout(
@@ -135,7 +135,7 @@ def test_a_client_that_closes_without_reading_is_dropped_after_a_timeout(
     assert running.vhosts["/"].connections == {channel.connection}
 
 
-# -- hostile clients
+# -- Hostile clients
 
 
 @pytest.mark.semantics(2)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 MIB = 1 << 20
 LATE = publishing(1, bytes(100_000), key="q") * 100
-"""More than the buffers of both sockets hold."""
+"""More data than the buffers of both sockets can hold."""
 
 
 def test_input_after_a_close_is_discarded_and_the_client_closes_the_socket_first(
@@ -37,7 +37,7 @@ def test_input_after_a_close_is_discarded_and_the_client_closes_the_socket_first
         caller.open(1)
         caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
         caller.send(publishing(1, b"before", key="q") + method_frame(0, spec.ConnectionClose()))
-        caller.send(LATE)  # as a client does that queues its frames by channels
+        caller.send(LATE)  # like a client that queues its frames per channel
         (said,) = caller.read(1)
         assert said.method == spec.ConnectionCloseOk()
         caller.send(LATE)
@@ -91,7 +91,7 @@ def test_a_client_that_waits_after_close_ok_gets_the_end_of_the_output_without_a
 
 @pytest.fixture(scope="module")
 def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """The TLS contexts of a server, and of a client that trusts it."""
+    """Return the TLS contexts of a server and of a client that trusts it."""
     authority = pytest.importorskip("trustme").CA()
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.create_default_context()
     authority.issue_cert("localhost").configure_cert(server)

@@ -14,13 +14,12 @@ from minibroker.server.sockets import is_loopback, listen_on_host, listen_on_uni
 
 
 def close_all(made: list[socket.socket]) -> None:
-    """Free their ports."""
     for each in made:
         each.close()
 
 
 def has_ipv6() -> bool:
-    """Whether this machine has the address ::1."""
+    """Return whether this machine has the address ::1."""
     try:
         with closing(socket.socket(socket.AF_INET6)) as probe:
             probe.bind(("::1", 0))
@@ -75,7 +74,7 @@ def test_a_port_in_use_on_only_the_second_address_is_an_error_too() -> None:
             listen_on_host("localhost", port)
         try:
             close_all(listen_on_host("127.0.0.1", port))
-        except OSError:  # a client of another test has it
+        except OSError:  # another test's client is using the port
             continue
         finally:
             close_all(taken)
@@ -84,7 +83,7 @@ def test_a_port_in_use_on_only_the_second_address_is_an_error_too() -> None:
 
 
 class Refusing:
-    """`_listen` that fails some times."""
+    """A replacement for `_listen` that fails a given number of times for one address family."""
 
     def __init__(self, number: int, failures: int, family: int) -> None:
         self.number, self.failures, self.family = number, failures, family
@@ -157,7 +156,7 @@ def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None:
     assert path.read_text() == "mine"
 
 
-# -- what is said of them
+# -- Addresses and URLs
 
 
 def test_a_url_says_whether_it_is_encrypted() -> None:
@@ -193,7 +192,7 @@ def test_loopback_peers_are_recognized(peer: object, expected: bool) -> None:
 def test_without_unix_socket_support_tcp_works_and_unix_sockets_fail(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    """As on Windows, where `socket.AF_UNIX` is missing."""
+    """Simulate Windows, which has no `socket.AF_UNIX`."""
     monkeypatch.setattr(sockets, "AF_UNIX", None)
     monkeypatch.setattr("minibroker.common.unix_sockets.AF_UNIX", None)
     monkeypatch.delattr(socket, "AF_UNIX")

@@ -71,7 +71,7 @@ def trusting(folder: Path) -> ssl.SSLContext:
 def handshake(
     server: ssl.SSLContext, client: ssl.SSLContext, session: ssl.SSLSession | None = None
 ) -> Pair:
-    """Both ends, in memory, after the client read something: tickets come before it."""
+    """Connect both ends in memory. The client reads a byte, so it receives the session tickets."""
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     there = server.wrap_bio(up, down, server_side=True)
     here = client.wrap_bio(down, up, server_hostname="localhost", session=session)
@@ -96,7 +96,7 @@ def test_a_session_from_before_a_reload_cannot_skip_certificate_verification(
     there, here = handshake(context, client)
     assert there.version() == version.name.replace("_", ".")
     again, _ = handshake(context, client, here.session)
-    assert again.session_reused  # else the rest proves nothing
+    assert again.session_reused  # precondition for the checks below
     reload_context(context, both, authority=authority)
     fresh, _ = handshake(context, client, here.session)
     assert not fresh.session_reused

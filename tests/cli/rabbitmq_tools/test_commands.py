@@ -33,7 +33,7 @@ def shared(tmp_path_factory):
 
 @pytest.fixture
 def node(shared):
-    """The module's broker, which is reset after each test."""
+    """Yield the module's broker, and reset it after the test."""
     yield shared
     shared[0].ok("stop_app", "reset", "start_app")
 

@@ -37,7 +37,7 @@ def child(*command, **variables):
 
 @pytest.fixture
 def parent(tools, tmp_path):
-    """A process with which the brokers exit. The tools are installed for it."""
+    """Yield a process whose exit stops the brokers, and install the tools for it."""
     tools.directory = tmp_path / ("a b'c&é" if WINDOWS else "a b'\"$c\\é")
     with child(sys.executable, "-c", "input()") as process:
         install(tools.directory, process.pid)

@@ -16,7 +16,7 @@ from ...support.servers.rabbitmq import RabbitMQServer
 
 
 class Command:
-    """The command line for one broker: what it prints, and its exit status."""
+    """Runs CLI commands against one broker and checks their exit status."""
 
     def __init__(self, url: str, capsys: pytest.CaptureFixture[str]) -> None:
         self.url = url
@@ -24,11 +24,11 @@ class Command:
         self.errors = ""
 
     def __call__(self, *words: str, status: int = 0) -> list[str]:
-        """The lines of its output; it has to end with that status."""
+        """Run a command with `--url`, check its exit status and return its output lines."""
         return self.plain(*words, "--url", self.url, status=status)
 
     def plain(self, *words: str, status: int = 0) -> list[str]:
-        """The same, for what asks no broker."""
+        """Run a command without `--url`, check its exit status and return its output lines."""
         self._capsys.readouterr()
         found = main(words)
         out, self.errors = self._capsys.readouterr()
@@ -36,7 +36,7 @@ class Command:
         return out.splitlines()
 
     def json(self, *words: str, status: int = 0) -> Any:
-        """What it prints for scripts."""
+        """Run a command with `--json` and return the parsed output."""
         return json.loads("\n".join(self(*words, "--json", status=status)))
 
 
@@ -66,13 +66,13 @@ def broker() -> Iterator[Broker]:
 
 @pytest.fixture
 def ours(broker: Broker, capsys: pytest.CaptureFixture[str]) -> Command:
-    """The command for `broker`."""
+    """Return a command runner for the `broker` fixture."""
     return Command(serve(broker, "127.0.0.1", 0).url, capsys)
 
 
 @pytest.fixture(params=["minibroker", "rabbitmq"])
 def command(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) -> Command:
-    """The command for a broker of each kind."""
+    """Return a command runner for MiniBroker or for the shared RabbitMQ node."""
     if request.param == "minibroker":
         found: Command = request.getfixturevalue("ours")
         return found

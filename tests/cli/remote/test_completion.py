@@ -27,7 +27,7 @@ if TYPE_CHECKING:
         (["peek", "--un"], ["--unacked"]),
         (["completion", ""], ["bash", "fish", "zsh"]),
         (["log", "ch"], ["check"]),
-        (["comp"], ["completion"]),  # `complete` is not for people
+        (["comp"], ["completion"]),  # `complete` is an internal command
     ],
 )
 def test_commands_and_options_are_completed(words: list[str], found: list[str]) -> None:
@@ -73,7 +73,7 @@ def test_a_line_is_split_as_a_shell_does(line: str, words: list[str]) -> None:
     ("typed", "names", "found"),
     [
         ("a", ["a $(touch done)"], b"a\\ \\$\\(touch\\ done\\)\n"),
-        ("x:", ["x:1", "x:2", "y"], b"1\n2\n"),  # bash puts it behind the colon
+        ("x:", ["x:1", "x:2", "y"], b"1\n2\n"),  # bash completes the part after the colon
     ],
 )
 def test_bash_gets_names_quoted(

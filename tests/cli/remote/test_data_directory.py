@@ -22,7 +22,7 @@ from .conftest import Command
 
 @pytest.fixture
 def directory(tmp_path_factory):
-    """A closed data directory with one message in `jobs`. Its short path allows a Unix socket."""
+    """Yield a closed data directory with one message in `jobs`."""
     path = tmp_path_factory.mktemp("d") / "a b#c"
     with Connection(f"file://{path}") as connection:
         connection.SimpleQueue("jobs").put("hello")
@@ -37,7 +37,7 @@ def run(directory, capsys):
 
 @pytest.fixture
 def sharing(directory):
-    """A broker in this process that shares the directory."""
+    """Yield an in-process broker that shares the directory."""
     with Broker(data=directory) as broker:
         broker.share()
         yield broker

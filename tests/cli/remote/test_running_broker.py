@@ -172,7 +172,7 @@ def test_move_does_not_fetch_from_a_queue_with_a_delivery_limit(
     command("publish", here, "1")
     monkeypatch.setattr(rabbitmq, "STATS_DELAY", 0)
     monkeypatch.delattr(rabbitmq, "GET_AND_REQUEUE")
-    # What it says depends on how old RabbitMQ's counts are.
+    # The exit status depends on the age of RabbitMQ's statistics.
     assert main(["move", here, there, "--url", command.url]) in {0, 1}
     assert len(command.json("get", there)) == 1
 
@@ -237,7 +237,7 @@ def test_a_usage_error_exits_with_2(ours: Command, words: list[str], said: str) 
     assert said in ours.errors
 
 
-# -- what only ours can
+# -- Features that only MiniBroker has
 
 
 def test_status_identifies_minibroker(ours: Command) -> None:

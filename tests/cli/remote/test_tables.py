@@ -15,7 +15,7 @@ from minibroker.common.safe_text import printable
         ("\x1b]0;title\x07", r"\x1b]0;title\x07"),
         ("two\nlines\r", r"two\nlines\r"),
         ("\x9b31m", r"\x9b31m"),  # one character for ESC [
-        ("abc\u202edcba", r"abc\u202edcba"),  # the rest would stand from right to left
+        ("abc\u202edcba", r"abc\u202edcba"),  # would display the rest from right to left
         ("\udcff", r"\udcff"),
     ],
 )

@@ -26,7 +26,7 @@ LIMIT = 1000
 
 @pytest.fixture
 def short(make_broker: Callable[..., Broker]) -> Broker:
-    """A broker that is over its memory limit, with queue `q` full of one message."""
+    """Return a broker that exceeds its memory limit because of one message in queue `q`."""
     broker = make_broker(memory_limit=LIMIT)
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
@@ -36,24 +36,21 @@ def short(make_broker: Callable[..., Broker]) -> Broker:
 
 
 def ready(broker: Broker) -> int:
-    """How many messages lie in the queue."""
     return broker.vhosts["/"].queues["q"].message_count
 
 
 def relieve(broker: Broker) -> None:
-    """The broker has room again."""
+    """Purge the queue, which clears the memory alarm."""
     broker.connect().channel().purge_queue("q")
     assert not broker.model.flow_control.blocked
 
 
 def shut(broker: Broker, reason: str) -> None:
-    """The broker is short of something."""
     with broker.model.lock:
         broker.model.flow_control.block(reason, lambda: "")
 
 
 def opened(broker: Broker, reason: str) -> None:
-    """It is not any more."""
     with broker.model.lock:
         broker.model.flow_control.unblock(reason)
 
@@ -173,7 +170,9 @@ def test_input_after_a_blocked_publish_is_not_read(short: Broker) -> None:
     assert not client.server.reading
     assert client.feed(behind[10:]) == []
     assert not client.server.ending
-    short.set_policy("small", "^q$", {"max-length": 0})  # takes what is ready, not what is unacked
+    short.set_policy(
+        "small", "^q$", {"max-length": 0}
+    )  # drops ready messages, but not unacked ones
     opened(short, MEMORY)
     assert client.said() == [UNBLOCKED, Said(0, spec.ConnectionCloseOk())]
     assert client.server.discarding
@@ -188,7 +187,7 @@ def test_a_blocked_client_does_not_time_out_for_missed_heartbeats(
     clock.advance("5m")
     assert not client.server.ending
     client.said()
-    assert client.frames.heartbeats > 0  # it is still told that the server is there
+    assert client.frames.heartbeats > 0  # the server still sends heartbeats
     relieve(short)
     client.said()
     clock.advance(30)

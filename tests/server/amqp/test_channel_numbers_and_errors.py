@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 
 def closed(said: list[Said], code: int, text: str, class_id: int, method_id: int) -> None:
-    """The one thing that was said is why the connection closes."""
+    """Assert that the only reply is `connection.close` with these fields."""
     assert said == [Said(0, spec.ConnectionClose(code, text, class_id, method_id))]
 
 
-# -- closing
+# -- Closing
 
 
 @pytest.mark.semantics(15)
@@ -92,7 +92,7 @@ def test_both_sides_may_close_at_the_same_time(client: Client) -> None:
     assert client.server.discarding
 
 
-# -- what may come where
+# -- Methods allowed on each channel
 
 
 @pytest.mark.semantics(7)
@@ -164,7 +164,7 @@ def test_malformed_fields_close_the_connection_and_name_the_method(
     assert broker.vhosts["/"].queues == {}
 
 
-# -- channels
+# -- Channels
 
 
 @pytest.mark.semantics(8)
@@ -195,7 +195,7 @@ def test_all_65535_channels_can_be_open_at_one_time(broker: Broker) -> None:
     client.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
 
 
-# -- permissions
+# -- Permissions
 
 
 @pytest.mark.semantics(14)
@@ -234,7 +234,7 @@ def test_update_secret_is_invalid_on_a_channel(client: Client) -> None:
     closed(said, 503, "COMMAND_INVALID - unimplemented method", 10, 70)
 
 
-# -- output
+# -- Output
 
 
 def test_a_client_with_a_reply_backlog_is_not_read_until_it_is_written(client: Client) -> None:
@@ -328,7 +328,7 @@ def test_two_channels_may_interleave_their_content_frames(broker: Broker) -> Non
     assert [each.body for each in got] == [b"one", b"two"]
 
 
-# -- the broker ends
+# -- Broker shutdown
 
 
 @pytest.mark.semantics(135)

@@ -22,7 +22,7 @@ CLOSE = Said(0, spec.ConnectionClose(320, "CONNECTION_FORCED - shutdown", 0, 0))
 
 
 def reasons(client: Client) -> list[object]:
-    """Why the connection ended, as the log was told."""
+    """Return the logged reasons for closing the connection."""
     return [fields["reason"] for event, fields in client.outlet.events if event == "closed"]
 
 

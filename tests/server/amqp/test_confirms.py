@@ -10,22 +10,22 @@ from minibroker.wire.amqp.spec import BasicAck, BasicNack
 
 
 class Publisher:
-    """Reads answers as a client does: `multiple` means all that are outstanding."""
+    """Tracks confirms like a client: `multiple` covers all outstanding tags up to the given one."""
 
     def __init__(self) -> None:
         self.outstanding: set[int] = set()
         self.answered: dict[int, bool] = {}
 
     def hear(self, answers: list[BasicAck | BasicNack]) -> None:
-        """Note what is said, which has to be of something that was published."""
+        """Record confirms, and assert that each one covers an outstanding publish."""
         for answer in answers:
             tag = answer.delivery_tag
             if answer.multiple:
                 meant = {each for each in self.outstanding if each <= tag}
             else:
-                assert tag in self.outstanding, f"{tag} is answered twice"
+                assert tag in self.outstanding, f"{tag} is confirmed twice"
                 meant = {tag}
-            assert meant, f"{answer} says nothing"
+            assert meant, f"{answer} confirms no outstanding publish"
             for each in meant:
                 self.answered[each] = isinstance(answer, BasicAck)
             self.outstanding -= meant
@@ -33,7 +33,7 @@ class Publisher:
 
 @st.composite
 def histories(draw: st.DrawFn) -> list[tuple[str, int, bool, bool]]:
-    """Publishes, and the answers of a broker to them: out of order, single or up to a tag."""
+    """Generate publishes and their confirms, which may be out of order, single or multiple."""
     steps: list[tuple[str, int, bool, bool]] = []
     published = 0
     open_tags: list[int] = []

@@ -29,20 +29,20 @@ GET = spec.BasicGet("q", no_ack=True)
 
 
 def ended(said: list[Said]) -> spec.ConnectionClose:
-    """Why the connection closes."""
+    """Return the only reply, which must be `connection.close`."""
     (one,) = said
     assert isinstance(one.method, spec.ConnectionClose)
     return one.method
 
 
 def opened(said: list[Said]) -> spec.ChannelClose:
-    """Why the channel closes."""
+    """Return the only reply, which must be `channel.close`."""
     (one,) = said
     assert isinstance(one.method, spec.ChannelClose)
     return one.method
 
 
-# -- content
+# -- Content
 
 
 @pytest.mark.semantics(19)
@@ -106,7 +106,7 @@ def test_properties_pass_through_unchanged(client: Client) -> None:
     assert client.send(1, GET)[0].header == header
 
 
-# -- content that is none
+# -- Invalid content
 
 
 WRONG: list[tuple[bytes, str]] = [
@@ -183,7 +183,7 @@ def test_properties_cache_their_encoding() -> None:
     assert decode_header_properties(b"\x00\x04\x02id").encoded is not None
 
 
-# -- limits
+# -- Limits
 
 
 @pytest.mark.semantics(20)
@@ -221,7 +221,7 @@ def test_a_body_over_the_absolute_limit_is_rejected_when_announced(
     assert close[2:] == (60, 40)
 
 
-# -- the end of a channel
+# -- Closing a channel
 
 
 @pytest.mark.semantics(22)

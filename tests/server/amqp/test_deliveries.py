@@ -27,7 +27,7 @@ def unshortened(properties, encode, _limit):
 
 
 def entries(broker: Broker) -> list[Entry]:
-    """What lies in the outbox of the one connection of a broker."""
+    """Remove and return the pending deliveries of the broker's only connection."""
     (connection,) = broker.vhosts["/"].connections
     taken = [item for item in connection.delivery_queue if isinstance(item, Entry)]
     connection.delivery_queue.clear()

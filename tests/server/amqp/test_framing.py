@@ -19,7 +19,7 @@ from ..pair import PLAIN, Client, Said, frame, publishing, raw_method
 
 
 def close_of(said: list[Said]) -> spec.ConnectionClose:
-    """The one thing that was said: why the connection closes."""
+    """Return the only reply, which must be `connection.close`."""
     (one,) = said
     assert one.channel == 0
     assert isinstance(one.method, spec.ConnectionClose)
@@ -43,13 +43,11 @@ SESSION = b"".join(
         method_frame(2, spec.BasicNack(7)),
     ]
 )
-"""Something of everything, up to an error."""
+"""A session with a variety of frames, which ends in an error."""
 
 
 def run(broker: Broker, *pieces: bytes) -> list[Said]:
-    """What is said when a session comes in these pieces; deliveries are the only thing that may be
-    said earlier or later.
-    """
+    """Send a session in pieces and return the replies. Only the position of deliveries may vary."""
     client = Client(broker).open(1)
     said = [each for piece in pieces for each in client.feed(piece)]
     return [*said, *client.said()]
@@ -62,7 +60,7 @@ def test_a_session_split_at_any_byte_gives_the_same_result(broker: Broker) -> No
         "BasicDeliver", "BasicGetEmpty", "ChannelClose",
     ]  # fmt: skip
     for cut in range(1, len(SESSION)):
-        del broker.vhosts["/"].queues["s"]  # as if it had never been
+        del broker.vhosts["/"].queues["s"]  # reset the broker for the next split
         broker.vhosts["/"].exchanges[""].route_cache.clear()
         assert run(broker, SESSION[:cut], SESSION[cut:]) == whole, cut
 
@@ -88,7 +86,7 @@ def test_many_frames_in_one_read_are_all_handled(client: Client) -> None:
     assert [each.body for each in said] == [str(number).encode() for number in range(count)]
 
 
-# -- what is no frame
+# -- Invalid frames
 
 
 @pytest.mark.semantics(6)
@@ -204,7 +202,7 @@ def test_an_error_shows_the_first_octets_as_rabbitmq_does(payload: bytes, text: 
     assert describe_frame(1, payload, "why") == f"{text}: why"
 
 
-# -- what comes after an error
+# -- Input after an error
 
 
 def test_after_an_error_everything_but_close_ok_is_ignored(client: Client) -> None:
@@ -233,7 +231,7 @@ def test_closing_the_connection_discards_the_rest_of_the_read(client: Client) ->
     assert client.feed(publishing(1, b"m", key="q")) == []
 
 
-# -- the quick way of acks
+# -- The ack fast path
 
 
 def test_acks_are_read_in_any_form(client: Client) -> None:

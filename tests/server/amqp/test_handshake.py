@@ -24,13 +24,13 @@ if TYPE_CHECKING:
 
 
 def refused(client: Client, method: MethodRecord, code: int, text: str, *ids: int) -> None:
-    """The method is answered with `connection.close`, and nothing more is heard."""
+    """Assert that the server replies with `connection.close` and enters the closing state."""
     close = client.ask(0, method, spec.ConnectionClose)
     assert close == spec.ConnectionClose(code, text, *ids)
     assert client.server.state is CLOSING
 
 
-# -- the protocol header
+# -- The protocol header
 
 
 @pytest.mark.semantics(1)
@@ -125,7 +125,7 @@ def test_the_header_may_arrive_byte_by_byte_or_with_the_next_frame(broker: Broke
     assert [type(each.method) for each in said] == [spec.ConnectionStart, spec.ConnectionTune]
 
 
-# -- what the server says of itself
+# -- Server properties
 
 
 @pytest.mark.semantics(13)
@@ -163,7 +163,7 @@ def test_a_client_with_a_certificate_may_use_it(broker: Broker) -> None:
     assert Client(broker, peer=peer).greet().mechanisms == b"PLAIN AMQPLAIN EXTERNAL"
 
 
-# -- login
+# -- Login
 
 
 @pytest.mark.semantics(8)
@@ -273,7 +273,7 @@ def test_only_capabilities_set_to_true_count(broker: Broker, said: Any) -> None:
     assert client.server.client_properties == said
 
 
-# -- tuning
+# -- Tuning
 
 
 @pytest.mark.semantics(4)
@@ -357,7 +357,7 @@ def test_before_tuning_the_minimum_frame_size_applies(
     assert isinstance(said.method, spec.ConnectionTune)
 
 
-# -- the virtual host
+# -- The virtual host
 
 
 @pytest.mark.semantics(12)

@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from minibroker import Broker
 
 TEN = 10
-"""The interval of these tests, in seconds."""
+"""The heartbeat interval, in seconds."""
 
 
 class Beating:
-    """Heartbeats, and what they did."""
+    """Runs `Heartbeats` on a manual clock, and records the times of heartbeats and timeouts."""
 
     def __init__(self) -> None:
         self.timers = Timers()
@@ -35,7 +35,7 @@ class Beating:
         )
 
     def advance(self, milliseconds: int) -> None:
-        """Time passes."""
+        """Advance the clock and run the timers that are due."""
         end = self.now + milliseconds
         while (due := self.timers.next) is not None and due <= end:
             self.now = due
@@ -59,7 +59,7 @@ def test_two_silent_intervals_time_out_and_one_does_not() -> None:
     beating = Beating()
     beating.heartbeats.start(0, TEN)
     beating.heartbeats.received = True
-    beating.advance(29_999)  # heard in the first interval, silent in the second one
+    beating.advance(29_999)  # active in the first interval, silent in the second
     assert beating.gone == []
     beating.heartbeats.received = True
     beating.advance(20_001)
@@ -103,7 +103,7 @@ def test_no_timer_fires_after_stop() -> None:
     assert (beating.sent, beating.gone) == ([], [])
 
 
-# -- on a connection
+# -- On a connection
 
 
 @pytest.mark.semantics(9)
@@ -111,7 +111,7 @@ def test_an_idle_connection_sends_heartbeats(broker: Broker, clock: ManualClock)
     client = Client(broker).open(1, heartbeat=TEN)
     client.raw()
     woken = client.outlet.woken_times
-    clock.advance(5)  # what was said during the handshake counts
+    clock.advance(5)  # the handshake counts as output
     assert client.raw() == b""
     clock.advance(5)
     assert client.outlet.woken_times > woken

@@ -29,16 +29,16 @@ STREAM: Table = {"x-queue-type": "stream"}
 
 @pytest.fixture
 def newer(make_broker: Callable[..., Broker]) -> Client:
-    """A client of RabbitMQ 4.2, which knows all these arguments, with channel 1 open."""
+    """Return a client with channel 1 open. The RabbitMQ 4.2 profile supports every argument here."""
     return Client(make_broker(profile="rabbitmq-4.2")).open(1)
 
 
 def bodies(said: list[Said]) -> list[bytes]:
-    """What was delivered."""
+    """Return the bodies of the deliveries."""
     return [each.body for each in said if isinstance(each.method, spec.BasicDeliver)]
 
 
-# -- the beginning
+# -- Handshake
 
 
 def test_any_locale_is_accepted(broker: Broker) -> None:
@@ -70,7 +70,7 @@ def test_a_client_may_use_capabilities_it_did_not_announce(broker: Broker) -> No
     ]  # fmt: skip
 
 
-# -- arguments
+# -- Arguments
 
 
 V4_2 = get_profile("rabbitmq-4.2")
@@ -144,7 +144,7 @@ def test_filters_of_another_queue_type_are_rejected(newer: Client, key: str) -> 
     assert f"invalid arg '{key}' for queue 'q'" in close.reply_text
 
 
-# -- bits
+# -- Flags
 
 
 @pytest.mark.semantics(83)
@@ -161,11 +161,11 @@ def test_errors_are_reported_despite_nowait(client: Client) -> None:
     assert said == [Said(1, spec.ChannelClose(404, text, *LAYOUTS[spec.QueueBind][:2]))]
 
 
-# -- what there is not
+# -- Unsupported methods
 
 
 ABSENT = [
-    (60, 200),  # basic.credit, which RabbitMQ up to 3.13 has for its plugin for AMQP 1.0
+    (60, 200),  # basic.credit, used by the AMQP 1.0 plugin up to RabbitMQ 3.13
     (70, 10),  # file.qos
     (80, 10),  # stream.qos
     (100, 10),  # dtx.select

@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def prepared(client: Client) -> Client:
-    """A client of a broker with something of everything: `q` has two messages, `e` is bound to it,
-    `x` to nothing, `mine` is exclusive to this client, `inside` is internal.
+    """Return a client that has declared a sample topology.
+
+    Queue `q` has two messages, and `mine` is exclusive to the client. Exchange `e` is bound to `q`,
+    `x` has no bindings, and `inside` is internal.
     """
     client.declare(1, "q")
     client.declare(1, "mine", exclusive=True, durable=False)
@@ -99,7 +101,7 @@ def test_the_test_tables_cover_every_handled_method() -> None:
     assert {each.__name__ + "Ok" for each in handled - silent} <= answers
 
 
-# -- in the words and with the codes that were recorded of RabbitMQ 3.10
+# -- Reply codes and texts recorded with RabbitMQ 3.10
 
 _LOCKED = (
     "RESOURCE_LOCKED - cannot obtain exclusive access to locked queue 'locked' in vhost '/'. It "
@@ -235,19 +237,19 @@ def test_an_error_names_its_reason_and_the_failed_method(
         ]
     else:
         assert said == Said(0, spec.ConnectionClose(code, text, *ids))
-        before = {name: each for name, each in before.items() if name != "mine"}  # it went with it
+        before = {name: each for name, each in before.items() if name != "mine"}  # exclusive queue
     assert described(broker) == before
     owner.ask(1, spec.BasicQos(), spec.BasicQosOk)
 
 
 def described(broker: Broker) -> dict[str, object]:
-    """What a client can see of a broker."""
+    """Return the broker state that is visible to a client."""
     host = broker.vhosts["/"]
     seen: dict[str, object] = {
         name: (queue.kind, queue.message_count, len(queue.consumers))
         for name, queue in host.queues.items()
     }
-    for name, exchange in list(host.exchanges.items())[1:]:  # the default one has each queue
+    for name, exchange in list(host.exchanges.items())[1:]:  # skip the default exchange
         seen[f"exchange {name}"] = (
             exchange.type,
             sorted((each.routing_key, each.destination.name) for each in exchange.bindings),
@@ -323,7 +325,7 @@ def test_the_general_ack_path_matches_the_fast_path(prepared: Client) -> None:
     assert channel.model.unacked == {}
 
 
-# -- what only answers of the server show
+# -- Behaviour that is visible only in the replies
 
 
 @pytest.mark.semantics(79)

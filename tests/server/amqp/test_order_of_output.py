@@ -22,11 +22,10 @@ if TYPE_CHECKING:
 
 
 def kinds(said: list[Said]) -> list[str]:
-    """What was said, by name."""
     return [type(each.method).__name__ for each in said]
 
 
-# -- order
+# -- Order
 
 
 @pytest.mark.semantics(63)
@@ -85,7 +84,7 @@ def test_earlier_deliveries_precede_channel_close(client: Client) -> None:
     assert kinds(client.feed(data)) == ["BasicDeliver", "ChannelClose"]
 
 
-# -- confirms
+# -- Confirms
 
 
 @pytest.mark.semantics(64)
@@ -173,11 +172,11 @@ def test_events_of_a_closed_channel_are_dropped(client: Client, again: bool) -> 
     assert client.said() == []
 
 
-# -- what cannot be told
+# -- Unencodable messages
 
 CANNOT_BE_CARRIED = [
     Properties(headers={"n": 2**70}),
-    Properties(headers={"n": object()}),  # type: ignore[dict-item]  # that is the point
+    Properties(headers={"n": object()}),  # type: ignore[dict-item]  # invalid on purpose
     Properties(content_type="a" * 256),
     Properties(priority=700),
 ]
@@ -192,7 +191,7 @@ def test_an_unencodable_delivery_is_dropped_and_logged(
     client.ask(1, spec.BasicQos(0, 1), spec.BasicQosOk)
     client.ask(1, spec.BasicConsume("q", "t", no_ack=no_ack), spec.BasicConsumeOk)
     channel = broker.connect().channel()
-    properties.checked = True  # as if a program had changed them since
+    properties.checked = True  # simulates a change after validation
     channel.publish("", "q", b"no", properties)
     channel.publish("", "q", b"yes")
     said = [*client.said(), *client.said()]
@@ -206,16 +205,16 @@ def test_get_never_delivers_an_unencodable_message(
     broker: Broker, client: Client, properties: Properties
 ) -> None:
     client.declare(1, "q")
-    properties.checked = True  # as if a program had changed them since
+    properties.checked = True  # simulates a change after validation
     broker.connect().channel().publish("", "q", b"no", properties)
     try:
         said = client.send(1, spec.BasicGet("q"))
     except (TypeError, ValueError):
-        return  # the owner of the socket says 541
+        return  # the socket layer closes the connection with 541
     assert isinstance(said[0].method, spec.BasicGetEmpty | spec.ConnectionClose | spec.ChannelClose)
 
 
-# -- cancels
+# -- Cancels
 
 
 @pytest.mark.parametrize("told", [True, False])
@@ -232,11 +231,11 @@ def test_a_client_with_the_capability_is_notified_when_its_queue_is_deleted(
     assert client.send(1, spec.BasicCancel("t")) == [Said(1, spec.BasicCancelOk("t"))]
 
 
-# -- how much
+# -- The delivery window
 
 
 def filled(broker: Broker, count: int, size: int) -> None:
-    """A queue `q` with so many messages."""
+    """Declare queue `q` and publish `count` numbered messages of `size` bytes."""
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
     for number in range(count):
@@ -245,11 +244,11 @@ def filled(broker: Broker, count: int, size: int) -> None:
 
 SIZE = 10_000
 MANY = 4 * DELIVERY_WINDOW // SIZE
-"""Messages of four windows."""
+"""The number of messages that fill four delivery windows."""
 
 
 def taken(said: list[Said]) -> list[int]:
-    """The numbers of the messages that were delivered."""
+    """Return the sequence numbers of the delivered messages."""
     return [int.from_bytes(each.body[:4], "big") for each in said if each.body]
 
 
@@ -294,7 +293,7 @@ def test_other_consumers_get_the_messages_when_one_does_not_read(broker: Broker)
 
 
 def taken_all(client: Client) -> list[Said]:
-    """Everything that is delivered to a client."""
+    """Read until the server has no more output, and return the deliveries."""
     said: list[Said] = []
     while more := client.said():
         said += more

@@ -23,7 +23,7 @@ HEADERS = Properties(headers={"n": 1}, delivery_mode=2, content_type="text/plain
 
 
 def slowly(client: Client, data: bytes) -> list[Said]:
-    """The same bytes one by one: that is never the quick way."""
+    """Send the data one byte at a time, which bypasses the fast path."""
     return [said for at in range(len(data)) for said in client.feed(data[at : at + 1])]
 
 
@@ -80,7 +80,7 @@ def test_a_publish_in_one_read_equals_one_sent_byte_by_byte(broker: Broker, name
         client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
         client.declare(1, "q")
         client.ask(1, spec.QueueBind("q", "amq.fanout"), spec.QueueBindOk)
-        # Behind two of a kind the next one is compared with them.
+        # After two similar publishes, the fast path compares the next one with them.
         said = way(client, PUBLISHES["plain"] * 3 + PUBLISHES[name] + PUBLISHES["plain"])
         other = Client(broker).open(1)
         got = [each for _ in range(6) for each in other.send(1, GET)]
@@ -89,7 +89,7 @@ def test_a_publish_in_one_read_equals_one_sent_byte_by_byte(broker: Broker, name
 
 
 def answered(said: list[Said]) -> list[object]:
-    """What was said, and confirms as what they mean: byte by byte they cannot be put together."""
+    """Return the replies with confirms as a set of tags, because batching depends on read sizes."""
     tags: set[int] = set()
     rest: list[object] = []
     for each in said:
@@ -170,7 +170,7 @@ def test_names_may_contain_any_utf_8_byte(client: Client) -> None:
         assert (got.method.routing_key, got.body) == (queue, body)
 
 
-# -- what is remembered
+# -- Caches
 
 
 def test_the_caches_are_bounded(client: Client) -> None:

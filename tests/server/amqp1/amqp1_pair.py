@@ -35,7 +35,7 @@ Found = TypeVar("Found", bound=Record)
 
 
 class Said(NamedTuple):
-    """What the server said."""
+    """A frame received from the server."""
 
     channel: int
     record: Record
@@ -43,7 +43,7 @@ class Said(NamedTuple):
 
 
 class Client:
-    """Sends records, and keeps what comes back."""
+    """Sends AMQP 1.0 records and collects the server's frames."""
 
     def __init__(self, broker: Broker, settings: ServerSettings | None = None) -> None:
         self.outlet = Outlet()
@@ -54,19 +54,19 @@ class Client:
         self.deliveries = 0
 
     def send(self, data: bytes) -> None:
-        """Bytes for the server, and what it says to them."""
+        """Send bytes and collect the replies."""
         self.server.receive(data)
         self.look()
 
     def look(self) -> None:
-        """What the server has to say, as at the end of a turn."""
+        """Collect the server's pending output, as at the end of an event-loop iteration."""
         data, at = b"".join(self.server.take()), 0
         while at < len(data):
             if data[at : at + 4] == b"AMQP":
                 at += 8
                 continue
             found, at = read(data, at, 1 << 32)
-            assert found is not None, "a frame that is not whole"
+            assert found is not None, "incomplete frame"
             if found.body:
                 record, end = decode_record(found.body)
                 self.said.append(Said(found.channel, record, found.body[end:]))
@@ -76,7 +76,7 @@ class Client:
         self.send(b"".join(frame(channel, each.encoded()) for each in records))
 
     def heard(self, kind: type[Found]) -> Found:
-        """The next thing of its kind that the server said; what came before it is forgotten."""
+        """Return the next received record of this type, discarding earlier records."""
         while self.said:
             record = self.said.pop(0).record
             if isinstance(record, kind):
@@ -130,13 +130,13 @@ class Client:
         return answer
 
     def grant(self, credit: int, handle: int = 1, count: int = 0, **fields: Any) -> None:
-        """Say how many deliveries are wanted."""
+        """Grant link credit."""
         self.ask(Flow(0, 1000, 0, 1000, handle, count, credit, **fields))
 
     def publish(
         self, body: bytes, handle: int = 0, before: bytes = b"", settled: bool = False
     ) -> int:
-        """Send a message, with encoded sections before its body; the number of the delivery."""
+        """Send a message with encoded sections `before` its body, and return the delivery ID."""
         number = self.deliveries
         self.deliveries += 1
         record = Transfer(handle, number, b"%d" % number, 0, settled)
@@ -144,18 +144,18 @@ class Client:
         return number
 
     def settle(self, number: int, state: Record) -> None:
-        """Say what became of a delivery."""
+        """Settle a delivery with the given outcome."""
         self.ask(Disposition(role=True, first=number, settled=True, state=state))
 
     def bodies(self) -> list[bytes]:
-        """The messages that came, whole; they are forgotten then."""
+        """Return the payloads of the received transfers, and clear all received frames."""
         messages = [each.payload for each in self.said if isinstance(each.record, Transfer)]
         self.said.clear()
         return messages
 
 
 def condition(error: object) -> str | None:
-    """The condition of an error."""
+    """Return the condition of an encoded error."""
     found = record_of(error)
     assert isinstance(found, Error)
     return found.condition

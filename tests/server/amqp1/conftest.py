@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    """A broker as the newest RabbitMQ, checked and closed when the test is over."""
+    """Yield a broker with the default profile, and check its invariants after the test."""
     with Broker(clock=ManualClock()) as made:
         yield made
         made._check()
@@ -26,13 +26,13 @@ def broker() -> Iterator[Broker]:
 
 @pytest.fixture
 def client(broker: Broker) -> Client:
-    """A client with a session."""
+    """Return a client with an open session."""
     return Client(broker).login()
 
 
 @pytest.fixture
 def channel(broker: Broker) -> Channel:
-    """A channel in process, for the other side, and a queue `q`."""
+    """Return an in-process channel that has declared queue `q`."""
     made = broker.connect().channel()
     made.declare_queue("q", durable=True)
     return made

@@ -40,7 +40,7 @@ MESSAGES = st.sampled_from(
 
 
 def connected(broker: Broker) -> Client:
-    """A client with a link in each direction."""
+    """Return a client with a sending link and a receiving link."""
     broker.connect().channel().declare_queue("q", durable=True)
     client = Client(broker).login()
     client.sender("/queues/q")

@@ -60,7 +60,7 @@ APPLICATIONS: dict[str, Any] = {"text": "t", "number": UnsignedByte(3), "flag": 
 
 
 def delivered(client: Client) -> Sections:
-    """The one message that came."""
+    """Return the only message that the client received."""
     (message,) = client.bodies()
     return read(message)
 
@@ -106,7 +106,7 @@ def test_a_non_data_body_reaches_0_9_1_as_encoded_sections(
 
 
 def client_frame(message: bytes) -> bytes:
-    """The first message of link 0, whatever its body is."""
+    """Return the first transfer frame of link 0, with any payload."""
     return frame(0, Transfer(0, 0, b"1", 0).encoded() + message)
 
 
@@ -299,7 +299,7 @@ def test_a_priority_beyond_one_byte_is_rejected_rather_than_lost(
 
 
 def some_properties(dice: random.Random) -> MessageProperties:
-    """With any of the fields, and now and then a value that needs a longer look."""
+    """Return random properties, including some values that require the slow path."""
     texts = [None, "", "some text", "é", "x" * 300]
     identifiers = [*texts, 7, 1 << 40, UUID(int=5), b"bytes"]
     values: dict[str, Any] = {}

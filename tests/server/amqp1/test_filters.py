@@ -39,7 +39,7 @@ def expression(kind: str, value: object) -> Described:
 
 
 def attached(client: Client, queue: str, filters: dict[Any, Any], credit: int = 10) -> object:
-    """The filters that the server says it has."""
+    """Attach a receiver, and return the filters that the server confirms."""
     source = Source(f"/queues/{queue}", filter=filters)
     answer = record_of(client.receiver(None, credit=credit, source=source).source)
     assert isinstance(answer, Source)
@@ -82,7 +82,7 @@ def test_a_stream_is_read_through_a_filter(
 
 @pytest.fixture
 def stream(client: Client, channel: Channel) -> Client:
-    """A client, and four messages in the stream `s`."""
+    """Return a client that has published four messages to stream `s`."""
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     client.sender("/queues/s")
     for number, colour in enumerate(["red", "green", "blue", "red"]):
@@ -102,7 +102,7 @@ def numbers(client: Client) -> str:
 def test_an_sql_filter_selects_messages(stream: Client) -> None:
     wanted = expression("sql", "colour = 'red' OR size BETWEEN 1 AND 2")
     assert attached(stream, "s", {**FIRST, Symbol("sql-filter"): wanted}) == FIRST
-    assert numbers(stream) == "0123"  # which is why a client has to look at the answer
+    assert numbers(stream) == "0123"  # so a client must check the confirmed filters
     stream.ask(Detach(1, closed=True))
     filters = {**FIRST, Symbol("sql-filter"): expression("sql", "colour = 'red' OR size = 2")}
     assert attached(stream, "s", filters) == filters

@@ -44,11 +44,11 @@ VOLATILE = Array([Symbol("rabbitmq:volatile-queue")])
 
 
 def outcome(client: Client) -> type[Record]:
-    """What became of the last message."""
+    """Return the outcome type of the last published message."""
     return type(record_of(client.heard(Disposition).state))
 
 
-# -- addresses
+# -- Addresses
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_a_message_with_an_unusable_to_address_is_rejected(
     assert condition(state.error) == expected
     client.publish(b"2", before=MessageProperties(to="/queues/q").encoded())
     assert outcome(client) is Accepted
-    number = client.publish(b"3", before=said, settled=True)  # nobody waits for an answer
+    number = client.publish(b"3", before=said, settled=True)  # pre-settled, so no outcome is sent
     error = record_of(client.heard(Detach).error)
     assert isinstance(error, Error)
     assert (error.condition, error.info) == (expected, {"delivery-tag": b"%d" % number})
@@ -176,7 +176,7 @@ def test_a_link_rejected_for_its_outcomes_leaves_no_consumer(
     assert client.receiver("/queues/q").source is not None
 
 
-# -- publishing
+# -- Publishing
 
 
 def test_an_unroutable_message_is_released(client: Client) -> None:
@@ -198,7 +198,7 @@ def test_a_message_for_a_full_queue_is_rejected(client: Client, channel: Channel
 
 def test_outcomes_are_batched(client: Client, channel: Channel) -> None:
     client.sender("/queues/q")
-    client.server.take = list  # type: ignore[method-assign]  # the turn does not end yet
+    client.server.take = list  # type: ignore[method-assign]  # delays the flush
     for _ in range(5):
         client.publish(b"1")
     del client.server.take
@@ -237,7 +237,7 @@ def test_credit_is_renewed(client: Client, channel: Channel) -> None:
     assert (said.delivery_count, said.link_credit) == (500, 1000)
 
 
-# -- consuming
+# -- Consuming
 
 
 def test_nothing_is_delivered_without_credit(client: Client, channel: Channel) -> None:
@@ -248,7 +248,7 @@ def test_nothing_is_delivered_without_credit(client: Client, channel: Channel) -
     client.grant(2)
     assert len(client.bodies()) == 2
     client.settle(0, Accepted())
-    assert not client.bodies()  # an ack gives none back
+    assert not client.bodies()  # an ack does not restore credit
     client.grant(2, count=2)
     assert len(client.bodies()) == 2
 
@@ -347,7 +347,7 @@ def test_a_large_message_is_split_at_the_clients_frame_size(
     assert b"".join(pieces).endswith(bytes(3000))
 
 
-# -- streams, temporary queues, replies
+# -- Streams, temporary queues, replies
 
 
 def test_a_stream_is_read_from_the_requested_offset(client: Client, channel: Channel) -> None:
@@ -414,7 +414,7 @@ def test_a_dynamic_terminus_requires_a_supported_capability(client, asked, mode)
 
 
 def dynamic(client, capabilities, handle=1):
-    """The address of a new source."""
+    """Attach a receiver to a dynamic source, and return its address."""
     asked = Source(dynamic=True, capabilities=capabilities, expiry_policy="link-detach")
     return record_of(client.receiver(None, handle, source=asked, snd_settle_mode=1).source).address
 
@@ -487,7 +487,7 @@ def test_a_0_9_1_request_can_be_answered_over_1_0(client: Client, channel: Chann
 
 
 def test_many_outcomes_in_one_frame_give_no_credit(broker, client, channel):
-    channel.vhost.work_batch_size, many = 3, 4  # of more than that the queues would hear later
+    channel.vhost.work_batch_size, many = 3, 4  # larger batches would be deferred
     for _ in range(2 * many + 1):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=0)
@@ -511,7 +511,7 @@ def test_detaching_a_link_does_not_cut_short_the_drain_of_another(client, channe
     channel.publish("", "q", b"1")
     client.receiver("/queues/other", 2, credit=0, max_message_size=100)
     client.receiver("/queues/q", credit=0)
-    client.server.model.pause_consumers()  # both are served when there is room again
+    client.server.model.pause_consumers()  # both links get deliveries after resuming
     client.ask(Flow(0, 1000, 0, 1000, 2, 0, 5), Flow(0, 1000, 0, 1000, 1, 0, 5, drain=True))
     client.look()
     assert len(client.bodies()) == 1

@@ -21,10 +21,10 @@ PAIRED = {Symbol("paired"): True}
 
 
 class Manager(Client):
-    """Asks, and returns the status and the body of the answer."""
+    """A client for the `/management` node."""
 
     def request(self, method: str, path: str, body: object = None) -> tuple[int, Any]:
-        """One request."""
+        """Send a request, and return the status and body of the response."""
         asked = MessageProperties(message_id=1, to=path, subject=method, reply_to="$me")
         message = asked.encoded() + section(VALUE, body)
         self.send(frame(0, Transfer(0, 0, b"", 0, settled=True).encoded() + message))
@@ -40,7 +40,7 @@ class Manager(Client):
 
 @pytest.fixture
 def manager(broker: Broker) -> Manager:
-    """With both links."""
+    """Return a management client with both links attached."""
     return paired(Manager(broker))
 
 

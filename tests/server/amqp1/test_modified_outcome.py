@@ -34,7 +34,7 @@ def declare(channel: Channel, kind: str = "quorum", **more: Any) -> None:
 
 
 def notes_of(message: bytes) -> dict[Any, Any]:
-    """The annotations of a message that are not the broker's own."""
+    """Return a message's annotations, except for the ones that the broker adds."""
     own = {"x-exchange", "x-routing-key", "x-delivery-count", "x-acquired-count"}
     return {name: value for name, value in read(message).annotations.items() if name not in own}
 
@@ -51,7 +51,7 @@ def test_a_quorum_queue_keeps_added_annotations(client: Client, channel: Channel
     (second,) = client.bodies()
     assert notes_of(second) == {"x-mine": 1, **ADDED}
     assert read(second).header.delivery_count == 1
-    assert second[-30:] == first[-30:]  # the bare message is as it was
+    assert second[-30:] == first[-30:]  # the bare message is unchanged
     client.settle(1, Modified(message_annotations={Symbol("x-times"): 3}))
     (third,) = client.bodies()
     assert notes_of(third) == {"x-mine": 1, **ADDED, "x-times": 3}

@@ -10,7 +10,7 @@ SETTLED = 1
 
 
 def with_room_for_one(broker, channel, **fields):
-    """A client with two links, of which the first has got one of its three messages."""
+    """Return a client with two links. The first link has received one of its three messages."""
     client = Client(broker).login()
     for handle, queue in enumerate(("a", "b"), 1):
         channel.declare_queue(queue, durable=True)
@@ -23,7 +23,7 @@ def with_room_for_one(broker, channel, **fields):
 
 
 def transfers(client):
-    """Handle and delivery number of those that came."""
+    """Return the handle and delivery ID of each new transfer."""
     records = [each.record for each in client.said]
     client.said.clear()
     return [(each.handle, each.delivery_id) for each in records if isinstance(each, Transfer)]

@@ -50,7 +50,7 @@ def _kind(frames: list[bytes], random: random.Random) -> None:
 
 
 def _inside(frames: list[bytes], random: random.Random) -> None:
-    """Change the payload of a frame, and let its size be right."""
+    """Mutate a frame's payload, and update its size field to match."""
     at = random.randrange(len(frames))
     payload = bytearray(frames[at][7:-1])
     if payload:
@@ -60,7 +60,7 @@ def _inside(frames: list[bytes], random: random.Random) -> None:
 
 
 def _field(frames: list[bytes], random: random.Random) -> None:
-    """Another value in a field of a method, well written."""
+    """Replace method fields with other well-formed values."""
     for _ in range(random.randint(1, 3)):
         at = random.randrange(len(frames))
         if frames[at][:3] != b"AMQ":
@@ -74,7 +74,7 @@ FRAMES: list[Callable[[list[bytes], random.Random], None]] = [
 
 
 def damaged_session(seed: int, number: int) -> tuple[list[bytes], bytes]:
-    """The undamaged frames that come first, and the damaged bytes behind them."""
+    """Return a session's intact first frames, and the mutated bytes that follow them."""
     source = random.Random(seed * 1_000_003 + number)
     frames = list(source.choice(SESSIONS))
     before = HANDSHAKE
@@ -93,7 +93,7 @@ def damaged_session(seed: int, number: int) -> tuple[list[bytes], bytes]:
 
 
 def pieces(seed: int, number: int, data: bytes) -> list[bytes]:
-    """How the bytes come: nearly always in few pieces."""
+    """Split the data into a few reads at random positions."""
     source = random.Random(seed * 7_368_787 + number)
     cuts = sorted(source.randrange(len(data) + 1) for _ in range(source.choice((0, 0, 0, 1, 3))))
     return [data[begin:end] for begin, end in zip([0, *cuts], [*cuts, len(data)], strict=True)]

@@ -39,7 +39,7 @@ PERSISTENT = Properties(delivery_mode=2, content_type="text/plain", headers={"n"
 
 
 def _on(channel: int, *methods: MethodRecord | bytes) -> list[bytes]:
-    """Frames of one channel, which is opened first and closed last."""
+    """Return frames that open a channel, send the methods and close the channel."""
     between = [each if isinstance(each, bytes) else method_frame(channel, each) for each in methods]
     return [
         method_frame(channel, spec.ChannelOpen()),
@@ -177,4 +177,4 @@ SESSIONS: list[list[bytes]] = [
     _requests(),
     _errors(),
 ]
-"""Frames, or several that belong together, in the order in which they were sent."""
+"""Each session lists its frames, or groups of related frames, in sending order."""

@@ -22,11 +22,11 @@ SEED = int(os.environ.get("MINIBROKER_FUZZ_SEED", "1"))
 CLOSES = (spec.ChannelClose, spec.ConnectionClose)
 PARTS = 20
 EACH = 250
-"""Inputs of one world."""
+"""The number of inputs before the broker is replaced."""
 
 
 def try_one(world: World, seed: int, number: int) -> list[Said]:
-    """Feed one input to a new client of a world."""
+    """Send one mutated session on a new connection, and return the replies."""
     before, data = damaged_session(seed, number)
     client = world.newcomer()
     said = world.feed(client, [b"".join(before), *pieces(seed, number, data)])

@@ -36,7 +36,7 @@ EACH = 250
 
 
 def damaged(seed: int, number: int) -> list[bytes]:
-    """One session, of which some bytes were changed, cut into pieces anywhere."""
+    """Return a session with mutated bytes, split at random positions."""
     drawn = random.Random(f"{seed} {number}")
     session = drawn.choice(SESSIONS)
     frames = [*HANDSHAKE, *session]
@@ -56,7 +56,7 @@ def damaged(seed: int, number: int) -> list[bytes]:
 
 
 def feed(world: World, pieces: Iterable[bytes]) -> list[list[Any]]:
-    """Send them, and see that what comes back is right and of bounded size."""
+    """Send the pieces on a new connection, and check that the replies are valid and bounded."""
     client = NativeClient(world.broker, SETTINGS)
     said: list[list[Any]] = []
     for piece in pieces:
@@ -78,7 +78,7 @@ def feed(world: World, pieces: Iterable[bytes]) -> list[list[Any]]:
 
 
 def check(client: NativeClient, piece: bytes) -> None:
-    """Nothing in a connection grows beyond its limits."""
+    """Assert that the connection's buffers and caches are within their limits."""
     server = client.server
     buffered = sum(map(len, server.reader._parts))
     assert buffered <= server.reader.limit + 4 + len(piece)

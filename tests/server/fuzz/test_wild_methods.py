@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 PROGRAMS = INPUTS // 10
 LENGTH = 40
-"""Methods of one program."""
+"""The number of methods in one program."""
 
 
 HEADERS: tuple[Any, ...] = (
@@ -65,7 +65,7 @@ EXCHANGES_MADE: dict[str, tuple[str, Table]] = {
 
 
 def prepare(client: Client) -> list[Said]:
-    """Queues and exchanges of every kind, where they are not there already."""
+    """Declare queues and exchanges of every type."""
     methods: list[MethodRecord] = [
         spec.QueueDeclare(name, durable=True, arguments=arguments)
         for name, arguments in QUEUES_MADE.items()
@@ -81,7 +81,7 @@ def prepare(client: Client) -> list[Said]:
 
 
 def wild_publish(channel: int, source: random.Random) -> bytes:
-    """A publish with any properties."""
+    """Return the frames of a publish with random properties."""
     wild = source.random() < 0.1
     properties = Properties(
         headers=wild_value("table", source) if wild else source.choice(HEADERS),
@@ -105,7 +105,7 @@ def wild_publish(channel: int, source: random.Random) -> bytes:
 
 
 def next_frame(source: random.Random) -> tuple[int, bytes]:
-    """Whatever a client says next, and on which channel."""
+    """Return a random channel number, and a method or publish on that channel."""
     channel = source.choice((1, 1, 1, 2, 2, 3))
     if source.random() < 0.35:
         return channel, wild_publish(channel, source)
@@ -113,7 +113,7 @@ def next_frame(source: random.Random) -> tuple[int, bytes]:
 
 
 def answer_closes(world: World, client: Client, said: list[Said]) -> bool:
-    """Answer each close, and open closed channels again; False when the connection is over."""
+    """Confirm each close and reopen closed channels. Return whether the connection is open."""
     if client.server.state is not OPEN:
         world.feed(client, [method_frame(0, spec.ConnectionCloseOk())])
         return False
@@ -128,7 +128,7 @@ def answer_closes(world: World, client: Client, said: list[Said]) -> bool:
 
 
 def run(world: World, source: random.Random) -> int:
-    """One program of one client; how many methods it came to."""
+    """Run one random program on a new connection, and return the number of methods sent."""
     client = world.newcomer().open(1, 2, 3)
     if source.random() < 0.6:
         answer_closes(world, client, prepare(client))
@@ -189,7 +189,7 @@ def test_a_rejected_method_changes_nothing(part: int, every: int) -> None:
     assert refused > PROGRAMS // 20 // every
 
 
-# -- the same by Hypothesis, which finds the shortest example
+# -- With Hypothesis, which shrinks a failure to the shortest example
 
 TABLES = st.dictionaries(st.sampled_from(ARGUMENTS), st.sampled_from(VALUES), max_size=3)
 SHORTS = st.sampled_from(NAMES) | st.text(max_size=5)

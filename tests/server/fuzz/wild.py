@@ -48,7 +48,7 @@ LIMITS = {"octet": 8, "short": 16, "long": 32, "longlong": 64}
 
 
 def wild_value(domain: str, source: random.Random, before: Any = None) -> Any:
-    """A value of a domain of AMQP."""
+    """Return a random value of an AMQP domain."""
     if domain == "bit":
         return source.random() < 0.5
     if domain in LIMITS:
@@ -67,13 +67,13 @@ def wild_value(domain: str, source: random.Random, before: Any = None) -> Any:
 
 
 def wild_field(frame: bytes, source: random.Random) -> bytes:
-    """The same method with another value in one of its fields; the frame where it is no method."""
+    """Replace one field of a method frame with a random value. Return other frames unchanged."""
     size = int.from_bytes(frame[3:7], "big")
     if frame[:1] != bytes((METHOD,)) or size < 4 or len(frame) != size + 8:
         return frame
     try:
         method = decode_method(frame[7:-1])
-    except AMQPError:  # it was damaged before
+    except AMQPError:  # an earlier mutation corrupted the frame
         return frame
     domains = [domain for domain, reserved in LAYOUTS[type(method)][2]._fields if not reserved]
     if not domains:
@@ -86,7 +86,7 @@ def wild_field(frame: bytes, source: random.Random) -> bytes:
 
 
 def wild_method(source: random.Random) -> MethodRecord:
-    """Any method; its fields are mostly such as somebody might mean, and sometimes anything."""
+    """Return a random method whose fields are usually plausible and sometimes arbitrary."""
     rare = source.random() < 0.01
     record = source.choice(list(LAYOUTS) if rare else _ASKED)
     fields: tuple[str, ...] = record._fields  # type: ignore[attr-defined]  # a NamedTuple
@@ -138,7 +138,7 @@ _USUAL: dict[Any, tuple[Any, ...]] = {
         {"hash-header": "n"},
     ),
 }
-"""What is usual in a field, of one method or of all."""
+"""Typical values, by field name or by method and field name."""
 _ASKED: list[type[MethodRecord]] = [
     spec.AccessRequest, spec.BasicAck, spec.BasicCancel, spec.BasicConsume, spec.BasicGet,
     spec.BasicNack, spec.BasicQos, spec.BasicRecover, spec.BasicRecoverAsync, spec.BasicReject,

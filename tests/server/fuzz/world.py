@@ -23,9 +23,9 @@ __all__ = ["REPLY_CODES", "World", "described"]
 REPLY_CODES = frozenset({311, 312, 313, 320, 402, 403, 404, 405, 406}) | frozenset(
     {501, 502, 503, 504, 505, 506, 530, 540, 541}
 )
-"""Those of the specification."""
+"""The reply codes that the specification defines."""
 LARGEST_ANSWER = 8 << 20
-"""Bytes that one piece of input may have as its answer here, where messages are small."""
+"""The maximum reply size for one piece of input, in bytes. The messages here are small."""
 SETTINGS = ServerSettings(frame_max=131_072, channel_max=2047)
 PLACES: list[dict[str, Any]] = [
     {"profile": "rabbitmq-3.10"},
@@ -33,11 +33,11 @@ PLACES: list[dict[str, Any]] = [
     {"profile": "rabbitmq-4.3", "memory_limit": 20_000},
     {"profile": "rabbitmq-3.10", "logged": True},
 ]
-"""The brokers of the worlds, in turn; `logged` with a log in memory."""
+"""Broker options, used in rotation. `logged` selects an append-only log in memory."""
 
 
 class World:
-    """One broker and its witness."""
+    """A broker under test, and a bystander client that must remain unaffected."""
 
     def __init__(self, number: int = 0) -> None:
         self.options = dict(PLACES[number % len(PLACES)])
@@ -51,11 +51,11 @@ class World:
         return Broker(clock=self.clock, data=self.files, segment_size=65_536, **self.options)
 
     def newcomer(self) -> Client:
-        """A client that has said nothing yet."""
+        """Return a new client that has not started the handshake."""
         return Client(self.broker, SETTINGS)
 
     def feed(self, client: Client, data: Iterable[bytes]) -> list[Said]:
-        """Send bytes, and see that what comes back is right and of bounded size."""
+        """Send bytes, and check that the replies are valid and bounded."""
         said: list[Said] = []
         for piece in data:
             said += hear(client, piece)
@@ -66,7 +66,7 @@ class World:
         return said
 
     def after(self, client: Client) -> None:
-        """The input is over: the client goes, and everything else is as it should be."""
+        """Disconnect the client, and check that the broker still serves the bystander."""
         client.server.lost()
         assert client.server.state is CLOSED
         witness = self.witness
@@ -75,11 +75,11 @@ class World:
             self.look()
 
     def look(self) -> None:
-        """What is looked at from time to time."""
+        """Check the broker's invariants, and that the bystander can publish and get a message."""
         self.broker.sync()
         self.broker._check()
         host = self.broker.vhosts["/"]
-        assert len(host.connections) == 1, "a client that is gone is still connected"
+        assert len(host.connections) == 1, "a disconnected client's connection leaked"
         self.clock.advance(1)
         if self.broker.model.flow_control.blocked:
             with self.broker.model.lock:
@@ -93,7 +93,7 @@ class World:
         assert got.body == b"still here"
 
     def close(self) -> None:
-        """The end of this world."""
+        """Check and close the broker. If it has storage, check that it can be reopened."""
         self.look()
         self.broker.close()
         if self.files is not None:
@@ -102,7 +102,7 @@ class World:
 
 
 def hear(client: Client, piece: bytes) -> list[Said]:
-    """What the server answers; the protocol header where it speaks nothing else."""
+    """Send bytes and return the replies, or none if the server rejects the protocol header."""
     client.server.receive(piece)
     raw = client.raw()
     assert len(raw) <= LARGEST_ANSWER
@@ -116,7 +116,7 @@ def hear(client: Client, piece: bytes) -> list[Said]:
 
 
 def check_size(client: Client, piece: bytes) -> None:
-    """Nothing in a connection grows beyond its limits."""
+    """Assert that the connection's buffers and caches are within their limits."""
     server = client.server
     buffered = sum(map(len, server.reader._parts))
     assert buffered <= server.reader.limit + 8 + len(piece), "too much is buffered"
@@ -130,7 +130,7 @@ def check_size(client: Client, piece: bytes) -> None:
 
 
 def check_end(client: Client, said: list[Said]) -> None:
-    """Every close has a code of the specification, and none says that the broker failed."""
+    """Assert that every close has a standard reply code that is not an internal error."""
     for each in said:
         if isinstance(each.method, spec.ConnectionClose | spec.ChannelClose):
             assert each.method.reply_code in REPLY_CODES
@@ -144,7 +144,7 @@ def check_end(client: Client, said: list[Said]) -> None:
 
 
 def described(broker: Broker) -> dict[str, object]:
-    """Everything that a refused method must leave as it was."""
+    """Return the broker state that a rejected method must not change."""
     host = broker.vhosts["/"]
     seen: dict[str, object] = {}
     for name, queue in host.queues.items():

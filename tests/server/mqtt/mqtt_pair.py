@@ -23,7 +23,7 @@ UNLIMITED = 1 << 28
 
 @dataclass
 class Said:
-    """A packet from the server: what kind it is, and what it says."""
+    """A decoded packet from the server."""
 
     kind: int
     codes: bytes = b""
@@ -37,7 +37,7 @@ class Said:
 
 
 class Device:
-    """Speaks as a client does."""
+    """An MQTT client and the server side of its connection."""
 
     def __init__(self, broker: Broker, version: int = 4, settings: ServerSettings | None = None):
         self.version = version
@@ -52,16 +52,16 @@ class Device:
         return self.version == MQTT5
 
     def more(self, **values: Any) -> bytes:
-        """Properties, where the version has them."""
+        """Encode properties for MQTT 5. Earlier versions have none."""
         return mqtt.properties(values) if self.is_5 else b""
 
     def send(self, kind: int, contents: bytes = b"", flags: int = 0) -> list[Said]:
-        """Send a packet; what the server says then."""
+        """Send a packet and return the replies."""
         self.server.receive(mqtt.packet(kind, contents, flags))
         return self.hear()
 
     def hear(self) -> list[Said]:
-        """What the server has said since."""
+        """Return the packets that the server has sent since the last call."""
         data, at, said = b"".join(map(bytes, self.server.take())), 0, []
         while at < len(data):
             place = mqtt.split(data, at, UNLIMITED)
@@ -103,7 +103,7 @@ class Device:
         user_properties: list[tuple[str, str]] | None = None,
         **values: Any,
     ) -> Said:
-        """Log in; the answer. What else there is to say comes with `hear`."""
+        """Send CONNECT and return the first reply. Store any further packets in `early`."""
         flags, rest = clean << 1, mqtt.text(name)
         if will is not None:
             topic, body, qos, retain = will
@@ -121,32 +121,32 @@ class Device:
         return answer
 
     def subscribe(self, *filters: str, qos: int = 1, options: int = 0, **values: Any) -> list[Said]:
-        """Subscribe; the answer, and what comes with it."""
+        """Send SUBSCRIBE, and return the reply and any packets that accompany it."""
         self._number += 1
         wanted = b"".join(mqtt.text(each) + bytes((qos | options,)) for each in filters)
         contents = mqtt.number(self._number) + self.more(**values) + wanted
         return self.send(mqtt.SUBSCRIBE, contents, 2)
 
     def unsubscribe(self, topic_filter: str) -> list[Said]:
-        """End a subscription."""
+        """Send UNSUBSCRIBE and return the replies."""
         contents = mqtt.number(9) + self.more() + mqtt.text(topic_filter)
         return self.send(mqtt.UNSUBSCRIBE, contents, 2)
 
     def publish(
         self, topic: str, body: bytes = b"x", qos: int = 1, *, retain: bool = False, **values: Any
     ) -> list[Said]:
-        """Publish; the answer, and what comes with it."""
+        """Send PUBLISH, and return the reply and any packets that accompany it."""
         self._number += 1
         known = mqtt.number(self._number) if qos else b""
         contents = mqtt.text(topic) + known + self.more(**values) + body
         return self.send(mqtt.PUBLISH, contents, qos << 1 | retain)
 
     def ack(self, said: Said) -> list[Said]:
-        """Confirm a message."""
+        """Send PUBACK for a message."""
         return self.send(mqtt.PUBACK, mqtt.number(said.identifier))
 
     def bodies(self) -> list[bytes]:
-        """The messages that came since, each acked."""
+        """Ack all new messages and return their bodies."""
         found = []
         while said := [each for each in self.hear() if each.kind == mqtt.PUBLISH]:
             found += [each.body for each in said]
@@ -156,10 +156,10 @@ class Device:
         return found
 
     def leave(self, reason: int = 0, **values: Any) -> None:
-        """Say good-bye."""
+        """Send DISCONNECT and close the connection."""
         self.send(mqtt.DISCONNECT, bytes((reason,)) + self.more(**values) if self.is_5 else b"")
         self.server.lost()
 
     def vanish(self) -> None:
-        """Be gone without a word."""
+        """Drop the connection without sending DISCONNECT."""
         self.server.lost()

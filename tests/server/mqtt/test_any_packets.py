@@ -30,7 +30,7 @@ VALUES = st.fixed_dictionaries(
 
 @st.composite
 def packets(draw: st.DrawFn, is_5: bool) -> bytes:
-    """A packet that can be read, whatever it asks for."""
+    """Generate a well-formed packet with arbitrary contents."""
     kind = draw(st.sampled_from([mqtt.PUBLISH, mqtt.SUBSCRIBE, mqtt.UNSUBSCRIBE, mqtt.PUBACK]))
     number, text = mqtt.number(draw(NUMBERS)), mqtt.text(draw(TEXTS))
     more, flags = draw(VALUES) if is_5 else b"", draw(st.integers(0, 5))

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def broker(make_broker: Callable[..., Broker]) -> Broker:
-    """One with a virtual host and a user who may use topics that begin with its client's name."""
+    """Return a broker with a vhost, and a user limited to topics that start with the client ID."""
     broker = make_broker()
     broker.add_vhost("plant")
     broker.add_user("eve", password="secret")

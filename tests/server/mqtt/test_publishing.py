@@ -293,7 +293,7 @@ def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker
         gate.block(LOG_BEHIND, str)
         assert not device.publish("a")
         gate.unblock(LOG_BEHIND)
-        gate.block(LOG_BEHIND, str)  # by another publisher, before it is this one's turn
+        gate.block(LOG_BEHIND, str)  # by another publisher, before this one resumes
         assert not device.hear()
         woken.clear()
         gate.unblock(LOG_BEHIND)
@@ -400,7 +400,7 @@ SENT = {
 
 
 def passed_on(broker, headers, **changes):
-    """What is heard of a message that a client of AMQP has got, changed and published again."""
+    """Return a message's MQTT properties after an AMQP client modifies and republishes it."""
     channel = broker.connect().channel()
     channel.declare_queue("q")
     channel.bind_queue("q", "amq.topic", "in")

@@ -67,7 +67,7 @@ def test_a_changed_session_expiry_survives_a_restart(
         device.leave()
         device = Device(broker, MQTT5)
         assert device.connect(clean=False, session_expiry=seconds).codes == b"\1\0"
-    broker.close()  # without a word to who is connected
+    broker.close()  # without notifying the connected clients
 
     broker = make_broker(data=tmp_path)
     clock.advance(f"{seconds - 1}s")
@@ -102,7 +102,7 @@ def test_a_session_expires_a_day_after_the_disconnect(
     device.connect(clean=False)
     device.subscribe("a")
     assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues
-    clock.advance("2d")  # while it is there, it lasts
+    clock.advance("2d")  # a connected session does not expire
     device.leave()
     clock.advance("23h59m")
     assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues

@@ -13,7 +13,7 @@ from .mqtt_pair import Device
 
 
 def greeting(url: str | None) -> bytes:
-    """What a client hears who connects by MQTT."""
+    """Connect over MQTT and return the CONNACK packet."""
     assert url is not None
     with socket.create_connection(
         ("127.0.0.1", int(url.rpartition(":")[2])), timeout=100
@@ -52,7 +52,7 @@ def test_the_test_kit_treats_mqtt_clients_like_any_other() -> None:
         assert url is not None
         address = ("127.0.0.1", int(url.rpartition(":")[2]))
         with socket.create_connection(address, timeout=100) as client:
-            client.sendall(b"\x10\x0d\0\4MQTT\4\2\0\x3c\0\1a")  # to be heard each minute
+            client.sendall(b"\x10\x0d\0\4MQTT\4\2\0\x3c\0\1a")  # keep-alive of 60 s
             assert client.recv(4) == b"\x20\2\0\0"
             client.sendall(mqtt.publish(b"doors/7", b"open", 1, b""))
             assert client.recv(4) == b"\x40\2\0\1"

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def native(broker: Broker) -> NativeClient:
-    """A native client with channel 1 open, and queue `q`."""
+    """Return a native client that has opened channel 1 and declared queue `q`."""
     client = NativeClient(broker).open(1)
     client.declare()
     return client

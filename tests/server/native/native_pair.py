@@ -33,7 +33,7 @@ CLOSE = spec.ConnectionClose, spec.ChannelClose
 
 
 class NativeClient:
-    """What it sends comes back as payloads; methods as `[METHOD, channel, record]`."""
+    """A client that returns replies as payloads, and methods as `[METHOD, channel, record]`."""
 
     def __init__(
         self, broker: Broker, settings: ServerSettings | None = None, peer: Peer | None = None
@@ -48,12 +48,12 @@ class NativeClient:
         self.hello: dict[str, Any] = {}
 
     def raw(self, data: bytes) -> list[Said]:
-        """Send bytes, and say what comes back."""
+        """Send bytes and return the replies."""
         self.server.receive(data)
         return self.said()
 
     def said(self) -> list[Said]:
-        """What the server has to say."""
+        """Return the server's pending output as payloads."""
         data = b"".join(self.server.take())
         if len(self.greeted) < len(MAGIC):
             rest = len(MAGIC) - len(self.greeted)
@@ -61,7 +61,7 @@ class NativeClient:
         return [_shown(payload) for payload in self.reader.feed(data)]
 
     def settle(self) -> list[Said]:
-        """All that the server has to say, in as many turns as it takes."""
+        """Read until the server has no more output, and return the payloads."""
         said: list[Said] = []
         while more := self.said():
             said += more
@@ -72,27 +72,27 @@ class NativeClient:
         return self.raw(b"".join(map(frame, payloads)))
 
     def ask(self, channel: int, method: MethodRecord) -> Any:
-        """Send a method that has one answer and nothing else."""
+        """Send a method and return its only reply."""
         [[kind, number, answer]] = self.raw(method_frame(channel, method))
         assert (kind, number) == (METHOD, channel)
         return answer
 
     def tell(self, channel: int, method: MethodRecord) -> list[Said]:
-        """Send a method, and say what comes back."""
+        """Send a method and return all replies."""
         return self.raw(method_frame(channel, method))
 
     def greet(self) -> dict[str, Any]:
-        """The first bytes both ways."""
+        """Exchange protocol headers and return the server's greeting."""
         [[_, _, self.hello]] = self.raw(MAGIC)
         return self.hello
 
     def login(self, **fields: Any) -> list[Said]:
-        """LOGIN, as guest unless `fields` say otherwise."""
+        """Send LOGIN, by default as guest."""
         said = {"mechanism": "PLAIN", "response": b"\0guest\0guest", "vhost": "/", **fields}
         return self.send([LOGIN, 0, said])
 
     def open(self, *channels: int, **fields: Any) -> NativeClient:
-        """The whole handshake, and channels."""
+        """Complete the handshake and open the given channels."""
         self.greet()
         [answer] = self.login(**fields)
         assert answer[0] == OPEN, answer
@@ -113,7 +113,7 @@ class NativeClient:
         return answer
 
     def ready(self, queue: str = "q", channel: int = 1) -> int:
-        """How many messages are ready in a queue."""
+        """Return the number of ready messages in a queue."""
         return self.declare(queue, channel, passive=True).message_count
 
 

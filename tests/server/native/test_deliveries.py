@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 def bodies(said: list[Said]) -> list[bytes]:
-    """The bodies of deliveries, in order."""
+    """Return the bodies of the deliveries, in order."""
     return [
         item for payload in said if payload[0] == DELIVER for item in payload[4]
         if isinstance(item, bytes)
@@ -186,7 +186,7 @@ def test_an_unencodable_delivery_is_dropped_and_logged(
     channel = broker.connect().channel()
     native.tell(1, spec.BasicConsume("q", "t"))
     odd = Properties(message_id="\ud800")
-    odd.checked = True  # as if a program had changed them since
+    odd.checked = True  # simulates a change after validation
     channel.publish("", "q", b"1")
     channel.publish("", "q", b"odd", odd)
     channel.publish("", "q", b"2")

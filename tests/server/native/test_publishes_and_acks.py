@@ -200,7 +200,7 @@ def test_repeated_single_acks_settle_their_own_tags(broker: Broker) -> None:
     for _ in range(5):
         client.publish(1, b"x")
         client.tell(1, spec.BasicGet("q"))
-    high = 1 << 40  # as clients write tags: in as many bytes as there are
+    high = 1 << 40  # clients encode tags at full width
     acks = [frame([ACK, 1, [high, high]]).replace(high.to_bytes(8, "big"), tag.to_bytes(8, "big"))
             for tag in (1, 2, 4, 5)]  # fmt: skip
     client.server.receive(b"".join(acks))
