@@ -114,7 +114,7 @@ class Queue:
 
 
 class Namespace:
-    """All queues. `names` exist from the start; with `create`, any queue is created on first use."""
+    """All queues. `names` exist from the start; `create` adds other queues on first use."""
 
     def __init__(
         self,

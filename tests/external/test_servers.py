@@ -29,11 +29,8 @@ def redis(tmp_path: Path) -> Iterator[BackendServer]:
 def running(server: BackendServer) -> Iterator[BackendServer]:
     if server.service:
         pytest.skip("a real service is neither started nor killed")
-    try:
-        server.start()
+    with server:
         yield server
-    finally:
-        server.close()
 
 
 def test_a_server_is_killed_and_started_again_on_its_port(server: BackendServer) -> None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from minibroker_client import Connection
 
 from ..cli.served import environment
+from ..support.waiting import wait_until
 from .device import number_in
 from .network import Network
 from .targets import place_at
@@ -152,7 +153,7 @@ class Device:
                     self.memory = max(self.memory, int(line.split()[1]) // 1024)
 
     def say(self) -> None:
-        """Send a line to the process. The first stops publishing, and the second stops the bridge."""
+        """Send a line to the process. The first stops publishing; the second stops the bridge."""
         assert self._process.stdin is not None
         with suppress(BrokenPipeError):
             self._process.stdin.write("\n")
@@ -242,8 +243,7 @@ def run(kind: str, seed: int, directory: Path, plan: Plan, server: Any = None) -
     """Cause outages, wait for all readings, and measure idle traffic. Start a server if needed."""
     counts = Counts(kind, seed)
     with ExitStack() as stack:
-        place = place_at(kind, directory / "server", server)
-        stack.callback(place.close)
+        place = stack.enter_context(place_at(kind, directory / "server", server))
         network = stack.enter_context(Network(place.port))
         link = {
             "name": "up", "queue": "out", "queue_arguments": {}, "exchange": "",
@@ -279,12 +279,11 @@ def run(kind: str, seed: int, directory: Path, plan: Plan, server: Any = None) -
 
 def _until(condition: Callable[[], bool], grows: Callable[[], int] = lambda: 0) -> float:
     """Wait for a condition while `progress` keeps changing, and return the elapsed seconds."""
-    began = since = time.monotonic()
-    number = grows()
-    while not condition() and time.monotonic() < since + TIMEOUT:
-        time.sleep(0.2)
-        if (now := grows()) != number:
-            number, since = now, time.monotonic()
+    began = time.monotonic()
+    with suppress(AssertionError):  # the counts report the missing readings
+        while not condition():
+            before = grows()
+            wait_until(lambda before=before: condition() or grows() != before, timeout=TIMEOUT)
     return time.monotonic() - began
 
 

@@ -7,50 +7,36 @@ from __future__ import annotations
 
 import secrets
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from typing import TYPE_CHECKING, Any
 
 from minibroker_client import Connection
 
 from ..client.bridge.mqtt.conftest import Roomy, Stranger
 from ..client.remote.places import url_of
-from ..support.servers.backends import SERVERS
-from ..support.servers.rabbitmq import RabbitMQServer
-from ..support.servers.serve import MiniBrokerServer
+from ..support.servers.kinds import THIRD_PARTY, create_server
 from .device import number_in
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from pathlib import Path
 
 __all__ = ["KINDS", "Place", "place_at"]
 
-EXTERNAL = {server.kind: server for server in SERVERS}
-KINDS = ["amqp", "minibroker", "rabbitmq", *EXTERNAL]
+KINDS = ["amqp", "minibroker", *THIRD_PARTY]
 """The target kinds. The first two are MiniBroker, over AMQP and over its native protocol."""
 
 
 class Place:
     """A queue on a server. `arrived` has the number and message ID of each received reading."""
 
-    def __init__(self, kind: str, directory: Path, running: Any = None) -> None:
+    def __init__(self, server: Any) -> None:
         self.queue = f"readings-{secrets.token_hex(4)}"
         self.arrived: list[tuple[int, str]] = []
         self._ended = threading.Event()
-        self._is_own = running is None
-        self._server = running or self._made(kind, directory)
-        if self._is_own:
-            self._server.start()
-        self.port: int = self._server.port
-        try:
-            self._read()
-        except BaseException:
-            self._end_server()
-            raise
-
-    def _made(self, kind: str, directory: Path) -> Any:
-        if kind == "rabbitmq":
-            return RabbitMQServer(directory)
-        return MiniBrokerServer(directory, "--data", str(directory / "data"))
+        self._server = server
+        self.port: int = server.port
+        self._read()
 
     def url(self, port: int) -> str:
         """Return the server's client URL with a different port."""
@@ -91,11 +77,6 @@ class Place:
         self._reader.join()
         with suppress(*Connection.connection_errors):
             self._connection.close()
-        self._end_server()
-
-    def _end_server(self) -> None:
-        if self._is_own:
-            self._server.close()
 
 
 class NativePlace(Place):
@@ -108,18 +89,12 @@ class NativePlace(Place):
 class ForeignPlace(Place):
     """A backend such as Redis or SQS."""
 
-    def _made(self, kind: str, directory: Path) -> Any:
-        return EXTERNAL[kind](directory)
-
     def url(self, port: int) -> str:
         return url_of(self._server).replace(f":{self.port}", f":{port}")
 
 
 class MqttPlace(Place):
     """An MQTT server. The reader must subscribe before the first publish."""
-
-    def _made(self, kind: str, directory: Path) -> Any:
-        return Roomy(directory)
 
     def _read(self) -> None:
         self._stranger = Stranger(self._server)
@@ -132,11 +107,19 @@ class MqttPlace(Place):
 
     def close(self) -> None:
         self._stranger.close()
-        self._end_server()
 
 
-def place_at(kind: str, directory: Path, running: Any = None) -> Place:
+def _create_server(kind: str, directory: Path) -> Any:
+    if kind == "mosquitto":
+        return Roomy(directory)
+    return create_server("minibroker" if kind == "amqp" else kind, directory)
+
+
+@contextmanager
+def place_at(kind: str, directory: Path, server: Any = None) -> Iterator[Place]:
     """Yield a target on `server`, or on a new server. Skip if the server is not installed."""
     directory.mkdir(parents=True)
     made = {"amqp": Place, "rabbitmq": Place, "minibroker": NativePlace, "mosquitto": MqttPlace}
-    return made.get(kind, ForeignPlace)(kind, directory, running)
+    with ExitStack() as stack:
+        server = server or stack.enter_context(_create_server(kind, directory))
+        yield stack.enter_context(closing(made.get(kind, ForeignPlace)(server)))

@@ -20,7 +20,7 @@ SHORT = [name for name in OUTAGES if name != "forgotten"]
 
 
 @pytest.mark.parametrize("kind", ["amqp", "minibroker", "rabbitmq", *SYSTEMS.values()])
-def test_every_message_arrives_after_the_outages(kind, tmp_path, request):
+def test_every_message_arrives_after_the_outages(kind, tmp_path):
     may_take_long()  # each wait has its own timeout
     # RabbitMQ is slow to start.
     shared = shared_server(kind) if kind == "rabbitmq" else None

@@ -11,7 +11,8 @@ from functools import partial
 
 from minibroker_client import Queue, aio
 
-from .targets import TIMEOUT, place_of, wait_until
+from ..support.waiting import wait_until
+from .targets import TIMEOUT, place_of
 
 QUEUES = [Queue("a"), Queue("b")]
 
@@ -94,5 +95,9 @@ def run(kind, random):
             publishing = pool.submit(publish, other.default_channel, gaps)
             way(leaving, ack, random)
             publishing.result()
-        wait_until(partial(take_the_rest, other.default_channel), f"{way} keeps a message")
+        wait_until(
+            partial(take_the_rest, other.default_channel),
+            f"the messages left by {way}",
+            timeout=TIMEOUT,
+        )
         assert sorted(acked) == sorted(sent), way

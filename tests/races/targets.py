@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 import tempfile
-import time
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -26,7 +25,7 @@ FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
 
 @dataclass
 class Place:
-    """A target with the queues `a` and `b`. A broker also has `full`, which rejects all messages."""
+    """A target with the queues `a` and `b`. A broker also has `full`, which nacks all messages."""
 
     where: Any
     options: dict[str, Any]
@@ -58,10 +57,3 @@ def place_of(kind: str, lease: float):
             if "full" in keys:
                 channel.declare_queue("full", durable=True, arguments=FULL)
         yield place
-
-
-def wait_until(is_done, what: str) -> None:
-    end = time.monotonic() + TIMEOUT
-    while not is_done():
-        assert time.monotonic() < end, what
-        time.sleep(0.002)

@@ -14,6 +14,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
+from ..support.waiting import async_wait_until
 from .targets import QUICK, TIMEOUT, place_of
 
 
@@ -68,8 +69,7 @@ async def share(place, random):
         consumers = [group.create_task(consume(queue, got, random)) for _ in range(2)]
         publishers = [publish(channel, place.keys, name, sent, random) for name in range(5)]
         await asyncio.gather(disturb(place, channel, random), *publishers)
-        while not sent <= got:
-            await asyncio.sleep(0.002)
+        await async_wait_until(lambda: sent <= got, "all messages")
         for each in consumers:
             each.cancel()
 

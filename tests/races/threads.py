@@ -10,7 +10,8 @@ from contextlib import suppress
 from minibroker_client import Queue
 from minibroker_client.exceptions import LeaseLost, MessageNacked, MessageReturned
 
-from .targets import QUICK, TIMEOUT, place_of, wait_until
+from ..support.waiting import wait_until
+from .targets import QUICK, TIMEOUT, place_of
 
 MODES = {
     "confirms": {"confirm_publish": True},
@@ -83,7 +84,9 @@ def run(kind, random):
                 place.proxy.cut()
             sent = [each.result(TIMEOUT) for each in publishing]
             everything = {body for bodies in sent for body in bodies}
-            wait_until(lambda: everything <= set(got) or draining.done(), "a message is missing")
+            wait_until(
+                lambda: everything <= set(got) or draining.done(), "all messages", timeout=TIMEOUT
+            )
         finally:
             done.set()
         draining.result()

@@ -15,7 +15,8 @@ from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
 from ...support.installed import require_module
-from ..transport.side import SECONDS, Side
+from ...support.waiting import TIMEOUT
+from ..transport.side import Side
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -68,7 +69,7 @@ class Peers:
                 body, exchange=queue.exchange, routing_key=self.queue, declare=[queue], **values
             )
 
-    def kombu_gets(self, action: str = "ack", seconds: float = SECONDS) -> Any:
+    def kombu_gets(self, action: str = "ack", seconds: float = TIMEOUT) -> Any:
         """Receive the next message with Kombu, and settle it with the method named by `action`."""
         found: list[Any] = []
         with self.kombu() as connection:
@@ -97,7 +98,7 @@ def next_of(side: Side, queue: str) -> Any:
     count = len(side.deliveries)
     if not count:
         side.channel.consume(queue, side.deliveries.append)
-    end = time.monotonic() + SECONDS
+    end = time.monotonic() + TIMEOUT
     while len(side.deliveries) == count:
         side.connection.drain(max(0.0, end - time.monotonic()))
     return side.deliveries[count]

@@ -10,7 +10,7 @@ import os
 import re
 import secrets
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
@@ -95,18 +95,17 @@ def address_of(url: str, options: dict[str, Any]) -> Address:
 def one_place(kind: str, directory: Path) -> Iterator[Callable[..., Side]]:
     """Yield a function that connects clients to one new namespace, and close them on exit."""
     sides: list[Side] = []
-    with ExitStack() as stack:
-        if kind == HOWTO_KIND:
-            url = f"{howto_driver()}:///{directory}/queues.db"
-        else:
-            url = stack.enter_context(place_of(kind))
-        first = address_of(url, {})
+    if kind == HOWTO_KIND:
+        url = f"{howto_driver()}:///{directory}/queues.db"
+    else:
+        url = url_of(shared_server(kind))
+    first = address_of(url, {})
 
-        def opened(lease: float = SHORT, **options: Any) -> Side:
-            address = replace(first, options={**first.options, "lease": lease, **options})
-            sides.append(Side(get_transport(address.transport), address))
-            return sides[-1]
+    def opened(lease: float = SHORT, **options: Any) -> Side:
+        address = replace(first, options={**first.options, "lease": lease, **options})
+        sides.append(Side(get_transport(address.transport), address))
+        return sides[-1]
 
-        yield opened
-        for side in sides:
-            side.connection.close()
+    yield opened
+    for side in sides:
+        side.connection.close()

@@ -15,13 +15,13 @@ from minibroker_client.remote.driver import Refused
 from minibroker_client.remote.expiry import sweep
 
 from ...support.servers.shared import shared_server
+from ...support.waiting import TIMEOUT
 from .places import KINDS, address_of, url_of
 
 pytestmark = pytest.mark.integration
 FOLDERS = {"valkey": "redis", "moto": "sqs", "ministack": "sqs", "azureservicebus": "servicebus"}
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 RECOVER = {"recover": True, "interval_start": 0.01, "interval_step": 0}
-TIMEOUT = 30
 
 
 class Backend:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import threading
-from typing import TYPE_CHECKING, Any
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -11,11 +12,12 @@ from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import LeaseLost
 
 from ...support.servers.backends import SERVERS
+from ...support.servers.kinds import create_server
+from ...support.waiting import TIMEOUT
 from .places import KINDS, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
-    from pathlib import Path
 
     from minibroker_client import Message
 
@@ -26,33 +28,26 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.integration
 DURABLE = [server.kind for server in SERVERS if server.durable and server.kind in KINDS]
 OPTIONS = {"recover": True, "interval_start": 0.05, "interval_step": 0, "lease": 2}
-SECONDS = 100
 
 
 @pytest.fixture
-def started(tmp_path: Path) -> Iterator[Started]:
+def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
     """Yield a function that starts a dedicated server of a given kind."""
-    servers: list[BackendServer] = []
 
     def started(kind: str) -> BackendServer:
-        [made] = [each for each in SERVERS if each.kind == kind]
-        directory = tmp_path / str(len(servers))
-        directory.mkdir()
-        own: dict[str, Any] = {"lock": 2} if kind == "azureservicebus" else {}
-        servers.append(made(directory, **own))
-        if servers[-1].service:
-            pytest.skip("a real service is not killed")
-        servers[-1].start()
-        return servers[-1]
+        options = {"lock": 2} if kind == "azureservicebus" else {}
+        server = stack.enter_context(create_server(kind, tmp_path_factory.mktemp(kind), **options))
+        if server.service:
+            pytest.skip("a real service cannot be killed")
+        return server
 
-    yield started
-    for server in servers:
-        server.close()
+    with ExitStack() as stack:
+        yield started
 
 
 def drain_until(connection: Connection, is_done: Callable[[], object]) -> None:
     while not is_done():
-        connection.drain_events(timeout=SECONDS)
+        connection.drain_events(timeout=TIMEOUT)
 
 
 @pytest.mark.parametrize("kind", DURABLE)
@@ -126,12 +121,12 @@ def test_publishes_during_an_outage_are_buffered_and_sent_after_reconnecting(
     with Connection(url_of(server), transport_options=options) as connection:
         producer = connection.Producer()
         producer.publish("before", routing_key="q", declare=[queue])
-        connection.wait_for_confirms(SECONDS)
+        connection.wait_for_confirms(TIMEOUT)
         server.kill()
         for number in range(3):
             producer.publish(f"away {number}", routing_key="q")
         server.start()
-        connection.wait_for_confirms(SECONDS)
+        connection.wait_for_confirms(TIMEOUT)
     got: list[str] = []
     with Connection(url_of(server), transport_options=OPTIONS) as connection:
 

@@ -14,7 +14,7 @@ import pytest
 
 from minibroker_client import Connection, Queue, aio
 
-from ...support.servers.backends import SERVERS
+from ...support.servers.kinds import create_server
 from .places import KINDS, url_of
 
 pytestmark = pytest.mark.integration
@@ -60,12 +60,8 @@ class Backend:
 @pytest.fixture(scope="module", params=LAYOUTS)
 def backend(request, other_programs, tmp_path_factory):
     kind, options = request.param
-    [server] = [each(tmp_path_factory.mktemp(kind)) for each in SERVERS if each.kind == kind]
-    try:
-        server.start()
+    with create_server(kind, tmp_path_factory.mktemp(kind)) as server:
         yield Backend(server, options)
-    finally:
-        server.close()
 
 
 @pytest.fixture

@@ -14,18 +14,19 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
 from ...cli.served import environment
 from ...support.hanging import may_take_long
-from ...support.servers.backends import SERVERS
+from ...support.servers.kinds import create_server
+from ...support.waiting import wait_until
 from .chain import PREFETCH
 from .places import KINDS, url_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from ...support.servers.backends import BackendServer
 
@@ -34,7 +35,7 @@ logger = logging.getLogger(__name__)
 KILLS = 12
 LEASE = 10
 """Seconds until a killed process's messages are redelivered. A busy host must renew in time."""
-SECONDS = 240.0
+CHAIN_TIMEOUT = 240.0
 """The timeout, in seconds, for the remaining messages to pass through the chain."""
 PROGRAM = Path(__file__).with_name("chain.py")
 CONFIG = """
@@ -92,32 +93,24 @@ class Chain:
         for role in list(self.running):
             self.kill(role)
 
+    def describe_wait(self) -> str:
+        return f"the chain to make progress:\n{self.logs()}"
+
     def logs(self) -> str:
         return "\n".join(
             f"{path.name}: {path.read_text()[-3000:]}" for path in self.directory.glob("*.log")
         )
 
 
-def until(is_done: Callable[[], object], what: Callable[[], str]) -> None:
-    end = time.monotonic() + SECONDS
-    while not is_done():
-        if time.monotonic() > end:
-            pytest.fail(what())
-        time.sleep(0.02)
-
-
 # Valkey and ministack use the same drivers as Redis and moto.
 @pytest.fixture(params=[kind for kind in KINDS if kind not in {"valkey", "ministack"}])
 def server(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BackendServer]:
     """Yield a dedicated server."""
-    [made] = [each for each in SERVERS if each.kind == request.param]
-    own: dict[str, Any] = {"lock": LEASE, "max_deliveries": 1000}
-    server = made(tmp_path, **own) if request.param == "azureservicebus" else made(tmp_path)
-    if server.service:
-        pytest.skip("a real service is not killed")
-    server.start()
-    yield server
-    server.close()
+    options = {"lock": LEASE, "max_deliveries": 1000} if request.param == "azureservicebus" else {}
+    with create_server(request.param, tmp_path, **options) as server:
+        if server.service:
+            pytest.skip("a real service cannot be killed")
+        yield server
 
 
 @pytest.fixture
@@ -128,7 +121,7 @@ def chain(server: BackendServer, tmp_path: Path) -> Iterator[Chain]:
     for role in ("producer", "consumer"):
         chain.ledger(role).touch()
     chain.start("producer")
-    until(lambda: chain.numbers("producer"), chain.logs)
+    wait_until(lambda: chain.numbers("producer"), chain.describe_wait, timeout=CHAIN_TIMEOUT)
     chain.start("bridge")
     chain.start("consumer")
     yield chain
@@ -139,7 +132,7 @@ def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
     server: BackendServer, chain: Chain
 ) -> None:
     may_take_long()  # each wait has its own timeout, with a more useful message
-    until(lambda: chain.numbers("consumer"), chain.logs)
+    wait_until(lambda: chain.numbers("consumer"), chain.describe_wait, timeout=CHAIN_TIMEOUT)
     drawn = random.Random(server.kind)
     victims = ["producer", "consumer", "bridge"]
     if server.durable:
@@ -155,20 +148,22 @@ def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
             chain.kill(victim)
             chain.start(victim)
     goes_on = len(chain.numbers("producer")) + 20
-    until(lambda: len(chain.numbers("producer")) > goes_on, chain.logs)
+    wait_until(
+        lambda: len(chain.numbers("producer")) > goes_on, chain.describe_wait, timeout=CHAIN_TIMEOUT
+    )
     chain.ledger("producer").with_suffix(".stop").touch()
-    chain.running.pop("producer").wait(SECONDS)
+    chain.running.pop("producer").wait(CHAIN_TIMEOUT)
     confirmed = set(chain.numbers("producer"))
 
     def missing() -> str:
         lost = sorted(confirmed - set(chain.numbers("consumer")))
-        return f"{len(lost)} of {len(confirmed)} are missing: {lost[:20]} {chain.logs()}"
+        return f"{len(lost)} of {len(confirmed)} messages: {lost[:20]} {chain.logs()}"
 
-    until(lambda: confirmed <= set(chain.numbers("consumer")), missing)
+    wait_until(lambda: confirmed <= set(chain.numbers("consumer")), missing, timeout=CHAIN_TIMEOUT)
     found = chain.numbers("consumer")
     again = len(found) - len(set(found))
     counts = {victim: killed.count(victim) for victim in victims}
-    told = "%s: %d confirmed, %d came again; killed: %s"
+    told = "%s: %d confirmed, %d duplicated; killed: %s"
     logger.info(told, server.kind, len(confirmed), again, counts)
     # A kill duplicates at most the messages in flight in one process: the consumer's, the bridge's
     # (which leases a batch of any size from the first queue), or the producer's single message.

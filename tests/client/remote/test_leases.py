@@ -11,7 +11,8 @@ import pytest
 from minibroker.wire.amqp.spec import BasicQos, ExchangeDeclare, QueueBind, QueueDeclare
 from minibroker_client import exceptions
 
-from ..transport.side import SECONDS, Side
+from ...support.waiting import TIMEOUT
+from ..transport.side import Side
 from .places import SHORT
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ def stop_renewing(side: Side) -> None:
     connection.remote.renewer.stop()
 
 
-def next_of(side: Side, seconds: float = SECONDS) -> Any:
+def next_of(side: Side, seconds: float = TIMEOUT) -> Any:
     """Return the next delivery to the client's consumer."""
     count = len(side.deliveries)
     end = time.monotonic() + seconds

@@ -15,7 +15,8 @@ from minibroker_client import exceptions
 
 from ...support.forking import FORKS, in_a_child
 from ...support.servers.shared import shared_server
-from ..transport.side import SECONDS, Side
+from ...support.waiting import TIMEOUT
+from ..transport.side import Side
 from .places import HOWTO_KIND, KINDS, SHORT
 
 if TYPE_CHECKING:
@@ -191,7 +192,7 @@ def test_a_forked_child_does_not_block_on_its_parents_locks(opened: Opened, fill
             assert "belongs to the parent process" in told
     finally:
         done.set()
-        thread.join(SECONDS)
+        thread.join(TIMEOUT)
 
 
 # -- threads and signals
@@ -211,8 +212,8 @@ def test_another_thread_closes_a_consumer_that_waits(opened: Opened, waiting: Si
     closing = threading.Timer(0.2, waiting.connection.close)
     closing.start()
     with pytest.raises(exceptions.RecoverableConnectionError):
-        waiting.connection.drain(SECONDS)
-    closing.join(SECONDS)
+        waiting.connection.drain(TIMEOUT)
+    closing.join(TIMEOUT)
     assert left(opened, 1) == [b"seen"]
 
 
@@ -224,7 +225,7 @@ def test_a_signal_handler_closes_a_consumer_that_waits(opened: Opened, waiting: 
     signal.setitimer(signal.ITIMER_REAL, 0.2)
     try:
         with pytest.raises(exceptions.RecoverableConnectionError):
-            waiting.connection.drain(SECONDS)
+            waiting.connection.drain(TIMEOUT)
     finally:
         signal.signal(signal.SIGALRM, before)
     assert left(opened, 1) == [b"seen"]
@@ -255,5 +256,5 @@ def test_threads_publish_on_one_channel(opened: Opened, filled: Side) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(SECONDS)
+        thread.join(TIMEOUT)
     assert sorted(map(int, left(opened, 20))) == list(range(20))

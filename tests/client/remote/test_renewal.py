@@ -14,6 +14,7 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import exceptions
 from minibroker_client.remote.renewer import BATCH_DELAY, LeaseRenewer
 
+from ...support.waiting import TIMEOUT, wait_until
 from .fake import FakeDriver
 
 if TYPE_CHECKING:
@@ -27,7 +28,6 @@ LEASE = FakeDriver.lease_seconds
 LONG = 600.0
 """A lease duration, in seconds, that requires no renewal during a test."""
 SHORT = 0.006
-TIMEOUT = 100
 
 
 class FakeConnection:
@@ -317,8 +317,7 @@ def test_a_lease_taken_while_the_thread_is_exiting_is_renewed() -> None:
     lock: Any = Lock()
     renewer._lock = lock
     renewer.ensure_running()
-    while not connection.held:
-        connection.renewed.wait(0.01)
+    wait_until(lambda: connection.held)
     for _ in range(3):
         connection.renewed.clear()
         assert connection.renewed.wait(TIMEOUT)

@@ -14,7 +14,7 @@ from minibroker_client import exceptions
 from minibroker_client.remote import Features
 from minibroker_client.transport.base import Listener
 
-from ..transport.side import SECONDS
+from ...support.waiting import TIMEOUT
 
 SHORT = 0.05
 
@@ -31,7 +31,7 @@ def stalled(side, method="put"):
 
     def block():
         entered.set()
-        assert resumed.wait(SECONDS)
+        assert resumed.wait(TIMEOUT)
 
     side.driver.before[method] = block
     try:
@@ -57,7 +57,7 @@ def another_thread_in_put(side):
     thread = threading.Thread(target=publish, args=(side, b"other", None, "q", other))
     with stalled(side) as entered:
         thread.start()
-        assert entered.wait(SECONDS)
+        assert entered.wait(TIMEOUT)
         yield
     thread.join()
 
@@ -66,7 +66,7 @@ def test_a_publish_that_times_out_in_the_backend_is_stored_once(side, system):
     with stalled(side) as entered:
         error = time_out_in(entered, lambda: publish(side, b"1", SHORT))
     assert not isinstance(error, exceptions.PublisherBlocked)
-    publish(side, b"2", SECONDS)
+    publish(side, b"2", TIMEOUT)
     assert system.bodies("q") == [b"1", b"2"]
 
 
@@ -89,7 +89,7 @@ def test_a_publish_behind_another_threads_call_is_not_published(side, system, co
     with another_thread_in_put(side), pytest.raises(TimeoutError) as caught:
         publish(side, b"1", SHORT)
     assert isinstance(caught.value, exceptions.PublisherBlocked)
-    publish(side, b"2", SECONDS)
+    publish(side, b"2", TIMEOUT)
     side.channel.wait_for_confirms()
     assert system.bodies("q") == [b"other", b"2"]
 
@@ -102,7 +102,7 @@ def test_a_publish_that_times_out_in_a_topology_refresh_is_not_published(opened,
     clock.sleep(10)
     with stalled(side, "version"), pytest.raises(exceptions.PublisherBlocked):
         publish(side, b"1", SHORT, queue)
-    assert publish(side, b"2", SECONDS) == 1
+    assert publish(side, b"2", TIMEOUT) == 1
     assert side.channel.confirmed(1)
     assert side.driver.system.bodies("q") == [b"2"]
     assert not side.returned
@@ -110,7 +110,7 @@ def test_a_publish_that_times_out_in_a_topology_refresh_is_not_published(opened,
 
 def test_a_publish_with_a_timeout_finds_another_clients_queue(confirming, opened, system):
     opened().channel.call(QueueDeclare("new"))
-    assert confirming.channel.confirmed(publish(confirming, b"1", SECONDS, "new"))
+    assert confirming.channel.confirmed(publish(confirming, b"1", TIMEOUT, "new"))
     assert system.bodies("new") == [b"1"]
 
 
@@ -132,8 +132,8 @@ def test_confirms_that_arrive_after_the_timeout_belong_to_their_messages(confirm
         assert channel.answer(1) is None
         with pytest.raises(TimeoutError):
             channel.wait_for_confirms(0, 0)
-    assert channel.confirmed(publish(confirming, b"3", SECONDS), SECONDS)
-    assert channel.wait_for_confirms(0, SECONDS) == [1]
+    assert channel.confirmed(publish(confirming, b"3", TIMEOUT), TIMEOUT)
+    assert channel.wait_for_confirms(0, TIMEOUT) == [1]
     assert system.bodies("q") == [b"2", b"3"]
 
 
@@ -148,7 +148,7 @@ def test_a_wait_times_out_while_another_thread_sends_the_batch(confirming):
     number = publish(confirming, b"1")
     with another_thread_in_put(confirming), pytest.raises(TimeoutError):
         confirming.channel.confirmed(number, SHORT)
-    assert confirming.channel.confirmed(number, SECONDS)
+    assert confirming.channel.confirmed(number, TIMEOUT)
 
 
 def test_a_wait_times_out_if_another_thread_stalls_before_the_confirm_is_read(
@@ -171,9 +171,9 @@ def test_publishes_with_a_timeout_are_batched(opened):
     side.channel.call(QueueDeclare("q"))
     side.confirm()
     for body in b"1", b"2", b"3":
-        publish(side, body, SECONDS)
+        publish(side, body, TIMEOUT)
     assert side.renewer.told == ["send soon"] * 2
-    side.channel.wait_for_confirms(0, SECONDS)
+    side.channel.wait_for_confirms(0, TIMEOUT)
     assert side.driver.taken("put") == [("put", ("q", b"1"), ("q", b"2")), ("put", ("q", b"3"))]
 
 
@@ -183,7 +183,7 @@ def test_a_return_is_dispatched_in_the_waiting_thread(side):
         Listener(lambda _: threads.append(threading.current_thread()))
     )
     side.confirm()
-    assert side.channel.confirmed(publish(side, b"1", SECONDS, "nowhere"), SECONDS)
+    assert side.channel.confirmed(publish(side, b"1", TIMEOUT, "nowhere"), TIMEOUT)
     assert threads == [threading.current_thread()]
 
 
@@ -194,13 +194,13 @@ def test_a_backend_failure_within_the_timeout_is_raised(side, confirms):
     side.driver.fails.add("put")
     for _ in range(2):
         with pytest.raises(exceptions.ConnectionForced, match="put failed"):
-            side.channel.confirmed(publish(side, b"1", SECONDS), SECONDS)
+            side.channel.confirmed(publish(side, b"1", TIMEOUT), TIMEOUT)
 
 
 def test_a_rejection_within_the_timeout_is_raised(side):
     side.driver.refuses.add(b"1")
     with pytest.raises(exceptions.PreconditionFailed, match="refused"):
-        publish(side, b"1", SECONDS)
+        publish(side, b"1", TIMEOUT)
 
 
 def test_a_backend_failure_after_the_timeout_is_logged_and_raised_by_the_next_call(side, caplog):
@@ -209,7 +209,7 @@ def test_a_backend_failure_after_the_timeout_is_logged_and_raised_by_the_next_ca
         side.driver.fails.add("put")
     assert "put failed" in caplog.text
     with pytest.raises(exceptions.ConnectionForced, match="put failed"):
-        publish(side, b"2", SECONDS)
+        publish(side, b"2", TIMEOUT)
 
 
 @pytest.mark.parametrize("timeout", [None, 0])
@@ -225,7 +225,7 @@ def test_an_infinite_timeout_is_accepted(confirming):
 
 
 def test_a_signal_handler_can_publish_with_a_timeout_during_a_backend_call(side, system):
-    side.driver.before["put"] = lambda: publish(side, b"handler", SECONDS)
+    side.driver.before["put"] = lambda: publish(side, b"handler", TIMEOUT)
     publish(side, b"1")
     assert system.bodies("q") == [b"handler", b"1"]
 
@@ -235,5 +235,5 @@ def test_a_publish_with_a_timeout_works_if_no_thread_can_be_started(side, system
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
     monkeypatch.setattr(threading.Thread, "start", fail)
-    publish(side, b"1", SECONDS)
+    publish(side, b"1", TIMEOUT)
     assert system.bodies("q") == [b"1"]

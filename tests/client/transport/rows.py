@@ -3,83 +3,88 @@
 from __future__ import annotations
 
 import os
+import secrets
+from base64 import b64encode
+from contextlib import closing
+from http.client import HTTPConnection
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from minibroker import Broker
-from minibroker.wire.amqp.spec import ExchangeDelete, QueueDelete
-from minibroker_client.transport import get_transport, register
-from minibroker_client.transport.base import Address, Listener
+from minibroker_client.transport import register
+from minibroker_client.transport.base import Address
 
-from ..remote.places import KINDS, address_of, howto_driver, place_of
+from ...support.servers.shared import shared_server
+from ...support.waiting import TIMEOUT
+from ..remote.places import KINDS, address_of, howto_driver, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from ...support.servers.base import AmqpServer
 
-__all__ = ["TRANSPORTS", "Servers"]
-
-Servers: TypeAlias = "Callable[[str], AmqpServer]"
+__all__ = ["TRANSPORTS"]
 
 
-def memory_by_name(_: Servers) -> Iterator[Address]:
+def memory_by_name() -> Iterator[Address]:
     yield Address("memory", hostname="contract")
 
 
-def memory_of_a_broker(_: Servers) -> Iterator[Address]:
+def memory_of_a_broker() -> Iterator[Address]:
     with Broker() as broker:
         yield Address("memory", broker=broker)
 
 
-def file_of_a_directory(_: Servers) -> Iterator[Address]:
+def file_of_a_directory() -> Iterator[Address]:
     with TemporaryDirectory() as directory:
         yield Address("file", hostname=directory)
 
 
-def amqp_to_minibroker(_: Servers) -> Iterator[Address]:
+def amqp_to_minibroker() -> Iterator[Address]:
     with Broker() as broker, broker.listen() as server:
         yield Address("amqp", "127.0.0.1", urlsplit(server.url).port)
 
 
-def native_to_minibroker(_: Servers) -> Iterator[Address]:
+def native_to_minibroker() -> Iterator[Address]:
     with Broker() as broker, broker.listen() as server:
         yield Address("minibroker", "127.0.0.1", urlsplit(server.url).port)
 
 
-def amqp_to_rabbitmq(servers: Servers) -> Iterator[Address]:
-    address = Address("amqp", "127.0.0.1", urlsplit(servers("rabbitmq").url).port)
-    yield address
-    connection = get_transport("amqp").connect(address)
-    channel = connection.channel(Listener(print, print))
-    for name in ("q", "mine"):
-        channel.call(QueueDelete(name))
-    for name in ("source", "target"):
-        channel.call(ExchangeDelete(name))
-    connection.close()
+def amqp_to_rabbitmq() -> Iterator[Address]:
+    """Yield a new virtual host, because the tests use fixed names and the node is shared."""
+    server, name = shared_server("rabbitmq-with-plugins"), f"contract-{secrets.token_hex(6)}"
+
+    def request(method: str) -> None:
+        headers = {"Authorization": f"Basic {b64encode(b'guest:guest').decode()}"}
+        with closing(HTTPConnection(server.host, server.api_port, TIMEOUT)) as api:
+            api.request(method, f"/api/vhosts/{name}", headers=headers)
+            with api.getresponse() as response:
+                assert response.status in {201, 204}, response.read()
+
+    request("PUT")
+    yield Address("amqp", server.host, server.port, virtual_host=name)
+    request("DELETE")
 
 
-def driver_of_the_documentation(_: Servers) -> Iterator[Address]:
+def driver_of_the_documentation() -> Iterator[Address]:
     scheme = howto_driver()
     with TemporaryDirectory() as directory:
         yield Address(scheme, virtual_host=f"{directory}/queues.db", options=OPTIONS)
 
 
-def of_the_released_interface(_: Servers) -> Iterator[Address]:
+def of_the_released_interface() -> Iterator[Address]:
     register("released", f"{__package__}.released")
     yield Address("released", hostname="contract")
 
 
-def external(kind: str) -> Callable[[Servers], Iterator[Address]]:
-    def address(_: Servers) -> Iterator[Address]:
-        with place_of(kind) as url:
-            yield address_of(url, OPTIONS)
+def external(kind: str) -> Callable[[], Iterator[Address]]:
+    def address() -> Iterator[Address]:
+        yield address_of(url_of(shared_server(kind)), OPTIONS)
 
     return address
 
 
-def of_somebody_else(_: Servers) -> Iterator[Address]:
+def of_somebody_else() -> Iterator[Address]:
     """Yield an address for the transport in the environment. See docs/howto-transport.md."""
     url = os.environ["MINIBROKER_TEST_URL"]
     register(urlsplit(url).scheme, os.environ["MINIBROKER_TEST_TRANSPORT"])
@@ -88,7 +93,7 @@ def of_somebody_else(_: Servers) -> Iterator[Address]:
 
 YOURS = {"yours": of_somebody_else} if "MINIBROKER_TEST_TRANSPORT" in os.environ else {}
 OPTIONS = {"lease": 2}
-TRANSPORTS: dict[str, Callable[[Servers], Iterator[Address]]] = {
+TRANSPORTS: dict[str, Callable[[], Iterator[Address]]] = {
     "memory://name": memory_by_name,
     "Broker": memory_of_a_broker,
     "file:///directory": file_of_a_directory,

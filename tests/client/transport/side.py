@@ -15,13 +15,13 @@ from minibroker_client.transport.base import (
     TransportChannel,
 )
 
+from ...support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["MOMENT", "SECONDS", "Side"]
+__all__ = ["MOMENT", "Side"]
 
-SECONDS = 100.0
-"""How long anything may take that comes over a socket."""
 MOMENT = 0.02
 """Seconds to wait for an unexpected further delivery over a socket."""
 
@@ -45,7 +45,7 @@ class Side:
 
     def drain_until(self, is_done: Callable[[], object]) -> None:
         while not is_done():
-            self.connection.drain(SECONDS)
+            self.connection.drain(TIMEOUT)
 
     def gets(self, *bodies: bytes) -> bool:
         """Wait for `len(bodies)` deliveries, and return whether exactly these bodies arrived."""

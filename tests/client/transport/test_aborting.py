@@ -19,12 +19,11 @@ from minibroker_client.exceptions import ConnectionLost, RecoverableConnectionEr
 from minibroker_client.transport import socket_connection
 
 from ...support.proxy import Proxy
+from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
-
-SECONDS = 100
 
 
 class Stopping(Proxy):
@@ -94,7 +93,7 @@ def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
     thread.join(0.3)
     assert thread.is_alive()
     link.abort()
-    thread.join(SECONDS)
+    thread.join(TIMEOUT)
     assert [str(error) for error in errors] == [f"the connection to {link._url} was aborted"]
     assert link.closed
 
@@ -109,7 +108,7 @@ def test_aborting_logs_the_publishes_that_may_be_lost(
     raw.publish("", "q", b"1", raw.properties({}))
     link.abort()
     with pytest.raises(ConnectionLost, match="was aborted"):
-        link.drain(SECONDS)
+        link.drain(TIMEOUT)
     assert "may have been lost (messages: 1)" in caplog.text
 
 
@@ -131,9 +130,9 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing(
     sending.join(0.3)
     assert sending.is_alive()
     closing.start()
-    closing.join(SECONDS / 3)
+    closing.join(TIMEOUT / 3)
     ended = not closing.is_alive()
     link.abort()
-    sending.join(SECONDS)
-    closing.join(SECONDS)
+    sending.join(TIMEOUT)
+    closing.join(TIMEOUT)
     assert ended

@@ -36,9 +36,9 @@ from minibroker_client.transport.base import (
     Transport,
 )
 
-from ...support.servers.shared import shared_server
+from ...support.waiting import TIMEOUT
 from .rows import TRANSPORTS
-from .side import SECONDS, Side
+from .side import Side
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(params=TRANSPORTS)
 def address(request: pytest.FixtureRequest) -> Iterator[Address]:
-    yield from TRANSPORTS[request.param](shared_server)
+    yield from TRANSPORTS[request.param]()
 
 
 @pytest.fixture
@@ -283,9 +283,9 @@ def test_a_publish_is_confirmed(side: Side, transport: Transport) -> None:
     side.channel.call(ConfirmSelect())
     first, second = side.publish("q"), side.publish("nowhere")
     assert (first, second) == (1, 2)
-    assert side.channel.confirmed(second, timeout=SECONDS)
+    assert side.channel.confirmed(second, timeout=TIMEOUT)
     assert len(side.returned) == 1
-    assert side.channel.confirmed(first, timeout=SECONDS)
+    assert side.channel.confirmed(first, timeout=TIMEOUT)
 
 
 def test_a_publish_to_a_full_queue_is_nacked(side: Side, transport: Transport) -> None:
@@ -297,8 +297,8 @@ def test_a_publish_to_a_full_queue_is_nacked(side: Side, transport: Transport) -
     side.channel.call(QueueDeclare("q", arguments=full))
     side.channel.call(ConfirmSelect())
     first, second = side.publish("q"), side.publish("q")
-    assert side.channel.confirmed(first, timeout=SECONDS)
-    assert not side.channel.confirmed(second, timeout=SECONDS)
+    assert side.channel.confirmed(first, timeout=TIMEOUT)
+    assert not side.channel.confirmed(second, timeout=TIMEOUT)
 
 
 def test_deliveries_that_arrive_while_waiting_for_a_confirm_are_kept_in_order(side: Side) -> None:
@@ -306,7 +306,7 @@ def test_deliveries_that_arrive_while_waiting_for_a_confirm_are_kept_in_order(si
     side.channel.consume("q", side.deliveries.append)
     side.publish("q", b"1")
     side.channel.call(ConfirmSelect())
-    assert side.channel.confirmed(side.publish("q", b"2"), timeout=SECONDS)
+    assert side.channel.confirmed(side.publish("q", b"2"), timeout=TIMEOUT)
     assert side.deliveries == []
     assert side.gets(b"1", b"2")
 

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 from minibroker_client.transport.background import BackgroundThread
 
+from ...support.waiting import wait_until
+
 if TYPE_CHECKING:
     import pytest
 
@@ -56,8 +58,7 @@ def test_wake_makes_the_sleeping_thread_poll() -> None:
     attended = FakeConnection()
     background.add(attended)
     assert looked(attended, 1)
-    while background.awake:
-        threading.Event().wait(0.01)
+    wait_until(lambda: not background.awake)
     background.wake()
     assert looked(attended, 1)
     background.remove(attended)

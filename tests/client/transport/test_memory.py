@@ -15,6 +15,8 @@ from minibroker_client.transport.base import Address, Listener
 from minibroker_client.transport.memory import MemoryChannel, MemoryConnection, brokers, transport
 from minibroker_client.transport.shared_brokers import NamedBrokers
 
+from ...support.waiting import wait_until
+
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Returned
 
@@ -184,8 +186,7 @@ def test_a_confirm_read_by_another_thread_wakes_its_waiter(
         target=lambda: answers.append(channel.confirmed(number)), daemon=True
     )
     waiting.start()
-    while not connection.inner._waiting:
-        waiting.join(0.001)
+    wait_until(lambda: connection.inner._waiting)
     connection._dispatch(read)
     waiting.join(10)
     assert answers == [True]

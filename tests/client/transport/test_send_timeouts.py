@@ -24,7 +24,8 @@ from minibroker_client.exceptions import PublisherBlocked
 from minibroker_client.transport import socket_connection
 
 from ...support.proxy import Proxy
-from ..bridge.conftest import Side, until
+from ...support.waiting import wait_until
+from ..bridge.conftest import Side
 
 SHORT, LONG = 0.05, 20
 LARGE = bytes(range(256)) * (48 << 10)
@@ -150,7 +151,7 @@ def test_the_rest_of_a_message_is_sent_without_another_call(link):
         with pytest.raises(TimeoutError):
             channel.publish("", "q", LARGE, timeout=SHORT)
         link.flowing.set()
-        until(link.bodies)
+        wait_until(link.bodies)
 
 
 def test_close_returns_while_the_broker_is_still_frozen(link, monkeypatch):
@@ -207,11 +208,11 @@ def test_the_bridge_waits_for_a_link_that_pauses(link, monkeypatch):
         settings = BridgeLink(name="up", source=broker, queue="q", target=link.address, exchange="")
         with near.connection, Bridge(settings) as bridge:
             near.publish(b"before")
-            until(link.bodies)
+            wait_until(link.bodies)
             link.flowing.clear()
             near.publish(LARGE, b"after")
             threading.Timer(0.5, link.flowing.set).start()
-            until(lambda: bridge.health()["up"].forwarded == 3)
+            wait_until(lambda: bridge.health()["up"].forwarded == 3)
             assert bridge.health()["up"].last_error is None
     assert link.bodies() == [LARGE, b"after"]
 
@@ -292,7 +293,7 @@ def test_a_thread_does_not_wait_for_a_reply_that_another_thread_has_read(link, m
         waits = []
 
         def after_another_reader(end, seen):
-            until(shell._wire.peek)
+            wait_until(shell._wire.peek)
             shell.read_available()
             wait(end, seen)
 

@@ -17,12 +17,12 @@ from minibroker_client.protocol.core import ProtocolConnection
 from minibroker_client.transport import password_calls
 from minibroker_client.transport.background import background
 
+from ...support.waiting import TIMEOUT
 from ..resilience.conftest import proxy, real_broker, scheme
 from ..tokens import jwt
 
 __all__ = ["proxy", "real_broker", "scheme"]
 
-TIMEOUT = 60
 FIRST = jwt(exp=600)
 
 

@@ -11,6 +11,8 @@ import pytest
 
 from minibroker_client.transport.nonblocking import WOULD_BLOCK, NonBlockingSocket, _Poll, _Select
 
+from ...support.waiting import wait_until
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
@@ -95,8 +97,7 @@ def test_closing_gives_a_waiting_thread_end_of_file(
     found: list[bool] = []
     thread = threading.Thread(target=lambda: found.append(wire.wait(10)))
     thread.start()
-    while not wire._waiting:
-        pass
+    wait_until(lambda: wire._waiting)
     wire.close()
     thread.join(20)
     assert found == [True]

@@ -92,9 +92,9 @@ class RedisServer(BackendServer):
     ready = "Ready to accept connections"
 
     def _command(self) -> Sequence[str | Path]:
-        place = ["--port", str(self.port), "--bind", self.host, "--dir", str(self.directory)]
-        writing = ["--save", "", "--appendonly", "yes", "--appendfsync", "always"]
-        return [self._program(), *place, *writing]
+        location = ["--port", str(self.port), "--bind", self.host, "--dir", str(self.directory)]
+        persistence = ["--save", "", "--appendonly", "yes", "--appendfsync", "always"]
+        return [self._program(), *location, *persistence]
 
     def _program(self) -> str | Path:
         return require_command("redis-server")
@@ -120,8 +120,14 @@ class NatsServer(BackendServer):
     ready = "Server is ready"
 
     def _command(self) -> Sequence[str | Path]:
-        place = ["-a", self.host, "-p", str(self.port)]
-        return [require_command("nats-server"), *place, "-js", "-sd", self.directory / "jetstream"]
+        location = ["-a", self.host, "-p", str(self.port)]
+        return [
+            require_command("nats-server"),
+            *location,
+            "-js",
+            "-sd",
+            self.directory / "jetstream",
+        ]
 
 
 class MotoServer(BackendServer):
@@ -174,16 +180,16 @@ class MongoServer(BackendServer):
     variable = "MINIBROKER_TEST_MONGODB_URL"
     ready = "Waiting for connections"
 
-    def __init__(self, directory: Path, *options: str, alone: bool = False) -> None:
+    def __init__(self, directory: Path, *options: str, standalone: bool = False) -> None:
         super().__init__(directory)
-        self.options = options if alone else ("--replSet", "one", *options)
-        self._alone = alone
+        self.options = options if standalone else ("--replSet", "one", *options)
+        self._standalone = standalone
         self._is_new = True
 
     def _await_ready(self, running: ServerProcess) -> None:
         super()._await_ready(running)
         with require_module("pymongo").MongoClient(self.url) as client:
-            if self._is_new and not self._alone:
+            if self._is_new and not self._standalone:
                 members = [{"_id": 0, "host": f"{self.host}:{self.port}"}]
                 client.admin.command("replSetInitiate", {"_id": "one", "members": members})
             self._is_new = False
@@ -195,7 +201,7 @@ class MongoServer(BackendServer):
 
     def _command(self) -> Sequence[str | Path]:
         (data := self.directory / "mongodb").mkdir(exist_ok=True)
-        place = ["--bind_ip", self.host, "--port", str(self.port), "--nounixsocket"]
+        location = ["--bind_ip", self.host, "--port", str(self.port), "--nounixsocket"]
         small = ["--quiet", "--wiredTigerCacheSizeGB", "0.25"]
         small += ["--setParameter", "diagnosticDataCollectionEnabled=false"]
         # By default, MongoDB preallocates three journal files of 100 MB.
@@ -204,7 +210,7 @@ class MongoServer(BackendServer):
             require_external("mongodb", "bin/mongod"),
             "--dbpath",
             data,
-            *place,
+            *location,
             *small,
             *self.options,
         ]

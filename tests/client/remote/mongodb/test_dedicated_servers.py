@@ -16,7 +16,7 @@ from minibroker_client.remote.driver import DriverError, RegistryUnavailable
 from minibroker_client.remote.mongodb import MongoDriver
 
 from ....support.servers.backends import MongoServer
-from ....support.servers.base import START_TIMEOUT
+from ....support.waiting import TIMEOUT
 from ..drivers import bodies, declare, lease, put
 from ..places import address_of
 
@@ -42,19 +42,15 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MongoServer]:
     (key := directory / "key").touch(0o600)
     key.write_text(secrets.token_hex(16))
     options = ["--keyFile", str(key), "--setParameter", "enableTestCommands=1"]
-    server = MongoServer(directory, *options)
-    if server.service:
-        pytest.skip("a real service is not set up")
-    try:
-        server.start()
+    with MongoServer(directory, *options) as server:
+        if server.service:
+            pytest.skip("a real service cannot be reconfigured")
         url = server.url
         for database, (name, role) in USERS.items():
             with pymongo.MongoClient[Any](url) as client:
                 client[database].command("createUser", name, pwd="p@ss", roles=[role])
             url = url_of(server, "boss", "")
         yield server
-    finally:
-        server.close()
 
 
 @pytest.fixture
@@ -190,18 +186,16 @@ def test_nothing_is_lost_when_the_primary_steps_down(
         for number in range(10):
             producer.publish(number, routing_key="q", retry=True, retry_policy=RETRY)
             if number == 5:
-                connection.drain_events(timeout=START_TIMEOUT)
+                connection.drain_events(timeout=TIMEOUT)
                 admin.command("replSetStepDown", 1, secondaryCatchUpPeriodSecs=0, force=True)
         while len(got) < 10:
-            connection.drain_events(timeout=START_TIMEOUT)
+            connection.drain_events(timeout=TIMEOUT)
 
 
 def test_a_standalone_server_works(tmp_path: Path) -> None:
-    with closing(MongoServer(tmp_path, alone=True)) as server:
-        server.start()
-        with Connection(server.url) as connection:
-            queue = connection.SimpleQueue("q")
-            queue.put("hello")
-            message = queue.get(timeout=START_TIMEOUT)
-            message.ack()
+    with MongoServer(tmp_path, standalone=True) as server, Connection(server.url) as connection:
+        queue = connection.SimpleQueue("q")
+        queue.put("hello")
+        message = queue.get(timeout=TIMEOUT)
+        message.ack()
     assert message.payload == "hello"

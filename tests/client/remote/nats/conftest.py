@@ -65,6 +65,7 @@ class ConfiguredServer(NatsServer):
 
 @pytest.fixture
 def server(other_programs: None, tmp_path: Path) -> Iterator[ConfiguredServer]:
+    """Yield a dedicated server for the test to configure and start."""
     server = ConfiguredServer(tmp_path)
     if server.service:
         pytest.skip("a real service has settings of its own")

@@ -89,15 +89,11 @@ def test_a_server_without_jetstream_gives_a_clear_error(tmp_path: Path) -> None:
         def _command(self) -> list[Any]:
             return list(super()._command())[:5]
 
-    server = PlainServer(tmp_path)
-    if server.service:
-        pytest.skip("a real service has settings of its own")
-    server.start()
-    try:
+    with PlainServer(tmp_path) as server:
+        if server.service:
+            pytest.skip("a real service cannot be reconfigured")
         with pytest.raises(APIError, match="JetStream is enabled"):
             NatsDriver(address_at(server.port))
-    finally:
-        server.close()
 
 
 def test_only_a_message_over_the_servers_limit_is_rejected(

@@ -13,6 +13,7 @@ from minibroker_client.remote.nats import transport
 from minibroker_client.remote.nats.pulls import CONSUMER
 from minibroker_client.remote.remote_connection import RemoteConnection
 
+from ....support.waiting import wait_until
 from ...transport.side import Side
 from ..drivers import bodies, declare, outgoing
 
@@ -45,8 +46,7 @@ def begin(driver: NatsDriver, wanted: list[tuple[str, int]], wait: float) -> tup
 
 
 def until_waiting(stranger: Stranger, driver: NatsDriver, queue: str = "q") -> None:
-    while not waiting_pulls(stranger, driver, queue):
-        pass
+    wait_until(lambda: waiting_pulls(stranger, driver, queue), "a waiting pull")
 
 
 def test_ready_messages_are_leased_immediately_up_to_the_limit(driver: NatsDriver) -> None:
@@ -112,8 +112,7 @@ def test_an_unclaimed_late_message_is_requeued_on_close(
 ) -> None:
     wake_up_by_one_of_two(driver, stranger)
     driver.put([outgoing(b"2")])
-    while driver.size("q"):
-        pass  # until it has come late
+    wait_until(lambda: not driver.size("q"), "the open pull to receive the message")
     driver.topology.version()  # a round trip, so that the message has reached the client
     driver.close()
     assert bodies(opened().lease([("q", 9)], 4)) == [b"2"]

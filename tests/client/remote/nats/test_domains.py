@@ -11,6 +11,7 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
 
 from ....support.ports import free_ports
+from ....support.waiting import wait_until
 from ..drivers import bodies, declare, lease, outgoing, put
 from .conftest import ConfiguredServer, address_at
 
@@ -34,13 +35,15 @@ def leaf(server: ConfiguredServer, tmp_path: Path) -> Iterator[ConfiguredServer]
 
 
 def connect_when_linked(leaf: ConfiguredServer) -> NatsDriver:
-    for _ in range(1000):
+    def connect() -> NatsDriver | None:
         try:
             return NatsDriver(address_at(leaf.port, query="domain=hub"))
         except DriverError as error:
             if "no server responds" not in str(error):
                 raise
-    raise AssertionError("the leaf node did not connect to the hub")
+            return None
+
+    return wait_until(connect, "the leaf node to connect to the hub")
 
 
 def test_a_client_of_a_leaf_node_shares_the_hubs_queues(

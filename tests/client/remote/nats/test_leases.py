@@ -95,43 +95,45 @@ def test_virtual_hosts_are_isolated(address: Address) -> None:
 def test_killing_the_server_raises_and_a_new_connection_resumes(
     tmp_path: Path, address: Address
 ) -> None:
-    server = NatsServer(tmp_path)
-    if server.service:
-        pytest.skip("a real service is not killed")
-    server.start()
-    address = replace(address, port=server.port, options={**address.options, "lease": 1})
-    driver = NatsDriver(address)
-    declare(driver, "q")
-    driver.topology.add("k", "v")
-    kept: list[bytes] = []
+    with NatsServer(tmp_path) as server:
+        if server.service:
+            pytest.skip("a real service is not killed")
+        address = replace(address, port=server.port, options={**address.options, "lease": 1})
+        driver = NatsDriver(address)
+        declare(driver, "q")
+        driver.topology.add("k", "v")
+        kept: list[bytes] = []
 
-    def go_on_until_it_is_lost() -> None:
-        while True:
-            batch = [outgoing(b"%d" % (len(kept) + number)) for number in range(50)]
-            driver.put(batch)
-            kept.extend(each.message.body for each in batch)
-            driver.lease([("q", 1)], 0)
-            if len(kept) == 500:
-                driver.put([outgoing(b"later")._replace(delay=1000)])
-                server.kill()
+        def go_on_until_it_is_lost() -> None:
+            while True:
+                batch = [outgoing(b"%d" % (len(kept) + number)) for number in range(50)]
+                driver.put(batch)
+                kept.extend(each.message.body for each in batch)
+                driver.lease([("q", 1)], 0)
+                if len(kept) == 500:
+                    driver.put([outgoing(b"later")._replace(delay=1000)])
+                    server.kill()
 
-    with pytest.raises(DriverError, match="NATS: "):
-        go_on_until_it_is_lost()
-    calls = (driver.topology.version, lambda: driver.lease([("q", 1)], 1), lambda: driver.size("q"))
-    for call in calls:
-        with pytest.raises(DriverError):
-            call()
-    driver.close()
-    server.start()
-    again = NatsDriver(address)
-    assert again.topology.load() == {"k": "v"}
-    there: set[bytes] = set()
-    while not there >= {*kept, b"later"}:
-        leased = again.lease([("q", 100)], 2)
-        assert again.ack(leased) == []
-        there |= set(bodies(leased))
-    again.close()
-    server.close()
+        with pytest.raises(DriverError, match="NATS: "):
+            go_on_until_it_is_lost()
+        calls = (
+            driver.topology.version,
+            lambda: driver.lease([("q", 1)], 1),
+            lambda: driver.size("q"),
+        )
+        for call in calls:
+            with pytest.raises(DriverError):
+                call()
+        driver.close()
+        server.start()
+        again = NatsDriver(address)
+        assert again.topology.load() == {"k": "v"}
+        there: set[bytes] = set()
+        while not there >= {*kept, b"later"}:
+            leased = again.lease([("q", 100)], 2)
+            assert again.ack(leased) == []
+            there |= set(bodies(leased))
+        again.close()
 
 
 def test_a_locally_expired_lease_is_not_settled(opened: Opened) -> None:

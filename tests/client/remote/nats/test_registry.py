@@ -12,6 +12,7 @@ from minibroker_client.remote.driver import RegistryUnavailable
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.streams import bucket_name
 
+from ....support.waiting import wait_until
 from ..drivers import bodies, declare, lease, outgoing, put
 from .conftest import address_at
 
@@ -37,9 +38,8 @@ def test_a_record_expires_after_its_own_lifetime(opened: Opened) -> None:
     writer, reader = opened().registry, opened(lease=0.001).registry
     writer.register(ONE, "", 600)
     writer.register(OTHER, "", 0.01)
-    while OTHER in (records := reader.load()):
-        pass
-    assert records == {ONE: ""}
+    wait_until(lambda: OTHER not in reader.load())
+    assert reader.load() == {ONE: ""}
 
 
 @pytest.mark.parametrize("seconds", [0, 30])

@@ -10,6 +10,7 @@ from minibroker_client.remote.nats.pulls import CONSUMER
 from minibroker_client.settings.parameters import Parameters
 
 from ....support.servers.backends import NatsServer
+from ....support.waiting import wait_until
 from ..drivers import declare, lease, outgoing
 
 if TYPE_CHECKING:
@@ -83,8 +84,7 @@ def test_a_queue_is_not_empty_after_a_lease_has_expired(opened: Opened) -> None:
     declare(driver)
     driver.put([outgoing()])
     lease(driver)
-    while driver.is_empty("q"):
-        pass
+    wait_until(lambda: not driver.is_empty("q"))
 
 
 def test_declare_and_delete_are_idempotent(opened: Opened) -> None:
@@ -111,12 +111,10 @@ class LimitedServer(NatsServer):
 
 @pytest.fixture
 def limited(other_programs: None, tmp_path: Path) -> Iterator[LimitedServer]:
-    server = LimitedServer(tmp_path)
-    if server.service:
-        pytest.skip("a real service has its own accounts")
-    server.start()
-    yield server
-    server.close()
+    with LimitedServer(tmp_path) as server:
+        if server.service:
+            pytest.skip("a real service has its own accounts")
+        yield server
 
 
 def test_an_account_may_require_a_size_limit_for_each_queue(limited: LimitedServer) -> None:

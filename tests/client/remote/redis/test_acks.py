@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
@@ -14,6 +13,7 @@ from minibroker_client.remote.driver import DriverError, Leased
 from minibroker_client.remote.redis.acks import AckConnection, AckTarget
 
 from ....support.forking import FORKS, in_a_child
+from ....support.waiting import wait_until
 from ..drivers import bodies, declare, outgoing, put
 from .conftest import empty, end_leases, key, lease, limited_user
 
@@ -200,8 +200,6 @@ def test_pipelined_acks_survive_the_process_exit(opened: Opened) -> None:
 
     before = clients()
     assert in_a_child(ack) == ""
-    end = time.monotonic() + 20
-    while clients() - before and time.monotonic() < end:  # the server takes them in pieces
-        pass
+    wait_until(lambda: clients() <= before, "the server to read all of the child's acks")
     end_leases(driver)
     assert len(lease(driver, 300)) == 50

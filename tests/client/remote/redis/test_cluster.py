@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +14,7 @@ from minibroker_client.transport.base import Address
 
 from ....support.ports import free_ports
 from ....support.servers.backends import RedisServer
+from ....support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -40,19 +40,15 @@ def cluster(other_programs: None, tmp_path_factory: pytest.TempPathFactory) -> I
     redis = pytest.importorskip("redis")
     nodes = [Node(tmp_path_factory.mktemp("node")) for _ in range(2)]
     if nodes[0].service:
-        pytest.skip("a real service is what it is")
-    for node in nodes:
-        node.start()
-    clients = [redis.Redis(host=node.host, port=node.port) for node in nodes]
-    first, second = clients
-    first.execute_command("CLUSTER MEET", nodes[1].host, nodes[1].port, nodes[1].bus)
-    first.execute_command("CLUSTER ADDSLOTSRANGE", 0, SLOTS // 2)
-    second.execute_command("CLUSTER ADDSLOTSRANGE", SLOTS // 2 + 1, SLOTS - 1)
-    while not all(_is_whole(client) for client in clients):
-        time.sleep(0.01)
-    yield nodes
-    for node in nodes:
-        node.close()
+        pytest.skip("a real service cannot be reconfigured")
+    with nodes[0], nodes[1]:
+        clients = [redis.Redis(host=node.host, port=node.port) for node in nodes]
+        first, second = clients
+        first.execute_command("CLUSTER MEET", nodes[1].host, nodes[1].port, nodes[1].bus)
+        first.execute_command("CLUSTER ADDSLOTSRANGE", 0, SLOTS // 2)
+        second.execute_command("CLUSTER ADDSLOTSRANGE", SLOTS // 2 + 1, SLOTS - 1)
+        wait_until(lambda: all(map(_is_whole, clients)), "the cluster to form")
+        yield nodes
 
 
 def _is_whole(client: Any) -> bool:

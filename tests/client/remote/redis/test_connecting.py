@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import socket
-from contextlib import contextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -59,36 +58,26 @@ class Sentinel(RedisServer):
     """A Redis Sentinel that monitors the given masters, each a name with a port."""
 
     ready = "Sentinel ID is"
-    watched: dict[str, int]
+
+    def __init__(self, directory: Path, **masters: int) -> None:
+        directory.mkdir()
+        super().__init__(directory)
+        self.masters = masters
 
     def _command(self) -> Sequence[str | Path]:
         config = self.directory / "sentinel.conf"
         lines = [f"sentinel monitor {name} {self.host} {port} 1\n" for name, port in
-                 self.watched.items()]  # fmt: skip
+                 self.masters.items()]  # fmt: skip
         config.write_text(f"port {self.port}\nbind {self.host}\n{''.join(lines)}")
         return [self._program(), config, "--sentinel"]
 
 
-@contextmanager
-def sentinel_of(directory: Path, **watched: int) -> Iterator[Sentinel]:
-    directory.mkdir()
-    sentinel = Sentinel(directory)
-    sentinel.watched = watched
-    sentinel.start()
-    try:
-        yield sentinel
-    finally:
-        sentinel.close()
-
-
 @pytest.fixture
 def server(other_programs: None, tmp_path: Path) -> Iterator[SocketRedis]:
-    server = SocketRedis(tmp_path)
-    if server.service:
-        pytest.skip("a real service has its own addresses")
-    server.start()
-    yield server
-    server.close()
+    with SocketRedis(tmp_path) as server:
+        if server.service:
+            pytest.skip("a real service has its own addresses")
+        yield server
 
 
 def there_and_back(url: str, **options: Any) -> Any:
@@ -190,7 +179,7 @@ def test_a_unix_socket_url_may_use_celerys_or_redis_pys_form(server: SocketRedis
 
 
 def test_sentinel_selects_the_master(server: SocketRedis, tmp_path: Path) -> None:
-    with sentinel_of(tmp_path / "one", main=server.port) as one:
+    with Sentinel(tmp_path / "one", main=server.port) as one:
         url = f"sentinel://{one.host}:{one.port}"
         assert there_and_back(f"{url}/3") == "hello"
         assert there_and_back(url, master_name="main", sentinel_kwargs={}) == "hello"
@@ -198,7 +187,7 @@ def test_sentinel_selects_the_master(server: SocketRedis, tmp_path: Path) -> Non
         assert there_and_back(f"sentinel://{one.host}:1;{url}") == "hello"
         with pytest.raises(OperationalError, match="No master found for 'other'"):
             there_and_back(url, master_name="other", max_retries=0)
-    with sentinel_of(tmp_path / "two", a=server.port, b=server.port + 1) as two:
+    with Sentinel(tmp_path / "two", a=server.port, b=server.port + 1) as two:
         with pytest.raises(ValueError, match="monitors a, b: select a master with .*'master_name'"):
             there_and_back(f"sentinel://{two.host}:{two.port}")
         assert there_and_back(f"sentinel://{two.host}:{two.port}", master_name="a") == "hello"

@@ -131,10 +131,8 @@ class SnapshotRedis(RedisServer):
 
 @pytest.fixture(scope="module")
 def server(other_programs: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
-    server = SnapshotRedis(tmp_path_factory.mktemp("snapshots"))
-    server.start()
-    yield server
-    server.close()
+    with SnapshotRedis(tmp_path_factory.mktemp("snapshots")) as server:
+        yield server
 
 
 @pytest.mark.parametrize("is_intact", [True, False])

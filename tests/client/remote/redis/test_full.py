@@ -15,6 +15,7 @@ from minibroker_client.remote.topology import entity_key
 from minibroker_client.settings.parameters import Parameters
 
 from ....support.servers.backends import RedisServer
+from ....support.waiting import wait_until
 from ..drivers import bodies, outgoing, put
 from .conftest import lease
 
@@ -31,12 +32,10 @@ KINDS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 @pytest.fixture(scope="module")
 def server(other_programs: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
-    server = RedisServer(tmp_path_factory.mktemp("full"))
-    if server.service:
-        pytest.skip("a real service is not filled")
-    server.start()
-    yield server
-    server.close()
+    with RedisServer(tmp_path_factory.mktemp("full")) as server:
+        if server.service:
+            pytest.skip("a real service is not filled")
+        yield server
 
 
 @pytest.fixture(params=KINDS)
@@ -66,8 +65,7 @@ def test_stored_messages_can_be_leased_requeued_and_deleted(driver: RedisDriver)
     driver.put([outgoing(b"later", delay=1)._replace(queue="later")])
     with full(driver.client):
         assert driver.lease([("empty", 1)], 0.01) == []
-        while not driver.lease([("later", 1)], 1):
-            pass
+        wait_until(lambda: driver.lease([("later", 1)], 1))
         first = lease(driver, 2)
         assert driver.renew(first) == []
         driver.nack(first)

@@ -14,7 +14,7 @@ from minibroker_client.remote.redis.kombu_lists import KombuNames
 
 from ....support.installed import require_module
 from ....support.servers.shared import shared_server
-from ...transport.side import SECONDS
+from ....support.waiting import TIMEOUT
 from ..kombu_peers import Contract, Peers, is_quiet, next_of
 
 if TYPE_CHECKING:
@@ -182,8 +182,8 @@ def test_celery_runs_a_task_published_by_this_client(peers: Peers, application: 
     side.publish(peers.queue, body, headers=headers, content_type=kind, **values)
     side.connection.close()
     start_worker = require_module("celery.contrib.testing.worker").start_worker
-    with start_worker(application, pool="solo", perform_ping_check=False, shutdown_timeout=SECONDS):
-        assert done.wait(SECONDS)
+    with start_worker(application, pool="solo", perform_ping_check=False, shutdown_timeout=TIMEOUT):
+        assert done.wait(TIMEOUT)
     assert calls == [(1, 2)]
 
 

@@ -36,12 +36,10 @@ class SecureRedis(RedisServer):
 
 @pytest.fixture
 def server(other_programs: None, tmp_path: Path) -> Iterator[SecureRedis]:
-    server = SecureRedis(tmp_path)
-    if server.service:
-        pytest.skip("a real service has its own certificate")
-    server.start()
-    yield server
-    server.close()
+    with SecureRedis(tmp_path) as server:
+        if server.service:
+            pytest.skip("a real service has its own certificate")
+        yield server
 
 
 def test_messages_are_delivered_when_the_ca_is_trusted(server: SecureRedis) -> None:

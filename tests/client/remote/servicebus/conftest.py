@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import secrets
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -81,19 +82,17 @@ class Place:
 
 
 @pytest.fixture(scope="session")
-def shared_server(
+def emulator(
     other_programs: None, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[ServiceBusServer]:
     pytest.importorskip("azure.servicebus")
-    server = ServiceBusServer(tmp_path_factory.mktemp("servicebus"), lock=LOCK)
-    server.start()
-    yield server
-    server.close()
+    with ServiceBusServer(tmp_path_factory.mktemp("servicebus"), lock=LOCK) as server:
+        yield server
 
 
 @pytest.fixture
-def place(shared_server: ServiceBusServer) -> Iterator[Place]:
-    place = Place(shared_server)
+def place(emulator: ServiceBusServer) -> Iterator[Place]:
+    place = Place(emulator)
     yield place
     place.close()
 
@@ -107,20 +106,19 @@ def driver(place: Place) -> ServiceBusDriver:
 def own_place(other_programs: None, tmp_path: Path) -> Iterator[Callable[..., Place]]:
     """Yield a function that creates a sandbox on a dedicated server, which the test may kill."""
     pytest.importorskip("azure.servicebus")
-    places: list[Place] = []
 
-    def make(**options: Any) -> Place:
-        server = ServiceBusServer(tmp_path, **options)
-        server.start()
-        places.append(Place(server))
-        return places[-1]
-
-    yield make
-    for place in places:
+    def close(place: Place) -> None:
         if place.server.running is not None:
             place.server.resume()
         place.close()
-        place.server.close()
+
+    def create(**options: Any) -> Place:
+        place = Place(stack.enter_context(ServiceBusServer(tmp_path, **options)))
+        stack.callback(close, place)
+        return place
+
+    with ExitStack() as stack:
+        yield create
 
 
 def put(driver: ServiceBusDriver, *bodies: bytes, queue: str = "q", **values: Any) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -10,6 +9,7 @@ import pytest
 
 from minibroker_client.remote.driver import QueueInfo
 
+from ....support.waiting import wait_until
 from .conftest import bodies_of, put
 
 if TYPE_CHECKING:
@@ -85,7 +85,5 @@ def test_a_queue_with_an_expired_lease_is_not_empty(driver: ServiceBusDriver, pl
     place.management().create_queue(place.name("q"), lock_duration=timedelta(milliseconds=1))
     put(driver, b"1")
     driver.lease([("q", 1)], WAIT)
-    end = time.monotonic() + WAIT
-    while not driver.namespace.receiver("q").peek(1, 1)[0].delivery_count:
-        assert time.monotonic() < end
+    wait_until(lambda: driver.namespace.receiver("q").peek(1, 1)[0].delivery_count, timeout=WAIT)
     assert not driver.is_empty("q")

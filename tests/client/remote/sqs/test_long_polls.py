@@ -11,10 +11,9 @@ import pytest
 from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.sqs import polls
 
+from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, declare, lease, outgoing, put
 from .conftest import fail, requests
-
-TIMEOUT = 100
 
 
 class HeldPolls:
@@ -46,8 +45,7 @@ class HeldPolls:
         """Let a poll receive the ready messages, and return its thread."""
         poll = self.driver._polls._latest[queue]
         self._gates[self.driver.urls[queue]].set()
-        while not poll.answered:
-            poll.thread.join(0.005)
+        wait_until(lambda: poll.answered)
         return poll.thread
 
     def end(self):
