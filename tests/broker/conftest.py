@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def clock() -> ManualClock:
-    """The time of all brokers of a test."""
+    """Return the manual clock that all brokers of a test share."""
     return ManualClock()
 
 
 @pytest.fixture
 def make_broker(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
-    """`make_broker(**kwargs)`: brokers on `clock`, checked and closed when the test is over."""
+    """Yield a factory for brokers on `clock`, which are checked and closed at teardown."""
     brokers: list[Broker] = []
 
     def make(**kwargs: Any) -> Broker:
@@ -40,25 +40,22 @@ def make_broker(clock: ManualClock) -> Iterator[Callable[..., Broker]]:
 
 @pytest.fixture
 def broker(make_broker: Callable[..., Broker]) -> Broker:
-    """A broker with the default profile."""
     return make_broker()
 
 
 @pytest.fixture
 def connection(broker: Broker) -> LocalConnection:
-    """A connection to `broker`."""
     return broker.connect()
 
 
 @pytest.fixture
 def channel(connection: LocalConnection) -> Channel:
-    """A channel of `connection`."""
     return connection.channel()
 
 
 @pytest.fixture
 def world(clock: ManualClock) -> Iterator[Restarts]:
-    """A broker with a log, and ways to end it and open it again."""
+    """Yield a broker on a simulated disk that the test can crash and restart."""
     world = Restarts(clock)
     yield world
     world.close()
@@ -66,7 +63,7 @@ def world(clock: ManualClock) -> Iterator[Restarts]:
 
 @pytest.fixture(params=["in order", "by a crash", "by a power cut"])
 def restart(request: pytest.FixtureRequest, world: Restarts) -> Callable[[], Broker]:
-    """`restart()`: the broker of `world` ends, after all so far was committed, and is opened."""
+    """Return a function that commits, stops the broker cleanly or by a crash, and reopens it."""
 
     def end() -> Broker:
         if request.param == "in order":

@@ -24,7 +24,7 @@ __all__ = ["accounted", "described", "message_values"]
 
 
 def described(broker: Broker) -> dict[str, Any]:
-    """Everything durable, with the messages that a restart keeps, in the order they go out."""
+    """Return all durable state, including the persistent messages in delivery order."""
     found: dict[str, Any] = {"limits": _limits(broker.model.limits), "users": _users(broker)}
     for name, vhost in broker.vhosts.items():
         found[f"vhost {name}"] = {
@@ -124,7 +124,7 @@ def _contents(queue: BaseQueue) -> dict[str, Any]:
         back = [each for each in ready if each.redelivered]
         rest = [each for each in ready if not each.redelivered]
     return {
-        # In which order those come back whose consumers were lost is not kept.
+        # The order of messages requeued from lost consumers is not persisted.
         "came back": Counter(map(_entry, back)),
         "entries": [_entry(each) for each in rest],
         "delayed": Counter((timer.when, *_entry(entry)) for entry, timer in queue.delayed.items()),
@@ -138,7 +138,7 @@ def _entry(entry: Entry) -> tuple[Any, ...]:
 
 
 def message_values(message: Message) -> tuple[Any, ...]:
-    """Everything of a message, as values."""
+    """Return all fields of a message as comparable values."""
     properties = tuple(repr(getattr(message.properties, name)) for name in FIELDS)
     deaths = tuple(
         (each.queue, each.reason, each.exchange, each.routing_keys, _seconds(each), each.count)
@@ -149,12 +149,12 @@ def message_values(message: Message) -> tuple[Any, ...]:
 
 
 def _seconds(death: Death) -> int | None:
-    """When it was: letters of one second may share their deaths."""
+    """Return the time in seconds, because dead letters of one second may share a `Death`."""
     return None if death.time is None else death.time // 1000
 
 
 def accounted(broker: Broker) -> None:
-    """Assert that each segment knows how many places need it; for a log that is synced."""
+    """Assert that each segment's live entry count is correct. The log must be synced."""
     assert broker._durability is not None
     log = broker._durability.committer.log
     counted: Counter[int] = Counter()
@@ -163,12 +163,12 @@ def accounted(broker: Broker) -> None:
             continue  # spilled, to be written with the next commit
         counted[log.find(position).base] += 1
     told = {each.base: each.live_entries for each in log.segments if each.live_entries}
-    assert told == dict(counted), f"told {told}, counted {dict(counted)}"
+    assert told == dict(counted), f"recorded {told}, counted {dict(counted)}"
     log._check()
 
 
 def _positions(broker: Broker) -> Iterator[int]:
-    """The position of each place in the log that somebody needs."""
+    """Yield the log position of every live entry."""
     for vhost in broker.vhosts.values():
         for exchange in vhost.exchanges.values():
             if isinstance(exchange, DelayedExchange):

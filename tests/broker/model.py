@@ -36,22 +36,22 @@ __all__ = [
 class Model(SettlingModel):
     """A broker with one virtual host."""
 
-    # -- modes
+    # -- confirm and transaction modes
 
     def confirm_select(self, channel: ChannelModel) -> None:
-        """`confirm.select` (61)."""
+        """Apply `confirm.select` (61)."""
         if channel.tx is not None:
             raise Refused(406)
         channel.published = channel.published or 0
 
     def tx_select(self, channel: ChannelModel) -> None:
-        """`tx.select` (61, 66)."""
+        """Apply `tx.select` (61, 66)."""
         if channel.published is not None:
             raise Refused(406)
         channel.tx = channel.tx or []
 
     def tx_commit(self, channel: ChannelModel) -> None:
-        """Publishes come first, then what was settled (66)."""
+        """Apply the transaction's publishes, and then its settlements (66)."""
         if channel.tx is None:
             raise Refused(406)
         published, channel.tx = channel.tx, []
@@ -67,7 +67,7 @@ class Model(SettlingModel):
             raise Refused(406)
 
     def tx_rollback(self, channel: ChannelModel) -> None:
-        """What was settled is unacked again (66)."""
+        """Discard the publishes, and make the settled deliveries unacked again (66)."""
         if channel.tx is None:
             raise Refused(406)
         channel.tx = []
@@ -79,10 +79,10 @@ class Model(SettlingModel):
         channel.tx_settled.clear()
         channel.unacked = dict(sorted(channel.unacked.items()))
 
-    # -- ends
+    # -- closing
 
     def close_channel(self, channel: ChannelModel) -> None:
-        """Its consumers end, and then its unacked entries go back (71), before others get more."""
+        """Cancel the consumers and requeue unacked entries (71) before serving other consumers."""
         self._give_back(channel, self._stop(channel))
 
     def _stop(self, channel: ChannelModel) -> list[QueueModel]:
@@ -101,7 +101,7 @@ class Model(SettlingModel):
         channel.connection.channels.remove(channel)
 
     def close_connection(self, connection: ConnectionModel) -> None:
-        """None of its channels gets what another one gives back; its own queues go last (15)."""
+        """Close all channels before requeuing, and delete exclusive queues last (15)."""
         for channel in connection.channels:
             channel.closed = True
         left = [self._stop(channel) for channel in connection.channels]
@@ -114,7 +114,7 @@ class Model(SettlingModel):
     # -- time
 
     def advance(self, milliseconds: int) -> None:
-        """Whatever falls due on the way happens at its time."""
+        """Advance the time, running each timer at its deadline."""
         target = self.now + milliseconds
         while True:
             due = [queue.deadline for queue in self.queues.values() if queue.deadline]

@@ -17,7 +17,7 @@ from .model_routing import RoutingModel
 
 
 class Refused(Exception):
-    """The operation is an error with this reply code."""
+    """An operation failed with an AMQP reply code."""
 
     def __init__(self, code: int) -> None:
         super().__init__(code)
@@ -25,7 +25,7 @@ class Refused(Exception):
 
 
 class DeliveringModel(RoutingModel):
-    """Messages on their way. `delivery_limit` is the default of quorum queues."""
+    """Publishing and delivery. `delivery_limit` is the default for quorum queues."""
 
     def __init__(self, now: int, profile: Profile) -> None:
         super().__init__()
@@ -42,7 +42,7 @@ class DeliveringModel(RoutingModel):
     # -- time
 
     def _touch(self, queue: QueueModel) -> None:
-        """It was used: the time to its `x-expires` begins anew (93)."""
+        """Mark the queue as used, which restarts its `x-expires` timer (93)."""
         expires = queue.arguments.get("x-expires")
         if isinstance(expires, int) and not queue.readers:
             queue.idle = self._due(queue.idle, self.now + expires)
@@ -50,7 +50,7 @@ class DeliveringModel(RoutingModel):
             queue.idle = None
 
     def _arm(self, queue: QueueModel) -> None:
-        """The deadline of a queue is that of its head (89)."""
+        """Set the queue's deadline to the expiry time of its head (89)."""
         expires = queue.head().expires if queue.ready else None
         queue.deadline = None if expires is None else self._due(queue.deadline, expires)
 
@@ -63,7 +63,7 @@ class DeliveringModel(RoutingModel):
     # -- queues
 
     def queue(self, name: str, connection: ConnectionModel) -> QueueModel:
-        """A queue that the connection may use (34, 35)."""
+        """Return a queue, if it exists and the connection may use it (34, 35)."""
         queue = self.queues.get(name)
         if queue is None:
             raise Refused(404)
@@ -79,7 +79,7 @@ class DeliveringModel(RoutingModel):
         exclusive: bool,
         auto_delete: bool,
     ) -> tuple[str, int, int]:
-        """`queue.declare` (29, 34, 93)."""
+        """Apply `queue.declare` (29, 34, 93)."""
         queue = self.queues.get(name)
         if queue is None:
             owner = connection if exclusive else None
@@ -102,7 +102,7 @@ class DeliveringModel(RoutingModel):
     def delete(
         self, name: str, connection: ConnectionModel, if_unused: bool, if_empty: bool
     ) -> int:
-        """`queue.delete` (37, 38, 39)."""
+        """Apply `queue.delete` (37, 38, 39)."""
         if name not in self.queues:
             return 0
         queue = self.queue(name, connection)
@@ -129,7 +129,7 @@ class DeliveringModel(RoutingModel):
         queue.readers.clear()
 
     def purge(self, name: str, connection: ConnectionModel) -> int:
-        """`queue.purge` (39): unacked entries stay, and nothing is dead-lettered."""
+        """Apply `queue.purge` (39): unacked entries stay, and nothing is dead-lettered."""
         queue = self.queue(name, connection)
         count, queue.taken = len(queue.ready), 0
         queue.ready.clear()
@@ -139,12 +139,12 @@ class DeliveringModel(RoutingModel):
     # -- publishing
 
     def publish(self, channel: ChannelModel, msg: Msg, mandatory: bool) -> int:
-        """`basic.publish`; the publish sequence number, 0 outside of confirm mode."""
+        """Apply `basic.publish`. Return the sequence number, or 0 outside confirm mode."""
         if msg.exchange not in self.exchanges:
             raise Refused(404)
         queues = self.route(msg.exchange, msg, (msg.key, *msg.copies))
         if channel.tx is not None:
-            keys = dict.fromkeys((msg.key, *msg.copies))  # the names, for the default exchange
+            keys = dict.fromkeys((msg.key, *msg.copies))  # queue names, for the default exchange
             names = [queue.name for queue in queues] if msg.exchange else list(keys)
             channel.tx.append((msg, names, mandatory))
             return 0
@@ -162,7 +162,7 @@ class DeliveringModel(RoutingModel):
     ) -> bool:
         if mandatory and not queues:
             channel.connection.outbox.append(("returned", channel.number, msg.body))
-        self.routing_letters = True  # those that this causes come behind it
+        self.routing_letters = True  # resulting dead letters are routed afterwards
         results = [self._push(queue, msg) for queue in queues if not queue.gone]
         self._run_letters()
         return all(results)
@@ -183,11 +183,11 @@ class DeliveringModel(RoutingModel):
             for each in dropped:
                 self._dead_letter(queue, each.msg, "maxlen")
             if dropped or queue.kind == "quorum" or len(queue.ready) == 1:
-                self._expire(queue)  # behind others it is not looked at (89)
+                self._expire(queue)  # only the head is checked for expiry (89)
         return True
 
     def _settle_down(self, queue: QueueModel) -> None:
-        """Length limits (97), then what is due (90)."""
+        """Apply the length limits (97), and then expiry (90)."""
         for place in self._over_limits(queue):
             self._dead_letter(queue, place.msg, "maxlen")
         self._expire(queue)
@@ -199,7 +199,7 @@ class DeliveringModel(RoutingModel):
         return dropped
 
     def _expire(self, queue: QueueModel) -> None:
-        """Only at the head (89)."""
+        """Expire messages, but only at the head of the queue (89)."""
         expired = []
         while queue.ready and queue.head().is_due(self.now):
             expired.append(queue.take())
@@ -208,7 +208,7 @@ class DeliveringModel(RoutingModel):
             self._dead_letter(queue, place.msg, "expired")
 
     def _dead_letter(self, queue: QueueModel, msg: Msg, reason: str) -> None:
-        """Letters that letters cause wait in line (101 to 108)."""
+        """Dead-letter a message. Further dead letters are routed in FIFO order (101 to 108)."""
         self.line.append((queue, msg, reason))
         if not self.routing_letters:
             self._run_letters()
@@ -228,7 +228,7 @@ class DeliveringModel(RoutingModel):
     # -- consuming
 
     def consume(self, channel: ChannelModel, name: str, reader: Reader) -> str:
-        """`basic.consume` (81, 82, 86)."""
+        """Apply `basic.consume` (81, 82, 86)."""
         if any(other.tag == reader.tag for other in channel.readers):
             raise Refused(530)
         queue = self.queue(name, channel.connection)
@@ -252,7 +252,7 @@ class DeliveringModel(RoutingModel):
         return reader.tag
 
     def _make_way(self, reader: Reader) -> None:
-        """A single active consumer that has to yield does so when it holds nothing (86)."""
+        """Replace a preempted single active consumer once it has no unacked messages (86)."""
         queue = reader.queue
         if reader.yields and reader.active and not reader.held:
             (queue.blocked if reader in queue.blocked else queue.turn).remove(reader)
@@ -260,7 +260,7 @@ class DeliveringModel(RoutingModel):
             self._activate(max(queue.readers, key=lambda other: other.priority))
 
     def _shown(self, place: Place, in_get: bool) -> tuple[object, ...]:
-        """What a consumer sees of a place (72, 73, 104, 105, 110)."""
+        """Return the fields of an entry that a consumer receives (72, 73, 104, 105, 110)."""
         msg, redelivered, count = place.msg, place.redelivered, None
         if place.queue.kind == "quorum":
             count = place.returns
@@ -277,7 +277,7 @@ class DeliveringModel(RoutingModel):
         reader.queue.turn.append(reader)
 
     def cancel(self, channel: ChannelModel, tag: str) -> None:
-        """`basic.cancel` (84)."""
+        """Apply `basic.cancel` (84)."""
         for reader in [other for other in channel.readers if other.tag == tag]:
             self._end(reader)
             if not reader.queue.gone:
@@ -300,10 +300,10 @@ class DeliveringModel(RoutingModel):
         self._touch(queue)
 
     def _next(self, queue: QueueModel) -> Reader | None:
-        """The turn (80): of the highest priority that can take one, who waits longest.
+        """Return the longest-waiting consumer of the highest priority that has credit (80).
 
-        Whose turn it is and has no credit is out of turn until that changes; quorum queues see
-        to this as soon as the credit is gone.
+        A consumer that is next but has no credit leaves the rotation until it regains credit.
+        Quorum queues remove a consumer as soon as its credit runs out.
         """
         for reader in sorted(queue.turn, key=lambda reader: -reader.priority):
             if reader.eligible():
@@ -352,12 +352,12 @@ class DeliveringModel(RoutingModel):
             self._expire(queue)
 
     def _looks(self, queue: QueueModel) -> bool:
-        """Whether the head is looked at before it goes out, and not only behind another one."""
+        """Return whether expiry is checked before the first delivery, and not only after it."""
         due = queue.deadline is not None and queue.deadline[0] <= self.now
         return queue.kind == "quorum" or due
 
     def get(self, channel: ChannelModel, name: str, no_ack: bool) -> tuple[object, ...] | None:
-        """`basic.get` (78, 79, 86)."""
+        """Apply `basic.get` (78, 79, 86)."""
         queue = self.queue(name, channel.connection)
         if queue.kind == "quorum" and queue.single_active:
             raise Refused(405)
@@ -382,7 +382,7 @@ class DeliveringModel(RoutingModel):
         )
 
     def qos(self, channel: ChannelModel, count: int, shared: bool) -> None:
-        """`basic.qos` (77)."""
+        """Apply `basic.qos` (77)."""
         if not shared:
             channel.prefetch = count
         if not shared and channel.limit is None:
@@ -393,7 +393,7 @@ class DeliveringModel(RoutingModel):
         self._resume(channel)
 
     def _unblock(self, queue: QueueModel, readers: list[Reader]) -> None:
-        """Those of them that are out of turn and can go on do so, behind the others."""
+        """Append the blocked `consumers` that have regained credit to the rotation."""
         for each in readers:
             if each.queue is queue:
                 self._make_way(each)

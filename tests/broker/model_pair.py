@@ -26,11 +26,11 @@ __all__ = ["ChannelPair", "Pair", "seen"]
 ChannelPair: TypeAlias = "tuple[Channel, ChannelModel]"
 
 TICK = 1
-"""Milliseconds between two steps, so that no two publish at the same time."""
+"""Milliseconds between steps, so that no two steps publish at the same time."""
 
 
 def seen(entry: Entry) -> tuple[object, ...]:
-    """What a consumer sees of an entry, as the model says it."""
+    """Return the fields of an entry that a consumer receives, in the model's format."""
     message = entry.message
     headers = message.headers
     rows = headers.get("x-death", [])
@@ -51,7 +51,7 @@ def seen(entry: Entry) -> tuple[object, ...]:
 
 
 def told(item: Entry | Event) -> tuple[object, ...]:
-    """An item of an outbox, as the model says it."""
+    """Convert a delivery or event to the model's format."""
     if isinstance(item, Entry):
         assert item.consumer is not None
         channel = item.consumer.channel
@@ -79,7 +79,7 @@ class Pair:
             self.open_connection()
 
     def both(self, real: Callable[[], object], model: Callable[[], object]) -> None:
-        """Both do it, with one result; or both refuse, with one reply code."""
+        """Run both operations, and assert that their results or reply codes are equal."""
         try:
             expected = model()
         except Refused as refused:
@@ -92,25 +92,22 @@ class Pair:
     # -- connections and channels
 
     def open_connection(self) -> None:
-        """A connection with one channel."""
         self.connections.append((self.broker.connect(), ConnectionModel()))
         self.open_channel(len(self.connections) - 1)
 
     def open_channel(self, number: int) -> None:
-        """One more channel of a connection."""
         real, model = self.connections[number % len(self.connections)]
         channel = real.channel()
         model.channels.append(ChannelModel(model, channel.number))
         self.channels.append((channel, model.channels[-1]))
 
     def close_channel(self, number: int) -> None:
-        """One channel less."""
         real, model = self.channels.pop(number % len(self.channels))
         real.close()
         self.model.close_channel(model)
 
     def close_connection(self, number: int) -> None:
-        """One connection less, and a new one instead."""
+        """Close a connection and open a replacement."""
         real, model = self.connections.pop(number % len(self.connections))
         self.channels = [each for each in self.channels if each[1].connection is not model]
         real.close()
@@ -118,15 +115,14 @@ class Pair:
         self.open_connection()
 
     def channel(self, number: int) -> ChannelPair:
-        """One of the channels."""
         return self.channels[number % len(self.channels)]
 
-    # -- what several rules do
+    # -- operations that several rules share
 
     def declare(
         self, number: int, name: str, arguments: Table, exclusive: bool, auto_delete: bool
     ) -> None:
-        """Declare a queue, for the first time or again."""
+        """Declare or redeclare a queue."""
         real, model = self.channel(number)
         self.both(
             lambda: real.declare_queue(
@@ -142,7 +138,6 @@ class Pair:
         )
 
     def get(self, channel: ChannelPair, queue: str, no_ack: bool) -> None:
-        """`basic.get`."""
         real, model = channel
 
         def get() -> object:
@@ -152,14 +147,13 @@ class Pair:
         self.both(get, lambda: self.model.get(model, queue, no_ack))
 
     def advance(self, milliseconds: int) -> None:
-        """Time goes by."""
         self.clock.advance(milliseconds / 1000)
         self.model.advance(milliseconds)
 
     # -- comparing
 
     def agree(self) -> None:
-        """They show the same to everybody. A little time goes by."""
+        """Assert that the broker and the model match, and advance the time by one tick."""
         self.broker._check()
         for real, model in self.connections:
             outbox = [told(real.drain(0)) for _ in range(len(real.delivery_queue))]
@@ -179,7 +173,7 @@ class Pair:
         self.advance(TICK)
 
     def end(self) -> None:
-        """What is ready comes out in one order; and the broker is whole when it is closed."""
+        """Compare the order of the remaining messages, then close and check the broker."""
         takers = {}
         for number, (_, connection) in enumerate(self.connections):
             self.open_channel(number)

@@ -20,7 +20,7 @@ class Msg:
     deaths: tuple[tuple[str, str, int], ...] = ()
 
     def died(self, queue: QueueModel, reason: str) -> Msg:
-        """The copy that goes to the dead-letter exchange (103, 104, 105)."""
+        """Return the copy that is published to the dead-letter exchange (103, 104, 105)."""
         count = 1
         rest = []
         for death in self.deaths:
@@ -38,7 +38,7 @@ class Msg:
         return letter if key is None else replace(letter, key=str(key), copies=())
 
     def is_cycle(self, queue: str) -> bool:
-        """Whether it comes back to a queue without a rejection since (108)."""
+        """Return whether the message re-enters `queue` without a rejection in between (108)."""
         for index, death in enumerate(self.deaths):
             if death[0] == queue:
                 return all(reason != "rejected" for _, reason, _ in self.deaths[: index + 1])
@@ -47,7 +47,7 @@ class Msg:
 
 @dataclass(eq=False)
 class Place:
-    """A message's place in a queue."""
+    """A message's entry in one queue."""
 
     msg: Msg
     queue: QueueModel
@@ -55,13 +55,15 @@ class Place:
     expires: int | None
     redelivered: bool = False
     returned: bool = False
-    """Whether it goes out before all that are not, in a quorum queue."""
+    """In a quorum queue, returned entries are delivered before all other entries."""
     returns: int = 0
     """Counts towards the delivery limit of a quorum queue."""
 
     def come_back(self, cause: str, counts: bool) -> None:
-        """It is requeued: to its place in a classic queue (71); in a quorum queue behind what
-        came back before, or behind everything where no delivery limit applies.
+        """Update the entry's position and counts for a requeue.
+
+        A classic queue restores the original position (71). A quorum queue puts the entry after
+        earlier requeued entries, or at the tail if there is no delivery limit.
         """
         self.redelivered = True
         if self.queue.kind == "quorum":
@@ -71,13 +73,12 @@ class Place:
             self.returned = cause == "lost" or self.queue.delivery_limit is not None
 
     def is_due(self, now: int) -> bool:
-        """Whether it has expired."""
         return self.expires is not None and self.expires <= now
 
 
 @dataclass(eq=False)
 class Delivery:
-    """A place that was handed out."""
+    """An entry that was delivered with a tag."""
 
     place: Place
     queue: QueueModel
@@ -87,8 +88,6 @@ class Delivery:
 
 @dataclass(eq=False)
 class Reader:
-    """A consumer."""
-
     channel: ChannelModel
     queue: QueueModel
     tag: str
@@ -98,12 +97,12 @@ class Reader:
     prefetch: int = 0
     held: int = 0
     active: bool = False
-    """Whether it takes turns: not while another one is the single active consumer."""
+    """False while another consumer is the single active consumer."""
     yields: bool = False
     number: int = field(default_factory=count().__next__)
 
     def eligible(self) -> bool:
-        """Whether it may have another delivery (77, 78)."""
+        """Return whether the consumer may receive another delivery (77, 78)."""
         if self.channel.closed or not self.active or self.yields:
             return False
         limit = self.channel.limit
@@ -114,7 +113,7 @@ class Reader:
 
 @dataclass(eq=False)
 class ConnectionModel:
-    """A connection: its channels and everything it was sent."""
+    """A connection's channels, and the deliveries and events sent to it."""
 
     channels: list[ChannelModel] = field(default_factory=list)
     outbox: list[tuple[object, ...]] = field(default_factory=list)
@@ -122,7 +121,7 @@ class ConnectionModel:
 
 @dataclass(eq=False)
 class ChannelModel:
-    """A channel: what is unacked, who consumes, and its modes."""
+    """A channel's unacked deliveries, consumers and modes."""
 
     connection: ConnectionModel
     number: int
@@ -133,22 +132,22 @@ class ChannelModel:
     prefetch: int = 0
     limit: int | None = None
     held: int = 0
-    """What counts towards the limit, where there is one."""
+    """The number of deliveries that count towards the shared prefetch limit."""
     published: int | None = None
     """Messages published in confirm mode, None outside of it."""
     tx: list[tuple[Msg, list[str], bool]] | None = None
-    """In transaction mode what was published since the last commit, and to which queues."""
+    """In transaction mode, the uncommitted publishes and their destination queues."""
     tx_settled: list[tuple[list[Delivery], str, bool]] = field(default_factory=list)
 
     def handed_out(self) -> list[Delivery]:
-        """What is unacked, or settled but not committed."""
+        """Return the deliveries that are unacked, or settled but not committed."""
         settled = [each for deliveries, _, _ in self.tx_settled for each in deliveries]
         return [*self.unacked.values(), *settled]
 
 
 @dataclass(eq=False)
 class QueueModel:
-    """A queue. `levels` says how the profile orders quorum queues."""
+    """A queue. `levels` is the profile's priority scheme for quorum queues."""
 
     name: str
     arguments: dict[str, object]
@@ -160,34 +159,34 @@ class QueueModel:
     readers: list[Reader] = field(default_factory=list)
     turn: list[Reader] = field(default_factory=list)
     blocked: list[Reader] = field(default_factory=list)
-    """Those whose turn came when they had no credit, and who have not been resumed."""
+    """Consumers that left the rotation for lack of credit."""
     seq: int = 0
     unacked: int = 0
     taken: int = 0
-    """How many went out for the first time."""
+    """The number of first deliveries."""
     gone: bool = False
     users: set[ChannelModel] = field(default_factory=set)
-    """The channels that ever got something of it."""
+    """The channels that have ever received a message from the queue."""
     deadline: tuple[int, int] | None = None
     idle: tuple[int, int] | None = None
 
     @property
     def kind(self) -> str:
-        """Classic or quorum."""
         return str(self.arguments.get("x-queue-type", "classic"))
 
     @property
     def single_active(self) -> bool:
-        """Whether one consumer gets all."""
         return bool(self.arguments.get("x-single-active-consumer", False))
 
     @property
     def overflow(self) -> str:
-        """What happens to messages above the limit."""
         return str(self.arguments.get("x-overflow", "drop-head"))
 
     def consumer_count(self) -> int:
-        """What `queue.declare-ok` says (35): quorum queues count all who hold or may get."""
+        """Return the consumer count of `queue.declare-ok` (35).
+
+        Quorum queues count active consumers and all holders of unacked messages.
+        """
         if self.kind == "classic":
             return len(self.readers)
         channels = {each.channel for each in self.readers} | self.users
@@ -205,19 +204,19 @@ class QueueModel:
         return len({*held, *active})
 
     def exceeds(self, more: int) -> bool:
-        """Whether it would be above its limit with `more` entries (96)."""
+        """Return whether `more` additional entries would exceed the length limit (96)."""
         limit = self.arguments.get("x-max-length")
         return isinstance(limit, int) and len(self.ready) + more > limit
 
     def enter(self, msg: Msg, now: int) -> Place:
-        """A new place, with the earlier of both expiries (88)."""
+        """Create an entry that expires after the shorter of the two TTLs (88)."""
         self.seq += 1
         ttls = [msg.ttl, self.arguments.get("x-message-ttl")]
         ttl = min((each for each in ttls if isinstance(each, int)), default=None)
         return Place(msg, self, self.seq, None if ttl is None else now + ttl)
 
     def head(self) -> Place:
-        """What goes out next."""
+        """Return the next entry to deliver."""
         returned = [place for place in self.ready if place.returned]
         if returned:
             return min(returned, key=lambda place: place.seq)
@@ -230,12 +229,11 @@ class QueueModel:
         return min(self.ready, key=lambda place: (-_level(place, top, 0), place.seq))
 
     def _weighed(self) -> Place:
-        """Two high ones, then the oldest."""
+        """Pick the next entry, alternating two high-priority entries with the oldest one."""
         high = [place for place in self.ready if _level(place, 255, 0) >= 5]
         return min(high if high and self.taken % 3 < 2 else self.ready, key=lambda place: place.seq)
 
     def take(self) -> Place:
-        """Remove and return the head."""
         place = self.head()
         self.taken += not place.returned
         self.ready.remove(place)

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
 @dataclass(eq=False)
 class ExchangeModel:
-    """An exchange."""
-
     name: str
     type: str
     auto_delete: bool = False
@@ -20,7 +18,7 @@ class ExchangeModel:
 
 
 class BindingModel(NamedTuple):
-    """A binding; equal ones are the same."""
+    """A binding, identified by its field values."""
 
     source: str
     destination: str
@@ -30,7 +28,7 @@ class BindingModel(NamedTuple):
 
 
 class RoutingModel:
-    """Queues, exchanges, and the ways between them."""
+    """Queues, exchanges and bindings."""
 
     def __init__(self) -> None:
         self.queues: dict[str, QueueModel] = {}
@@ -38,18 +36,18 @@ class RoutingModel:
         self.bindings: list[BindingModel] = []
 
     def bind(self, binding: BindingModel) -> None:
-        """Bind; again changes nothing."""
+        """Add a binding unless it exists."""
         if binding not in self.bindings:
             self.bindings.append(binding)
 
     def unbind(self, binding: BindingModel) -> None:
-        """Unbind, if it is there."""
+        """Remove a binding if it exists."""
         if binding in self.bindings:
             self.bindings.remove(binding)
             self._end_unbound({binding.source})
 
     def unbind_destination(self, name: str, is_queue: bool) -> None:
-        """A queue or an exchange is gone."""
+        """Remove the bindings to a deleted queue or exchange."""
         gone = [
             binding
             for binding in self.bindings
@@ -73,7 +71,7 @@ class RoutingModel:
             self.unbind_destination(name, is_queue=False)
 
     def route(self, exchange: str, msg: Msg, keys: tuple[str, ...]) -> list[QueueModel]:
-        """The queues for a message, each once, in the order of the bindings."""
+        """Return a message's destination queues in binding order, without duplicates."""
         found: list[QueueModel] = []
         visited = [exchange]
         for name in visited:
@@ -117,7 +115,7 @@ def _words(key: str) -> list[str]:
 
 
 def topic_matches(pattern: list[str], words: list[str]) -> bool:
-    """`*` is one word, `#` any number of them (48)."""
+    """Match a topic pattern, in which `*` is one word and `#` is zero or more (48)."""
     if not pattern:
         return not words
     if pattern[0] == "#":
@@ -128,7 +126,7 @@ def topic_matches(pattern: list[str], words: list[str]) -> bool:
 
 
 def headers_match(binding: BindingModel, headers: dict[str, object]) -> bool:
-    """All or any of the headers that do not begin with `x-` (49)."""
+    """Match all or any of the headers that do not begin with `x-` (49)."""
     wanted = dict(binding.arguments)
     mode = wanted.pop("x-match", "all")
     hits = [headers.get(name) == value for name, value in wanted.items()]

@@ -9,12 +9,12 @@ __all__ = ["SettlingModel"]
 
 
 class SettlingModel(DeliveringModel):
-    """Acks, and ways back into the queues."""
+    """Acks, rejections and requeues."""
 
     def settle(
         self, channel: ChannelModel, tag: int, multiple: bool, cause: str, requeue: bool = False
     ) -> None:
-        """`basic.ack`, `basic.nack` and `basic.reject` (70)."""
+        """Apply `basic.ack`, `basic.nack` or `basic.reject` (70)."""
         if multiple:
             tags = [each for each in channel.unacked if not tag or each <= tag]
         else:
@@ -28,7 +28,7 @@ class SettlingModel(DeliveringModel):
             self._settle(channel, deliveries, cause, requeue)
 
     def recover(self, channel: ChannelModel, cause: str = "recover") -> None:
-        """`basic.recover` with requeue (75), also what the end of a channel does (71)."""
+        """Requeue all unacked deliveries, for `basic.recover` (75) or a channel close (71)."""
         deliveries = list(channel.unacked.values())
         channel.unacked.clear()
         self._settle(channel, deliveries, cause, requeue=True)
@@ -43,7 +43,7 @@ class SettlingModel(DeliveringModel):
         self._resume(channel)
 
     def _settle_group(self, group: list[Delivery], cause: str, requeue: bool) -> None:
-        queue, reader = group[0].queue, group[-1].reader  # one of its name may have ended
+        queue, reader = group[0].queue, group[-1].reader  # the consumer tag may have been reused
         queue.unacked -= len(group)
         for delivery in group:
             if delivery.reader is not None:
@@ -60,7 +60,7 @@ class SettlingModel(DeliveringModel):
             self._serve(queue)
 
     def _requeue(self, queue: QueueModel, places: list[Place], cause: str) -> None:
-        """They come back (71); quorum queues count (73, 74); a full queue has no room (99)."""
+        """Requeue entries (71), applying delivery limits (73, 74) and length limits (99)."""
         given_up, dropped = [], []
         for place in places:
             place.come_back(cause, counts=cause != "nack" or self.nack_counts)
@@ -80,7 +80,7 @@ class SettlingModel(DeliveringModel):
 
 
 def _groups(deliveries: list[Delivery], cause: str, by_age: bool) -> list[list[Delivery]]:
-    """By queue and consumer, in the order of names; each `get` by itself (70)."""
+    """Group deliveries by queue and consumer, sorted by name. Each `get` is a group (70)."""
     groups: dict[tuple[object, ...], list[Delivery]] = {}
     for each in deliveries:
         holder: tuple[object, ...] = (1, each.reader.tag) if each.reader else (0, each.tag)
@@ -88,7 +88,7 @@ def _groups(deliveries: list[Delivery], cause: str, by_age: bool) -> list[list[D
             holder = ()
         elif cause == "lost" and by_age:
             holder = (0, each.reader.number) if each.reader else (1, each.tag)
-        # The queue of that name may be another one by now.
+        # The queue may have been deleted and redeclared under the same name.
         groups.setdefault((each.queue.name, *holder, each.queue), []).append(each)
     return [groups[key] for key in sorted(groups, key=_sortable)]
 

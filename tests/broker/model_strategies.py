@@ -16,13 +16,13 @@ PATTERNS = (*KEYS, "#", "*", "a.#", "*.b", "#.b")
 TAGS = ("c0", "c1", "c2")
 
 number = st.integers(0, 11)
-"""Which channel or connection, whatever their number."""
+"""The index of a channel or connection, modulo their count."""
 queue_name = st.sampled_from(QUEUES)
 exchange_name = st.sampled_from(EXCHANGES)
 seldom = st.sampled_from((False, False, False, True))
 
 Declaration: TypeAlias = "tuple[dict[str, Any], bool, bool]"
-"""Arguments, and whether it is exclusive and auto-delete."""
+"""A queue's arguments, exclusive flag and auto-delete flag."""
 
 SHARED: dict[str, Any] = {
     "x-message-ttl": st.sampled_from((0, 200, 1000)),
@@ -43,7 +43,7 @@ QUORUM = {
 
 
 def fit(arguments: dict[str, Any]) -> dict[str, Any]:
-    """A dead-letter routing key needs an exchange (32)."""
+    """Remove a dead-letter routing key that has no dead-letter exchange (32)."""
     if "x-dead-letter-exchange" not in arguments:
         arguments.pop("x-dead-letter-routing-key", None)
     return arguments

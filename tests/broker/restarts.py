@@ -19,18 +19,18 @@ if TYPE_CHECKING:
 __all__ = ["PERSISTENT", "Restarts", "persistent"]
 
 PERSISTENT = Properties(delivery_mode=2)
-"""The properties of a message that outlives the broker, and nothing else."""
+"""The properties of a persistent message, with no other field set."""
 
 
 def persistent(**properties: Any) -> Properties:
-    """Properties of a message that outlives the broker."""
+    """Return the properties of a persistent message, with additional fields."""
     return Properties(delivery_mode=2, **properties)
 
 
 class Restarts:
-    """A broker with a log in memory, on a clock that stands still: nothing commits by itself.
+    """A broker on a simulated disk and a manual clock, so nothing commits in the background.
 
-    `options` are what every one of its brokers is opened with.
+    `options` are passed to `Broker` each time that it is opened.
     """
 
     def __init__(
@@ -43,7 +43,7 @@ class Restarts:
 
     @property
     def broker(self) -> Broker:
-        """The broker, opened when somebody wants it first."""
+        """The broker, which is opened on first access."""
         if self._broker is None:
             self._broker = Broker(data=self.files, clock=self.clock, **self.options)
             self._broker._check()
@@ -51,27 +51,24 @@ class Restarts:
 
     @property
     def committer(self) -> Committer:
-        """Who commits."""
         assert self.broker._durability is not None
         return self.broker._durability.committer
 
     @property
     def writer(self) -> LogWriter:
-        """Who writes the batches."""
         return self.committer.writer
 
     @property
     def upkeep(self) -> Compactor:
-        """Who makes checkpoints and rewrites."""
         assert self.broker._durability is not None
         return self.broker._durability.committer.compactor
 
     def channel(self, vhost: str = "/", user: str = "guest") -> Channel:
-        """A channel of a new connection."""
+        """Open a channel on a new connection."""
         return self.broker.connect(vhost, user).channel()
 
     def close(self) -> None:
-        """Close the broker as one should."""
+        """Check the broker's invariants and close it cleanly."""
         broker, self._broker = self._broker, None
         if broker is not None:
             broker._check()
@@ -83,9 +80,10 @@ class Restarts:
         return self.broker
 
     def crash(self, power: int | None = None) -> Broker:
-        """The process ends without a word; open what it left behind.
+        """Simulate a process kill and reopen the broker.
 
-        With a number the machine has no power any more: what was not synced has one of many fates.
+        If `power` is given, simulate a power cut, with that seed choosing the unsynced data that
+        survives.
         """
         left = self.files.after_kill() if power is None else self.files.after_power_cut(power)
         before, self._broker = self._broker, None
@@ -101,7 +99,7 @@ class Restarts:
             self.upkeep.make_checkpoint()
 
     def tidy(self) -> None:
-        """Delete and rewrite all that can be, without a look at the clock or a checkpoint."""
+        """Run compaction to completion, without rate limiting or a new checkpoint."""
         upkeep = self.upkeep
         with self.writer.exclusive_commit():
             self.writer.write(sync=True)
@@ -110,10 +108,10 @@ class Restarts:
                 upkeep.compact()
                 if not upkeep._rewrite and not select_for_rewrite(upkeep.log, upkeep.checkpoint):
                     return
-        raise AssertionError("tidying does not end")
+        raise AssertionError("compaction did not finish")
 
     def drained(self, queue: str) -> list[str]:
-        """The bodies of all that is ready in a queue, in order, taken out."""
+        """Remove a queue's ready messages and return their bodies in order."""
         channel = self.channel()
         bodies = []
         while (answer := channel.get(queue, no_ack=True)) is not None:
@@ -122,5 +120,5 @@ class Restarts:
         return bodies
 
     def count(self, queue: str) -> int:
-        """How many messages are ready in a queue."""
+        """Return the number of ready messages in a queue."""
         return self.broker.vhosts["/"].queues[queue].message_count

@@ -139,7 +139,7 @@ def test_timeout_longer_than_a_lock_supports_waits_indefinitely(timeout: float) 
     gate.block(MEMORY, lambda: "it is full")
 
     def make_room() -> None:
-        with waiting:  # only once the other one waits
+        with waiting:  # acquired only once the other thread waits
             gate.unblock(MEMORY)
 
     with ThreadPoolExecutor() as threads, waiting:

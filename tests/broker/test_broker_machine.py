@@ -44,7 +44,7 @@ from .model_strategies import (
 
 
 class Topology(RuleBasedStateMachine):
-    """Connections, channels, queues, exchanges and bindings come and go."""
+    """Rules that create and delete connections, channels, queues, exchanges and bindings."""
 
     pair: Pair
 
@@ -54,7 +54,7 @@ class Topology(RuleBasedStateMachine):
         types=st.permutations(TYPES),
     )
     def start(self, profile: str, queues: tuple[Declaration, ...], types: list[str]) -> None:
-        """Something to begin with: what happens between queues is what matters."""
+        """Create an initial topology, because interactions between queues matter most."""
         self.count = 0
         self.pair = Pair(profile)
         self.pair.open_channel(0)
@@ -184,7 +184,7 @@ class Topology(RuleBasedStateMachine):
 
 
 class BrokerMachine(Topology):
-    """Messages go through it."""
+    """Adds rules that publish, consume and settle messages."""
 
     # -- publishing
 
@@ -312,7 +312,7 @@ class BrokerMachine(Topology):
     # -- settling
 
     def holder(self, number: int) -> ChannelPair:
-        """A channel with something unacked."""
+        """Pick a channel that has unacked deliveries."""
         holders = [each for each in self.pair.channels if each[1].unacked]
         return holders[number % len(holders)]
 
@@ -328,7 +328,7 @@ class BrokerMachine(Topology):
         real, state = self.holder(number)
         tag = tag_at(state, place)
         if how == "ack":
-            call = lambda: real.ack(tag, multiple)  # noqa: E731 -- three of one form
+            call = lambda: real.ack(tag, multiple)  # noqa: E731 -- three parallel cases
         elif how == "nack":
             call = lambda: real.nack(tag, multiple, requeue)  # noqa: E731 -- see above
         else:
@@ -359,7 +359,7 @@ class BrokerMachine(Topology):
 
 
 def tag_at(state: ChannelModel, place: int) -> int:
-    """A tag that is unacked, or behind all of them one that is not."""
+    """Return the unacked tag at an index, or an unknown tag if the index is out of range."""
     tags = list(state.unacked)
     return tags[place] if place < len(tags) else state.last_tag + place
 
@@ -383,7 +383,7 @@ settings.register_profile(
 
 @pytest.mark.parametrize("examples", [50, pytest.param(400, marks=pytest.mark.integration)])
 def test_a_broker_and_its_model_never_differ(examples: int) -> None:
-    may_take_long()  # to find the smallest difference takes minutes
+    may_take_long()  # shrinking a failure takes minutes
     deep = os.environ.get("MINIBROKER_HYPOTHESIS") == "deep"
     profile = settings.get_profile("machine-deep" if deep else "machine")
     if not deep:

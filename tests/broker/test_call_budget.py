@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 WARM = 3
-"""Messages before counting: routes are remembered, and timeouts watched, from then on."""
+"""Warm-up messages, which fill the route cache and start the timeout timers."""
 COUNTED = 10
-"""Messages counted: no budget is one of averages."""
+"""Measured messages. The budget applies to each one, not to their average."""
 
 
 def round_trip(
     channel: Channel, connection: LocalConnection, exchange: str, key: str
 ) -> Callable[[], None]:
-    """Publish one message, and drain and ack its delivery."""
+    """Return a function that publishes one message, and drains and acks its delivery."""
     properties = Properties(content_type="text/plain", delivery_mode=2)
 
     def run() -> None:
@@ -112,9 +112,7 @@ def test_each_further_queue_of_a_fanout_takes_three_more_calls(
         channel.declare_queue(f"q{number}")
         channel.bind_queue(f"q{number}", "amq.fanout")
         channel.consume(f"q{number}")
-    take = (
-        connection.delivery_queue.popleft
-    )  # without a call each, as the client's transport does it
+    take = connection.delivery_queue.popleft  # no call per delivery, as in the client's transport
 
     def run() -> None:
         channel.publish("amq.fanout", "", b"x")

@@ -26,7 +26,7 @@ START = 1_000_000
 
 
 class Driven:
-    """Timers with the two methods that a clock asks for."""
+    """Timers with the two methods that a clock requires."""
 
     def __init__(self, clock: ManualClock) -> None:
         self.timers = Timers()

@@ -54,7 +54,7 @@ def test_package_runs_as_a_module_and_tolerates_a_closed_pipe() -> None:
     assert process.wait(timeout=100) == 1
 
 
-# -- names, which are imported when they are wanted
+# -- lazily imported names
 
 
 def test_every_public_name_is_importable_and_listed() -> None:
@@ -65,4 +65,4 @@ def test_every_public_name_is_importable_and_listed() -> None:
 
 def test_unknown_attribute_is_named_in_the_error() -> None:
     with pytest.raises(AttributeError, match="module 'minibroker' has no attribute 'Borker'"):
-        minibroker.Borker  # noqa: B018 -- the look itself is tested
+        minibroker.Borker  # noqa: B018 -- the lookup is under test

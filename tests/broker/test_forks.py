@@ -51,7 +51,7 @@ def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Broker]:
 
 
 def told_by(calls: dict[str, Callable[..., object]], *arguments: object) -> Callable[[], str]:
-    """What says of each call whether it was refused."""
+    """Return a function that runs the calls and reports each result or error."""
 
     def told(call: Callable[..., object]) -> str:
         try:
@@ -158,7 +158,7 @@ def test_a_child_keeps_neither_the_port_nor_the_clients_of_its_parents_server(
     port = int(server.url.rpartition(":")[2])
     client = socket.create_connection(("127.0.0.1", port))
     client.sendall(b"AMQP\x00\x00\x09\x01")
-    assert client.recv(1)  # connection.start: the server knows it
+    assert client.recv(1)  # connection.start: the server has accepted the client
     ready, go = os.pipe(), os.pipe()
     child = os.fork()
     if not child:  # pragma: no cover -- in another process

@@ -39,7 +39,7 @@ REFUSED: dict[str, Call] = {
     "a policy whose name is no text": lambda b, _: b.set_policy(NO_TEXT, "q", {}),
     "a policy whose pattern is no text": lambda b, _: b.set_policy("p", NO_TEXT, {}),
     "a policy without a definition": lambda b, _: b.set_policy("p", "q", None),
-    "an operator policy for what is no limit": lambda b, _: b.set_policy(
+    "an operator policy with a non-limit key": lambda b, _: b.set_policy(
         "p", "q", {"alternate-exchange": "x"}, operator=True
     ),
     "a large limit": lambda b, _: b.set_limits("/", queues=1, connections=HUGE),
@@ -55,7 +55,7 @@ REFUSED: dict[str, Call] = {
     "a virtual host whose name is no text": lambda b, _: b.add_vhost(NO_TEXT),
     "a permission that is no text": lambda b, _: b.set_permissions("known", write=NO_TEXT),
     "a permission of bytes": lambda b, _: b.set_permissions("known", read=b".*"),
-    "a topic permission of something else": lambda b, _: b.set_permissions(
+    "a topic permission of the wrong type": lambda b, _: b.set_permissions(
         "known",
         topics=["amq.topic"],
     ),
@@ -87,17 +87,17 @@ REFUSED: dict[str, Call] = {
 
 MESSAGES: dict[str, Properties] = {
     "a large priority": Properties(priority=256),
-    "a priority with a point": Properties(priority=5.0),  # type: ignore[arg-type]  # it is wrong
+    "a priority with a point": Properties(priority=5.0),  # type: ignore[arg-type]  # invalid
     "a large delivery mode": Properties(delivery_mode=256),
     "a long text": Properties(correlation_id="x" * 256),
     "no text": Properties(message_id=NO_TEXT),
-    "a number as text": Properties(message_id=1),  # type: ignore[arg-type]  # it is wrong
+    "a number as text": Properties(message_id=1),  # type: ignore[arg-type]  # invalid
     "an early time": Properties(timestamp=EARLY),
     "a time without a zone": Properties(timestamp=EARLY.replace(tzinfo=None)),
     "a large number in its headers": Properties(headers={"n": HUGE}),
     "an early time in its headers": Properties(headers={"a": [{"since": EARLY}]}),
-    "an object in its headers": Properties(headers={"a": object()}),  # type: ignore[dict-item]  # it is wrong
-    "headers that are none": Properties(headers=[1]),  # type: ignore[arg-type]  # it is wrong
+    "an object in its headers": Properties(headers={"a": object()}),  # type: ignore[dict-item]  # invalid
+    "headers that are none": Properties(headers=[1]),  # type: ignore[arg-type]  # invalid
     "a long name in its headers": Properties(headers={"x" * 256: 1}),
     "a small number that does not fit": Properties(headers={"n": Byte(300)}),
 }
@@ -105,7 +105,7 @@ MESSAGES: dict[str, Properties] = {
 
 @pytest.fixture(params=["with a log", "in memory"])
 def anywhere(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[Broker]:
-    """A broker with a queue, a user and a policy."""
+    """Yield a broker with a queue, a user and a policy, with and without storage."""
     world = Restarts(clock)
     broker = world.broker if request.param == "with a log" else Broker(clock=clock)
     broker.add_user("known", "administrator, monitoring", 5)
@@ -114,7 +114,7 @@ def anywhere(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[Bro
     broker.connect(user="known").channel().declare_queue("q", durable=True)
     yield broker
     broker._check()
-    broker.close()  # which writes a checkpoint
+    broker.close()  # writes a checkpoint
 
 
 @pytest.mark.parametrize("what", REFUSED)

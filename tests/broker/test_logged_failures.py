@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Told(logging.Handler):
-    """Keeps the lines of the logger."""
+    """Records log messages, and whether each has a traceback."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -27,7 +27,6 @@ class Told(logging.Handler):
         self.traced: list[bool] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        """One line."""
         self.lines.append(record.getMessage())
         self.traced.append(bool(record.exc_info))
 
@@ -41,7 +40,7 @@ def told() -> Iterator[Told]:
 
 
 def raised(error: Exception) -> Exception:
-    """It has a traceback, which ends in this line."""
+    """Raise and catch `error`, so that its traceback ends in this function."""
     try:
         raise error
     except Exception as caught:  # noqa: BLE001 -- any
@@ -152,4 +151,4 @@ def test_broker_closes_despite_failures_during_close(
     assert called == [2, 1]
     assert [line.split(" failed")[0] for line in told.lines] == ["an on_close callback"]
     monkeypatch.undo()
-    Broker(data=tmp_path).close()  # the directory is free
+    Broker(data=tmp_path).close()  # the directory is unlocked

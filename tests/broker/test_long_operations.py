@@ -28,24 +28,24 @@ LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
 def in_pieces(broker: Broker, most: int = FEW) -> Broker:
-    """The same broker, whose queues look at so many entries in one go."""
+    """Limit the number of entries that queues process per slice, and return the broker."""
     vhost = broker.vhosts["/"]
     vhost.work_batch_size = most
     return broker
 
 
 def served(broker: Broker) -> Channel:
-    """A channel of a connection whose owner cannot wait, as that of a socket."""
+    """Open a channel on a connection that cannot block, as a server's connections cannot."""
     return broker.attach("/", "guest").channel()
 
 
 def counts(broker: Broker) -> dict[str, int]:
-    """How many messages are ready in each queue."""
+    """Return the number of ready messages in each queue."""
     return {queue.name: queue.message_count for queue in broker.vhosts["/"].queues.values()}
 
 
 def filled(channel: Channel, number: int, **arguments: Any) -> Channel:
-    """The channel, with messages in `q`."""
+    """Declare `q` and `dead`, publish `number` messages to `q`, and return the channel."""
     channel.declare_queue("dead", durable=True)
     channel.declare_queue("q", durable=True, arguments={**LETTERS, **arguments})
     for each in range(number):
@@ -54,7 +54,7 @@ def filled(channel: Channel, number: int, **arguments: Any) -> Channel:
 
 
 def drained(channel: Channel, queue: str) -> list[int]:
-    """What is ready in a queue, taken out."""
+    """Remove a queue's ready messages and return their numbers."""
     found = []
     while answer := channel.get(queue, no_ack=True):
         found.append(int(answer.entry.message.body))
@@ -77,7 +77,7 @@ def test_other_threads_get_the_lock_between_slices() -> None:
         began.set()
         return not taken.is_set()
 
-    run_in_slices(lock, step)  # it would never end if the other one had to wait for that
+    run_in_slices(lock, step)  # ends only if the other thread gets the lock
     thread.join(60)
     assert not thread.is_alive()
 
@@ -186,7 +186,7 @@ def test_clients_are_served_while_a_vhost_is_deleted(
 
 
 def transaction(channel: Channel) -> Channel:
-    """The channel, with a transaction that rejects 20 messages and publishes 20 others."""
+    """Reject 20 messages and publish 20 more in an uncommitted transaction."""
     filled(channel, 20)
     channel.tx_select()
     for each in range(20):
@@ -256,7 +256,7 @@ def test_transaction_completes_even_if_a_queue_rejects_part_of_it(
 def test_large_transaction_has_the_same_result_as_separate_publishes(
     make_broker: Callable[..., Broker], clock: ManualClock, seed: int, most: int
 ) -> None:
-    """Whatever their ways, and whoever waits for them."""
+    """The result is independent of the messages' routes and of waiting consumers."""
     found = []
     for in_transaction in (False, True):
         broker, random = in_pieces(make_broker(), most), Random(seed)
@@ -318,7 +318,7 @@ def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
     outbox = channel.connection.delivery_queue
     assert not outbox
     channel.publish("", "q", b"21", PERSISTENT)
-    assert not outbox  # what is new does not overtake what is there
+    assert not outbox  # a new message does not overtake queued ones
     clock.attach(broker)
     clock.advance(0)
     assert [int(entry.message.body) for entry in outbox] == [20, 21]

@@ -24,7 +24,7 @@ LIMIT = 400
 def overhead(
     publish: Callable[[bytes], object], then: Callable[[], object] = lambda: None
 ) -> float:
-    """Bytes that one message takes besides the object of its body."""
+    """Return the bytes allocated per message, excluding the body object."""
     bodies = [number.to_bytes(BODY, "big") for number in range(MESSAGES)]
     gc.collect()
     tracemalloc.start()

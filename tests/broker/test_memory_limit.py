@@ -1,4 +1,4 @@
-"""What counts towards `memory_limit`, and that every count returns to zero."""
+"""The objects that count towards `memory_limit`. Every count must return to zero."""
 
 import gc
 import tracemalloc

@@ -27,7 +27,7 @@ def library(request):
 
 @pytest.fixture
 def connection(library, tmp_path):
-    """To a broker with a log and no thread: only who waits for a confirm has the log written."""
+    """Connect to a broker with no commit thread, so only a wait for a confirm writes the log."""
     with Broker(data=tmp_path, fsync="never", clock=ManualClock()) as broker, use(broker):
         where = "minibroker://" if library is kombu else broker
         with library.Connection(where, transport_options=CONFIRMS) as made:
@@ -56,7 +56,10 @@ def test_a_confirm_costs_the_same_however_many_deliveries_wait(library, connecti
 
 @pytest.fixture
 def unanswered(connection, monkeypatch):
-    """Starts a publish whose confirm does not come; gives its future and the broker's channel."""
+    """Yield a function that starts a publish whose confirm is withheld.
+
+    The function returns the publish's future and the broker-side channel.
+    """
     (inner,) = connection.broker_of_test.connections()
     (channel,) = inner.channels
     waits = threading.Event()

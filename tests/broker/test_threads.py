@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 TIMEOUT = 100.0
-"""Seconds after which something that ought to happen did not."""
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 3}
 
 
@@ -37,7 +36,7 @@ def _threads_take_turns_500_times_as_often() -> Iterator[None]:
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    """A broker on the system's clock."""
+    """Yield a broker on the system clock."""
     with Broker() as broker:
         yield broker
         broker._check()
@@ -45,13 +44,12 @@ def broker() -> Iterator[Broker]:
 
 @pytest.fixture
 def threads() -> Iterator[ThreadPoolExecutor]:
-    """Threads whose errors come back with their results."""
+    """Yield a thread pool, whose futures propagate errors to the test."""
     with ThreadPoolExecutor(24) as pool:
         yield pool
 
 
 def until(condition: Callable[[], object]) -> None:
-    """Return as soon as it holds."""
     look_again = threading.Event()
     for _ in range(int(TIMEOUT * 1000)):
         if condition():
@@ -61,14 +59,12 @@ def until(condition: Callable[[], object]) -> None:
 
 
 def entry_of(connection: LocalConnection) -> Entry:
-    """The next delivery."""
     item = connection.drain(TIMEOUT)
     assert isinstance(item, Entry)
     return item
 
 
 def body_of(connection: LocalConnection) -> bytes:
-    """The body of the next delivery."""
     return entry_of(connection).message.body
 
 
@@ -90,7 +86,7 @@ def publish_all(broker: Broker, publisher: int, count: int) -> None:
 
 
 def work(connection: LocalConnection, done: SimpleQueue[bytes]) -> None:
-    """Ack everything, but for some that are sent back the first time."""
+    """Ack all deliveries, but requeue some on their first delivery."""
     channel = connection.channel()
     channel.qos(5)
     channel.consume("jobs")
@@ -218,13 +214,13 @@ def test_closing_a_channel_disturbs_no_thread_that_drains_the_connection(
 
 
 def publishers_waiting(broker: Broker) -> bool:
-    """Whether a thread waits for memory."""
+    """Return whether a thread is blocked by the memory alarm."""
     return bool(broker.model.flow_control._unblocked._waiters)  # type: ignore[attr-defined]  # of the Condition
 
 
 @pytest.fixture
 def full() -> Iterator[tuple[Broker, Channel, int]]:
-    """A broker over its memory limit: with a consumer's channel, and the tag of its delivery."""
+    """Yield a broker over its memory limit, a consumer's channel, and an unacked tag."""
     with Broker(memory_limit=500) as broker:
         connection = broker.connect()
         channel = connection.channel()
@@ -284,7 +280,7 @@ def test_publisher_blocked_by_memory_wakes_when_its_channel_closes(
 
 
 def ladder(channel: Channel) -> None:
-    """A queue whose messages expire at once into another one, which is consumed."""
+    """Declare a queue with a short TTL, and consume from its dead-letter queue."""
     channel.declare_queue("dead")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("waiting", arguments={**arguments, "x-message-ttl": 20})
@@ -335,7 +331,7 @@ def test_timer_thread_exits_when_an_unclosed_broker_is_collected() -> None:
     del broker, channel
 
     def ended() -> bool:
-        gc.collect()  # again and again, for the thread itself may just be using the broker
+        gc.collect()  # repeated, because the timer thread may hold a temporary reference
         return not thread.is_alive()
 
     until(ended)
@@ -354,7 +350,7 @@ def test_connection_keeps_its_broker_and_timers_alive() -> None:
 
 
 def churn(broker: Broker, name: str, rounds: int) -> None:
-    """Queues and exchanges come and go."""
+    """Declare and delete a queue and an exchange repeatedly."""
     with broker.connect() as connection:
         channel = connection.channel()
         for _ in range(rounds):
@@ -370,7 +366,7 @@ def churn(broker: Broker, name: str, rounds: int) -> None:
 
 
 def flood(broker: Broker, name: str, rounds: int) -> None:
-    """Publish everywhere, whether anything is there or not."""
+    """Publish to queues and exchanges that may or may not exist."""
     with broker.connect() as connection:
         channel = connection.channel()
         for _ in range(rounds):

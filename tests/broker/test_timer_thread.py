@@ -21,7 +21,7 @@ class FastClock:
         self.time = 1000
 
     def now(self) -> int:
-        """Milliseconds."""
+        """Return the time in milliseconds."""
         return self.time
 
 
@@ -34,20 +34,19 @@ class Work:
         self.idle = threading.Event()
 
     def next_deadline(self) -> int | None:
-        """The earliest."""
         if not self.deadlines:
             self.idle.set()
             return None
         return self.deadlines[0]
 
     def run_due(self, now: int) -> None:
-        """Note what was due."""
+        """Record the deadlines that have passed."""
         while self.deadlines and self.deadlines[0] <= now:
             self.ran.append(self.deadlines.pop(0))
 
 
 def ticker_of(work: Work) -> Ticker:
-    """One of which nobody is told that it failed."""
+    """Return a ticker that is not expected to report a failure."""
     return Ticker(work, FastClock(), unexpected)
 
 

@@ -16,14 +16,14 @@ __all__ = ["broker", "channel", "clock", "connection", "make_broker", "q", "rest
 
 @pytest.fixture
 def q(channel: Channel) -> Channel:
-    """`channel`, with a queue `q`."""
+    """Declare the queue `q` and return the channel."""
     channel.declare_queue("q")
     return channel
 
 
 @pytest.fixture
 def dead(channel: Channel) -> str:
-    """A fanout exchange `dlx`, with a queue `dead`."""
+    """Declare the fanout exchange `dlx`, bind the queue `dead`, and return the exchange name."""
     channel.declare_exchange("dlx", "fanout")
     channel.declare_queue("dead", durable=True)
     channel.bind_queue("dead", "dlx")

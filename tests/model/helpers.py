@@ -14,34 +14,34 @@ if TYPE_CHECKING:
 
 
 def told(connection: LocalConnection) -> list[object]:
-    """All that lies in the outbox, which is empty then."""
+    """Clear the connection's delivery queue and return its deliveries and events."""
     items: list[object] = list(connection.delivery_queue)
     connection.delivery_queue.clear()
     return items
 
 
 def entries(connection: LocalConnection) -> list[Entry]:
-    """The deliveries in the outbox, which is empty then."""
+    """Clear the delivery queue and return its deliveries."""
     return [item for item in told(connection) if isinstance(item, Entry)]
 
 
 def delivered(connection: LocalConnection) -> list[str]:
-    """The bodies of those deliveries, as text."""
+    """Clear the delivery queue and return the delivered bodies as text."""
     return [entry.message.body.decode() for entry in entries(connection)]
 
 
 def delivered_bodies(connection: LocalConnection) -> list[bytes]:
-    """The bodies of those deliveries."""
+    """Clear the delivery queue and return the delivered bodies as bytes."""
     return [entry.message.body for entry in entries(connection)]
 
 
 def returned_bodies(channel: Channel) -> list[bytes]:
-    """The bodies of what came back unroutable; the outbox is empty then."""
+    """Clear the delivery queue and return the bodies of the returned messages."""
     return [item.message.body for item in told(channel.connection) if isinstance(item, Returned)]
 
 
 def turns(connection: LocalConnection) -> str:
-    """Who got the deliveries in the outbox, by consumer tag."""
+    """Clear the delivery queue and return the deliveries' consumer tags, concatenated."""
     found = entries(connection)
     return "".join(entry.consumer.tag for entry in found if entry.consumer is not None)
 
@@ -56,14 +56,14 @@ def ready(channel: Channel, queue: str = "q") -> int:
 
 
 def next_message(channel: Channel, queue: str = "q") -> Message:
-    """The head of a queue, taken out."""
+    """Remove and return the message at the head of a queue."""
     answer = channel.get(queue, no_ack=True)
     assert answer is not None
     return answer.entry.message
 
 
 def taken(channel: Channel, queue: str = "q") -> list[Message]:
-    """All that is ready, in order, taken out."""
+    """Remove a queue's ready messages and return them in order."""
     messages = []
     while (answer := channel.get(queue, no_ack=True)) is not None:
         messages.append(answer.entry.message)
@@ -71,12 +71,12 @@ def taken(channel: Channel, queue: str = "q") -> list[Message]:
 
 
 def drained(channel: Channel, queue: str = "q") -> list[bytes]:
-    """The bodies of all that is ready, in order, taken out."""
+    """Remove a queue's ready messages and return their bodies in order."""
     return [message.body for message in taken(channel, queue)]
 
 
 def rejected(channel: Channel, queue: str = "q") -> None:
-    """Take the head of a queue, and reject it."""
+    """Get the message at the head of a queue, and reject it without requeuing."""
     answer = channel.get(queue)
     assert answer is not None
     channel.reject(answer.entry.tag, requeue=False)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def tags(connection: LocalConnection) -> list[str]:
-    """The consumers whose deliveries lie in the outbox, in order."""
+    """Return the consumer tag of each pending delivery, in order."""
     return [
         item.consumer.tag
         for item in connection.delivery_queue
@@ -52,7 +52,7 @@ def test_a_connection_stores_its_user_and_virtual_host(broker: Broker) -> None:
     )
 
 
-# -- the outbox
+# -- the delivery queue
 
 
 def test_events_and_deliveries_are_queued_in_order(
@@ -115,7 +115,7 @@ def test_unseen_deliveries_are_requeued_in_order_and_not_counted(
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
     for number in range(4):
         channel.publish("", "q", b"%d" % number)
-    channel.tx_select()  # which has no part in it
+    channel.tx_select()  # transaction mode makes no difference
     for _ in range(3):
         channel.consume("q", tag="mine")
         channel.cancel("mine")
@@ -127,7 +127,7 @@ def test_unseen_deliveries_are_requeued_in_order_and_not_counted(
     assert not connection.delivery_queue
 
 
-# -- room in the outbox
+# -- backpressure
 
 
 @pytest.mark.parametrize("no_ack", [True, False])
@@ -226,7 +226,7 @@ def test_a_congested_connection_can_be_closed(
     assert other.declare_queue("q", passive=True).message_count == 3
 
 
-# -- the end
+# -- closing a connection
 
 
 def test_closing_closes_channels_and_deletes_exclusive_queues(
@@ -291,12 +291,12 @@ def test_the_invariant_check_detects_a_wrong_exclusive_queue(
     other.exclusive_queues = {}
 
 
-# -- the end of a channel
+# -- closing a channel
 
 
 @pytest.fixture
 def q(channel: Channel) -> Channel:
-    """`channel`, with three messages in a queue `q`."""
+    """Declare the queue `q` with three messages, and return the channel."""
     channel.declare_queue("q")
     for body in (b"1", b"2", b"3"):
         channel.publish("", "q", body)

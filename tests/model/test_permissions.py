@@ -160,7 +160,7 @@ def ann(
     read: str = "",
     topics: Iterable[TopicPermissions] = (),
 ) -> Channel:
-    """A channel of a user with these permissions and no others."""
+    """Open a channel as the user `ann`, with only the given permissions."""
     broker.add_user("ann")
     broker.set_permissions("ann", configure=configure, write=write, read=read, topics=topics)
     return broker.connect(user="ann").channel()

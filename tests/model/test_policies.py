@@ -64,7 +64,7 @@ def test_a_policy_needs_a_regular_expression_and_a_known_target() -> None:
     with pytest.raises(ValueError, match=r"policy 'mine': pattern '\('"):
         Policy("mine", "(", {})
     with pytest.raises(ValueError, match="apply-to is 'topics', not one of all, queues"):
-        Policy("mine", "", {}, apply_to="topics")  # type: ignore[arg-type]  # the point
+        Policy("mine", "", {}, apply_to="topics")  # type: ignore[arg-type]  # invalid
 
 
 def test_cluster_settings_are_accepted_and_have_no_effect() -> None:

@@ -136,7 +136,7 @@ def test_an_error_notes_the_newest_profile_that_would_accept_it(
 
 def test_a_profile_cannot_be_changed() -> None:
     with pytest.raises(AttributeError):
-        get_profile().version = "5"  # type: ignore[misc]  # frozen is the point
+        get_profile().version = "5"  # type: ignore[misc]  # must be frozen
 
 
 def test_every_rule_that_differs_is_in_the_table_above() -> None:

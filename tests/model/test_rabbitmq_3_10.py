@@ -25,7 +25,7 @@ def broker(make_broker: Callable[..., Broker]) -> Broker:
 
 
 def bodies(connection: LocalConnection) -> str:
-    """The bodies of the deliveries in the outbox, taken out."""
+    """Clear the delivery queue and return the delivered bodies, concatenated."""
     items = list(connection.delivery_queue)
     connection.delivery_queue.clear()
     return "".join(item.message.body.decode() for item in items if isinstance(item, Entry))
@@ -103,7 +103,7 @@ def test_a_reply_is_delivered_immediately_and_also_returned_if_mandatory(
     assert bodies(connection) == ""
 
 
-# -- what is ready
+# -- ready messages
 
 
 @pytest.mark.semantics(89, 112)

@@ -155,11 +155,11 @@ def test_messages_of_an_earlier_run_were_not_delivered_in_this_one(tmp_path):
             publish(channel, 3)
 
 
-# -- two ledgers told as one
+# -- combining two listeners
 
 
 class RecordingListener:
-    """A ledger that writes down what it hears."""
+    """A queue listener that records its calls."""
 
     def __init__(self, name: str, calls: list[tuple[str, str]]) -> None:
         self.name = name
@@ -188,7 +188,7 @@ def test_both_listeners_are_notified_and_the_second_goes_first_on_enqueue() -> N
         RecordingListener("counts", heard), RecordingListener("keeps", heard)
     )
     assert ledger is not None
-    entry = Entry(None, Message("", "", PLAIN, b""), 1)  # type: ignore[arg-type]  # nobody looks
+    entry = Entry(None, Message("", "", PLAIN, b""), 1)  # type: ignore[arg-type]  # unused
     ledger.on_enqueue(entry)
     ledger.on_deliver(entry)
     ledger.on_remove(entry)

@@ -123,7 +123,7 @@ def test_a_callback_can_clear_a_timer_that_is_due_as_well() -> None:
 
 
 def failing(times: int, ran: list[int]) -> Callable[[int], None]:
-    """A callback that fails so often, and then does its work."""
+    """Return a callback that raises `times` times and then succeeds."""
     left = [None] * times
 
     def fail(now: int) -> None:

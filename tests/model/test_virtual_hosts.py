@@ -50,7 +50,7 @@ def test_two_hosts_share_nothing() -> None:
 DELAYED = {"x-delayed-type": "fanout"}
 
 
-# -- the end
+# -- deleting a virtual host
 
 
 def test_deleting_a_virtual_host_deletes_its_contents(broker: Broker) -> None:

@@ -19,7 +19,7 @@ PERSISTENT = Properties(delivery_mode=2)
 
 
 def run(directory: str, first: int) -> None:
-    """Publish `first`, and one more each time, until somebody ends this."""
+    """Publish messages numbered from `first` until the process is killed."""
     broker = Broker(data=directory, segment_size=1 << 16)
     publisher, reader = broker.connect(), broker.connect()
     channel, consumer = publisher.channel(), reader.channel()
@@ -39,7 +39,7 @@ def run(directory: str, first: int) -> None:
 
 
 def settle_some(broker: Broker, reader: LocalConnection, number: int) -> None:
-    """Ack most of what was delivered, give some back, and say what is on the disk."""
+    """Ack most deliveries and requeue the rest, then sync and print the acked numbers."""
     settled: list[str] = []
     for place in range(35):
         if not reader.delivery_queue:

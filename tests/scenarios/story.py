@@ -34,25 +34,25 @@ QUEUES: dict[str, Table] = {
 
 
 class Promises:
-    """What was promised so far, and what was asked for and may have happened."""
+    """The operations that are guaranteed to be durable, and the ones that may be."""
 
     def __init__(self) -> None:
         self.declared: set[str] = set()
         self.published: dict[str, list[int]] = {name: [] for name in QUEUES}
         self.confirmed: set[int] = set()
         self.settling: set[tuple[str, int]] = set()
-        """Settled, but the disk may not know it yet."""
+        """Settlements that may not be on disk yet."""
         self.settled: set[tuple[str, int]] = set()
         self.transaction: list[int] = []
-        """Published together, so there together or not at all."""
+        """The messages of one transaction. Either all or none must survive."""
 
     def committed(self) -> None:
-        """Everything so far is on the disk."""
+        """Record that all operations so far are on disk."""
         self.settled |= self.settling
         self.declared.update(name for name, numbers in self.published.items() if numbers)
 
     def check(self, broker: Broker) -> None:
-        """Compare with what a broker has after it was opened."""
+        """Assert that a reopened broker meets the guarantees."""
         broker._check()
         there = {name: contents(broker, name) for name in QUEUES}
         for name in self.declared:
@@ -62,17 +62,17 @@ class Promises:
                 self._check_queue(name, numbers, there)
         together = {number for number in self.transaction if self._is_somewhere(number, there)}
         settled = {number for number in self.transaction if ("plain", number) in self.settling}
-        assert together | settled in (set(), set(self.transaction)), f"half of tx: {together}"
+        assert together | settled in (set(), set(self.transaction)), f"partial tx: {together}"
 
     def _check_queue(
         self, name: str, numbers: list[int], there: dict[str, list[int] | None]
     ) -> None:
-        assert len(numbers) == len(set(numbers)), f"{name}: twice in {numbers}"
+        assert len(numbers) == len(set(numbers)), f"{name}: duplicates in {numbers}"
         known = self.published["timed" if name == "dead" else name]
         made_up = set(numbers) - set(known)
-        assert not made_up, f"{name}: made up {made_up}"
+        assert not made_up, f"{name}: never published: {made_up}"
         back = {number for number in numbers if (name, number) in self.settled}
-        assert not back, f"{name}: settled, and there again: {back}"
+        assert not back, f"{name}: settled messages reappeared: {back}"
         if name == "dead":
             return
         other = set(there["dead"] or ()) if name == "timed" else set()
@@ -83,7 +83,7 @@ class Promises:
             if number in self.confirmed and number not in numbers and number not in other | away
         }
         assert not lost, f"{name}: confirmed, and lost: {lost}"
-        assert not other & set(numbers), "dead-lettered, and there as well"
+        assert not other & set(numbers), "dead letters remain in their source queue"
         if name != "levels":
             assert numbers == sorted(numbers), f"{name}: out of order: {numbers}"
 
@@ -92,7 +92,7 @@ class Promises:
 
 
 def contents(broker: Broker, name: str) -> list[int] | None:
-    """The numbers in a queue, in the order in which they would go out; None without the queue."""
+    """Return a queue's message numbers in delivery order, or None if it does not exist."""
     queue = broker.vhosts["/"].queues.get(name)
     if queue is None:
         return None
@@ -114,14 +114,14 @@ def contents(broker: Broker, name: str) -> list[int] | None:
 
 
 def number_of(entry: Entry) -> int:
-    """What a message says, which has to be whole."""
+    """Assert that the message body is intact, and return its number."""
     number, _, filling = entry.message.body.partition(b" ")
-    assert filling == b"x" * (int(number) * 7 % 400), f"message {int(number)} is not what it was"
+    assert filling == b"x" * (int(number) * 7 % 400), f"message {int(number)} is corrupt"
     return int(number)
 
 
 class Teller:
-    """Does what happens in the story."""
+    """Performs the workload's steps and records their guarantees."""
 
     def __init__(self, files: FaultyFiles, promises: Promises) -> None:
         self.promises = promises
@@ -153,7 +153,7 @@ class Teller:
         return self.number
 
     def confirm(self) -> None:
-        """Wait for the confirms of all that was published."""
+        """Wait until all published messages are confirmed."""
         published = self.channel.published
         while self.waiting:
             event = self.connection.drain(0)
@@ -168,7 +168,7 @@ class Teller:
         self.promises.committed()
 
     def take(self, name: str, count: int, requeue: bool = False) -> None:
-        """Get some, and settle them or put them back."""
+        """Get `count` messages, and ack or requeue them."""
         for _ in range(count):
             got = self.channel.get(name)
             assert got is not None
@@ -179,7 +179,7 @@ class Teller:
                 self.channel.ack(got.entry.tag)
 
     def transact(self) -> None:
-        """Publish several messages, and settle one, in one transaction."""
+        """Publish three messages in one transaction."""
         channel = self.connection.channel()
         channel.tx_select()
         first = self.number + 1
@@ -195,7 +195,7 @@ class Teller:
         self.promises.committed()
 
     def upkeep(self, checkpoint: bool) -> None:
-        """What the worker does besides commits."""
+        """Run a compaction step as the commit thread would, optionally after a checkpoint."""
         durability = self.broker._durability
         assert durability is not None
         with durability.committer.writer.exclusive_commit():
@@ -207,7 +207,7 @@ class Teller:
 
 
 def tell(files: FaultyFiles, promises: Promises) -> None:
-    """The story, from an empty directory to a closed broker."""
+    """Run the workload, from an empty data directory to a closed broker."""
     story = Teller(files, promises)
     story.declare()
     for _ in range(8):
@@ -222,7 +222,7 @@ def tell(files: FaultyFiles, promises: Promises) -> None:
     story.confirm()
     story.take("quorum", 2, requeue=True)
     story.take("quorum", 1)
-    story.clock.advance("2s")  # what is timed is dead-lettered
+    story.clock.advance("2s")  # dead-letters the messages in "timed"
     story.take("dead", 2)
     story.sync()
     story.upkeep(checkpoint=True)
@@ -239,7 +239,7 @@ def tell(files: FaultyFiles, promises: Promises) -> None:
     for _ in range(4):
         story.publish("", "stream")
         story.publish("", "plain")
-    story.channel.get("plain")  # unacked when the story ends
+    story.channel.get("plain")  # stays unacked
     story.confirm()
     story.broker.close()
     promises.committed()

@@ -12,11 +12,11 @@ from minibroker import Broker, ManualClock
 from story import SEGMENT, Promises, tell
 
 FATES = 16
-"""How many different disks are tried after each crash."""
+"""The number of possible disk states tested after each crash."""
 
 
 def reopened(files: FaultyFiles, promises: Promises) -> None:
-    """Open what is on the disk, compare, close, and open and compare once more."""
+    """Open the broker and check the guarantees, twice."""
     for _ in range(2):
         with Broker(data=files, clock=ManualClock(), segment_size=SEGMENT) as broker:
             promises.check(broker)
@@ -25,7 +25,7 @@ def reopened(files: FaultyFiles, promises: Promises) -> None:
 
 @pytest.fixture(scope="module")
 def operations() -> list[str]:
-    """The operations of the whole story, which has to come to its end."""
+    """Run the complete workload and return its disk operations."""
     files, promises = FaultyFiles(), Promises()
     tell(files, promises)
     reopened(files.after_kill(), promises)
@@ -33,7 +33,7 @@ def operations() -> list[str]:
 
 
 def crashed(at: int) -> tuple[FaultyFiles, Promises]:
-    """The story up to an operation."""
+    """Run the workload with a power cut at the operation numbered `at`."""
     files, promises = FaultyFiles(), Promises()
     files.stop_at(at)
     with pytest.raises(PowerCut):

@@ -24,7 +24,7 @@ QUEUES = ("one", "two", "quorum")
 
 
 class Diary:
-    """Publishes and settles on a disk that may fail, and notes what it was told."""
+    """Publishes on a disk that may fail, and records the broker's responses."""
 
     def __init__(self, files: FaultyFiles) -> None:
         self.files = files
@@ -33,7 +33,7 @@ class Diary:
         self.channel = self.connection.channel()
         self.number = 0
         self.outstanding: dict[int, int] = {}
-        """What was published, by its tag."""
+        """The numbers of unconfirmed messages, by publish tag."""
         self.confirmed: set[int] = set()
         self.refused: set[int] = set()
         self.told: list[object] = []
@@ -59,7 +59,7 @@ class Diary:
             self.outstanding[tag] = self.number
 
     def listen(self) -> None:
-        """Hear what the broker has to say, committing if need be."""
+        """Drain and record pending events, which commits if necessary."""
         while True:
             try:
                 event = self.connection.drain(0)
@@ -80,19 +80,19 @@ class Diary:
             assert "the data directory cannot be written" in str(error)
 
     def compare(self) -> None:
-        """Close, open again, and see that nothing is different and nothing confirmed is lost."""
+        """Reopen the broker, and assert that it is unchanged and has all confirmed messages."""
         self.listen()
         self.broker._check()
         before = {name: contents(self.broker, name) for name in QUEUES}
         self.broker.close()
-        assert not self.files.opened, "left open"
+        assert not self.files.opened, "files are left open"
         with Broker(data=self.files, clock=ManualClock(), segment_size=SEGMENT) as again:
             again._check()
             assert {name: contents(again, name) for name in QUEUES} == before
         for name in QUEUES:
             there = set(before[name] or ())
             assert self.confirmed <= there, f"lost in {name}"
-            assert not there & self.refused, "refused, and there"
+            assert not there & self.refused, "a rejected message was enqueued"
             assert there <= set(range(1, self.number + 1))
 
 
@@ -108,7 +108,7 @@ def test_failed_sync_nacks_its_messages_and_no_later_sync_confirms_them() -> Non
     assert diary.confirmed == set()
     assert diary.told[-1] == Blocked("low on disk")
     begun = sum(operation.startswith("create") for operation in files.history)
-    diary.publish()  # which waits for the disk, and is lucky
+    diary.publish()  # waits for the disk, which now works
     diary.listen()
     assert diary.told[-2:] == [Unblocked(), diary.told[-1]]
     assert diary.confirmed == {2}

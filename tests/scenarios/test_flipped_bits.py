@@ -22,7 +22,7 @@ QUEUES = ("plain", "quorum", "levels")
 
 
 def small_log(closed: bool) -> tuple[FaultyFiles, dict[str, list[int] | None]]:
-    """A log with a bit of everything, and what is in its queues."""
+    """Return a log with several queue types, and the contents of its queues."""
     files = FaultyFiles()
     broker = Broker(data=files, clock=ManualClock(), segment_size=SEGMENT)
     connection = broker.connect()
@@ -60,7 +60,7 @@ def small_log(closed: bool) -> tuple[FaultyFiles, dict[str, list[int] | None]]:
 
 
 def flipped(contents: dict[str, bytes]) -> Iterator[tuple[str, int, dict[str, bytes]]]:
-    """All files with one bit of one of them flipped, another one in each byte."""
+    """Yield a copy of the files for each byte, with one bit of that byte flipped."""
     for name, data in contents.items():
         if name == "reserve":
             continue
@@ -83,7 +83,7 @@ def test_flipped_bit_is_harmless_or_detected(closed: bool, every: int) -> None:
                 found = {queue: contents(broker, queue) for queue in QUEUES}
         except LogCorrupt as error:
             assert error.file, f"{name}, {offset}"
-            assert damaged.contents() == changed, "something was changed before it was refused"
+            assert damaged.contents() == changed, "the rejected log was modified"
             refused += 1
         except LogVersionUnknown:
             refused += 1

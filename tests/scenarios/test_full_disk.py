@@ -26,16 +26,16 @@ BODY = bytes(range(256)) * 16
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A file system of one mebibyte."""
+    """Mount a 1 MiB file system."""
     place = tmp_path / "disk"
     place.mkdir()
     mount = ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(place)]
     try:
         mounted = subprocess.run(mount, capture_output=True, check=False)
     except FileNotFoundError:
-        pytest.skip("there is no mount here")
+        pytest.skip("requires the mount command")
     if mounted.returncode:
-        pytest.skip("nothing may be mounted here")
+        pytest.skip("requires permission to mount")
     try:
         yield place
     finally:
@@ -43,7 +43,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def publish_until_full(broker: Broker) -> int:
-    """Publish with confirms until the disk is full; how many messages were confirmed."""
+    """Publish until the disk is full, and return the number of confirmed messages."""
     connection = broker.connect()
     channel = connection.channel()
     channel.declare_queue("q", durable=True)
@@ -60,7 +60,7 @@ def publish_until_full(broker: Broker) -> int:
 
 
 def next_confirm(connection: LocalConnection) -> bool:
-    """Whether the next confirm is one: what else the connection is told is passed over."""
+    """Return whether the next confirm is an ack, skipping other events."""
     while True:
         event = connection.drain(5)
         if isinstance(event, Confirmed):
@@ -73,7 +73,7 @@ def test_full_disk_blocks_publishers_until_space_is_freed(small_disk: Path) -> N
     with Broker(data=small_disk / "log", segment_size=1 << 16) as broker:
         confirmed = publish_until_full(broker)
         assert confirmed > 100
-        ballast.unlink()  # from here on it is the broker that tries again
+        ballast.unlink()  # the broker now retries automatically
         connection = broker.connect()
         channel = connection.channel()
         channel.confirm_select()
@@ -97,7 +97,7 @@ def test_consuming_frees_space_on_a_full_disk(small_disk: Path) -> None:
             if number % 10 == 0:
                 broker.sync()
         channel.confirm_select()
-        channel.publish("", "q", BODY, PERSISTENT, timeout=10)  # publishing goes on by itself
+        channel.publish("", "q", BODY, PERSISTENT, timeout=10)  # publishing resumes automatically
         assert next_confirm(connection)
     with Broker(data=small_disk / "log") as broker:
         assert broker.vhosts["/"].queues["q"].message_count == 1

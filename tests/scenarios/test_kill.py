@@ -22,15 +22,15 @@ from minibroker.storage.segments.windows import disk_file_system
 
 pytestmark = pytest.mark.integration
 CYCLES = 10
-"""Of each of the five runs: fifty kills altogether."""
+"""Kills in each of the five runs."""
 ROUND = 35
-"""Deliveries that the writer settles before it says so."""
+"""The number of deliveries that the writer settles before it reports them."""
 SEGMENT = 1 << 16
 WRITER = Path(__file__).with_name("killed_writer.py")
 
 
 class Promises:
-    """What the killed processes were told, all together."""
+    """The confirms and settlements that all killed writers have reported."""
 
     def __init__(self) -> None:
         self.confirmed: set[int] = set()
@@ -55,10 +55,10 @@ def let_it_work_and_kill_it(directory: Path, promises: Promises, lines: int) -> 
     with writer:
         for _ in range(lines):
             line = writer.stdout.readline()
-            assert line, "the writer ended by itself"
+            assert line, "the writer exited before the kill"
             promises.hear(line)
         writer.kill()
-        # What it had said by then, but for half a line.
+        # Read the remaining output, ignoring an incomplete last line.
         for line in writer.stdout.read().splitlines(keepends=True):
             if line.endswith("\n"):
                 promises.hear(line)
@@ -66,7 +66,7 @@ def let_it_work_and_kill_it(directory: Path, promises: Promises, lines: int) -> 
 
 
 def garble_the_end(directory: Path, chance: random.Random) -> None:
-    """Write garbage behind the last frame, as a write that was cut short may leave it."""
+    """Write garbage after the last frame, as a torn write might."""
     files = disk_file_system(directory)
     newest = checkpoint.find(files)
     since = checkpoint.read(files, newest[0]).position if newest else 0
@@ -79,7 +79,7 @@ def garble_the_end(directory: Path, chance: random.Random) -> None:
 
 
 def what_is_there(directory: Path, copy: Path) -> dict[int, bool]:
-    """The messages in the queue, in order, and whether each had been delivered; from a copy."""
+    """Open a copy of the directory, and map each queued message to its redelivered flag."""
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(directory, copy)
     found: dict[int, bool] = {}
@@ -110,10 +110,10 @@ def test_confirmed_messages_survive_every_kill_and_settled_ones_stay_gone(
             garble_the_end(directory, chance)
         there = what_is_there(directory, tmp_path / "copy")
         assert list(there) == sorted(there), "out of order"
-        assert not promises.settled & set(there), "what was settled came back"
+        assert not promises.settled & set(there), "a settled message reappeared"
         lost = promises.confirmed - set(there) - promises.settled
-        # A round of settling may have come to the disk before the writer could say so. What was
-        # settled was delivered, and what was not delivered came after all that was.
+        # One round of settlements may have reached the disk without being reported. Settled
+        # messages were delivered, so they precede all undelivered messages.
         assert len(lost) <= ROUND, f"lost: {sorted(lost)}"
         fresh = min((number for number, redelivered in there.items() if not redelivered), default=0)
         assert not fresh or all(number < fresh for number in lost), f"lost: {sorted(lost)}"

@@ -19,19 +19,19 @@ from minibroker.storage.inspection import check
 from story import PERSISTENT, SEGMENT
 
 STEP = 13
-"""Of that many pairs one is tried also where all are: there are 70,000."""
+"""The sampling interval for the 70,000 pairs of faults, even in an exhaustive run."""
 LARGE = 1800
-"""Bytes of a body of which two fill a segment."""
+"""A body size at which two messages fill a segment."""
 ALL = CHANGING | {"list", "open", "read"}
 FAULTS: dict[str, dict[str, Any]] = {
     "nothing was done": {"kinds": ALL},
-    "a part was written, and what was not synced is gone": {"part": 700, "drops": True},
+    "partial write, unsynced data dropped": {"part": 700, "drops": True},
     "it was done, and the directory was not synced": {"done": True, "code": errno.EIO},
 }
 
 
 class Life:
-    """A broker that keeps some messages for long, while others come and go by segments."""
+    """A broker with a few long-lived messages, and segments full of short-lived ones."""
 
     def __init__(self, files: FaultyFiles) -> None:
         self.files = files
@@ -44,13 +44,13 @@ class Life:
         self.channel = self.connection.channel()
 
     def open(self) -> Broker:
-        """A program that is started again when its broker does not open."""
+        """Open the broker, retrying on failure as a supervised program would."""
         for _ in range(3):
             try:
                 return Broker(data=self.files, clock=ManualClock(), segment_size=SEGMENT)
             except OSError:
-                assert not self.files.opened, "left open"
-        raise AssertionError("it does not open")
+                assert not self.files.opened, "files are left open"
+        raise AssertionError("the broker failed to open three times")
 
     def put(self, queue: str, size: int) -> None:
         self.number += 1
@@ -79,18 +79,18 @@ class Life:
         try:
             got = self.channel.get(queue, no_ack=True)
         except InternalError:
-            return  # it cannot be read just now
+            return  # temporary read failure
         if got is not None:
             self.settled.add(number_of(got.entry.message.body))
 
     def tidy(self) -> None:
-        """What the worker does between commits."""
+        """Commit and run a compaction step, as the commit thread would."""
         assert self.broker._durability is not None
         self.broker._durability.committer.compactor._next_step = 0
         self.broker._durability.committer.commit()
 
     def live(self) -> None:
-        """What happens each time."""
+        """Run the fixed sequence of publishes, gets and compactions."""
         for queue in ("keep", "q"):
             self.channel.declare_queue(queue, durable=True)
         self.channel.confirm_select()
@@ -105,7 +105,7 @@ class Life:
         self.put("keep", 10)
 
     def compare(self, files: FaultyFiles, *, all_of_it: bool) -> None:
-        """See what a check says, and that it opens with the right messages."""
+        """Assert that the files pass `check` and open with the expected messages."""
         problems = check(files).problems
         assert not problems, problems[0]
         with Broker(data=files, clock=ManualClock(), segment_size=SEGMENT) as again:
@@ -115,11 +115,11 @@ class Life:
             for queue in ("keep", "q"):
                 while queue in again.vhosts["/"].queues and (got := channel.get(queue)):
                     there.append(number_of(got.entry.message.body))
-        assert len(there) == len(set(there)), f"twice in {there}"
+        assert len(there) == len(set(there)), f"duplicates in {there}"
         lost = self.confirmed - self.settled - set(there)
         assert not lost, f"lost: {lost}"
         if all_of_it:
-            assert not self.settled & set(there), "settled, and there again"
+            assert not self.settled & set(there), "settled messages reappeared"
 
 
 def number_of(body: bytes) -> int:
@@ -136,7 +136,7 @@ def lived(faults: list[tuple[str, int]]) -> Life:
 
 
 def count_of_operations(name: str) -> int:
-    """How many can fail in that way."""
+    """Count the workload's operations that the named fault can affect."""
     files = FaultyFiles()
     files.fail(1 << 30, **FAULTS[name])
     Life(files).live()
@@ -157,10 +157,10 @@ def test_confirmed_messages_survive_any_two_failed_operations(
             life.compare(life.files.after_kill(), all_of_it=False)
             life.files.heal()
             life.put("keep", 10)
-            assert life.number in life.confirmed, "it does not go on"
+            assert life.number in life.confirmed, "publishing did not resume"
             life.compare(life.files.after_kill(), all_of_it=True)
             life.broker.close()
-            assert not life.files.opened, "left open"
+            assert not life.files.opened, "files are left open"
             life.compare(life.files, all_of_it=True)
         except BaseException as error:
             error.add_note(f"operations {one} and {other}")

@@ -13,7 +13,7 @@ from minibroker_client.settings.paths import file_url
 
 @pytest.fixture
 def directory(request):
-    """A missing data directory. With the parameter "port", it is too long for a Unix socket."""
+    """Yield a missing data directory. The parameter "port" makes it too long for a Unix socket."""
     parent = Path(tempfile.mkdtemp()).resolve()
     directory = parent / ("q" * 110 if getattr(request, "param", "") == "port" else "q ü")
     yield directory

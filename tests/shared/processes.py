@@ -27,7 +27,6 @@ def broker_pid(directory):
 
 
 def wait_until(condition):
-    """Poll for something that another process does."""
     end = time.monotonic() + TIMEOUT
     while not condition():
         assert time.monotonic() < end, "timed out"

@@ -1,4 +1,4 @@
-"""What the clients do when the broker process is killed, or when they fork."""
+"""Client behaviour when the broker process is killed, or when the client forks."""
 
 import asyncio
 import multiprocessing

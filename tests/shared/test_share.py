@@ -1,4 +1,4 @@
-"""A directory that `Broker.share` serves: access, settings, and what a returned call has stored."""
+"""`Broker.share`: access control, settings, and the durability of completed calls."""
 
 import asyncio
 import os
@@ -46,7 +46,7 @@ def stored(directory, tmp_path):
 
 @pytest.fixture
 def unhurried(directory):
-    """A shared broker with no background commits, so that only the replies cause writes."""
+    """Yield a shared broker with no background commits, so that only replies cause writes."""
     with Broker(data=directory, fsync="never") as broker:
         broker._durability.committer.worker.stop()
         broker.share()

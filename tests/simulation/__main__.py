@@ -17,11 +17,11 @@ from .run import run
 
 
 def main() -> int:
-    """Try seeds until the time is up; 1 if any of them found something."""
+    """Run seeds until the time is up. Return 1 if any run failed."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
-    parser.add_argument("--seconds", type=float, help="how long; without it until Ctrl-C")
+    parser.add_argument("--seconds", type=float, help="time limit (default: until Ctrl-C)")
     parser.add_argument("--seed", type=int, help="the first seed; by default a random one")
-    parser.add_argument("--runs", type=int, help="how many seeds; 1 with --seed alone")
+    parser.add_argument("--runs", type=int, help="number of seeds; 1 with --seed alone")
     options = parser.parse_args()
     logging.disable()
     first = SystemRandom().randrange(1 << 32) if options.seed is None else options.seed
@@ -41,7 +41,7 @@ def main() -> int:
                 print(found, flush=True)
     except KeyboardInterrupt:
         pass
-    print(f"{done} runs from seed {first} on, {wrong} of them found something")
+    print(f"{done} runs from seed {first}, {wrong} failed")
     return int(wrong > 0)
 
 

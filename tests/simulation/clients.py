@@ -30,7 +30,7 @@ SIZES = (0, 10, 10, 10, 200, 3000)
 
 
 class Client:
-    """One connection with one channel at a time, and what it knows of its messages."""
+    """A client with one connection and channel at a time, which tracks its messages."""
 
     def __init__(self, world: World, name: str) -> None:
         self.world = world
@@ -40,9 +40,9 @@ class Client:
         self.channel: Channel | None = None
         self.mode = ""
         self.waiting: dict[int, int | None] = {}
-        """Publishes without an answer, by tag: the batch that each is in, if it has to be."""
+        """Unconfirmed publishes by tag, each with its batch if the message must be persisted."""
         self.refused = False
-        """Whether the last answer was that a message is not taken."""
+        """Whether the last confirm was a nack."""
         self.held: list[Entry] = []
         """Deliveries that are not settled."""
         self.transaction = Intent()
@@ -64,7 +64,7 @@ class Client:
         ]
 
     def live(self) -> None:
-        """Go on until the simulation has had enough steps."""
+        """Perform random steps until the simulation's step budget is used up."""
         weights = [weight for weight, _ in self.steps]
         steps = [step for _, step in self.steps]
         while self.world.goes_on():
@@ -74,14 +74,14 @@ class Client:
                 self.random.choices(steps, weights)[0]()
 
     def _ask(self, what: str, call: Callable[[], object], intent: Intent | None = None) -> bool:
-        """One call, and a look at what became of it; False: it failed."""
+        """Make one call and check its effect against the model. Return whether it succeeded."""
         world, intent = self.world, intent or Intent()
         error: Exception | None = None
         with world.model.intent(intent):
             try:
                 call()
             except (PublisherBlocked, InternalError) as failed:
-                assert world.is_ill(), f"{what}: {failed!r}, and nothing is wrong with the disk"
+                assert world.is_ill(), f"{what}: {failed!r} without a disk fault"
                 error = failed
             except AMQPError as refused:
                 error = refused
@@ -92,7 +92,7 @@ class Client:
     # -- connection
 
     def reconnect(self, mode: str | None = None) -> None:
-        """A new connection, and with it a new channel, after the end of what there was."""
+        """Close any current connection, and open a new connection and channel."""
         world = self.world
         before, self.connection = self.connection, None
         self.waiting.clear()
@@ -112,7 +112,7 @@ class Client:
     # -- publishing
 
     def publish(self) -> None:
-        """Publish a few messages to one place."""
+        """Publish a few messages to one destination."""
         exchange = self.random.choice(("", "", "", ALL, ALL, LATER))
         key = self.random.choice(tuple(QUEUES))
         for _ in range(self.random.choice((1, 1, 2, 10))):
@@ -151,7 +151,7 @@ class Client:
             return
         intent.comes = comes
         if not self._ask(f"publish {number} to {exchange or key}", call, intent):
-            assert not intent.came, f"{number} was refused, and is there"
+            assert not intent.came, f"{number} was rejected but enqueued"
             return
         if self.mode == "confirm":
             kept = any(persistent or not RULES[name].forgets for name, _ in intent.came)
@@ -159,10 +159,10 @@ class Client:
         missing = {each for each in comes - intent.came if each[0] in there & set(model.there)}
         for name, _ in missing:
             may_be_gone = ttl is not None or name in {"short", "timed", "ruled", "stream"}
-            assert may_be_gone, f"{name}: {number} is not there"
+            assert may_be_gone, f"{name}: {number} is missing"
 
     def commit(self) -> None:
-        """End a transaction."""
+        """Commit or roll back the current transaction."""
         if self.mode != "tx":
             return
         world, intent, self.transaction = self.world, self.transaction, Intent()
@@ -203,12 +203,12 @@ class Client:
             self._ask("cancel", lambda: self.channel.cancel(tag))  # noqa: B023 -- called at once
 
     def listen(self) -> None:
-        """Hear what the broker has to say, or wait for it for a while."""
+        """Drain a random number of events, with a random timeout."""
         patience = self.random.choice((0, 0, 0.01, 1))
         self.hear(patience, self.random.choice((1, 5, 20)))
 
     def hear(self, patience: float = 0, most: int = 10_000) -> None:
-        """Take what has come."""
+        """Process up to `most` deliveries and events."""
         if self.connection is None:
             return
         for _ in range(most):
@@ -234,7 +234,6 @@ class Client:
         self.world.tell(f"{self.name}: {'confirmed' if event.ok else 'refused'} {event.tag}")
 
     def settle(self) -> None:
-        """Settle one delivery."""
         if not self.held:
             return
         entry = self.held.pop(self.random.randrange(len(self.held)))
@@ -262,21 +261,21 @@ class Client:
         }
         self._ask(f"{how} {number} of {name}", calls[how], intent)
 
-    # -- what there is
+    # -- topology
 
     def purge(self) -> None:
         name = self.random.choice(tuple(QUEUES))
         self._ask(f"purge {name}", lambda: self.channel.purge_queue(name), Intent(empties=name))
 
     def declare_again(self) -> None:
-        """Delete a queue, and make it again."""
+        """Delete and redeclare a queue."""
         name = self.random.choice([name for name in QUEUES if name != "late"])
         self._ask(f"delete {name}", lambda: self.channel.delete_queue(name), Intent(empties=name))
-        with self.world.broker._lock:  # what is published meanwhile finds it bound, or not there
+        with self.world.broker._lock:  # publishers must not see the queue before it is bound
             self._ask(f"declare {name}", lambda: declare(self.channel, name))
 
     def rule(self) -> None:
-        """Set the policy for the length of a queue, or take it away."""
+        """Set or delete the policy that limits a queue's length."""
         broker, length = self.world.broker, self.random.choice((None, 2, 6))
         if length is None:
             self._ask("no policy", lambda: broker.delete_policy("length"))

@@ -21,22 +21,22 @@ if TYPE_CHECKING:
 __all__ = ["Contents", "Intent", "Model", "Sent"]
 
 SLIGHT = 100
-"""Milliseconds that the time of a log may be ahead."""
+"""Milliseconds by which the log's time may be ahead."""
 
 
 class Contents(NamedTuple):
-    """What is in one queue."""
+    """The message numbers in one queue."""
 
     ready: tuple[int, ...]
-    """In the order in which it goes out."""
+    """Ready messages, in delivery order."""
     back: frozenset[int]
-    """What of it had been handed out before."""
+    """Ready messages that were delivered before."""
     held: tuple[int, ...]
-    """What is handed out and not settled."""
+    """Unacked messages."""
     limit: int | None = None
-    """How many messages may be ready."""
+    """The queue's current length limit."""
     ruled: int | None = None
-    """How many the policies want, which a queue may hear of a moment later."""
+    """The length limit under the current policies, which the queue may apply slightly later."""
 
 
 NOTHING = Contents((), frozenset(), ())
@@ -48,52 +48,52 @@ class Sent:
 
     persistent: bool
     size: int
-    """Bytes of its body."""
+    """The body size in bytes."""
     ttl: float | None
-    """Milliseconds after which it expires, or is let go of by `LATER`."""
+    """Milliseconds until the message expires, or until `LATER` releases it."""
     time: float
-    """When it was published, at the earliest, by `Model.time`."""
+    """The earliest possible publish time, in terms of `Model.time`."""
     second: float
-    """The same in seconds of the run."""
+    """The publish time in scheduler seconds."""
 
 
 @dataclass(slots=True, eq=False)
 class Intent:
-    """What a client has asked for, and may happen from now on."""
+    """The changes that a client has requested, which the model therefore permits."""
 
     comes: set[tuple[str, int]] = field(default_factory=set)
     goes: set[tuple[str, int]] = field(default_factory=set)
     empties: str = ""
     """A queue that is purged or deleted."""
     came: set[tuple[str, int]] = field(default_factory=set)
-    """What of `comes` was seen."""
+    """The subset of `adds` that has been observed."""
     batch: int | None = None
-    """The batch of the log that it is in, once something of it was seen."""
+    """The log batch that contains the changes, once any of them has been observed."""
 
 
 class Model:
-    """What is known of one broker over all its lives."""
+    """The expected state of one broker across all its restarts."""
 
     def __init__(self) -> None:
         self.sent: dict[int, Sent] = {}
         self.there: Mapping[str, Contents] = {}
-        """What was there at the last look."""
+        """The queue contents at the last observation."""
         self.time = 0.0
-        """Milliseconds that have passed, at the most."""
+        """An upper bound on the elapsed milliseconds."""
         self.batches: dict[int, Mapping[str, Contents]] = {0: {}}
-        """What was there when each batch was taken that may be the last one on the disk."""
+        """The queue contents at each batch that may be the last one on disk."""
         self.next_batch = 1
         self.sure = 0
         """The newest batch that is certainly on the disk."""
         self.returned: Counter[tuple[str, int]] = Counter()
-        """How often a message came back to a queue, or more often."""
+        """An upper bound on the number of requeues, by queue and message."""
         self._intents: list[Intent] = []
 
-    # -- while the broker works
+    # -- while the broker runs
 
     @contextmanager
     def intent(self, intent: Intent) -> Iterator[Intent]:
-        """A client asks for something, and gets its answer at the end."""
+        """Permit the intent's changes for the duration of a client call."""
         self._intents.append(intent)
         try:
             yield intent
@@ -101,7 +101,7 @@ class Model:
             self._intents.remove(intent)
 
     def look(self, there: Mapping[str, Contents]) -> None:
-        """See whether what happened since the last look may happen."""
+        """Assert that all changes since the last observation are permitted."""
         for intent in self._intents:
             came = {(name, n) for name, n in intent.comes if n in _all(there.get(name))}
             went = {(name, n) for name, n in intent.goes if n in _all(self.there.get(name))}
@@ -114,12 +114,12 @@ class Model:
         assert not wrong, "; ".join(wrong)
 
     def batch(self) -> None:
-        """Everything up to the last look is one batch of the log."""
+        """Record the last observed state as a log batch."""
         self.batches[self.next_batch] = self.there
         self.next_batch += 1
 
     def confirmed(self, batch: int) -> None:
-        """A batch is on the disk, and all before it."""
+        """Record that a batch and all earlier ones are on disk."""
         self.sure = max(self.sure, min(batch, self.next_batch - 1))
         for old in [each for each in self.batches if each < self.sure]:
             del self.batches[old]
@@ -127,7 +127,7 @@ class Model:
     def _count_returned(
         self, there: Mapping[str, Contents], *before: Mapping[str, Contents]
     ) -> None:
-        """`before` is what may have been there."""
+        """Count the messages requeued since any of the possible states in `before`."""
         for name, contents in there.items():
             held = {number for each in before for number in each.get(name, NOTHING).held}
             back = (held - set(contents.held)) & contents.back
@@ -149,9 +149,9 @@ class Model:
             if restart and name in before and name in after:
                 handed_out = {*before[name].back, *before[name].held} & set(after[name].ready)
                 if handed_out - after[name].back:
-                    yield f"{name}: {handed_out - after[name].back} were handed out before"
+                    yield f"{name}: {handed_out - after[name].back} lost `redelivered`"
             if len(new) != len(set(new)):
-                yield f"{name}: twice in {new}"
+                yield f"{name}: duplicates in {new}"
             yield from self._came(name, set(new) - set(old), before, after)
             if name in emptied:
                 continue
@@ -178,7 +178,7 @@ class Model:
         before: Mapping[str, Contents],
         after: Mapping[str, Contents],
     ) -> Iterator[str]:
-        """What is new in a queue was published to it, or left another one as a dead letter."""
+        """Yield a problem for each new message that was neither published nor dead-lettered."""
         comes = {each for intent in self._intents for each in intent.comes}
         senders = [sender for sender, rules in RULES.items() if rules.leads == name]
         for number in numbers:
@@ -188,12 +188,12 @@ class Model:
                 for sender in senders
             )
             if not letter and (name, number) not in comes:
-                yield f"{name}: {number} came from nowhere"
+                yield f"{name}: {number} was never published"
 
     def _went(
         self, name: str, numbers: set[int], is_full: bool, after: Mapping[str, Contents]
     ) -> Iterator[str]:
-        """What is not in a queue any more was settled, or is a dead letter where it has those."""
+        """Yield a problem for each message that was lost or missed its dead-letter queue."""
         goes = {each for intent in self._intents for each in intent.goes}
         for number in numbers:
             if (name, number) in goes:
@@ -201,24 +201,24 @@ class Model:
             if not is_full and not self._may_leave(name, number):
                 yield f"{name}: {number} is lost"
             elif RULES[name].leads in after and number not in _all(after[RULES[name].leads]):
-                yield f"{name}: {number} did not go on to {RULES[name].leads}"
+                yield f"{name}: {number} did not reach {RULES[name].leads}"
 
     def _may_leave(self, name: str, number: int) -> bool:
-        """Whether a queue gives a message up by itself, though it is not full."""
+        """Return whether a TTL or the delivery limit permits the queue to drop a message."""
         rules, sent = RULES[name], self.sent[number]
         ttls = [ttl for ttl in (rules.ttl, sent.ttl) if ttl is not None]
         if ttls and self.time >= sent.time + min(ttls) - SLIGHT:
             return True
         return rules.tries is not None and self.returned[name, number] >= rules.tries
 
-    # -- after its end
+    # -- after a restart
 
     def is_sure(self, name: str, number: int) -> bool:
-        """Whether a message is in a queue for whoever opens what is on the disk."""
+        """Return whether a message is in a queue in the newest batch known to be on disk."""
         return number in _all(self.batches[self.sure].get(name))
 
     def restart(self, there: Mapping[str, Contents]) -> None:
-        """The broker was opened again: is this what one of the batches left?"""
+        """Assert that a reopened broker's contents match one of the possible last batches."""
         self._intents.clear()
         self._count_returned(there, self.there, *self.batches.values())
         found = {
@@ -231,7 +231,7 @@ class Model:
             f"none of the batches {self.sure} to {self.next_batch - 1}; compared with {closest}: "
             + "; ".join(wrong)
         )
-        # What fell due while it was closed has happened, and is not on the disk yet.
+        # Timers that came due during the downtime have run, but their effects are not on disk.
         self.there = there
         self.batches = {number: self.batches[number] for number in found if not found[number]}
         self.sure = min(self.batches)
@@ -248,7 +248,7 @@ def _order(
     emptied: Iterable[str],
     restart: bool = False,
 ) -> Iterator[str]:
-    """What leaves a queue leaves it at the head, and the rest stays in its order."""
+    """Yield a problem if messages left a queue other than at the head, or were reordered."""
     for name, new in after.items():
         old = before.get(name, NOTHING)
         if new.ready == old.ready or name in emptied:
@@ -256,7 +256,7 @@ def _order(
         still = set(new.ready)
         stayed = [number for number in old.ready if number in still]
         if not restart and old.ready[len(old.ready) - len(stayed) :] != tuple(stayed):
-            yield f"{name}: of {old.ready} there is {stayed}: something left out of turn"
+            yield f"{name}: {old.ready} became {stayed}: removal was not at the head"
         known = set(stayed) - old.back - new.back
         was = [number for number in stayed if number in known]
         now = [number for number in new.ready if number in known]

@@ -26,31 +26,31 @@ FILLING = bytes(range(256)) * 32
 
 
 def body_of(number: int, size: int) -> bytes:
-    """A body that says which message it is."""
+    """Return a body that encodes the message's number and size."""
     return b"%d %d " % (number, size) + FILLING[:size]
 
 
 def number_of(entry: Entry) -> int:
-    """Which message it is; its body has to be whole."""
+    """Assert that the message body is intact, and return its number."""
     number, size, filling = entry.message.body.split(b" ", 2)
-    assert filling == FILLING[: int(size)], f"message {int(number)} is not what it was"
+    assert filling == FILLING[: int(size)], f"message {int(number)} is corrupt"
     return int(number)
 
 
 def values_of(message: Message) -> tuple[Any, ...]:
-    """What of a message a restart keeps; when it died may be later, if nobody had written it."""
+    """Return a message's persisted fields, except death times, which a crash may change."""
     properties = [TIME.sub("", repr(getattr(message.properties, name))) for name in FIELDS]
     deaths = [(each.queue, each.reason, each.exchange, each.count) for each in message.deaths]
     return message.exchange, message.routing_key, message.extra_keys, properties, deaths
 
 
 class ContentsReader:
-    """Looks at one broker, from its opening on, without loading what is in pages again."""
+    """Reads one broker's queues, with a cache so that each page is loaded only once."""
 
     def __init__(
         self, broker: Broker, files: FaultyFiles, values: dict[tuple[str, int], tuple[Any, ...]]
     ) -> None:
-        """`values` are what each message in each queue was when it came, in this life or before."""
+        """Create a reader. `values` has each message's first observed fields, across restarts."""
         self.broker = broker
         self._files = files
         self._values = values
@@ -58,7 +58,7 @@ class ContentsReader:
         """The messages by queue and sequence number."""
 
     def contents(self) -> dict[str, Contents]:
-        """Everything there is; under the broker's lock."""
+        """Return the contents of all queues. The caller must hold the broker lock."""
         vhost = self.broker.vhosts["/"]
         held: dict[BaseQueue, list[int]] = {}
         for entry in vhost.unacked_entries():
@@ -123,7 +123,7 @@ class ContentsReader:
             self._files.quiet = False
 
     def _seen(self, entry: Entry) -> int:
-        """The message of an entry, which is what it was when it was seen first."""
+        """Assert that a message is unchanged since its first observation. Return its number."""
         number = number_of(entry)
         now = values_of(entry.queue.original_message(entry))
         before = self._values.setdefault((entry.queue.name, number), now)
@@ -131,7 +131,7 @@ class ContentsReader:
         return number
 
     def recognise(self, entry: Entry) -> int:
-        """The message that was delivered: that one which is at its place."""
+        """Assert that a delivery is the message seen at its position. Return its number."""
         number = number_of(entry)
         known = self._numbers.get(entry.queue, {}).get(entry.seq, number)
         assert known == number, f"{entry.queue!r}: {number} was delivered for {known}"

@@ -11,14 +11,14 @@ __all__ = ["run"]
 
 
 def run(seed: int) -> str | None:
-    """Run one seed: what is wrong, with the last steps before it; None: nothing."""
+    """Run one seed. Return a failure report with the last steps, or None on success."""
     world = World(seed)
     try:
         with small_pages():
             world.run()
-    except Exception as error:  # noqa: BLE001 -- whatever it is, it was found
+    except Exception as error:  # noqa: BLE001 -- any error fails the run
         where = traceback.format_exception(error, limit=-4)
         repeat = f"python -m tests.simulation --seed {seed}"
         steps = "\n".join(world.story)
-        return f"{steps}\n{''.join(where)}\nSeed {seed}. Again: {repeat}\n"
+        return f"{steps}\n{''.join(where)}\nSeed {seed}. To repeat: {repeat}\n"
     return None

@@ -29,44 +29,43 @@ if TYPE_CHECKING:
 __all__ = ["Abandoned", "Stuck", "Turns"]
 
 TIMEOUT = 100
-"""Real seconds after which a thread that does not get its turn gives up: something hangs."""
+"""Real seconds that a thread waits to be scheduled before it reports a hang."""
 MOST = 100_000
-"""Places where somebody else could go on, passed without anybody ever waiting: it is a loop that
-does not end."""
+"""The number of switch points without any wait that indicates an infinite loop."""
 TAKES = 1e-6
-"""Seconds that pass between two places where somebody else may go on."""
+"""Simulated seconds between two switch points."""
 
 
 class Abandoned(BaseException):
-    """The process of this thread is gone."""
+    """Unwinds a thread whose simulated process was killed."""
 
 
 class Stuck(Exception):
-    """Everybody waits for somebody else."""
+    """The threads are deadlocked, or one of them never yields."""
 
 
 class Turns:
-    """Who may go on, and what time it is. Times are seconds since an arbitrary moment."""
+    """Selects the running thread and keeps the time, in seconds from an arbitrary origin."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
         self.time = 1000.0
         self.chance = random.choice((0.01, 0.05, 0.2, 0.5))
-        """How often somebody else goes on where that is possible."""
+        """The probability of rescheduling at a switch point."""
         self.ended = False
-        """Whether all threads but the first one are to end where they are."""
+        """Whether all threads except the main one must exit immediately."""
         self.passed = 0
         self.still = False
-        """Whether nobody else may go on where he could: somebody looks at what is there."""
+        """Whether switching is suspended, while the broker's state is inspected."""
         self.errors: list[BaseException] = []
-        """What ended threads."""
+        """The exceptions that terminated threads."""
         self.first = self.current = Thread(self, lambda: None, "main")
         self.threads = [self.first]
 
-    # -- who goes on
+    # -- scheduling
 
     def maybe_switch(self) -> None:
-        """Let somebody else go on, or not."""
+        """Mark a switch point, at which another thread may be scheduled."""
         if self.still:
             return
         if self.ended:
@@ -75,12 +74,12 @@ class Turns:
         self.passed += 1
         if self.passed > MOST:
             self.passed = 0
-            raise Stuck(f"{self.current.name} goes on and on")
+            raise Stuck(f"{self.current.name} never waits")
         if self.random.random() < self.chance:
             self.wait()
 
     def wait(self, until: Callable[[], object] | None = None, seconds: float | None = None) -> bool:
-        """Let others go on until something is so (None: at once); False: it took too long."""
+        """Run other threads until `until()` is true, or yield once. Return False on timeout."""
         me = self.current
         if self.ended and me is not self.first:
             raise Abandoned
@@ -92,7 +91,6 @@ class Turns:
         return until is None or bool(until())
 
     def sleep(self, seconds: float) -> None:
-        """Let time pass."""
         self.wait(lambda: False, seconds)
 
     def _choose(self) -> Thread:
@@ -100,7 +98,7 @@ class Turns:
         if not able:
             deadlines = [each.deadline for each in self.threads if each.deadline is not None]
             if not deadlines:
-                raise Stuck(f"all wait for each other: {[each.name for each in self.threads]}")
+                raise Stuck(f"deadlock: {[each.name for each in self.threads]}")
             self.time = max(self.time, min(deadlines))
             self.passed = 0
             able = [each for each in self.threads if each.is_able()]
@@ -111,49 +109,49 @@ class Turns:
         to.turn.release()
 
     def thread_ended(self, thread: Thread) -> None:
-        """Its last turn is over."""
+        """Remove a finished thread and schedule the next one."""
         self.threads.remove(thread)
         self._hand_over(self.first if self.ended else self._choose())
 
     def end_all(self) -> None:
-        """End all other threads where they are, as a process that is killed does."""
+        """Terminate all other threads immediately, as a process kill would."""
         self.ended = True
         if self.current is not self.first:
-            self.first.wait_for_turn()  # for one that hangs: it ends where others could go on
+            self.first.wait_for_turn()  # a hung thread exits at its next switch point
         for each in [each for each in self.threads if each is not self.first]:
             self._hand_over(each)
             self.first.wait_for_turn()
         assert self.threads == [self.first]
-        gc.collect(0)  # what these threads left half done ends here, and not at some moment
+        gc.collect(0)  # finalize the threads' objects now, for determinism
         self.ended = False
 
     # -- time, for the broker's clocks
 
     def work(self) -> float:
-        """As `time.monotonic`, for one who measures how long its work takes."""
+        """Replace `time.monotonic` for code that times its own work, adding random delays."""
         self.time += self.random.choice((0, 0, 0.004))
         return self.time
 
     def seconds(self) -> float:
-        """As `time.monotonic`."""
+        """Replace `time.monotonic`."""
         return self.time
 
     def nanoseconds(self) -> int:
-        """As `time.monotonic_ns`."""
+        """Replace `time.monotonic_ns`."""
         return int(self.time * 1e9)
 
-    # -- the names of `threading`
+    # -- the `threading` interface
 
-    def RLock(self) -> Lock:  # noqa: N802 -- a name of threading
+    def RLock(self) -> Lock:  # noqa: N802 -- as in threading
         return Lock(self)
 
-    def Condition(self, lock: Lock) -> Condition:  # noqa: N802 -- a name of threading
+    def Condition(self, lock: Lock) -> Condition:  # noqa: N802 -- as in threading
         return Condition(lock)
 
-    def Event(self) -> Event:  # noqa: N802 -- a name of threading
+    def Event(self) -> Event:  # noqa: N802 -- as in threading
         return Event(self)
 
-    def Thread(self, target: Callable[[], None], name: str, daemon: bool) -> Thread:  # noqa: N802 -- a name of threading
+    def Thread(self, target: Callable[[], None], name: str, daemon: bool) -> Thread:  # noqa: N802 -- as in threading
         assert daemon, "a thread that keeps the process alive"
         return Thread(self, target, name)
 
@@ -165,7 +163,7 @@ class Turns:
 
     @contextmanager
     def in_place(self) -> Iterator[None]:
-        """The broker's modules have this for `threading`, and time and secrets from here."""
+        """Replace `threading`, time and `secrets` in the broker with deterministic versions."""
         users = [
             module
             for name, module in list(sys.modules.items())
@@ -196,7 +194,7 @@ class Thread:
     def __init__(self, turns: Turns, target: Callable[[], None], name: str) -> None:
         self.name = name
         self.turn = threading.Lock()
-        """Free when it is its turn, until it takes it."""
+        """Released to schedule the thread, which then reacquires it."""
         self.turn.acquire()
         self.until: Callable[[], object] | None = None
         self.deadline: float | None = None
@@ -205,7 +203,6 @@ class Thread:
         self._alive = False
 
     def is_able(self) -> bool:
-        """Whether it can go on."""
         if self.deadline is not None and self.deadline <= self._turns.time:
             return True
         return self.until is None or bool(self.until())
@@ -217,9 +214,9 @@ class Thread:
         self._turns.maybe_switch()
 
     def wait_for_turn(self) -> None:
-        """Wait, in reality, until it may go on."""
+        """Block the real thread until it is scheduled."""
         if not self.turn.acquire(timeout=TIMEOUT):
-            raise Stuck(f"{self.name} waited {TIMEOUT} s, {self._turns.current.name} goes on")
+            raise Stuck(f"{self.name} waited {TIMEOUT} s, {self._turns.current.name} is running")
         if self._turns.ended and self is not self._turns.first:
             raise Abandoned
 
@@ -229,7 +226,7 @@ class Thread:
             self._target()
         except Abandoned:
             pass
-        except BaseException as error:  # noqa: BLE001 -- whoever runs this looks at it
+        except BaseException as error:  # noqa: BLE001 -- the main thread raises it
             self._turns.errors.append(error)
         finally:
             self._alive = False
@@ -266,8 +263,8 @@ class Lock:
 
     def release(self) -> None:
         if self.turns.ended:
-            return  # its owner may have been another one
-        assert self.owner is self.turns.current, "released by somebody else"
+            return  # another thread may have been the owner
+        assert self.owner is self.turns.current, "released by a thread that is not the owner"
         self.depth -= 1
         if not self.depth:
             self.owner = None

@@ -33,7 +33,7 @@ SIZES = (
 
 @contextmanager
 def small_pages() -> Iterator[None]:
-    """Within it a few messages are many pages, and records with several places are full soon."""
+    """Patch the limits, so that a few messages fill many pages and multi-queue records."""
     with ExitStack() as stack:
         for module, name, size in SIZES:
             stack.enter_context(patch.object(module, name, size))

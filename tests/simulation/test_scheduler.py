@@ -13,7 +13,7 @@ from .world import World
 
 
 def told(seed):
-    """What three threads say that share a list under a lock, and wait for one another."""
+    """Run three threads that share a lock and a condition. Return their trace and end time."""
     turns, said = Turns(Random(seed)), []
     lock = turns.RLock()
     changed = turns.Condition(lock)

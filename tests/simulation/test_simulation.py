@@ -10,9 +10,9 @@ import pytest
 from .run import run
 
 RUNS = 12
-"""Seeds in each part: four seconds of one processor."""
+"""Seeds per part, which take about four CPU seconds."""
 PARTS = [0, 1, *(pytest.param(part, marks=pytest.mark.integration) for part in range(2, 8))]
-"""After each change two of them: log, server and channels have tests of their own."""
+"""Two parts suffice for a quick run: storage, server and channels have their own tests."""
 
 
 @pytest.mark.parametrize("part", PARTS)

@@ -11,32 +11,32 @@ if TYPE_CHECKING:
 __all__ = ["ALL", "DEAD", "LATER", "QUEUES", "RULES", "Rules"]
 
 DEAD = "dead"
-"""Where dead letters go."""
+"""The dead-letter queue."""
 LETTERS: Table = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": DEAD}
 ALL = "all"
 """A fanout exchange."""
 LATER = "later"
-"""An exchange that holds messages for a while; it counts as a place for them, as queues do."""
+"""A delayed exchange. The model treats it as a queue, because it holds messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What a queue does by itself."""
+    """A queue's arguments, and the behaviour that the model expects from them."""
 
     arguments: Table = field(default_factory=dict)
     ttl: int | None = None
     """Milliseconds after which a message expires."""
     tries: int | None = None
-    """How often a message may come back."""
+    """The maximum number of requeues per message."""
     retains: int | None = None
-    """Bytes of bodies from which on the oldest may go."""
+    """The total body size above which the oldest messages may be dropped."""
     leads: str = ""
-    """Where what it gives up goes."""
+    """The queue that receives dead-lettered or released messages."""
     forgets: bool = True
-    """Whether a restart takes what is not persistent."""
+    """Whether a restart drops transient messages."""
     bound: bool = False
-    """Whether the exchange `ALL` leads here: of those that have dead letters to one at the most,
-    so that a message dies once."""
+    """Whether the queue is bound to `ALL`. At most one dead-lettering queue is, so that a message
+    is dead-lettered only once."""
 
 
 QUEUES = {
@@ -61,5 +61,5 @@ QUEUES = {
     "late": Rules(),
     DEAD: Rules(),
 }
-"""A policy limits the length of `ruled`, and what was held by `LATER` comes to `late`."""
+"""A policy limits the length of `ruled`, and `LATER` releases its messages to `late`."""
 RULES = {**QUEUES, LATER: Rules(leads="late")}

@@ -36,10 +36,10 @@ run_next = Timers.run_next
 NEVER = float("inf")
 ENDS = ("kill", "kill", "power", "power", "close")
 PUNCTUAL = {"plain", "quorum", "short", "timed", "ruled", LATER}
-"""The queues whose head is never overdue: with priorities a classic queue does not look at each."""
+"""Queues whose head is never overdue. A classic priority queue does not check every level."""
 YEAR = 365 * 86400
 EPOCH = 1_780_000_000.0
-"""What the wall clock says at second 0 of the run."""
+"""The wall clock time at second 0 of the run."""
 KINDS = (
     CHANGING,
     {"write"},
@@ -53,7 +53,7 @@ KINDS = (
 
 
 class InOrder(dict[Any, None]):
-    """A set that is gone through in the same order in each run."""
+    """A set with a deterministic iteration order."""
 
     def add(self, each: object) -> None:
         self[each] = None
@@ -63,7 +63,7 @@ class InOrder(dict[Any, None]):
 
 
 class World:
-    """Everything that there is in one run."""
+    """The broker, disk, scheduler, clients and model of one run."""
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
@@ -73,7 +73,7 @@ class World:
         self.story: deque[str] = deque(maxlen=60)
         """The last steps."""
         self.steps = 0
-        """How many steps clients may still take in this life."""
+        """The number of client steps left before the next restart."""
         self.skew = 0.0
         """Seconds that the wall clock is ahead."""
         self.syncs_always = random.random() < 0.6
@@ -92,14 +92,13 @@ class World:
         self.written_out = 0
         """The newest batch that `write_out` has passed to the operating system."""
         self.how = ""
-        """How the last life ended."""
+        """How the broker last stopped: one of `STOP_MODES`."""
         self.broker: Broker | None = None
         self.reader: ContentsReader
 
-    # -- what clients ask for
+    # -- the interface for clients
 
     def tell(self, step: str) -> None:
-        """Note what happened."""
         self.story.append(f"{self.turns.time:9.3f} {step}")
 
     def next_number(self) -> int:
@@ -107,18 +106,18 @@ class World:
         return self._number
 
     def goes_on(self) -> bool:
-        """Whether there is another step."""
+        """Use one step of the budget, and return whether one was left."""
         self.steps -= 1
         return self.steps >= 0
 
     def is_ill(self) -> bool:
-        """Whether the disk fails, or did so a short while ago."""
+        """Return whether the disk is failing or has failed recently."""
         return self.turns.time < self._ill_until
 
     def look(self) -> None:
         """Compare the broker with the model."""
         self.keep_time()
-        self.turns.still = True  # between a step and this look nobody else does anything
+        self.turns.still = True  # no thread may run between a step and its check
         try:
             with self.broker._lock:
                 self.model.look(self.reader.contents())
@@ -126,27 +125,27 @@ class World:
             self.turns.still = False
 
     def set_wall_clock(self) -> None:
-        """Somebody sets the clock of the machine, or it has lost the time."""
+        """Change the wall clock at random, as an operator or a clock reset would."""
         skew = self.random.choice((0, 0, self.skew, 2, -2, 3600, -3600, -40 * YEAR))
-        self.model.time += max(skew - self.skew, 0) * 1000  # while it goes back nothing passes
+        self.model.time += max(skew - self.skew, 0) * 1000  # a backward jump adds no time
         if skew != self.skew:
             self.tell(f"CLOCK: {skew:+} s")
         self.skew = skew
 
     def keep_time(self) -> None:
-        """Tell the model how much time the broker may believe to have passed."""
+        """Advance the model's upper bound on the time that has passed for the broker."""
         passed, self._looked = self.turns.time - self._looked, self.turns.time
         self.model.time += passed * 1000
 
     def confirmed(self, batch: int) -> None:
-        """A client was told that a batch is written."""
+        """Record that a client received a confirm for a batch."""
         if self.syncs_always:
             self.model.confirmed(batch)
 
     # -- the disk
 
     def weather(self) -> None:
-        """Let faults come and go."""
+        """Inject and clear disk faults, and change the wall clock, while clients run."""
         random = self.random
         while self.alive:
             self.turns.sleep(random.choice((0.01, 0.3, 3)))
@@ -175,15 +174,14 @@ class World:
             self.heal()
 
     def heal(self) -> None:
-        """All is well with the disk again."""
         self.files.heal()
         self._ill_until = self.turns.time + 2
         self.tell("DISK: healthy")
 
-    # -- lives
+    # -- start and stop cycles
 
     def run(self, lives: int = 4, steps: int = 50) -> None:
-        """Let the broker live several times. Raises AssertionError and whatever it raises."""
+        """Start and stop the broker several times, propagating assertion and broker errors."""
 
         def looking_on(timers: Timers, now: int) -> bool:
             try:
@@ -201,10 +199,10 @@ class World:
             finally:
                 self.turns.end_all()
                 if self.broker is not None:
-                    self.broker._durability.forked()  # nobody closes it at the end of the process
+                    self.broker._durability.forked()  # prevents a close at interpreter exit
 
     def live(self) -> None:
-        """One life, from the opening to some end."""
+        """Open the broker, run the clients, and then close or crash the broker."""
         self.files.before = self.turns.maybe_switch
         self.open()
         self.clients = clients = [
@@ -216,7 +214,7 @@ class World:
             self.start(each.name, partial(self.client, each))
         self.turns.wait(lambda: not self.alive or self.turns.errors)
         self.raise_errors()
-        # What a kill left in the system's memory has to be on the disk in the next life.
+        # Data that a kill left in the page cache must reach the disk in the next cycle.
         ends = ("power", "power", "power", "close") if self.how == "kill" else ENDS
         self.how = how = self.random.choice(ends)
         self.tell(f"END: {how}")
@@ -237,12 +235,12 @@ class World:
         return thread
 
     def raise_errors(self) -> None:
-        """What ended a thread ends the run."""
+        """Raise the first exception that terminated a thread."""
         if self.turns.errors:
             raise self.turns.errors[0]
 
     def open(self) -> None:
-        """Open the broker, which has to have what the last one left."""
+        """Open the broker and check the recovered state against the model."""
         self.set_wall_clock()
         self._opened = self.turns.time
         clock = SystemClock(
@@ -253,12 +251,12 @@ class World:
                 self.broker = Broker(data=self.files, clock=clock, **self.options)
                 break
             except OSError as error:
-                assert self.is_ill(), "it does not open, and nothing is wrong with the disk"
+                assert self.is_ill(), "the broker failed to open without a disk fault"
                 assert not self.files.opened, "files are left open"
                 self.tell(f"OPEN: {error!r}")
                 if self.random.random() < 0.3:
                     self.heal()
-        # What died and was not written down may die again, of something else.
+        # An unpersisted dead letter may be dead-lettered again, for a different reason.
         for each in [each for each in self._values if each[0] == DEAD]:
             if not self.model.is_sure(*each):
                 del self._values[each]
@@ -273,7 +271,7 @@ class World:
         self.prepare()
 
     def watch(self, broker: Broker) -> None:
-        """Look also when a batch is taken, as after each thing that fell due."""
+        """Patch the broker to check the model at each batch, and to detect concurrent writes."""
         journal = broker._durability.committer.journal
         self.appending, self.syncing, self.written_out = [], [], 0
 
@@ -306,14 +304,14 @@ class World:
         return working
 
     def look_on(self) -> None:
-        """As `look`, in a thread of the broker: what is wrong ends the run, and not the thread."""
+        """Call `observe` from a broker thread, so that a failure ends the run, not the thread."""
         try:
             self.look()
         except AssertionError as error:
             self.turns.errors.append(error)
 
     def prepare(self) -> None:
-        """Declare what is missing; what was there before has its bindings still."""
+        """Declare missing queues and exchanges. Recovered ones must still have their bindings."""
         there = self.broker.vhosts["/"]
         with self.broker._lock:
             channel = self.broker.connect().channel()
@@ -329,16 +327,16 @@ class World:
         self.look()
 
     def works(self) -> None:
-        """All goes well now, whatever happened before: messages come in, and expire."""
+        """Assert that publishing and expiry work again after all faults are cleared."""
         client = Client(self, "last client")
         client.reconnect("confirm")
         client.publish_to("plain")
         self.turns.sleep(1)
         client.hear()
-        assert not client.refused, "nothing is taken any more"
+        assert not client.refused, "publishes are still nacked"
         for each in (client, *self.clients):
             each.hear()
-            assert not each.waiting, f"{each.name} hears nothing of {each.waiting}"
+            assert not each.waiting, f"{each.name} received no confirm for {each.waiting}"
         self.broker.sync()
         with self.broker._lock:
             accounted(self.broker)
@@ -346,7 +344,7 @@ class World:
             self.broker._check()
             self.files.quiet = False
         for name, contents in self.model.there.items():
-            assert contents.limit == contents.ruled, f"{name}: {contents.limit} is its limit still"
+            assert contents.limit == contents.ruled, f"{name}: stale limit {contents.limit}"
         for name in PUNCTUAL & self.model.there.keys():
             contents = self.model.there[name]
             for number in contents.ready[:1] + contents.held * (name == LATER):
@@ -356,7 +354,7 @@ class World:
                 assert overdue < 0, f"{name}: {number} is overdue for {overdue} s"
 
     def crash(self, how: str) -> None:
-        """The process is gone, or the power."""
+        """Simulate a process kill or a power cut."""
         power = how == "power"
         if not power and not self.broker._durability.committer.log.broken:
             self.model.confirmed(self.written_out)
@@ -371,7 +369,7 @@ class World:
         self.files = left
 
     def close(self, weather: Thread) -> None:
-        """An orderly end, after which the log is whole."""
+        """Close the broker cleanly, and assert that the log is intact."""
         self.turns.wait(lambda: not weather.is_alive())
         self.heal()
         self.turns.sleep(3)

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 
 def there(broker: Broker, queue: str) -> list[str]:
-    """The bodies that a look shows."""
     return [each.body.decode() for each in broker.contents.peek(queue, count=10_000).messages]
 
 
@@ -44,7 +43,7 @@ def test_removing_any_messages_keeps_the_rest_in_order(
             broker.sync()
         for _ in range(random.randrange(4)):
             channel.get("from")
-        channel.connection.close()  # which gives back what was taken
+        channel.connection.close()  # requeues the unacked messages
         before = there(broker, "from"), there(broker, "to")
         numbers = [each.number for each in broker.contents.peek("from", count=10_000).messages]
         chosen = random.sample(numbers, min(len(numbers), random.randrange(40)))

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(autouse=True)
 def _turns_are_short(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each step is a turn of its own, however fast the machine is."""
+    """Release the lock after every step, regardless of the machine's speed."""
 
     def in_turns(
         guard: BrokerLock, step: Callable[[], bool], between: Callable[[], None] = lambda: None
@@ -44,7 +44,7 @@ def _turns_are_short(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def bodies(broker: Broker, queue: str) -> list[str]:
-    """What is ready in a queue."""
+    """Return the bodies of a queue's ready messages without removing them."""
     return [each.body.decode() for each in broker.contents.peek(queue, count=10_000).messages]
 
 
@@ -55,7 +55,7 @@ def fill(channel: Channel, queue: str, count: int, properties: Properties = PERS
 
 @pytest.fixture
 def letters(channel: Channel) -> Channel:
-    """A queue `work` whose rejected messages come to `dead` through an exchange."""
+    """Declare the queue `work`, which dead-letters to `dead` through an exchange."""
     channel.declare_exchange("dlx", "fanout")
     channel.declare_queue("dead")
     channel.bind_queue("dead", "dlx", "")
@@ -64,7 +64,7 @@ def letters(channel: Channel) -> Channel:
 
 
 def die(channel: Channel, queue: str = "work") -> None:
-    """Reject everything in a queue."""
+    """Reject every message in a queue without requeuing it."""
     while (got := channel.get(queue)) is not None:
         channel.reject(got.entry.tag, requeue=False)
 
@@ -151,7 +151,10 @@ def test_move_does_not_count_as_a_delivery(broker: Broker, channel: Channel) -> 
 
 
 def story(files: FaultyFiles, arguments: Table, power_for: int | None = None) -> int:
-    """A move of 60 messages, with power for so many operations of the disk; how many it had."""
+    """Move 60 messages, and return the number of disk operations.
+
+    If `power_for` is given, the power fails after that many operations.
+    """
     clock = ManualClock()
     with Broker(data=files, clock=clock, segment_size=4096) as broker:
         channel = broker.connect().channel()
@@ -174,17 +177,17 @@ def test_crash_during_a_move_leaves_each_message_in_exactly_one_queue(
 ) -> None:
     monkeypatch.setattr(
         "minibroker.storage.commit.committer.MAX_BATCH_BYTES", 0
-    )  # each turn is written
+    )  # each slice is written
     halves = 0
     for power_for in range(story(FaultyFiles(), arguments)):
         files = FaultyFiles()
-        with suppress(PowerCut):  # which operations a run has is up to threads
+        with suppress(PowerCut):  # the number of operations depends on thread timing
             story(files, arguments, power_for)
         for left in (files.after_kill(), *(files.after_power_cut(seed) for seed in range(4))):
             with Broker(data=left, clock=ManualClock(), segment_size=4096) as broker:
                 here, there = bodies(broker, "from"), bodies(broker, "to")
                 everything = [int(body) for body in there + here]
-                if len(there) == 59:  # then one was deleted, and others were copied
+                if len(there) == 59:  # the delete has run, and possibly the copy
                     assert there == [str(number) for number in range(60) if number != 4]
                     assert here == ["0", "1", "2"][: len(here)]
                 else:
@@ -270,7 +273,7 @@ def test_requeue_returns_dead_letters_to_their_first_queue_without_x_death(
     assert (back.exchange, back.routing_key) == ("amq.topic", "orders.new")
     assert back.properties.headers == {"mine": 1, "x-requeue-count": 1, "x-requeued-from": "dead"}
     assert back.expires_in is None
-    assert len(bodies(broker, "audit")) == 1  # which had it already
+    assert len(bodies(broker, "audit")) == 1  # no second copy
     die(letters)
     broker.contents.requeue("dead")
     (back,) = broker.contents.peek("work").messages
@@ -358,7 +361,7 @@ def test_expiry_still_applies_to_moved_and_remaining_messages(
         channel.publish("", "from", b"%d" % number, Properties(expiration=ttl))
     broker.contents.move("from", "to", numbers=[1])
     broker._check()
-    assert broker.next_deadline() == clock.now() + 1000  # of the message that moved
+    assert broker.next_deadline() == clock.now() + 1000  # the moved message's TTL
     clock.advance("3s")
     assert (bodies(broker, "from"), bodies(broker, "to")) == (["2"], [])
     broker._check()
@@ -429,7 +432,7 @@ def test_a_backlog_that_expires_is_moved_under_a_memory_limit(clock: ManualClock
     channel.declare_queue("to", durable=True)
     fill(channel, "from", 2 * PAGE_ENTRIES)
     world.restart()
-    world.channel().get("from", no_ack=True)  # so that one step goes across the end of a page
+    world.channel().get("from", no_ack=True)  # makes one step cross a page boundary
     assert world.broker.contents.move("from", "to").count == 2 * PAGE_ENTRIES - 1
     assert world.drained("to") == [str(number) for number in range(1, 2 * PAGE_ENTRIES)]
     assert world.broker.memory_used == 0
@@ -466,7 +469,7 @@ def test_move_blocked_by_the_disk_ends_when_the_broker_closes() -> None:
                 channel.declare_queue(name)
             fill(channel, "from", 3)
         gate, waits = broker.model.flow_control, Event()
-        gate._make_room = waits.set  # under the lock, which is free again when it waits
+        gate._make_room = waits.set  # runs under the lock, which the wait releases
         with broker.model.lock:
             gate.block(DISK, lambda: "the disk is full")
         moving = thread.submit(broker.contents.move, "from", "to")

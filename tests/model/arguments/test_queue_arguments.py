@@ -28,7 +28,7 @@ ALL = tuple(PROFILES.values())
 
 
 def parse(profile: Profile = V4_2, /, **arguments: FieldValue) -> QueueSettings:
-    """The settings of a durable queue `q`; x_max_length stands for x-max-length and so on."""
+    """Parse the arguments of a durable queue `q`. Underscores in names become hyphens."""
     table = {name.replace("_", "-"): value for name, value in arguments.items()}
     return parse_queue(QueueDeclaration("q", durable=True, arguments=table), profile)
 

@@ -30,14 +30,14 @@ QUORUM = {"x-queue-type": "quorum"}
 
 
 def events(connection: LocalConnection) -> list[object]:
-    """What lies in the outbox besides deliveries; it is empty then."""
+    """Clear the delivery queue and return its events, without the deliveries."""
     items = list(connection.delivery_queue)
     connection.delivery_queue.clear()
     return [item for item in items if not isinstance(item, Entry)]
 
 
 def closing(connection: LocalConnection) -> str:
-    """Why the one channel was closed."""
+    """Assert that exactly one channel was closed, and return the error text."""
     (event,) = events(connection)
     assert isinstance(event, ChannelClosed)
     assert isinstance(event.error, PreconditionFailed)
@@ -46,7 +46,7 @@ def closing(connection: LocalConnection) -> str:
 
 
 def consuming(channel: Channel, messages: int = 1, **consumer: int) -> Channel:
-    """`channel`, with a queue `q` and a consumer of its messages."""
+    """Declare `q`, publish to it, start a consumer, and return the channel."""
     channel.declare_queue("q")
     for _ in range(messages):
         channel.publish("", "q", b"")
@@ -100,7 +100,7 @@ def test_each_delivery_has_its_own_half_hour(
     assert events(connection) == []
     clock.advance("29m")
     assert not channel.closed
-    clock.advance("2m")  # a delivery may overstay by a thirtieth
+    clock.advance("2m")  # the timeout may fire up to 1/30 late
     assert "timed out" in closing(connection)
 
 
@@ -251,7 +251,7 @@ def test_an_uncommitted_ack_stops_the_timeout_until_a_rollback(
 
 @pytest.fixture
 def newest(make_broker: Callable[..., Broker]) -> Channel:
-    """A channel with a quorum queue `q` and a classic queue `c`, a message in each."""
+    """Declare a quorum queue `q` and a classic queue `c` under 4.3, with one message each."""
     channel = make_broker(profile=NEWEST).connect().channel()
     channel.declare_queue("q", durable=True, arguments=QUORUM)
     channel.declare_queue("c", durable=True)
@@ -268,7 +268,7 @@ def test_rabbitmq_4_3_cancels_the_consumer_of_a_quorum_queue(
     newest.consume("c", tag="other")
     assert len(connection.delivery_queue) == 2
     clock.advance("31m")
-    # What goes back is no delivery any more, even if nobody has looked at it yet.
+    # A requeued entry is no longer a delivery, even if the client has not drained it.
     delivery, cancelled = connection.delivery_queue
     assert isinstance(delivery, Entry)
     assert delivery.queue.name == "c"
@@ -308,7 +308,7 @@ def test_rabbitmq_4_3_has_no_timeout_for_classic_queues(
     assert not newest.closed
 
 
-# -- when a channel watches
+# -- starting and stopping the timer
 
 
 HALF_AN_HOUR = "31m"
@@ -316,7 +316,7 @@ HALF_AN_HOUR = "31m"
 
 @pytest.fixture
 def q(channel: Channel) -> Channel:
-    """`channel`, with three messages in a queue `q`."""
+    """Declare the queue `q` with three messages, and return the channel."""
     channel.declare_queue("q")
     for body in (b"1", b"2", b"3"):
         channel.publish("", "q", body)
@@ -389,7 +389,7 @@ def test_the_newest_profile_cancels_the_consumer_instead(
     assert channel.closed
 
 
-# -- the age of deliveries, from a few notes
+# -- estimating the age of deliveries from samples
 
 
 STEP = 10
@@ -398,7 +398,7 @@ TIMEOUT = STEP * CHECKS_PER_TIMEOUT
 
 @pytest.fixture
 def deliveries(channel: Channel) -> dict[int, Entry]:
-    """Five real deliveries by tag, 1 to 5."""
+    """Return five real deliveries, keyed by the tags 1 to 5."""
     channel.declare_queue("q")
     for _ in range(5):
         channel.publish("", "q", b"")
@@ -411,7 +411,7 @@ def same_for_all(entry: Entry) -> int | None:
 
 
 class Watch:
-    """Timeouts with their timers; `checked` are the times at which they were looked at."""
+    """`AckTimeouts` with its timers. `checked` records the time of each check."""
 
     def __init__(self) -> None:
         self.timers = Timers()
@@ -474,7 +474,7 @@ def test_a_delivery_is_as_old_as_the_first_sample_that_includes_it(
         assert overdue(noted + TIMEOUT - 1) is None
         assert overdue(noted + TIMEOUT) == tag
         del deliveries[tag]
-    assert overdue(10_000) is None  # 5 came after the last note
+    assert overdue(10_000) is None  # tag 5 is newer than the last sample
     assert list(watched.timeouts.samples) == [(1000, 1), (1010, 2), (1030, 4)]
 
 
@@ -521,7 +521,7 @@ def test_time_in_which_the_machine_slept_does_not_count(
     assert timeouts.find_overdue(awake, deliveries, same_for_all) is None
     timeouts.add_sample(awake, 5, 1)
     rest = awake + TIMEOUT - 2 * STEP
-    timeouts._next_check = rest  # as if it had been looked at in between
+    timeouts._next_check = rest  # as if checks had run in between
     timeouts.discount_suspension(rest)
     assert timeouts.find_overdue(rest - 1, deliveries, same_for_all) is None
     assert timeouts.find_overdue(rest, deliveries, same_for_all) == (deliveries[1], TIMEOUT)

@@ -30,7 +30,7 @@ QUORUM = {"x-queue-type": "quorum"}
 SINGLE_ACTIVE = {"x-single-active-consumer": True}
 
 
-# -- 80, 81: turns and tags
+# -- 80, 81: round-robin order and tags
 
 
 @pytest.mark.semantics(80)
@@ -155,7 +155,7 @@ def test_a_quorum_queue_ignores_that_a_consumer_is_exclusive(
 
 @pytest.mark.semantics(83)
 def test_own_messages_are_delivered(connection: LocalConnection, q: Channel) -> None:
-    # There is no way to ask for anything else: no_local ends where the protocol is read.
+    # The model has no no_local option, because the protocol layer discards the flag.
     q.consume("q", tag="A")
     publish(q, 1)
     assert turns(connection) == "A"
@@ -180,7 +180,7 @@ def test_consumers_are_cancelled_when_their_queue_is_deleted(
     assert cancelled == Cancelled(q, "A")
     assert list(other.delivery_queue) == [Cancelled(elsewhere, "B")]
     assert q.consumers == {}
-    q.ack(second.tag, multiple=True)  # which is fine though there is no queue
+    q.ack(second.tag, multiple=True)  # succeeds although the queue is deleted
     q.declare_queue("q")
     q.consume("q", tag="A")
 
@@ -202,7 +202,7 @@ def test_messages_requeued_to_a_deleted_queue_are_dropped(q: Channel) -> None:
 
 @pytest.fixture(params=["classic", "quorum"])
 def single(request: pytest.FixtureRequest, channel: Channel) -> Channel:
-    """`channel`, with a queue `q` that has a single active consumer."""
+    """Declare the queue `q` with `x-single-active-consumer`, and return the channel."""
     arguments = {"x-queue-type": request.param, "x-single-active-consumer": True}
     channel.declare_queue("q", durable=True, arguments=arguments)
     return channel
@@ -216,7 +216,7 @@ def test_the_first_consumer_is_active_and_the_rest_stand_by(
     for tag in "ABC":
         single.consume("q", tag=tag)
     publish(single, 3)
-    assert turns(connection) == "AA"  # the others wait even though A is full
+    assert turns(connection) == "AA"  # no takeover, although A has no credit
     single.ack(1)
     assert turns(connection) == "A"
 
@@ -294,7 +294,7 @@ def test_a_preempted_consumer_gets_nothing_more_and_must_settle_first(
 
 @pytest.fixture
 def newcomer(broker: Broker) -> Channel:
-    """The channel of another connection, with a quorum queue for a single active consumer."""
+    """Open a new connection and declare a single-active-consumer quorum queue."""
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True, arguments={**QUORUM, **SINGLE_ACTIVE})
     return channel
@@ -406,7 +406,7 @@ def test_get_is_locked_on_a_quorum_queue_with_a_single_active_consumer(
     )
 
 
-# -- what a channel keeps of a consumer, and `get`
+# -- a channel's consumer state, and `get`
 
 
 def test_a_consumer_stores_its_consume_parameters(connection: LocalConnection, q: Channel) -> None:

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel() -> Iterator[Channel]:
-    """A channel of a broker that is checked when the test is over."""
+    """Yield a channel, and check its broker's invariants at teardown."""
     with Broker(clock=ManualClock()) as broker:
         yield broker.connect().channel()
         broker._check()
 
 
 def tags(channel: Channel) -> list[int]:
-    """What was delivered since the last time."""
+    """Return the tags delivered since the previous call."""
     outbox = channel.connection.delivery_queue
     found = [each.tag for each in outbox if isinstance(each, Entry)]
     outbox.clear()
@@ -72,7 +72,7 @@ def test_a_batched_settlement_adds_no_credit_to_a_later_grant(channel: Channel) 
         channel.publish("", "q", b"")
     consumer = channel.consumers[channel.consume("q", credited=True)]
     grant(consumer, 4)
-    channel.vhost.work_batch_size = 3  # of more than that the queue hears later
+    channel.vhost.work_batch_size = 3  # larger settlements reach the queue later
     channel.connection.run_to_completion = lambda _: None  # as on a server, where no thread waits
     settle(channel, tags(channel), "ack")
     grant(consumer, 1)

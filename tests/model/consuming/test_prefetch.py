@@ -46,7 +46,7 @@ def test_a_prefetch_limit_is_for_each_consumer_started_afterwards(
     publish(q, 9)
     got = turns(connection)
     assert (got.count("B"), got.count("C"), got.count("A")) == (2, 2, 5)
-    q.qos(1)  # changes nothing for those who are there
+    q.qos(1)  # does not affect existing consumers
     q.ack(0, multiple=True)
     publish(q, 9)
     got = turns(connection)
@@ -81,7 +81,7 @@ def test_a_global_limit_is_shared_and_applies_on_top_of_per_consumer_limits(
     assert turns(connection) == "AAB"
     channel.ack(1)
     assert turns(connection) == "A"
-    channel.ack(3)  # it may be A's turn, but A has no more credit of its own
+    channel.ack(3)  # A may be next, but is at its own limit
     assert turns(connection) == "B"
 
 
@@ -175,7 +175,7 @@ def test_get_and_auto_ack_consumers_have_no_limit(
     q.consume("q", tag="N", no_ack=True)
     publish(q, 2)
     assert turns(connection) == "NNNN"
-    # and what get took is no use of the limit
+    # Messages from `get` do not count towards the limit.
     q.cancel("N")
     q.consume("q", tag="A")
     publish(q, 2)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def make(broker: Broker) -> Make:
-    """`make(tag, priority=0, prefetch=0, ...)`: a consumer that no queue knows yet."""
+    """Return a factory for consumers that are not yet registered with their queue."""
     channel = broker.connect().channel()
     channel.declare_queue("q")
     queue = broker.vhosts["/"].queues["q"]
@@ -33,7 +33,7 @@ def make(broker: Broker) -> Make:
 
 
 def turns(consumers: Consumers, count: int) -> str:
-    """The tags of the next ones, each of which could take more."""
+    """Rotate `count` times, assuming unlimited credit, and return the consumer tags."""
     tags = ""
     for _ in range(count):
         tags += consumers.waiting[0].tag

@@ -36,7 +36,7 @@ def tag_of_get(channel: Channel, no_ack: bool = False) -> int:
 
 
 def left(channel: Channel, queue: str = "q") -> list[tuple[bytes, bool]]:
-    """What is ready, taken out: bodies, and whether they had been delivered before."""
+    """Consume all ready messages, and return each body with its redelivered flag."""
     found = []
     while (answer := channel.get(queue, no_ack=True)) is not None:
         found.append((answer.entry.message.body, answer.entry.redelivered))
@@ -112,7 +112,7 @@ def test_tag_0_with_multiple_means_all_even_if_there_is_none(q: Channel, method:
 def test_another_tag_must_be_outstanding_with_multiple_too(
     q: Channel, method: str, tag: int
 ) -> None:
-    if tag != 1:  # then there are lower tags, which does not help
+    if tag != 1:  # lower outstanding tags do not make it valid
         publish_bodies(q, b"1", b"2", b"3")
         for _ in range(3):
             tag_of_get(q)
@@ -155,7 +155,7 @@ def test_a_tag_is_only_valid_on_its_channel(connection: LocalConnection, q: Chan
     q.ack(tag)
 
 
-# -- 71: original places
+# -- 71: original positions
 
 
 @pytest.mark.semantics(71)
@@ -249,7 +249,7 @@ def test_everything_after_a_requeue_is_redelivered(connection: LocalConnection, 
         assert entry.redelivered
         assert entry.message.headers == {}
         method(entry.tag)
-    assert not first.entry.redelivered  # what was handed out stays what it was
+    assert not first.entry.redelivered  # the earlier delivery is unchanged
 
 
 @pytest.mark.semantics(72)
@@ -353,7 +353,7 @@ def test_deliveries_of_a_cancelled_consumer_stay_unacked(
     assert left(q) == [(b"2", True), (b"3", False)]
 
 
-# -- what a settlement does
+# -- effects of a settlement
 
 
 def test_an_ack_of_get_gives_no_credit(connection: LocalConnection, q: Channel) -> None:

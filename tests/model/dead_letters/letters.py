@@ -18,7 +18,7 @@ KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
 def letters(channel: Channel, queue: str = "dead") -> list[Message]:
-    """All that is ready, in order, taken out."""
+    """Remove a queue's ready messages and return them in order."""
     return taken(channel, queue)
 
 

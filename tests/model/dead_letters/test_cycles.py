@@ -20,7 +20,7 @@ KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
 def declare(channel: Channel, name: str, to: str, kind: str = "classic", **more: int) -> None:
-    """A queue whose dead letters go to another one, or to itself."""
+    """Declare a queue that dead-letters to the queue `to`, which may be the same queue."""
     arguments: dict[str, FieldValue] = {
         "x-queue-type": kind,
         "x-dead-letter-exchange": "",
@@ -31,7 +31,7 @@ def declare(channel: Channel, name: str, to: str, kind: str = "classic", **more:
 
 
 def counts(channel: Channel, queue: str) -> list[tuple[FieldValue, FieldValue, FieldValue]]:
-    """Queue, reason and count of the deaths of the head, which is put back."""
+    """Return the queue, reason and count of each death of the head message, and requeue it."""
     answer = channel.get(queue)
     assert answer is not None
     channel.nack(answer.entry.tag)
@@ -145,7 +145,7 @@ def test_a_ring_of_hundreds_of_queues_needs_no_recursion(channel: Channel) -> No
 
 
 def declare_multiplying_queues(channel: Channel, count: int, **more: int) -> None:
-    """Declare queues that each dead-letter to all the others, and to the queue "audit"."""
+    """Declare queues that dead-letter to each other and to the queue "audit"."""
     arguments = {f"x-{key.replace('_', '-')}": value for key, value in more.items()}
     for number in range(count):
         name = f"q{number}"

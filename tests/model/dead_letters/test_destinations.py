@@ -29,7 +29,7 @@ PROFILES = ["rabbitmq-3.10", "rabbitmq-3.13", "rabbitmq-4.2", "rabbitmq-4.3"]
 
 @pytest.fixture
 def direct(channel: Channel) -> str:
-    """A direct exchange `direct`, with queues bound by their names."""
+    """Declare the exchange `direct`, with queues bound by their names."""
     channel.declare_exchange("direct", "direct")
     for name in ("original", "cc", "bcc", "chosen"):
         channel.declare_queue(name)
@@ -38,7 +38,7 @@ def direct(channel: Channel) -> str:
 
 
 def reached(channel: Channel) -> dict[str, Message]:
-    """Which queues got a message, each at most one."""
+    """Return the message that each queue received. No queue may have more than one."""
     found: dict[str, Message] = {}
     for name in ("original", "cc", "bcc", "chosen"):
         messages = letters(channel, name)

@@ -27,7 +27,7 @@ IGNORING = pytest.mark.parametrize("profile", PROFILES[2:])
 
 
 def declare(channel: Channel, name: str, to: str, kind: str = "classic", **more: int) -> None:
-    """A queue whose dead letters go to another one."""
+    """Declare a queue that dead-letters to the queue `to`."""
     arguments: dict[str, FieldValue] = {
         "x-queue-type": kind,
         "x-dead-letter-exchange": "",
@@ -44,13 +44,13 @@ def deaths(message: Message) -> list[dict[str, FieldValue]]:
 
 
 def beginnings(message: Message) -> dict[str, FieldValue]:
-    """The headers `x-first-death-*` and `x-last-death-*`."""
+    """Return the `x-first-death-*` and `x-last-death-*` headers."""
     return {key: value for key, value in message.headers.items() if "-death-" in key}
 
 
 @pytest.fixture
 def make_channel(make_broker: Callable[..., Broker]) -> Callable[[str], Channel]:
-    """`make_channel(profile)`: a channel, and a queue `dead`."""
+    """Return a factory that opens a channel for a profile and declares the queue `dead`."""
 
     def make(profile: str) -> Channel:
         channel = make_broker(profile=profile).connect().channel()
@@ -245,7 +245,7 @@ def test_the_first_death_is_set_once_and_the_last_one_each_time_from_3_13_on(
     assert beginnings(next_message(channel, "dead")) == (first | last if shows_last else first)
 
 
-# -- 107: what a client wrote
+# -- 107: client-supplied headers
 
 
 @CONTINUING

@@ -27,18 +27,18 @@ if TYPE_CHECKING:
 
 NOW = 1_767_225_601_999
 WHOLE = 1_767_225_601_000
-"""The time of a death has whole seconds, as its header."""
+"""`NOW` rounded down, because the `x-death` header stores times in seconds."""
 
 
 class Place:
-    """The part of a virtual host that dead-letters."""
+    """A standalone virtual host for dead-lettering."""
 
     def __init__(self, profile: str = "rabbitmq-4.2") -> None:
         self.vhost = VHost("/", BrokerModel(lambda: NOW, str, profile=get_profile(profile)))
         self.letters = self.vhost.dead_letters
 
     def queue(self, name: str, to: str | None = None, *, kept: int | None = None) -> Queue:
-        """A queue that dead-letters to another one, and keeps so many entries."""
+        """Create a queue that dead-letters to `to`, with an optional length limit."""
         settings = QueueSettings(max_length=kept)
         if to is not None:
             settings = replace(settings, dead_letter_exchange="", dead_letter_routing_key=to)
@@ -168,7 +168,7 @@ def test_the_first_death_stays_and_the_last_one_names_the_latest_exchange() -> N
     assert letter.headers["x-last-death-reason"] == "maxlen"
 
 
-# -- what a client wrote
+# -- client-supplied headers
 
 
 def test_rows_of_a_client_are_read_field_by_field() -> None:
@@ -206,7 +206,7 @@ def test_the_broker_s_own_history_wins_over_the_header() -> None:
 
 
 def rows_after(rows: FieldValue, reason: str = "rejected") -> list[dict[str, FieldValue]]:
-    """The header after a death in `q`, as RabbitMQ 3.10 has it."""
+    """Return the `x-death` header after a death in `q`, under the RabbitMQ 3.10 profile."""
     place = Place("rabbitmq-3.10")
     dead, queue = place.queue("dead"), place.queue("q", "dead")
     message = Message("x", "key", Properties(headers={"x-death": rows}), b"")

@@ -27,7 +27,7 @@ def declare(channel: Channel, kind: str = "classic", /, **arguments: FieldValue)
 
 
 def refusal(call: Callable[[], object], error: type[AMQPError] = PreconditionFailed) -> str:
-    """The words of the error; of exactly this class."""
+    """Assert that `call` raises exactly the class `error`, and return the error text."""
     with pytest.raises(error) as caught:
         call()
     assert type(caught.value) is error

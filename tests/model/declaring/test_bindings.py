@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 DEFAULT_REFUSED = "operation not permitted on the default exchange"
 
 
-# -- 35, 37, 40: what is there and what is not
+# -- 35, 37, 40: existing and missing objects
 
 
 @pytest.mark.semantics(35)
@@ -222,14 +222,14 @@ def test_unencodable_tables_are_rejected_without_side_effects(
     assert not vhost.exchanges["amq.direct"].is_bound
 
 
-# -- bindings end with what they connect
+# -- bindings are deleted with their source or destination
 
 
 DELAYED = {"x-delayed-type": "fanout"}
 
 
 def alive(name: str) -> int:
-    """How many exchanges of that name are in memory."""
+    """Count the exchange objects with this name that remain after garbage collection."""
     gc.collect()
     return sum(isinstance(each, Exchange) and each.name == name for each in gc.get_objects())
 

@@ -48,7 +48,7 @@ def test_an_auto_delete_queue_is_deleted_with_its_last_consumer(
     first, second = channel.consume("q"), connection.channel().consume("q")
     channel.cancel(first)
     assert is_queue(channel, "q")
-    channel.cancel(second)  # of another channel: unknown here
+    channel.cancel(second)  # ignored: the tag belongs to another channel
     assert is_queue(channel, "q")
     connection.channels[1].cancel(second)
     assert not is_queue(channel, "q")
@@ -92,7 +92,7 @@ def test_an_auto_delete_exchange_is_deleted_with_its_last_outgoing_binding(
     channel.declare_exchange("upstream", "fanout")
     channel.bind_exchange("x", "upstream")
     channel.unbind_exchange("x", "upstream")
-    assert is_exchange(channel, "x")  # it never had an outgoing one
+    assert is_exchange(channel, "x")  # it never had an outgoing binding
     channel.declare_queue("q")
     channel.bind_queue("q", "x", "1")
     channel.bind_queue("q", "x", "2")
@@ -186,7 +186,7 @@ def test_deleting_a_queue_cascades_through_3000_auto_delete_exchanges(
     assert set(broker.vhosts["/"].exchanges) == before
 
 
-# -- 38: conditions of deleting
+# -- 38: conditional deletes
 
 
 @pytest.mark.semantics(38)

@@ -51,9 +51,9 @@ def test_a_name_may_have_255_bytes_of_utf8_and_no_more(channel: Channel) -> None
 @pytest.mark.semantics(24)
 def test_a_name_must_be_a_string(channel: Channel) -> None:
     with pytest.raises(TypeError, match="queue name must be a str, not 5"):
-        channel.declare_queue(5)  # type: ignore[arg-type]  # refused
+        channel.declare_queue(5)  # type: ignore[arg-type]  # invalid
     with pytest.raises(TypeError, match="exchange name must be a str, not b'x'"):
-        channel.declare_exchange(b"x")  # type: ignore[arg-type]  # refused
+        channel.declare_exchange(b"x")  # type: ignore[arg-type]  # invalid
 
 
 @pytest.mark.semantics(24)
@@ -195,7 +195,7 @@ def test_clients_cannot_modify_the_default_exchange(channel: Channel) -> None:
         assert str(caught.value) == DEFAULT_REFUSED
 
 
-# -- 28: names from the broker
+# -- 28: server-generated names
 
 
 @pytest.mark.semantics(28)
@@ -334,7 +334,7 @@ def test_a_name_is_validated_and_stripped_of_line_breaks() -> None:
     with pytest.raises(PreconditionFailed, match="queue name 'a+' is longer than 255 bytes"):
         normalize_name("queue name", "a" * 256)
     with pytest.raises(TypeError, match="queue name must be a str, not None"):
-        normalize_name("queue name", None)  # type: ignore[arg-type]  # refused
+        normalize_name("queue name", None)  # type: ignore[arg-type]  # invalid
 
 
 def test_a_failed_declaration_does_not_change_the_last_declared_queue(channel: Channel) -> None:

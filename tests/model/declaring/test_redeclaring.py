@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 BOTH = ("classic", "quorum")
 
 
-# -- 29: declaring again
+# -- 29: redeclaring
 
 
 @pytest.mark.semantics(29)
@@ -77,7 +77,7 @@ def test_the_text_names_the_virtual_host(broker: Broker) -> None:
 def test_an_existing_queue_is_compared_before_values_are_validated(channel: Channel) -> None:
     declare(channel)
     assert refusal(lambda: declare(channel, max_length=-1)).startswith("inequivalent arg")
-    assert declare(channel, foo=object()) == "q"  # type: ignore[arg-type]  # not looked at
+    assert declare(channel, foo=object()) == "q"  # type: ignore[arg-type]  # unused
 
 
 @pytest.mark.semantics(29)
@@ -95,7 +95,7 @@ def test_another_type_of_queue_is_inequivalent(channel: Channel) -> None:
     )
 
 
-# -- 30 and 31: what is compared, and how
+# -- 30, 31: argument comparison
 
 
 COMPARED: list[tuple[str, tuple[str, ...], FieldValue, FieldValue]] = [
@@ -229,7 +229,7 @@ def test_a_setting_lets_a_quorum_queue_be_declared_again_as_classic(
     assert "inequivalent arg 'x-queue-type'" in refusal(lambda: declare(channel, max_length=5))
 
 
-# -- 32: values that are refused
+# -- 32: invalid values
 
 
 BAD: list[tuple[str, FieldValue, str]] = [

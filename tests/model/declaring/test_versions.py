@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from minibroker.wire.fields import FieldValue
 
 
-# -- 42 to 44: what differs between versions
+# -- 42 to 44: version differences
 
 
 @pytest.mark.semantics(42)

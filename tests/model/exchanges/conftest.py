@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def released() -> list[Message]:
-    """What delayed exchanges let go, in order."""
+    """Return the list that collects the messages released by delayed exchanges."""
     return []
 
 
 @pytest.fixture
 def vhost(released: list[Message]) -> VHost:
-    """Where the exchanges are; the time stands at 1,000 until a test replaces `now`."""
+    """Return a virtual host whose time is 1,000 until the test replaces `now`."""
     vhost = VHost("/", BrokerModel(lambda: 1_000, str, profile=get_profile("rabbitmq-4.2")))
     vhost.release_delayed = lambda _exchange, _held, message: released.append(message)
     return vhost
@@ -41,7 +41,7 @@ def vhost(released: list[Message]) -> VHost:
 
 @pytest.fixture
 def declare(vhost: VHost) -> Callable[..., Exchange]:
-    """`declare(type, arguments=None, name="x")`: a new exchange."""
+    """Return a factory for exchanges."""
 
     def declare_one(
         type: str = "fanout",
@@ -55,7 +55,7 @@ def declare(vhost: VHost) -> Callable[..., Exchange]:
 
 @pytest.fixture
 def bind() -> Callable[..., bool]:
-    """`bind(exchange, destination, routing_key="", arguments=None)`: whether it was new."""
+    """Return a function that adds a binding and reports whether it is new."""
 
     def bind_one(
         exchange: Exchange,
@@ -72,7 +72,7 @@ def bind() -> Callable[..., bool]:
 
 @pytest.fixture
 def matched() -> Callable[..., list[str]]:
-    """`matched(exchange, *keys, headers=None)`: the names of the destinations, in order."""
+    """Return a function that lists the names of the destinations matching a message."""
 
     def match_one(exchange: Exchange, *keys: str, **properties: object) -> list[str]:
         carried = Properties().replace(**properties)

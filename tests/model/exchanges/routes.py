@@ -24,14 +24,14 @@ def make(channel: Channel, *queues: str) -> None:
 
 
 def reached(channel: Channel, exchange: str, key: str, **properties: FieldValue) -> list[str]:
-    """The queues that a message reaches, one name per copy."""
+    """Publish a message and return the queues that it reaches, one name per copy."""
     names = sorted(channel.vhost.queues)
     channel.publish(exchange, key, b"", Properties(**properties))  # type: ignore[arg-type]  # by name
     return [name for name in names for _ in taken(channel, name)]
 
 
 def returned(connection: LocalConnection) -> list[str]:
-    """The routing keys of the messages that came back."""
+    """Clear the delivery queue and return the routing keys of the returned messages."""
     items = list(connection.delivery_queue)
     connection.delivery_queue.clear()
     return [item.message.routing_key for item in items if isinstance(item, Returned)]

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def alternate(channel: Channel) -> Channel:
-    """A direct exchange `x`, its alternate `ae`, and the queue `spare` bound to that."""
+    """Declare the direct exchange `x`, whose alternate exchange `ae` routes to `spare`."""
     make(channel, "spare", "q")
     channel.declare_exchange("ae", "fanout")
     channel.declare_exchange("x", arguments={"alternate-exchange": "ae"})

@@ -29,7 +29,7 @@ NOON = datetime(2026, 11, 23, 12, tzinfo=UTC)
 
 @pytest.fixture(params=ALL_TYPES)
 def exchange(request: pytest.FixtureRequest, declare: Callable[..., Exchange]) -> Exchange:
-    """One exchange of each type."""
+    """Declare an exchange of each type."""
     return declare(request.param, {"x-delayed-type": "topic"})
 
 
@@ -180,7 +180,7 @@ def test_unencodable_arguments_are_rejected_without_side_effects(
 ) -> None:
     exchange = declare("headers")
     with pytest.raises(TypeError, match="object"):
-        Binding(exchange, exchange, "", {"n": object()})  # type: ignore[dict-item]  # refused
+        Binding(exchange, exchange, "", {"n": object()})  # type: ignore[dict-item]  # invalid
     assert not exchange.is_bound
 
 
@@ -257,7 +257,7 @@ def test_lazy_bindings_are_loaded_by_any_first_access(
     binding.source._check()
 
 
-# -- which exchanges lead to something
+# -- the reverse index
 
 
 @pytest.fixture
@@ -302,7 +302,7 @@ def test_a_removed_exchange_leaves_the_source_index(
     assert sources.pop(end) == {b}
 
 
-# -- making an exchange
+# -- creating an exchange
 
 
 def test_every_type_makes_an_exchange_of_that_type(vhost: VHost) -> None:

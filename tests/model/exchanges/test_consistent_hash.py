@@ -23,7 +23,7 @@ KEYS = [f"order-{number}" for number in range(4_000)]
 
 
 def spread(exchange: Exchange, matched: Callable[..., list[str]]) -> dict[str, str]:
-    """Which destination each of the keys goes to."""
+    """Map each of `KEYS` to its destination."""
     found = {}
     for key in KEYS:
         (found[key],) = matched(exchange, key)
@@ -128,7 +128,7 @@ def test_a_weight_is_a_whole_number_from_1(
 def of_eight(
     declare: Callable[..., Exchange], bind: Callable[..., bool]
 ) -> Callable[[Table], Exchange]:
-    """An exchange with eight destinations and these arguments."""
+    """Return a factory for consistent hash exchanges with eight destinations."""
 
     def build(arguments: Table) -> Exchange:
         exchange = declare("x-consistent-hash", arguments)
@@ -214,13 +214,13 @@ NOON = datetime(2026, 11, 23, 12, tzinfo=UTC)
 
 
 def is_reached(channel: Channel, exchange: str, key: str, **properties: object) -> bool:
-    """Whether a message gets into the queue `q`, which is empty then."""
+    """Publish a message, purge `q`, and return whether the message was in it."""
     channel.publish(exchange, key, b"", Properties().replace(**properties))
     return channel.purge_queue("q") == 1
 
 
 def counts(channel: Channel, queues: list[str]) -> list[int]:
-    """How many messages lay in each queue; they are empty then."""
+    """Purge the queues and return their message counts."""
     return [channel.purge_queue(queue) for queue in queues]
 
 

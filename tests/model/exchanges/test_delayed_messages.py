@@ -31,7 +31,7 @@ pytestmark = pytest.mark.semantics("113b")
 
 
 def declare(channel: Channel, inner: str = "direct", name: str = "later") -> None:
-    """A delayed exchange, and a queue `q` bound with the key `key`."""
+    """Declare a delayed exchange, and bind the queue `q` with the key `key`."""
     channel.declare_exchange(name, "x-delayed-message", arguments={"x-delayed-type": inner})
     channel.declare_queue("q")
     channel.bind_queue("q", name, "key")
@@ -43,7 +43,7 @@ def publish(channel: Channel, body: str, delay: FieldValue = None, key: str = "k
 
 
 def bodies(channel: Channel, queue: str = "q") -> list[str]:
-    """The bodies of all that is ready, in order, taken out."""
+    """Remove a queue's ready messages and return their bodies in order."""
     found = []
     while (answer := channel.get(queue, no_ack=True)) is not None:
         found.append(answer.entry.message.body.decode())
@@ -216,11 +216,11 @@ def test_deadlines_of_queues_and_exchanges_run_in_the_order_of_time(
 
 
 STEPS = {"1m": 60_000, "5m": 300_000, "24m": 1_440_000}
-"""Together half an hour."""
+"""The retry delays, which add up to half an hour."""
 
 
 def ladder(channel: Channel) -> None:
-    """A queue `work`, and one queue to wait in for each step, which leads back to it."""
+    """Declare the queue `work`, and for each step a delay queue that dead-letters to it."""
     channel.declare_queue("work", durable=True)
     for step, milliseconds in STEPS.items():
         channel.declare_queue(
@@ -353,7 +353,7 @@ def test_a_delayed_dead_letter_exchange_holds_a_message_only_once(
     assert bodies(channel) == ["m"]
 
 
-# -- the exchange by itself
+# -- the exchange in isolation
 
 
 def delayed(vhost: VHost, inner: str = "direct") -> DelayedExchange:
@@ -368,7 +368,7 @@ def message(delay: FieldValue, body: bytes = b"") -> Message:
 
 
 def run(vhost: VHost, until: int) -> None:
-    """Run what falls due, each at its own time."""
+    """Advance the time to `until`, running each timer at its deadline."""
     while (when := vhost.timers.next) is not None and when <= until:
         vhost.now = lambda when=when: when  # type: ignore[misc]  # a lambda's default
         run_due(vhost.timers, when)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def default(vhost: VHost) -> DefaultExchange:
-    """The default exchange of a virtual host without queues."""
+    """Return the default exchange of a virtual host without queues."""
     return DefaultExchange(vhost)
 
 
@@ -86,7 +86,7 @@ def test_the_default_exchange_rejects_bind_and_unbind(
 
 
 def queue(named: Exchange) -> BaseQueue:
-    """Anything with a name: the default exchange asks no more of a queue."""
+    """Use an exchange as a stub queue. The default exchange only requires a name."""
     return cast("BaseQueue", named)
 
 

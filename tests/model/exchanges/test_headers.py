@@ -53,7 +53,7 @@ if TYPE_CHECKING:
         ({"x-match": "any-with-x", "x-a": 1}, {"x-a": 2}, False),
         ({"x-match": "all-with-x"}, None, True),
         ({"x-match": "any-with-x"}, {"x-match": "any-with-x"}, False),
-        # void asks for the name alone
+        # a void value only requires the header to exist
         ({"a": None}, {"a": 5}, True),
         ({"a": None}, {"a": None}, True),
         ({"a": None}, {"b": 5}, False),
@@ -171,13 +171,13 @@ NOON = datetime(2026, 11, 23, 12, tzinfo=UTC)
 
 
 def is_reached(channel: Channel, exchange: str, key: str, **properties: object) -> bool:
-    """Whether a message gets into the queue `q`, which is empty then."""
+    """Publish a message, purge `q`, and return whether the message was in it."""
     channel.publish(exchange, key, b"", Properties().replace(**properties))
     return channel.purge_queue("q") == 1
 
 
 def matches(channel: Channel, arguments: Table, headers: Table | None) -> bool:
-    """Whether a binding with these arguments takes a message with these headers."""
+    """Return whether a binding with `arguments` matches a message with `headers`."""
     channel.declare_queue("q")
     channel.bind_queue("q", "amq.headers", "", arguments)
     found = is_reached(channel, "amq.headers", "any key", headers=headers)
@@ -240,7 +240,7 @@ def test_binding_with_an_unknown_x_match_is_rejected(
     assert str(caught.value) == text
     with pytest.raises(PreconditionFailed):
         channel.bind_exchange("amq.direct", "amq.match", "", {"x-match": value})
-    channel.bind_queue("q", "amq.direct", "", {"x-match": value})  # means nothing there
+    channel.bind_queue("q", "amq.direct", "", {"x-match": value})  # ignored by a direct exchange
 
 
 SAME: list[tuple[FieldValue, FieldValue]] = [

@@ -38,7 +38,7 @@ def test_each_profile_supports_its_own_exchange_types(make_broker: Callable[...,
             channel = make_broker(profile=profile).connect().channel()
             try:
                 channel.declare_exchange("x", kind)
-            except Exception as error:  # noqa: BLE001 -- either of two, by the profile
+            except Exception as error:  # noqa: BLE001 -- depends on the profile
                 assert str(error) == f"unknown exchange type '{kind}'"
                 assert error.__notes__ == ["the profile rabbitmq-4.3 accepts it"]
             else:

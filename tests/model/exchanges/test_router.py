@@ -29,7 +29,7 @@ from ...support.timers import run_due
 
 
 class Place:
-    """The part of a virtual host that routes."""
+    """A standalone virtual host and router."""
 
     def __init__(self) -> None:
         self.vhost = VHost("/", BrokerModel(lambda: 0, str))
@@ -72,7 +72,7 @@ def message(key: str = "k", properties: Properties = PLAIN) -> Message:
 
 @pytest.fixture
 def place() -> Place:
-    """A virtual host with the default exchange alone."""
+    """Return a virtual host with only the default exchange."""
     return Place()
 
 

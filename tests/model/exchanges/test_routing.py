@@ -175,11 +175,11 @@ def test_clients_do_not_publish_to_an_internal_exchange_but_exchanges_do(channel
     assert reached(channel, "amq.direct", "k") == ["q"]
     channel.declare_exchange("x", arguments={"alternate-exchange": "inner"})
     assert reached(channel, "x", "k") == ["q"]
-    with pytest.raises(AccessRefused):  # though routes through it are remembered by now
+    with pytest.raises(AccessRefused):  # although routes through it are now cached
         channel.publish("inner", "k", b"")
 
 
-# -- 55: who may bind what
+# -- 55: binding permissions
 
 
 @pytest.mark.semantics(55)

@@ -32,7 +32,6 @@ VHOST = VHost("/", BrokerModel(lambda: 0, str))
 
 @pytest.fixture
 def topic(declare: Callable[..., Exchange]) -> Exchange:
-    """A topic exchange without bindings."""
     return declare("topic")
 
 
@@ -164,7 +163,7 @@ def test_older_versions_accept_any_number_of_hashes(
 
 
 def reference(pattern: list[str], words: list[str]) -> bool:
-    """Whether the pattern matches, in the words of the specification."""
+    """Match a topic pattern by following the specification literally."""
     if not pattern:
         return not words
     if pattern[0] == "#":
@@ -206,7 +205,7 @@ def test_the_trie_agrees_with_the_specification_even_after_unbinding(
 
 
 def is_reached(channel: Channel, exchange: str, key: str, **properties: object) -> bool:
-    """Whether a message gets into the queue `q`, which is empty then."""
+    """Publish a message, purge `q`, and return whether the message was in it."""
     channel.publish(exchange, key, b"", Properties().replace(**properties))
     return channel.purge_queue("q") == 1
 
@@ -239,7 +238,7 @@ def test_a_topic_pattern_matches_words_between_dots(
 ) -> None:
     channel.declare_queue("q")
     channel.bind_queue("q", "amq.topic", pattern)
-    for _ in range(2):  # the second time from memory
+    for _ in range(2):  # the second publish uses the route cache
         assert [key for key in matching if not is_reached(channel, "amq.topic", key)] == []
         assert [key for key in others if is_reached(channel, "amq.topic", key)] == []
 
@@ -263,7 +262,7 @@ def test_more_than_two_hashes_in_a_binding_key_are_rejected_from_4_3(
         else:
             channel.bind_queue("q", "amq.topic", key)
             channel.bind_exchange("x", "amq.topic", key)
-    channel.bind_queue("q", "amq.direct", "#.#.#")  # a key like any other
+    channel.bind_queue("q", "amq.direct", "#.#.#")  # an ordinary key for a direct exchange
 
 
 @settings(deadline=None)

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Watched:
-    """A gate, and what was said of it."""
+    """A `FlowControl` whose notifications and failures are recorded."""
 
     def __init__(self) -> None:
         self.told: list[str | None] = []
@@ -103,7 +103,7 @@ def test_default_flow_control_neither_notifies_nor_waits() -> None:
     assert not gate.blocked
 
 
-# -- who cannot wait in a thread
+# -- publishers that cannot block a thread
 
 
 def test_a_callback_runs_once_when_publishing_resumes(watched: Watched) -> None:
@@ -173,7 +173,7 @@ def test_publishers_do_not_wait_for_a_permanent_reason(watched: Watched) -> None
         ["woken"],
         1,
     )
-    gate.block(DISK, lambda: "c")  # it may pass after all
+    gate.block(DISK, lambda: "c")  # the reason is now temporary
     assert gate.should_wait
     gate.block(DISK, lambda: "b", permanent=True)
     gate.unblock(DISK)
@@ -199,7 +199,7 @@ def test_a_failing_callback_does_not_affect_other_publishers(watched: Watched) -
 
 
 class Publishers:
-    """What an alarm tells."""
+    """A `MemoryAlarm` whose notifications are recorded."""
 
     def __init__(self, limit: int) -> None:
         self.told: list[bool] = []
@@ -207,7 +207,7 @@ class Publishers:
 
 
 def entries(broker: Broker, body: bytes, places: int) -> list[Entry]:
-    """A message in so many queues."""
+    """Return the entries of one message in several new queues."""
     channel = broker.connect().channel()
     message = Message("", "", PLAIN, body)
     names = [channel.declare_queue().queue for _ in range(places)]

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def confirms(connection: LocalConnection) -> list[tuple[int, bool]]:
-    """The confirms in the outbox: sequence numbers, and whether ack or nack."""
+    """Clear the delivery queue and return each confirm's sequence number and ack flag."""
     return [(item.tag, item.ok) for item in told(connection) if isinstance(item, Confirmed)]
 
 
@@ -200,7 +200,7 @@ def test_a_nack_for_one_queue_does_not_hold_up_confirms_of_others(
     channel.confirm_select()
     for queue in ("open", "full", "open", "full"):
         channel.publish("", queue, b"")
-    # None is coalesced, so none says anything about another one.
+    # The confirms are not coalesced, so each covers only its own message.
     assert told(connection) == [
         Confirmed(channel, 1, multiple=False, ok=True),
         Confirmed(channel, 2, multiple=False, ok=False),

@@ -30,7 +30,7 @@ ASKING = Properties(reply_to=REPLY_TO, correlation_id="1")
 
 @pytest.fixture
 def responder(broker: Broker) -> Channel:
-    """A channel of another connection, with a queue `rpc`."""
+    """Open a channel on another connection, and declare the queue `rpc`."""
     channel = broker.connect().channel()
     channel.declare_queue("rpc")
     return channel
@@ -38,7 +38,7 @@ def responder(broker: Broker) -> Channel:
 
 @pytest.fixture
 def address(channel: Channel, responder: Channel) -> str:
-    """The address that a responder sees once `channel` consumes and has asked."""
+    """Consume replies, send a request, and return the address that the responder receives."""
     channel.consume(REPLY_TO, tag="replies", no_ack=True)
     return ask(channel, responder)
 
@@ -95,7 +95,7 @@ def test_a_tag_in_use_is_rejected_and_creates_no_address(channel: Channel) -> No
         channel.publish("", "q", b"", ASKING)
 
 
-# -- 116: asking
+# -- 116: requests
 
 
 @pytest.mark.semantics(116)
@@ -140,7 +140,7 @@ def test_any_other_reply_to_is_left_alone(channel: Channel, responder: Channel) 
     assert answer.entry.message.properties.reply_to == "my.queue"
 
 
-# -- 117: answering
+# -- 117: replies
 
 
 @pytest.mark.semantics(117)
@@ -200,7 +200,7 @@ def test_a_passive_declare_reports_whether_the_address_is_active(
 @pytest.mark.semantics(117)
 @pytest.mark.parametrize("passive", [True, False])
 def test_the_pseudo_queue_itself_can_always_be_declared(channel: Channel, passive: bool) -> None:
-    # Observed on RabbitMQ 3.10.8; nothing is made by it.
+    # Observed on RabbitMQ 3.10.8. No queue is created.
     assert channel.declare_queue(REPLY_TO, passive=passive) == (REPLY_TO, 0, 1)
     assert channel.delete_queue(REPLY_TO) == 0
 
@@ -344,7 +344,7 @@ def test_an_address_for_replies_is_one_per_channel_and_ends_with_its_consumer(
     channel.drop_reply_queue()
 
 
-# -- an address by itself
+# -- `ReplyQueue` in isolation
 
 
 REPLY = Message("", "address", PLAIN, b"reply")
@@ -352,7 +352,7 @@ REPLY = Message("", "address", PLAIN, b"reply")
 
 @pytest.fixture
 def reply_queue(channel: Channel) -> ReplyQueue:
-    """The address of a channel that consumes replies."""
+    """Start a reply consumer and return the channel's reply queue."""
     channel.consume(PSEUDO_QUEUE, tag="replies", no_ack=True)
     assert channel.reply_queue is not None
     return channel.reply_queue

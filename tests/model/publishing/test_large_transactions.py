@@ -43,10 +43,10 @@ def declared(channel: Channel, arguments: dict[str, Any]) -> None:
 
 
 def left(channel: Channel, queue: str) -> list[tuple[bytes, bool]]:
-    """What comes out of a queue, in order, and whether it had been out before."""
+    """Consume all ready messages, and return each body with its redelivered flag."""
     found = []
     if queue not in channel.vhost.queues:
-        return found  # it did not outlive the broker
+        return found  # the queue did not survive the restart
     if channel.vhost.queues[queue].kind == "stream":
         channel.qos(NUMBER + 1)
         channel.consume(queue, arguments={"x-stream-offset": "first"})

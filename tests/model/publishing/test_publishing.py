@@ -42,7 +42,7 @@ def got(channel: Channel) -> Message | None:
 
 
 def wrong_in_every_way(broker: Broker) -> tuple[Channel, Properties]:
-    """A channel of a user who may do nothing, and properties of which every single one is bad."""
+    """Return a channel without write permission, and properties that are all invalid."""
     broker.add_user("bob")
     broker.set_permissions("bob", write="^$")
     properties = Properties(
@@ -285,12 +285,12 @@ def test_a_redelivery_takes_its_original_place(
     assert bodies == [b"1", b"2", b"3", b"4"]
 
 
-# -- the short path and the long one do the same
+# -- the fast path and the general path are equivalent
 
 
 @pytest.fixture(params=["short", "long"])
 def path(request: pytest.FixtureRequest, broker: Broker) -> Channel:
-    """A channel with a queue `q`, which publishes on the short path, or by all the rules."""
+    """Declare `q` on a channel that publishes on the fast path, or on the general path."""
     if request.param == "long":
         broker.add_user("guest")
         broker.set_permissions("guest")
@@ -305,7 +305,7 @@ def path(request: pytest.FixtureRequest, broker: Broker) -> Channel:
 def test_a_message_is_published_as_it_is(path: Channel) -> None:
     properties = Properties(message_id="7")
     path.bind_queue("q", "amq.direct", "key")
-    for _ in range(2):  # the second time the route is remembered
+    for _ in range(2):  # the second publish uses the route cache
         path.publish("amq.direct", "key", b"body", properties)
         message = next_message(path)
         assert (message.exchange, message.routing_key, message.body) == (
@@ -360,18 +360,18 @@ def test_a_routing_key_is_a_short_string(path: Channel) -> None:
     with pytest.raises(PreconditionFailed, match="longer than 255 bytes"):
         path.publish("", "é" * 128, b"")
     with pytest.raises(TypeError, match="routing key must be a str"):
-        path.publish("", 7, b"")  # type: ignore[arg-type]  # what the test is about
+        path.publish("", 7, b"")  # type: ignore[arg-type]  # deliberately invalid
 
 
 def test_a_body_is_bytes_of_any_kind_and_is_copied(path: Channel) -> None:
     body = bytearray(b"body")
-    path.publish("", "q", body)  # type: ignore[arg-type]  # taken, though only bytes are promised
+    path.publish("", "q", body)  # type: ignore[arg-type]  # accepted, although typed as bytes
     body[0:] = b"else"
     assert next_message(path).body == b"body"
     path.publish("", "q", memoryview(b"view"))  # type: ignore[arg-type]  # as above
     assert next_message(path).body == b"view"
     with pytest.raises(TypeError, match="body must be bytes, not str"):
-        path.publish("", "q", "text")  # type: ignore[arg-type]  # what the test is about
+        path.publish("", "q", "text")  # type: ignore[arg-type]  # deliberately invalid
 
 
 def test_a_body_has_a_maximum_size(make_broker: Callable[..., Broker]) -> None:
@@ -414,7 +414,7 @@ def test_cc_and_bcc_are_parsed_and_bcc_is_removed(path: Channel) -> None:
         message = next_message(path, queue)
         assert message.headers == {"CC": ["cc"], "a": 1}
         assert message.routing_key == "q"
-    assert "BCC" in headers  # the publisher's own table is left alone
+    assert "BCC" in headers  # the publisher's table is not modified
     path.publish("", "q", b"", Properties(headers={"BCC": []}))
     assert next_message(path).headers == {}
 

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.semantics(66)
 
 @pytest.fixture
 def tx(connection: LocalConnection) -> Channel:
-    """A transactional channel, with a queue `q`."""
+    """Return a transactional channel, and declare the queue `q`."""
     channel = connection.channel()
     channel.declare_queue("q")
     channel.tx_select()
@@ -31,13 +31,13 @@ def tx(connection: LocalConnection) -> Channel:
 
 
 def delivered(connection: LocalConnection) -> list[tuple[bytes, bool]]:
-    """The deliveries in the outbox: bodies, and whether they had been delivered before."""
+    """Clear the delivery queue and return each delivered body with its redelivered flag."""
     items = told(connection)
     return [(item.message.body, item.redelivered) for item in items if isinstance(item, Entry)]
 
 
 def tags(channel: Channel, count: int) -> list[int]:
-    """Get so many messages from `q`, and return their tags."""
+    """Get up to `count` messages from `q`, and return their tags."""
     return [answer.entry.tag for _ in range(count) if (answer := channel.get("q")) is not None]
 
 
@@ -111,7 +111,7 @@ def test_a_binding_removed_before_the_commit_still_counts(tx: Channel, channel: 
 
 
 def returned(connection: LocalConnection) -> list[tuple[int, bytes]]:
-    """Codes and bodies of what came back."""
+    """Clear the delivery queue and return the reply code and body of each returned message."""
     items = [item for item in told(connection) if isinstance(item, Returned)]
     return [(item.reply_code, item.message.body) for item in items]
 
@@ -132,7 +132,7 @@ def test_a_mandatory_message_is_returned_if_its_last_queue_is_gone_at_commit(
     clock.advance("2s")
     tx.tx_commit()
     assert returned(connection) == [(312, b"by name"), (312, b"bound"), (312, b"expired")]
-    assert ready(channel, "spare") == 0  # the alternate exchange was not its way when it came
+    assert ready(channel, "spare") == 0  # the route was chosen at publish time
 
 
 def test_a_message_reaches_the_queue_that_has_the_name_at_the_commit(
@@ -361,7 +361,7 @@ def test_a_second_tx_select_changes_nothing(tx: Channel) -> None:
 
 @pytest.fixture
 def q(channel: Channel) -> Channel:
-    """`channel`, with three messages in a queue `q`."""
+    """Declare the queue `q` with three messages, and return the channel."""
     channel.declare_queue("q")
     for body in (b"1", b"2", b"3"):
         channel.publish("", "q", body)

@@ -31,7 +31,7 @@ def consume(
 
 
 def kept(broker: Broker) -> list[str]:
-    """What the stream holds, as a new reader sees it."""
+    """Return the bodies that a new consumer reads from the start of the stream."""
     with broker.connect() as connection:
         consume(connection.channel(), prefetch=1000)
         return delivered(connection)

@@ -35,7 +35,7 @@ def delivered(connection: LocalConnection) -> list[bytes]:
 
 
 def confirms(connection: LocalConnection) -> list[bool]:
-    """Acks and nacks to the publisher, in order, taken out of the outbox."""
+    """Clear the delivery queue and return each confirm: True for an ack, False for a nack."""
     items = list(connection.delivery_queue)
     connection.delivery_queue.clear()
     return [item.ok for item in items if isinstance(item, Confirmed)]
@@ -43,7 +43,7 @@ def confirms(connection: LocalConnection) -> list[bool]:
 
 @pytest.fixture
 def declare(channel: Channel) -> Callable[..., None]:
-    """`declare(kind, {arguments})`: the queue `q`, whose dead letters go to `dead`."""
+    """Return a function that declares the queue `q`, which dead-letters to `dead`."""
 
     def make(kind: str = "classic", arguments: dict[str, FieldValue] | None = None) -> None:
         channel.declare_queue("dead", durable=True)
@@ -55,7 +55,7 @@ def declare(channel: Channel) -> Callable[..., None]:
     return make
 
 
-# -- 96: what counts
+# -- 96: messages and bytes that count
 
 
 @KINDS
@@ -366,11 +366,10 @@ def test_the_first_of_two_limits_to_be_reached_applies(
     assert drained(channel, "q") == kept
 
 
-# -- what a limit costs
+# -- the cost of a limit
 
 
 def queue_of(broker: Broker, name: str = "q") -> Queue:
-    """The queue itself."""
     queue = broker.vhosts["/"].queues[name]
     assert isinstance(queue, Queue)
     return queue

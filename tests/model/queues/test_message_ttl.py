@@ -29,7 +29,7 @@ def publish(channel: Channel, body: bytes, expiration: str | None = None, **more
 
 @pytest.fixture
 def declare(channel: Channel) -> Callable[..., None]:
-    """`declare(x_message_ttl=..., ...)`: the queue `q`, whose dead letters go to `dead`."""
+    """Return a function that declares the queue `q`, which dead-letters to `dead`."""
 
     def make(kind: str = "classic", **arguments: int) -> None:
         channel.declare_queue("dead", durable=True)
@@ -39,7 +39,7 @@ def declare(channel: Channel) -> Callable[..., None]:
     return make
 
 
-# -- 88: the shorter one
+# -- 88: the shorter TTL applies
 
 
 @KINDS
@@ -247,7 +247,7 @@ def test_a_message_requeued_in_time_keeps_its_deadline(
     assert (ready(channel), ready(channel, "dead")) == (0, 1)
 
 
-# -- 92: the property stays
+# -- 92: the expiration property is preserved
 
 
 @KINDS
@@ -275,7 +275,7 @@ def test_the_property_expiration_is_delivered_as_published(
 def test_a_policy_ttl_applies_only_to_later_publishes(
     clock: ManualClock, broker: Broker, channel: Channel, declare: Callable[..., None], kind: str
 ) -> None:
-    # Observed on RabbitMQ 3.10.8: what lies in the queue already has no deadline, and gets none.
+    # Observed on RabbitMQ 3.10.8: messages that are already queued get no deadline.
     declare(kind)
     publish(channel, b"before")
     broker.set_policy("ttl", "^q$", {"message-ttl": 1000})
@@ -315,7 +315,7 @@ def test_a_requeue_does_not_give_a_message_the_ttl_of_a_newer_policy(
     assert drained(channel, "q") == [b"m"]
 
 
-# -- 95: not by the message's own time stamp
+# -- 95: the timestamp property is ignored
 
 
 @pytest.mark.semantics(95)
@@ -336,7 +336,6 @@ def test_a_ttl_counts_from_the_publish_to_the_millisecond_whatever_the_timestamp
 
 
 def queue_of(broker: Broker, name: str = "q") -> Queue:
-    """The queue itself."""
     queue = broker.vhosts["/"].queues[name]
     assert isinstance(queue, Queue)
     return queue
@@ -360,7 +359,7 @@ def test_a_queue_has_one_timer_for_its_head(
 def test_a_message_that_expired_before_the_timer_ran_is_not_delivered(
     connection: LocalConnection, channel: Channel, clock: ManualClock
 ) -> None:
-    # Held back by the order: the low one is due behind a high one that is not.
+    # An expired low-priority message waits behind an unexpired high-priority one.
     channel.declare_queue("q", arguments={"x-max-priority": 1})
     channel.publish("", "q", b"low", Properties(expiration="1000"))
     channel.publish("", "q", b"high", Properties(priority=1))

@@ -30,13 +30,13 @@ STEPS = st.lists(
 
 
 def entry(seq: int, priority: int | None = None) -> Entry:
-    """An entry whose queue does not matter."""
+    """Return an entry that belongs to no queue."""
     message = Message("", "", Properties(priority=priority), b"%d" % seq)
     return Entry(NOWHERE, message, seq)
 
 
 def level(entry: Entry, top: int, default: int = 0) -> int:
-    """The priority that counts."""
+    """Return the entry's effective priority."""
     priority = entry.message.properties.priority
     return default if priority is None else min(priority, top)
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and a durable queue `q`."""
+    """Declare the durable queue `q` and return the channel."""
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     return channel
@@ -51,7 +51,7 @@ def fifo(world: Restarts) -> PagedFifo:
 
 
 def taken(channel: Channel, count: int) -> list[int]:
-    """The numbers of the next entries, taken out."""
+    """Remove `count` entries and return their sequence numbers."""
     found = []
     for _ in range(count):
         answer = channel.get("q", no_ack=True)
@@ -61,7 +61,7 @@ def taken(channel: Channel, count: int) -> list[int]:
 
 
 def objects(world: Restarts) -> int:
-    """How many entries are held as objects."""
+    """Count the entries that are in memory rather than paged out."""
     return sum(not isinstance(piece, Page) for _, _, piece in fifo(world).pieces())
 
 
@@ -118,7 +118,7 @@ def test_transient_entries_are_spilled_into_separate_pages_in_order(
     for _ in range(100):
         publish(channel, 9)
         publish(channel, 1, PLAIN)
-    world.broker.sync()  # which finds that there are too many, and has them written with the next
+    world.broker.sync()  # spills the excess entries, which the next sync writes
     world.broker.sync()
     behind = fifo(world).middle
     assert {piece.spilled for piece in behind if isinstance(piece, Page)} == {True, False}
@@ -265,7 +265,7 @@ def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
     place = fifo(world).store
     assert len(fifo(world)) == 0
     assert held < 1000
-    assert len(place.settled) == 1000 - held  # type: ignore[attr-defined]  # a place of the journal
+    assert len(place.settled) == 1000 - held  # type: ignore[attr-defined]  # a queue store
     fifo(world)._check()
     publish(channel, 1)
     assert taken(channel, 1) == [1001]
@@ -276,7 +276,7 @@ def test_pages_are_restored_after_a_restart_without_loading_them(
 ) -> None:
     publish(channel, 1000)
     world.restart()
-    assert objects(world) <= PAGE_ENTRIES  # the head, which the check of the world looked at
+    assert objects(world) <= PAGE_ENTRIES  # the head page, loaded by the invariant check
     assert len(fifo(world)) == 1000
     publish(world.channel(), 1)
     numbers = [first(piece) for _, _, piece in fifo(world).pieces()]

@@ -35,7 +35,7 @@ def publish(channel: Channel, *messages: tuple[str, int | None]) -> None:
 
 
 def taken(channel: Channel, count: int = 100) -> list[str]:
-    """The bodies of up to so many entries, in order, taken out."""
+    """Remove up to `count` messages and return their bodies in order."""
     bodies: list[str] = []
     while len(bodies) < count and (answer := channel.get("q", no_ack=True)) is not None:
         bodies.append(answer.entry.message.body.decode())
@@ -44,7 +44,7 @@ def taken(channel: Channel, count: int = 100) -> list[str]:
 
 @pytest.fixture
 def quorum(make_broker: Callable[..., Broker]) -> Callable[..., Channel]:
-    """`quorum(profile, **arguments)`: a channel with a quorum queue `q`."""
+    """Return a factory that opens a channel for a profile and declares the quorum queue `q`."""
 
     def make(profile: str, **arguments: FieldValue) -> Channel:
         channel = make_broker(profile=profile).connect().channel()
@@ -223,7 +223,7 @@ def test_quorum_queues_reject_x_max_priority(quorum: Callable[..., Channel], pro
 
 
 def returned(channel: Channel, how: str) -> None:
-    """Take the head of `q`, and give it back."""
+    """Get the head of `q`, and requeue it with a nack or a reject."""
     answer = channel.get("q")
     assert answer is not None
     if how == "nack":
@@ -399,7 +399,7 @@ def test_before_4_3_the_retry_arguments_are_ignored(
 
 @pytest.mark.semantics(114)
 def test_the_highest_number_goes_first_and_not_the_lowest(channel: Channel) -> None:
-    # Kombu's Redis transport has it the other way round, which a bridge will have to translate.
+    # Kombu's Redis transport uses the reverse order, which a bridge has to translate.
     declare(channel, max_priority=9)
     publish(channel, ("0", 0), ("9", 9), ("3", 3), ("6", 6))
     assert taken(channel) == ["9", "6", "3", "0"]

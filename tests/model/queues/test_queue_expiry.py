@@ -25,7 +25,7 @@ def dead_letters(channel: Channel) -> int:
 
 @pytest.fixture
 def declare(channel: Channel) -> Callable[..., None]:
-    """`declare(kind)`: the queue `q` that expires after a second; dead letters go to `dead`."""
+    """Return a function that declares `q`, which expires in 1 s and dead-letters to `dead`."""
 
     def make(kind: str = "classic") -> None:
         channel.declare_queue("dead", durable=True)
@@ -38,7 +38,7 @@ def declare(channel: Channel) -> Callable[..., None]:
 
 
 def exists(channel: Channel) -> bool:
-    """Whether `q` is there, asked in a way that does not count as using it."""
+    """Return whether `q` exists, without resetting its expiry timer."""
     return "q" in channel.vhost.queues
 
 

@@ -22,7 +22,7 @@ BEFORE_4_3 = [name for name in PROFILES if name != NEWEST]
 
 @pytest.fixture
 def declared(make_broker: Callable[..., Broker]) -> Callable[..., Channel]:
-    """`declared(profile, **arguments)`: a channel with a quorum queue `q` and a message in it."""
+    """Return a factory for a channel with a quorum queue `q` that holds one message."""
 
     def declare(profile: str, **arguments: FieldValue) -> Channel:
         channel = make_broker(profile=profile).connect().channel()
@@ -153,7 +153,7 @@ def test_the_counts_are_added_to_the_headers_of_the_message(
 
 
 def deliveries(channel: Channel, most: int, method: str = "reject") -> int:
-    """How often the message comes before the queue gives it up, or so many times."""
+    """Requeue the message until it is dropped, and count its deliveries, up to `most`."""
     for count in range(most):
         answer = channel.get("q")
         if answer is None:
@@ -222,12 +222,12 @@ def test_a_message_over_the_limit_is_dead_lettered(
     assert (death["reason"], death["queue"], death["count"]) == ("delivery_limit", "q", 1)
 
 
-# -- retries and the order of what comes back
+# -- retries and requeue order
 
 
 @pytest.fixture
 def with_dead_letters(make_broker: Callable[..., Broker]) -> Callable[..., Channel]:
-    """`declared(profile, **arguments)`: a channel, a quorum queue `q`, and a queue `dead`."""
+    """Return a factory for a channel with a quorum queue `q` that dead-letters to `dead`."""
 
     def declare(profile: str, **arguments: FieldValue) -> Channel:
         channel = make_broker(profile=profile).connect().channel()
@@ -245,7 +245,7 @@ def with_dead_letters(make_broker: Callable[..., Broker]) -> Callable[..., Chann
 
 
 def handed_out(channel: Channel) -> Entry:
-    """The next delivery."""
+    """Remove and return the next delivery."""
     item = channel.connection.delivery_queue.popleft()
     assert isinstance(item, Entry)
     return item
@@ -323,7 +323,7 @@ def test_purge_also_removes_delayed_retries(
 
 
 def held_five(channel: Channel) -> None:
-    """1 to 5 are unacked, 6 and 7 ready."""
+    """Publish messages 1 to 7, and get 1 to 5 without acking them."""
     for number in range(1, 8):
         channel.publish("", "q", b"%d" % number)
     for _ in range(5):
@@ -331,7 +331,7 @@ def held_five(channel: Channel) -> None:
 
 
 def order(channel: Channel) -> str:
-    """What is ready, in order."""
+    """Remove the ready messages and return their concatenated bodies."""
     bodies = []
     while (answer := channel.get("q", no_ack=True)) is not None:
         bodies.append(answer.entry.message.body)
@@ -342,8 +342,8 @@ def order(channel: Channel) -> str:
 @pytest.mark.parametrize(
     ("profile", "limit", "singly", "multiple", "recovered"),
     [
-        # Observed on RabbitMQ 3.10.8: without a limit they go behind what is ready, with one
-        # before it, and in both cases in the order in which they came back.
+        # Observed on RabbitMQ 3.10.8: requeued messages go to the tail without a delivery limit,
+        # and to the head with one. In both cases they are in requeue order.
         ("rabbitmq-3.10", None, "6742", "6712345", "6712345"),
         ("rabbitmq-3.10", 10, "4267", "1234567", "1234567"),
         ("rabbitmq-4.2", None, "4267", "1234567", "1234567"),

@@ -20,7 +20,7 @@ Q = "queue 'q' in vhost '/'"
 
 @pytest.fixture
 def declared(make_broker: Callable[..., Broker]) -> Callable[..., Channel]:
-    """`declared(kind, profile=..., **arguments)`: a channel and a queue `q` of that kind."""
+    """Return a factory for a channel with a queue `q` of the given type."""
 
     def declare(kind: str, profile: str = "rabbitmq-4.2", **arguments: bool) -> Channel:
         channel = make_broker(profile=profile).connect().channel()

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and a stream `s`."""
+    """Declare the stream `s` and return the channel."""
     channel = world.channel()
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     return channel
@@ -41,7 +41,7 @@ def publish(channel: Channel, count: int, size: int = 0) -> None:
 
 
 def shape(offsets: Offsets) -> tuple[int, int]:
-    """How many pages there are, and how many entries are held as objects."""
+    """Return the number of pages and the number of entries in memory."""
     pieces = list(offsets.pieces())
     pages = sum(isinstance(piece, Page) for piece in pieces)
     return pages, len(pieces) - pages
@@ -202,7 +202,7 @@ def test_entries_from_before_a_restart_are_restored_as_pages(
 def test_vacant_slots_are_compacted_while_entries_remain() -> None:
     offsets = Offsets(None)
     for number in range(2 * COMPACT_THRESHOLD):
-        offsets.append(StreamEntry(None, None, number, 0))  # type: ignore[arg-type]  # nobody looks
+        offsets.append(StreamEntry(None, None, number, 0))  # type: ignore[arg-type]  # unused
     for _ in range(COMPACT_THRESHOLD + 1):
         offsets.pop_oldest()
     assert len(offsets._in_memory) == COMPACT_THRESHOLD
@@ -210,7 +210,7 @@ def test_vacant_slots_are_compacted_while_entries_remain() -> None:
 
 
 def test_the_publish_time_is_exposed_as_the_expiry_field() -> None:
-    assert StreamEntry(None, None, 0, 77).expires == 77  # type: ignore[arg-type]  # nobody looks
+    assert StreamEntry(None, None, 0, 77).expires == 77  # type: ignore[arg-type]  # unused
 
 
 def test_restored_entries_stay_in_memory_and_offsets_continue() -> None:

@@ -102,7 +102,7 @@ def test_policies_set_and_lower_the_retention(
     assert kept(broker) == ["e", "f", "g"]
 
 
-# -- what streams do not do
+# -- unsupported operations
 
 
 @pytest.mark.semantics(142)
@@ -160,7 +160,7 @@ def test_stream_entries_count_towards_the_memory_limit_until_removed(
 
 
 def new_stream(broker: Broker, channel: Channel, **arguments: FieldValue) -> Stream:
-    """A stream `s`."""
+    """Declare and return the stream `s`."""
     table: dict[str, FieldValue] = {"x-queue-type": "stream"}
     table.update({f"x-{name.replace('_', '-')}": value for name, value in arguments.items()})
     channel.declare_queue("s", durable=True, arguments=table)
@@ -170,7 +170,7 @@ def new_stream(broker: Broker, channel: Channel, **arguments: FieldValue) -> Str
 
 
 def read(connection: LocalConnection, channel: Channel) -> list[bytes]:
-    """Everything that comes, acked as it comes."""
+    """Drain and ack deliveries until none is left, and return their bodies."""
     found = []
     while connection.delivery_queue:
         item = connection.drain(0)

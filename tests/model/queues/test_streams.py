@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from minibroker.wire.fields import FieldValue
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
-"""What a ManualClock shows at first."""
+"""The initial time of a `ManualClock`."""
 
 
 # -- offsets
@@ -85,7 +85,7 @@ def test_a_consumer_can_filter_by_value(
     for body, value in [("r", "red"), ("b", "blue"), ("-", None), ("r2", "red")]:
         headers = None if value is None else {"x-stream-filter-value": value}
         channel.publish("", "s", body.encode(), Properties(headers=headers))
-    channel.qos(3)  # which those that are passed over do not use up
+    channel.qos(3)  # filtered-out messages use no credit
     channel.consume("s", arguments={"x-stream-offset": "first", **arguments})
     assert delivered(connection) == expected
 
@@ -177,7 +177,7 @@ def test_an_age_selects_messages_published_since_then(
 def test_any_other_offset_is_rejected(
     channel: Channel, offset: FieldValue, error: type[Exception]
 ) -> None:
-    """RabbitMQ 3.10 fails at what has no number, and the connection ends with that."""
+    """RabbitMQ 3.10 fails on an offset without a number, which closes the connection."""
     declare(channel)
     with pytest.raises(error, match="x-stream-offset.* queue 's'"):
         consume(channel, offset)

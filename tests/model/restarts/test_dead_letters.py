@@ -27,7 +27,7 @@ KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
 def declared(world: Restarts, kind: str = "classic", **arguments: Any) -> Channel:
-    """A channel, and the durable queues `q` and `dead`."""
+    """Declare the durable queues `q` and `dead`, and return the channel."""
     channel = world.channel()
     given = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     arguments = {"x-queue-type": kind, **DEAD, **given}
@@ -41,7 +41,6 @@ def publish(channel: Channel, body: str, **properties: Any) -> None:
 
 
 def deaths(message: Message) -> Any:
-    """The rows of the header `x-death`."""
     return message.headers["x-death"]
 
 
@@ -105,7 +104,7 @@ def test_an_unacked_message_that_was_to_expire_expires_after_the_restart(
     channel = declared(world, kind, message_ttl=1000)
     publish(channel, "m")
     assert channel.get("q") is not None
-    world.checkpoint()  # says that nothing which is ready expires
+    world.checkpoint()  # records that no ready message has a deadline
     restart()
     clock.advance("999ms")
     assert (world.count("q"), world.count("dead")) == (1, 0)
@@ -154,7 +153,7 @@ def test_after_a_crash_a_message_is_in_its_queue_or_in_the_dead_letter_queue(
 
 
 def after_power_cut(world: Restarts, seed: int) -> Restarts:
-    """The world on what is left; nobody closes the broker of before."""
+    """Return a new broker on the files that survive a power cut, without closing the old one."""
     world.clock.detach(world.broker)
     return Restarts(world.clock, world.files.after_power_cut(seed))
 

@@ -29,7 +29,7 @@ ALL_TYPES = ("direct", "fanout", "topic", "headers", "x-consistent-hash", "x-del
 
 
 def unchanged(world: Restarts, restart: End) -> None:
-    """End the broker, and see that all that is durable is as it was."""
+    """Restart the broker, and assert that its durable state is unchanged."""
     world.broker.sync()
     before = described(world.broker)
     restart()
@@ -37,7 +37,7 @@ def unchanged(world: Restarts, restart: End) -> None:
 
 
 def names(world: Restarts, what: str) -> set[str]:
-    """The queues or exchanges that there are, without those that are always there."""
+    """Return the names of the queues or exchanges, except the predeclared ones."""
     found = getattr(world.broker.vhosts["/"], what)
     return {name for name in found if name and not name.startswith("amq.")}
 
@@ -246,7 +246,7 @@ def test_x_expires_restarts_when_the_broker_is_opened(
     assert names(world, "queues") == set()
 
 
-# -- the rest of a broker
+# -- other definitions
 
 
 @pytest.mark.semantics(125)

@@ -30,7 +30,7 @@ KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
 def declared(world: Restarts, kind: str = "classic", **arguments: Any) -> Channel:
-    """A channel, and a durable queue `q`."""
+    """Declare the durable queue `q` and return the channel."""
     channel = world.channel()
     given = {name.replace("_", "-"): value for name, value in arguments.items()}
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind, **given})
@@ -43,7 +43,7 @@ def publish(channel: Channel, *bodies: str, queue: str = "q") -> None:
 
 
 def got(world: Restarts, queue: str = "q") -> list[tuple[str, bool]]:
-    """All that is ready, in order: the body, and whether it is a redelivery."""
+    """Consume all ready messages, and return each body with its redelivered flag."""
     channel = world.channel()
     found = []
     while (answer := channel.get(queue, no_ack=True)) is not None:
@@ -52,14 +52,14 @@ def got(world: Restarts, queue: str = "q") -> list[tuple[str, bool]]:
 
 
 def confirms(channel: Channel) -> list[tuple[int, bool]]:
-    """The confirms that have arrived: tag and `multiple`."""
+    """Return the tag and `multiple` flag of each confirm received so far."""
     outbox = channel.connection.delivery_queue
     events = [event for event in outbox if isinstance(event, Confirmed)]
     assert all(event.ok for event in events)
     return [(event.tag, event.multiple) for event in events]
 
 
-# -- 125: what is kept
+# -- 125: persistence
 
 
 @pytest.mark.semantics(125)
@@ -349,16 +349,16 @@ def test_one_sync_confirms_all_earlier_publishes(world: Restarts) -> None:
 
 
 def syncs(world: Restarts) -> int:
-    """How often the log waited for the disk."""
+    """Count the sync operations on the disk."""
     return sum(each.startswith("sync") for each in world.files.history)
 
 
-# -- what a queue takes over
+# -- restoring a queue's entries
 
 
 @pytest.fixture
 def make(make_broker: Callable[..., Broker], tmp_path: Path) -> Callable[..., Queue]:
-    """Makes an empty durable queue with these arguments."""
+    """Return a factory for an empty durable queue."""
     broker = make_broker(data=tmp_path)
 
     def made(**arguments: FieldValue) -> Queue:

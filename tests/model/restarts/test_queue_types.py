@@ -26,7 +26,7 @@ DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
 def declared(world: Restarts, **arguments: Any) -> Channel:
-    """A channel, and the durable queues `q` and `dead`."""
+    """Declare the durable queues `q` and `dead`, and return the channel."""
     channel = world.channel()
     given = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     channel.declare_queue("q", durable=True, arguments={**DEAD, **given})
@@ -55,7 +55,7 @@ def test_a_quorum_queue_continues_counting_deliveries(world: Restarts, restart: 
         entry = taken(world.channel())
         assert entry.message.body == b"a"
         assert entry.message.headers.get("x-delivery-count", 0) == count
-        restart()  # what its consumer had counts as lost
+        restart()  # the unacked delivery counts as one from a lost consumer
     channel = world.channel()
     channel.reject(taken(channel).tag)
     restart()
@@ -220,7 +220,7 @@ def test_a_full_queue_still_rejects_after_a_restart(world: Restarts, restart: En
 
 
 def offsets(world: Restarts, offset: Any) -> list[int]:
-    """Which offsets a new reader gets."""
+    """Return the offsets that a new consumer receives."""
     channel = world.channel()
     channel.qos(1000)
     channel.consume("q", arguments={"x-stream-offset": offset})
@@ -280,7 +280,7 @@ def test_entries_removed_by_retention_are_not_restored(
 
 @pytest.fixture
 def later(world: Restarts) -> Channel:
-    """A channel, and an exchange that holds messages for `q`."""
+    """Declare a delayed exchange that routes to `q`, and return the channel."""
     channel = declared(world)
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=arguments)
@@ -344,7 +344,7 @@ def test_closing_a_broker_counts_one_delivery_however_many_consumers_wait(
     for _ in range(30):
         connection = world.broker.connect()
         connection.channel().consume("q")
-        if served:  # as a server ends its clients
+        if served:  # as a server closes its connections
             world.broker.on_close(connection.close)
             world.broker.on_close(partial(connection.refill_send_budget, 1000))
     publish(channel, *["a"] * 30)

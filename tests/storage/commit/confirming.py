@@ -14,7 +14,10 @@ __all__ = ["confirming", "events", "fail", "publish"]
 
 
 def confirming(world: Restarts) -> Channel:
-    """A channel with confirms, and a durable queue `q` on the disk; publishers do not wait."""
+    """Return a channel in confirm mode, with a synced durable queue `q`.
+
+    Blocked publishers fail immediately instead of waiting.
+    """
     world.options["blocked_timeout"] = 0
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -30,7 +33,7 @@ def publish(channel: Channel, *bodies: str, timeout: float | None = None) -> Non
 
 
 def events(channel: Channel) -> list[Any]:
-    """What the connection was told, taken out."""
+    """Clear the connection's delivery queue and return its deliveries and events."""
     outbox = channel.connection.delivery_queue
     found = list(outbox)
     outbox.clear()
@@ -38,5 +41,5 @@ def events(channel: Channel) -> list[Any]:
 
 
 def fail(world: Restarts, *kinds: str, times: int | None = 1) -> None:
-    """Let operations of these kinds fail, syncs where none is named."""
+    """Make the given kinds of disk operation fail. The default is `sync`."""
     world.files.fail(kinds=kinds or ("sync",), code=errno.EIO, times=times)

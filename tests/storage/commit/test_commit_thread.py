@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from minibroker.storage.commit.committer import Committer
 
 LONG = 60
-"""Seconds after which a test fails, which nothing takes."""
 
 
 @pytest.fixture
@@ -42,7 +41,7 @@ def files() -> FaultyFiles:
 
 @pytest.fixture
 def threaded(files: FaultyFiles) -> Iterator[Broker]:
-    """A broker on the clock of the system, with a thread that commits."""
+    """Yield a broker with the system clock and a commit thread."""
     broker = Broker(data=files, blocked_timeout=LONG)
     broker.connect().channel().declare_queue("q", durable=True)
     broker.sync()
@@ -60,7 +59,7 @@ def committer_of(broker: Broker) -> Committer:
 
 
 def until(broker: Broker, condition: Callable[[], bool]) -> None:
-    """Wait for what a commit brings about."""
+    """Wait on the committer's condition variable until a commit makes `condition` true."""
     committer = committer_of(broker)
     with committer.lock:
         assert committer.changed.wait_for(condition, LONG)
@@ -173,7 +172,7 @@ def test_internal_error_aborts_the_log_and_stops_confirms(
     monkeypatch.setattr(threaded._durability.committer.compactor, "commit", crash)
     with caplog.at_level(logging.CRITICAL):
         channel.publish("", "q", b"m", PERSISTENT)
-        for _ in range(2):  # the first one may wait for the commit that ends by the bug
+        for _ in range(2):  # the first may wait for the commit that hits the internal error
             with pytest.raises(InternalError, match="ZeroDivisionError: a bug"):
                 threaded.sync()
     assert list(connection.delivery_queue) == [
@@ -283,12 +282,12 @@ def test_closing_the_broker_stops_the_worker(files: FaultyFiles) -> None:
     assert threading.active_count() == before
 
 
-# -- when it is time, asked without a thread that runs
+# -- scheduling decisions, with the thread stopped
 
 
 @pytest.fixture
 def idle(world: Restarts) -> Iterator[tuple[CommitWorker, list[float]]]:
-    """A worker whose thread has ended, and the time that it sees."""
+    """Yield a stopped commit worker, and a one-item list that sets its clock."""
     world.channel().declare_queue("q", durable=True)
     world.broker.sync()
     now = [1000.0]
@@ -296,7 +295,7 @@ def idle(world: Restarts) -> Iterator[tuple[CommitWorker, list[float]]]:
     worker.stop()
     world.upkeep.now = world.writer.now = lambda: now[0]
     world.upkeep._syncs_seen = world.writer.progress.syncs
-    world.committer.worker = worker  # it is told of work
+    world.committer.worker = worker  # so that it is notified of work
     yield worker, now
     world.committer.worker = None
 

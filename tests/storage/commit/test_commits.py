@@ -140,7 +140,7 @@ def test_a_forked_child_commits_nothing(
     assert (events(channel), world.files.count) == ([], before)
 
 
-# -- when it is synced
+# -- sync timing
 
 
 def syncs(world: Restarts) -> int:
@@ -190,7 +190,7 @@ def test_sync_requested_during_a_sync_runs_afterwards(
         publish(channel, "b")
         thread.start()
         assert asked.wait(60)
-        with committer.lock:  # it waits now
+        with committer.lock:  # the other thread is now waiting
             pass
 
     publish(channel, "a")
@@ -238,7 +238,7 @@ def test_unsynced_messages_are_neither_accounted_nor_paged_out(
     assert world.drained("q") == list(map(str, range(2000)))
 
 
-# -- much that waits
+# -- large pending batches
 
 
 def test_publisher_commits_when_the_batch_is_full(clock: ManualClock) -> None:
@@ -255,7 +255,7 @@ def test_publisher_commits_when_the_batch_is_full(clock: ManualClock) -> None:
 
 
 class Hurried:
-    """What a worker is told."""
+    """A stub commit worker that records requests for an immediate commit."""
 
     def __init__(self, told: list[str]) -> None:
         self.told = told

@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and a durable queue `q`."""
+    """Declare the durable queue `q` and return the channel."""
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     return channel
 
 
 def publish(world: Restarts, count: int, size: int = 20, queue: str = "q") -> None:
-    """Messages of which a few at a time are committed, without upkeep."""
+    """Publish messages and commit them ten at a time, without compaction."""
     channel = world.channel()
     for number in range(count):
         channel.publish("", queue, b"%d" % number + bytes(size), PERSISTENT)
@@ -40,13 +40,13 @@ def publish(world: Restarts, count: int, size: int = 20, queue: str = "q") -> No
 
 
 def write(world: Restarts) -> None:
-    """Commit and nothing else."""
+    """Commit without running compaction."""
     with world.writer.exclusive_commit():
         world.writer.write(sync=True)
 
 
 def take(world: Restarts, keep: int = 0) -> None:
-    """Take out all messages but every one whose number has this remainder by ten."""
+    """Ack all messages, except that a nonzero `keep` requeues tags with `tag % 10 == keep`."""
     channel = world.channel()
     channel.consume("q", tag="t")
     for tag in list(channel.unacked):
@@ -57,7 +57,7 @@ def take(world: Restarts, keep: int = 0) -> None:
 
 
 def survives(world: Restarts) -> None:
-    """What there is, is there after a crash."""
+    """Commit, and assert that the durable state survives a power cut."""
     write(world)
     accounted(world.broker)
     for connection in list(world.broker.vhosts["/"].connections):
@@ -171,7 +171,7 @@ def test_compaction_failure_does_not_abort_the_log(
     caplog: pytest.LogCaptureFixture,
     listing: int | None,
 ) -> None:
-    """What it makes of the model, or one look into the directory."""
+    """The failure occurs while capturing the model or listing the directory."""
 
     def fail(*_: object) -> None:
         raise ValueError("one odd value")
@@ -192,7 +192,7 @@ def test_compaction_failure_does_not_abort_the_log(
     survives(world)
 
 
-# -- segments that nobody needs
+# -- unused segments
 
 
 def test_unused_segments_are_deleted_only_after_a_checkpoint(
@@ -261,7 +261,7 @@ def test_mostly_unused_segments_are_rewritten_with_their_live_records(
 def test_rewrite_may_omit_entries_settled_after_the_checkpoint(
     world: Restarts, channel: Channel
 ) -> None:
-    """The checkpoint has pages with them: nobody may read those entries when it is opened."""
+    """The checkpoint's pages still list these entries, so recovery must not read them."""
     publish(world, 3000)
     world.checkpoint()
     for keep in (3, 0):
@@ -330,7 +330,7 @@ def test_failed_rewrite_is_aborted_and_retried(
     assert world.upkeep._rewrite is None
     assert (
         world.upkeep._next_step == module.RETRY_DELAY
-    )  # or the log's thread would try without a pause
+    )  # otherwise the commit thread would retry in a busy loop
     survives(world)
     world.tidy()
     survives(world)
@@ -361,7 +361,7 @@ def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
     publish(world, 200)
     world.checkpoint()
     take(world, keep=3)
-    world.committer.log.segment_size = 1 << 20  # compared with that it is small
+    world.committer.log.segment_size = 1 << 20  # makes the log relatively small
     with world.writer.exclusive_commit():
         upkeep.compact()
         pause = upkeep._next_step - now[0]
@@ -378,7 +378,7 @@ def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
 
 
 def copied(world: Restarts) -> int:
-    """Bytes that the rewriting has written so far, -1 when there is none."""
+    """Return the bytes written by the current rewrite, or -1 if none is running."""
     rewriting = world.upkeep._rewrite
     return -1 if rewriting is None else rewriting.new.size
 
@@ -415,7 +415,7 @@ def test_directory_size_stays_bounded_under_sustained_traffic(
         world.broker.sync()
         largest = max(largest, sum(map(len, world.files.contents().values())))
     reserve = world.writer.reserve.size
-    assert largest - reserve < 120_000  # of 450,000 that went through
+    assert largest - reserve < 120_000  # of 450,000 bytes published
     assert world.drained("kept") == ["always"]
     world.close()
     total = sum(len(content) for content in world.files.contents().values())
@@ -440,4 +440,4 @@ def test_full_disk_triggers_periodic_checkpoints_to_free_space(
     assert len(world.committer.log.segments) <= 2
     now[0] += module.RETRY_DELAY
     world.writer.reserve.allocated = False
-    assert not world.upkeep._should_checkpoint_for_space()  # nothing came after the checkpoint
+    assert not world.upkeep._should_checkpoint_for_space()  # no writes since the checkpoint

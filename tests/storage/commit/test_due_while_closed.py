@@ -21,20 +21,20 @@ if TYPE_CHECKING:
 
 
 def to(queue: str, **arguments: Any) -> dict[str, Any]:
-    """Arguments of a queue that dead-letters to another one."""
+    """Return the arguments for a queue that dead-letters to `queue`."""
     named = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue, **named}
 
 
 def ready(world: Restarts) -> dict[str, int]:
-    """How many messages are ready in each queue that has any, without touching the clock."""
+    """Return the ready count of each non-empty queue, without advancing the clock."""
     queues = world.broker.vhosts["/"].queues.values()
     return {queue.name: queue.message_count for queue in queues if queue.message_count}
 
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and a durable queue `dead`."""
+    """Declare the durable queue `dead` and return the channel."""
     channel = world.channel()
     channel.declare_queue("dead", durable=True)
     return channel
@@ -99,7 +99,7 @@ def test_message_follows_a_dead_letter_chain_until_it_must_wait(
     channel.publish("", "1", b"m", PERSISTENT)
     world.close()
     clock.advance("1h")
-    assert ready(world) == {"4": 1}  # its five seconds began when it came there
+    assert ready(world) == {"4": 1}  # the 5 s TTL started on arrival in this queue
     clock.advance("5s")
     assert ready(world) == {"dead": 1}
 
@@ -127,7 +127,7 @@ def test_expired_backlog_is_committed_incrementally(
     clock.advance("1h")
     assert ready(world) == {"dead": count}
     assert world.committer.journal.size < count * len(body) / 2
-    world.crash()  # and what is not written happens once more
+    world.crash()  # uncommitted expiries are repeated
     assert ready(world) == {"dead": count}
 
 
@@ -156,7 +156,7 @@ def test_dropped_backlog_is_never_fully_in_memory(clock, tmp_path, monkeypatch, 
 
 
 class LateTicker:
-    """A clock that goes on by itself, on a machine too busy to run the thread that keeps time."""
+    """A non-manual clock that stalls the timer thread, as an overloaded machine would."""
 
     def __init__(self, time: int) -> None:
         self.time = time

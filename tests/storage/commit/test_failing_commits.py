@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 
 LONG = 60
-"""Seconds that nobody waits here."""
 
 
 @pytest.fixture
@@ -45,7 +44,7 @@ def test_failed_write_is_nacked_and_blocks_publishers_until_it_succeeds(
     ]
     assert isinstance(world.writer.error, OSError)
     assert world.committer.failed
-    publish(channel, "b")  # waits, and by that lets it be tried again
+    publish(channel, "b")  # blocks, which triggers a retry
     assert events(channel) == [Unblocked()]
     assert not world.committer.failed
     world.broker.sync()
@@ -64,7 +63,7 @@ def test_blocked_publisher_error_includes_the_disk_error(world: Restarts, channe
 
 
 def test_later_sync_does_not_confirm_a_failed_batch(world: Restarts, channel: Channel) -> None:
-    """A sync that failed may have dropped what it was to write, and the next one succeeds."""
+    """A failed sync may drop its data, although the next sync succeeds."""
     for seed in range(8):
         publish(channel, "refused")
         world.files.fail(kinds={"sync"}, code=errno.EIO, drops=True)
@@ -220,7 +219,7 @@ def test_aborted_log_rejects_publishers_immediately_but_serves_consumers(
         bodies.append(answer.entry.message.body)
         consumer.ack(answer.entry.tag)
     assert bodies == [b"%d" % number for number in range(1000)] + [b"lost"]
-    assert len(world.committer.journal.dropped) == 1  # nothing piles up that nobody will write
+    assert len(world.committer.journal.dropped) == 1  # unwritable records do not accumulate
     with pytest.raises(LogError, match="a bug"):
         world.close()
     monkeypatch.undo()
@@ -265,7 +264,7 @@ def test_full_disk_uses_the_reserve_and_blocks_publishers(
 ) -> None:
     publish(channel, "a")
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC)
-    world.files.fail(kinds={"create"}, code=errno.ENOSPC, times=None, at=1)  # no more reserve
+    world.files.fail(kinds={"create"}, code=errno.ENOSPC, times=None, at=1)  # the reserve is gone
     world.committer.commit()
     assert not world.writer.reserve.allocated
     assert not world.committer.failed

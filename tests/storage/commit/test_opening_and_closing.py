@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and a durable queue `q` with one message."""
+    """Declare the durable queue `q` with one message, and return the channel."""
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", b"m", PERSISTENT)
@@ -107,7 +107,7 @@ def test_ctrl_c_during_overdue_timers_leaves_the_directory_unlocked_and_intact(
 
     with monkeypatch.context() as patched:
         patched.setattr(Timers, "run_next", interrupt)
-        with pytest.raises(KeyboardInterrupt) as interrupted:  # which keeps the frames alive
+        with pytest.raises(KeyboardInterrupt) as interrupted:  # keeps the stack frames alive
             Broker(data=tmp_path, clock=clock)
     with Broker(data=tmp_path, clock=clock) as broker:
         assert broker.connect().channel().get("q").entry.message.body == b"kept"

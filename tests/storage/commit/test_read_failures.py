@@ -19,13 +19,13 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 NUMBER = 2 * IN_MEMORY_ENTRIES + 2 * PAGE_ENTRIES
-"""Messages of which some are in the log only."""
+"""Enough messages that some are paged out."""
 KINDS = [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}]
 NAMES = ["classic", "priorities", "quorum"]
 
 
 def fill(world: Restarts, arguments: dict[str, Any] | None = None, number: int = NUMBER) -> Channel:
-    """A channel, and a queue `q` with numbered messages, which dead-letters to `dead`."""
+    """Fill `q`, which dead-letters to `dead`, with numbered messages. Return the channel."""
     channel = world.channel()
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("dead", durable=True)
@@ -37,19 +37,19 @@ def fill(world: Restarts, arguments: dict[str, Any] | None = None, number: int =
 
 
 def break_reading(world: Restarts) -> None:
-    """From now on nothing can be read."""
+    """Make all further reads fail."""
     world.files.fail(kinds=("read", "open"), times=None)
 
 
 def pass_time(clock: ManualClock, seconds: float) -> None:
-    """What the time brings while something is wrong is told by `advance`."""
+    """Advance the clock in steps, ignoring the timer failures that `advance` raises."""
     for _ in range(10):
         with suppress(InternalError):
             clock.advance(seconds / 10)
 
 
 def bodies(channel: Channel) -> list[int]:
-    """What the channel's connection got."""
+    """Clear the delivery queue and return the delivered message numbers."""
     outbox = channel.connection.delivery_queue
     found = [int(item.message.body) for item in outbox]
     outbox.clear()
@@ -83,7 +83,7 @@ def test_consumer_receives_all_messages_in_order_after_a_read_failure(
     channel.publish("", "q", str(NUMBER).encode(), PERSISTENT)
     assert bodies(channel) == []
     world.files.heal()
-    clock.advance("1s")  # and nobody publishes
+    clock.advance("1s")  # no publish is needed to resume
     assert before + bodies(channel) == list(range(NUMBER + 1))
 
 
@@ -110,7 +110,7 @@ def test_ack_succeeds_and_the_next_delivery_follows_later(
 def test_get_raises_during_a_read_failure_and_then_recovers(world: Restarts) -> None:
     channel = fill(world)
     break_reading(world)
-    for each in range(PAGE_ENTRIES):  # all that is held at the head
+    for each in range(PAGE_ENTRIES):  # the in-memory head
         answer = channel.get("q", no_ack=True)
         assert answer is not None
         assert answer.entry.message.body == str(each).encode()
@@ -133,12 +133,11 @@ def test_get_skips_expired_messages_behind_an_unreadable_page(
 
 
 def a_shorter_limit(world: Restarts, _: Channel) -> None:
-    """By a policy."""
     world.broker.set_policy("short", "^q$", {"max-length": 10})
 
 
 def a_limit_of_bytes(world: Restarts, _: Channel) -> None:
-    """By a policy: the last ten have 4 bytes each."""
+    """Set a byte limit that fits the last ten messages, which have 4 bytes each."""
     world.broker.set_policy("short", "^q$", {"max-length-bytes": 40})
 
 
@@ -178,7 +177,7 @@ def test_overflow_is_deferred_until_the_oldest_messages_can_be_read(
 
 def test_requeued_message_keeps_its_position(world: Restarts, clock: ManualClock) -> None:
     channel = fill(world, {"x-message-ttl": 60_000})
-    taken = [channel.get("q") for _ in range(PAGE_ENTRIES)]  # all that is held at the head
+    taken = [channel.get("q") for _ in range(PAGE_ENTRIES)]  # the in-memory head
     assert all(taken)
     break_reading(world)
     channel.nack(0, multiple=True)

@@ -19,7 +19,7 @@ BODY = bytes(16 << 10)
 
 
 def publish_until_full(world: Restarts, channel: Channel) -> int:
-    """How many messages there was room for."""
+    """Publish until the disk is full, and return the number of accepted messages."""
     count = 0
     while True:
         try:

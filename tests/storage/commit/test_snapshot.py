@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and queues with a backlog in several segments."""
+    """Declare queues with a backlog that spans several segments, and return the channel."""
     channel = world.channel()
     for name, kind in {"c": "classic", "q": "quorum", "s": "stream"}.items():
         channel.declare_queue(name, durable=True, arguments={"x-queue-type": kind})
@@ -130,7 +130,7 @@ def test_unfinished_snapshot_is_not_mistaken_for_a_complete_one(
 
 
 def test_snapshot_is_consistent_while_publishing_continues(tmp_path: Path) -> None:
-    """Every message goes into both queues: so it is in both of them, or in none."""
+    """Every message is routed to both queues, so a snapshot has it in both or in neither."""
     with Broker(data=tmp_path / "log", segment_size=4096) as broker:
         channel = broker.connect().channel()
         for name in ("a", "b"):

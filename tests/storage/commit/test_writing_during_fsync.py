@@ -30,7 +30,7 @@ WAITS_FOR_DISK = {"sync", "create", "rename", "delete"}
 
 
 class PassiveWorker:
-    """Stands in for the commit thread. The tests run its commits."""
+    """A stub for the commit thread. The tests run its commits."""
 
     requested = False
 
@@ -46,7 +46,7 @@ class PassiveWorker:
 
 @pytest.fixture
 def channel(world):
-    """A channel without confirms, on a broker that behaves as if it had a commit thread."""
+    """Open a channel without confirms, on a broker that acts as if it had a commit thread."""
     confirming(world)
     world.committer.log.allow_concurrent_appends()
     world.committer.worker = PassiveWorker()
@@ -54,7 +54,7 @@ def channel(world):
 
 
 def commit(world):
-    """Do what the commit thread does."""
+    """Run one iteration of the commit thread."""
     with world.writer.exclusive_commit():
         world.upkeep.commit()
 

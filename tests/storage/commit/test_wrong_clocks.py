@@ -21,25 +21,24 @@ NOON = ManualClock().now() + 200 * DAY
 
 
 class Machine(ManualClock):
-    """A computer that was switched on: time goes on for it, and its wall clock can be set."""
+    """A booted machine's clocks: monotonic time, and a wall clock that can be set."""
 
     def __init__(self, wall: int) -> None:
         super().__init__(wall)
         self.off = 0
 
     def wall(self) -> int:
-        """What the wall clock says."""
         return self.now() + self.off
 
     def set(self, wall: int) -> None:
-        """Somebody sets the wall clock; up to a second later the broker has noticed."""
+        """Set the wall clock, and advance by the second that the broker needs to detect it."""
         self.off = wall - self.now()
         self.advance("1s")
 
 
 @pytest.fixture
 def world() -> Iterator[Restarts]:
-    """A broker on a computer whose clock is right, with the queue `dead`."""
+    """Yield a broker with a correct wall clock and the queue `dead`."""
     world = Restarts(Machine(NOON))
     world.channel().declare_queue("dead", durable=True)
     yield world
@@ -47,7 +46,7 @@ def world() -> Iterator[Restarts]:
 
 
 def switch_on(world: Restarts, wall: int, *, crashed: bool = False) -> Machine:
-    """End the broker, and open the log on a computer that was switched on at that time."""
+    """Stop the broker, and reopen it on a machine that boots with the time `wall`."""
     if crashed:
         world.broker.sync()
         world.clock = machine = Machine(wall)
@@ -60,7 +59,7 @@ def switch_on(world: Restarts, wall: int, *, crashed: bool = False) -> Machine:
 
 
 def waiting_queue(channel: Channel, name: str, ttl: int, kind: str = "classic") -> None:
-    """A queue whose messages go to `dead` after a while."""
+    """Declare a queue whose messages expire to `dead` after `ttl` milliseconds."""
     to_dead: dict[str, Any] = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     arguments = {"x-queue-type": kind, "x-message-ttl": ttl, **to_dead}
     channel.declare_queue(name, durable=True, arguments=arguments)
@@ -122,7 +121,7 @@ def test_correction_applies_to_delayed_unacked_and_stream_messages(world: Restar
     assert (world.count("dead"), world.count("stream")) == (0, 1)
     machine.set(NOON + 3 * HOUR)
     assert (world.count("dead"), world.count("stream")) == (1, 0)
-    channel.close()  # and what it had is back, and due
+    channel.close()  # requeues the unacked message, which has expired
     assert world.count("dead") == 2
 
 
@@ -206,7 +205,7 @@ def test_log_from_the_future_resumes_its_time_when_opened(world: Restarts) -> No
     machine = switch_on(world, NOON + DAY)
     machine.advance("20m")
     assert world.count("q") == 1
-    machine = switch_on(world, NOON + DAY + 50 * MINUTE)  # what passes from now on is known
+    machine = switch_on(world, NOON + DAY + 50 * MINUTE)  # elapsed time counts from here
     machine.advance("9m")
     assert world.count("q") == 1
     machine.advance("1m")

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
-    """The files of a closed log with a bit of everything."""
+    """Return the files of a cleanly closed log with every kind of content."""
     path = tmp_path_factory.mktemp("whole") / "log"
     fill(path)
     return contents_of(path)
@@ -24,11 +24,11 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
 
 @pytest.fixture(scope="session")
 def running(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
-    """The files of a log whose broker was killed some time after the last checkpoint."""
+    """Return the files of a log whose broker was killed some time after a checkpoint."""
     path = tmp_path_factory.mktemp("running") / "log"
     fill(path)
     with opened(path) as broker:
-        # However long this takes, no segment is rewritten for the last acks: tests tear those off.
+        # Disable rewrites based on the last acks, because tests truncate these acks.
         broker._durability.committer.compactor._next_step = math.inf
         channel = broker.connect().channel()
         channel.declare_queue("new", durable=True)
@@ -40,7 +40,7 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
 
 @pytest.fixture
 def make_log(tmp_path: Path) -> Callable[[dict[str, bytes]], Path]:
-    """`make_log(contents)`: a directory with these files."""
+    """Return a function that writes the given files to a data directory."""
 
     def make(contents: dict[str, bytes]) -> Path:
         path = tmp_path / "log"

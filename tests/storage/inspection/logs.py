@@ -26,12 +26,12 @@ PERSISTENT = Properties(delivery_mode=2)
 
 
 def opened(path: Path, **settings: Any) -> Broker:
-    """A broker without threads, with small segments."""
+    """Open a broker with small segments and no threads."""
     return Broker(data=path, clock=ManualClock(), **{"segment_size": 4096, **settings})
 
 
 def publish(channel: Channel, queue: str, count: int, size: int = 100) -> None:
-    """Numbered messages for a queue, committed one by one."""
+    """Publish numbered messages to a queue, committing each one."""
     for number in range(count):
         channel.publish("", queue, b"%06d" % number + b"." * (size - 6), PERSISTENT)
         assert channel.vhost.journal is not None
@@ -39,7 +39,7 @@ def publish(channel: Channel, queue: str, count: int, size: int = 100) -> None:
 
 
 def settle(channel: Channel, queue: str, count: int) -> None:
-    """Take messages out of a queue."""
+    """Get and ack `count` messages."""
     for _ in range(count):
         got = channel.get(queue)
         assert got is not None
@@ -47,7 +47,7 @@ def settle(channel: Channel, queue: str, count: int) -> None:
 
 
 def declare_everything(broker: Broker) -> Channel:
-    """Queues, exchanges, users and policies of every kind; a channel."""
+    """Declare every kind of queue, exchange, user and policy, and return a channel."""
     broker.add_vhost("other")
     broker.add_user("guest", ["administrator"])
     broker.set_permissions("guest", "/", topics=[TopicPermissions("amq.topic", "a", "b")])
@@ -69,7 +69,7 @@ def declare_everything(broker: Broker) -> Channel:
 
 
 def fill(path: Path, **settings: Any) -> None:
-    """A closed log with a bit of everything, and a segment of which hardly anything was needed."""
+    """Write and close a log with every kind of content, including a sparse segment."""
     with opened(path, **settings) as broker:
         channel = declare_everything(broker)
         publish(channel, "jobs", 60)
@@ -93,18 +93,18 @@ def fill(path: Path, **settings: Any) -> None:
 
 
 def make_checkpoint(broker: Broker) -> None:
-    """Write a checkpoint, and give up all the space that can be given up."""
+    """Write a checkpoint, and run compaction to completion."""
     assert broker._durability is not None
     upkeep = broker._durability.committer.compactor
     upkeep.make_checkpoint()
     for _ in range(20):
         upkeep._next_step = 0.0
         upkeep.compact()
-    upkeep._next_step = math.inf  # and nothing more, however long a test takes
+    upkeep._next_step = math.inf  # no further compaction, however long the test takes
 
 
 def contents_of(path: Path) -> dict[str, bytes]:
-    """The files of a log, but for its lock."""
+    """Return the segment and checkpoint files of a data directory."""
     return {
         each.name: each.read_bytes()
         for each in path.iterdir()
@@ -113,7 +113,7 @@ def contents_of(path: Path) -> dict[str, bytes]:
 
 
 def small_log(vhosts: int) -> dict[str, bytes]:
-    """The segments of a log without a checkpoint, in which virtual hosts are added one by one."""
+    """Return a log with no checkpoint, and one frame for each added virtual host."""
     files = FaultyFiles()
     recovery = Recovery(files)
     list(recovery.frames())
@@ -131,25 +131,23 @@ def small_log(vhosts: int) -> dict[str, bytes]:
 def damaged(
     contents: dict[str, bytes], name: str, offset: int, bits: int = 0x10
 ) -> dict[str, bytes]:
-    """The same files, with some bits of one byte the other way round."""
+    """Return a copy of the files with `bits` flipped in one byte."""
     data = bytearray(contents[name])
     data[offset] ^= bits
     return {**contents, name: bytes(data)}
 
 
 def checkpoint_of(contents: dict[str, bytes]) -> str:
-    """The name of the only checkpoint."""
     (name,) = filter(is_checkpoint, contents)
     return name
 
 
 def segments_of(contents: dict[str, bytes]) -> list[str]:
-    """The names of the segments, in order."""
+    """Return the segment file names in order."""
     return sorted(filter(is_segment, contents))
 
 
 def sparse_of(contents: dict[str, bytes]) -> str:
-    """The name of a sparse segment."""
     (name, *_) = (
         name
         for name in segments_of(contents)
@@ -159,7 +157,7 @@ def sparse_of(contents: dict[str, bytes]) -> str:
 
 
 def counted(data: FileSystem | Path) -> dict[str, int]:
-    """How many messages the queues of a log have, told by a broker that reads them all."""
+    """Open a broker, read all queued messages, and return each queue's count."""
     with Broker(data=data, clock=ManualClock()) as broker:
         broker._check()
         return {
@@ -170,7 +168,7 @@ def counted(data: FileSystem | Path) -> dict[str, int]:
 
 
 class MemoryArchive:
-    """An archive in memory, of a file system in memory."""
+    """An in-memory `Archive` for a simulated disk."""
 
     def __init__(self, files: FaultyFiles) -> None:
         self.files = files
@@ -178,10 +176,8 @@ class MemoryArchive:
         self.text = ""
 
     def add_files(self, names: list[str]) -> None:
-        """See `Archive`."""
         contents = self.files.contents()
         self.kept.update((name, contents[name]) for name in names)
 
     def write_report(self, text: str) -> None:
-        """See `Archive`."""
         self.text = text

@@ -25,7 +25,7 @@ def test_intact_log_has_no_problems_and_correct_counts(whole: Contents) -> None:
     assert report.queues == 4
     assert report.checkpoint == checkpoint_of(whole)
     assert report.torn is None
-    assert report.messages == sum(counted(FaultyFiles(whole)).values()) + 6  # held by an exchange
+    assert report.messages == sum(counted(FaultyFiles(whole)).values()) + 6  # 6 are delayed
 
 
 def test_empty_directory_is_an_intact_empty_log() -> None:
@@ -43,7 +43,7 @@ def test_check_finds_every_flipped_bit_that_a_broker_finds(running: Contents, ev
             try:
                 counted(files)
             except LogCorrupt:
-                assert problems, f"{name}, offset {offset}: a broker refuses it"
+                assert problems, f"{name}, offset {offset}: a broker rejects the log"
             else:
                 assert not problems, f"{name}, offset {offset}: a broker opens it: {problems}"
 

@@ -13,12 +13,11 @@ from minibroker.storage.journal.state import Level, QueueState, State, StoreStat
 
 
 def queue(number: int, name: str) -> QueueState:
-    """A declaration."""
     return QueueState(number, "/", name, False, False, "classic", False, b"\0\0\0\0")
 
 
 def state(*names: str, seqs: tuple[int, ...] = ()) -> State:
-    """Queues with these names and numbers from 1 on, each with the same entries."""
+    """Return a state with these queues, numbered from 1, that all have the same entries."""
     found = State()
     for number, name in enumerate(names, start=1):
         found.queues[number] = queue(number, name)
@@ -29,7 +28,7 @@ def state(*names: str, seqs: tuple[int, ...] = ()) -> State:
 
 
 def hole(kind: int, payload: bytes = b"") -> CorruptRange:
-    """A damaged record of a checkpoint."""
+    """Return a corrupt checkpoint record."""
     return CorruptRange("1.checkpoint", 50, 60, "the record is corrupt", kind, payload)
 
 

@@ -19,7 +19,7 @@ Contents = dict[str, bytes]
 
 
 def shown(contents: Contents, kind: str | None = None, **options: Any) -> list[dict[str, Any]]:
-    """What is dumped, once through JSON; all of it or one kind."""
+    """Return the dumped records after a JSON round trip, optionally of one kind only."""
     found = [json.loads(json.dumps(each)) for each in dump(FaultyFiles(contents), **options)]
     return [each for each in found if kind in {None, each.get("kind")}]
 

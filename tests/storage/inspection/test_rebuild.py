@@ -19,7 +19,7 @@ Contents = dict[str, bytes]
 def rebuilt(
     contents: Contents,
 ) -> tuple[SalvagedLog, dict[int, RemainingEntries], list[str], FaultyFiles]:
-    """A log, rebuilt beside itself."""
+    """Salvage a log, and rebuild it next to its original files."""
     files = FaultyFiles(contents)
     found = salvage(files, checkpoint_of(contents))
     log = found.scanner.log()

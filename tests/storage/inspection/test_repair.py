@@ -40,7 +40,7 @@ Contents = dict[str, bytes]
 
 
 def repaired(contents: Contents) -> tuple[RepairReport, FaultyFiles]:
-    """What a repair said, and the files after it, which a check finds whole."""
+    """Repair a log, assert that it is then intact, and return the report and the files."""
     files = FaultyFiles(contents)
     done = repair(files, MemoryArchive(files), IDENTITY)
     assert check(files).problems == []
@@ -48,7 +48,7 @@ def repaired(contents: Contents) -> tuple[RepairReport, FaultyFiles]:
 
 
 def message_at(contents: Contents, number: int, key: str) -> tuple[str, int]:
-    """File and offset of the record of a message."""
+    """Return the file name and offset of a message's record."""
     found = [
         (each["file"], each["offset"])
         for each in dump(FaultyFiles(contents), everything=True)
@@ -224,7 +224,7 @@ def test_removed_files_are_archived_with_a_report(whole: Contents) -> None:
 
 @pytest.fixture(scope="module", params=["closed", "killed"])
 def came_back(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Contents:
-    """A log that has messages, but not any more what told that some of them came back."""
+    """Return a log with requeued messages whose requeue records were compacted away."""
     path = tmp_path_factory.mktemp("came back") / "log"
     with opened(path) as broker:
         channel = broker.connect().channel()
@@ -317,7 +317,7 @@ def test_repair_can_be_repeated_after_a_power_cut_at_any_point(
 
 
 def _is_complete(files: FaultyFiles) -> bool:
-    """Whether the new log is there, whatever there is besides."""
+    """Return whether the new log is complete, regardless of leftover files."""
     names = [name for name in files.contents() if name.endswith(".checkpoint")]
     done = repair(files, MemoryArchive(files), b"looked at.......", dry_run=True)
     return len(names) >= 1 and not any(" lost" in what for what in done.lost)

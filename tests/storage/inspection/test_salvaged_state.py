@@ -68,11 +68,10 @@ def test_position_is_parsed_from_the_file_name() -> None:
     assert position_of("00000000000000000042.checkpoint") == 42
 
 
-# -- a state that lacks something is made to fit together
+# -- making an incomplete state consistent
 
 
 def with_queue(state: State, number: int, vhost: str = "/", name: str = "jobs") -> None:
-    """Declare a queue."""
     state.queues[number] = QueueState(number, vhost, name, False, False, "classic", False, b"")
     state.add_store(number, StoreState())
 

@@ -27,19 +27,18 @@ SIZE = len(RECORDS[0])
 
 
 def read(data: bytes, search: bool = False) -> list[Record | CorruptRange]:
-    """The records of some bytes."""
     return list(scan_records(data, "file", 0, 32, search))
 
 
 def letters(items: list[Record | CorruptRange]) -> str:
-    """The first letter of each record, and a dot for each hole."""
+    """Return the first letter of each record, and a dot for each corrupt range."""
     return "".join(
         "." if isinstance(item, CorruptRange) else chr(item.payload[0]) for item in items
     )
 
 
 def flipped(data: bytes, *offsets: int) -> bytes:
-    """The same bytes with one bit of some of them changed."""
+    """Return `data` with one bit flipped at each offset."""
     changed = bytearray(data)
     for offset in offsets:
         changed[offset] ^= 4
@@ -87,7 +86,7 @@ def test_zeros_are_not_records() -> None:
 def test_sparse_segment_resumes_after_corruption_using_its_index(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """To search for it would take the time of the whole file for each damaged record."""
+    """Without the index, each corrupt record would cost a scan of the entire file."""
     monkeypatch.delattr("minibroker.storage.inspection.scanner._skip_corrupt_record")
     data = bytes(HEADER_SIZE) + RECORDS[0] + bytes(2 * SIZE) + RECORDS[3]
     offsets = range(HEADER_SIZE, len(data), SIZE)
@@ -110,7 +109,7 @@ class Frames:
             self.data += frame.encode(position, position if number else 0, each)
 
     def read(self, data: bytes, limit: int | None = None) -> tuple[str, frame.FrameReader]:
-        """What is in the segment with these bytes."""
+        """Scan `data` as the segment, and return the record summary and the frame reader."""
         files = FaultyFiles({segment_name(0): data})
         dense = frame.FrameReader(files.open(segment_name(0)), self.segment, 0, len(data), limit)
         return letters(list(dense_items(dense))), dense
@@ -148,7 +147,7 @@ def test_only_the_last_segment_can_have_a_torn_write() -> None:
     assert not dense.torn
 
 
-# -- which files are the log
+# -- selecting the log's files
 
 
 Contents = dict[str, bytes]

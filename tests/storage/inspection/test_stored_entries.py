@@ -22,12 +22,10 @@ Contents = dict[str, bytes]
 
 
 def salvaged(files: Contents) -> SalvagedLog:
-    """The state of a log."""
     return salvage(FaultyFiles(files), checkpoint_of(files))
 
 
 def number_of(found: SalvagedLog, name: str) -> int:
-    """The place of a queue."""
     return next(number for number, queue in found.state.queues.items() if queue.name == name)
 
 
@@ -98,7 +96,7 @@ def test_message_positions_are_mapped_by_store_and_sequence_number(whole: Conten
     assert positions_by_entry(found.state, 0, 1) == {}
 
 
-# -- an index that is made again
+# -- rebuilding an index
 
 
 def test_reindexing_finds_every_message(whole: dict[str, bytes]) -> None:

@@ -22,7 +22,7 @@ def item(
     message: Message | None = None,
     **properties: Any,
 ) -> ExtendedEntry:
-    """An entry of a place; of `message`, or of one with this body and these properties."""
+    """Return a store's entry for `message`, or for a new message with the given contents."""
     if message is None:
         message = Message("exchange", "key", persistent(**properties), body)
     queue: Any = SimpleNamespace(store=SimpleNamespace(store_id=place))

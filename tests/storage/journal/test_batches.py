@@ -30,7 +30,7 @@ KINDS = {"c": "classic", "q": "quorum", "s": "stream"}
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and three queues that a fanout leads to, all on the disk."""
+    """Bind three durable queues to `amq.fanout`, sync, and return the channel."""
     channel = world.channel()
     for name in ("a", "b", "c"):
         channel.declare_queue(name, durable=True)
@@ -45,7 +45,6 @@ def journal(world: Restarts) -> Journal:
 
 
 def message_of(world: Restarts, queue: str) -> Message:
-    """The message at the head of a queue."""
     answer = world.channel().get(queue)
     assert answer is not None
     return answer.entry.message
@@ -100,7 +99,7 @@ def test_only_the_deletion_of_a_durable_exchange_is_recorded(
     assert [kind for kind, _ in journal.items] == [kinds.EXCHANGE_REMOVED]
 
 
-# -- a message in several places
+# -- one message in several queues
 
 
 def test_message_routed_to_several_queues_is_one_record(
@@ -175,8 +174,8 @@ def test_batch_contains_all_changes_since_the_previous_one(
     assert list(batch.stores) == [world.broker.vhosts["/"].queues["a"].store]
     assert not journal.has_work
     assert not journal.confirms
-    assert journal.take_batch() is batch  # until the log has it
-    world.files = world.files.after_kill()  # nobody can go on after the batch that was taken away
+    assert journal.take_batch() is batch  # until it is written
+    world.files = world.files.after_kill()  # the log is unusable without the removed batch
     world.broker._durability = None
 
 
@@ -209,7 +208,7 @@ def test_committer_is_notified_of_work_once_per_batch(
     channel.confirm_select()
     channel.publish("", "a", b"m", PERSISTENT)
     channel.publish("", "a", b"m", PERSISTENT)
-    assert told == ["work"] * 3  # the publisher who waits is news
+    assert told == ["work"] * 3  # a waiting publisher adds a notification
 
 
 def test_full_journal_is_signaled_once_per_batch(
@@ -230,7 +229,7 @@ def test_full_journal_is_signaled_once_per_batch(
     assert len(told) == 2
 
 
-# -- what cannot be kept
+# -- data that cannot be stored
 
 
 def test_values_that_amqp_cannot_encode_are_rejected_up_front(
@@ -240,7 +239,7 @@ def test_values_that_amqp_cannot_encode_are_rejected_up_front(
         with pytest.raises(ValueError, match=r"big|app_id"):
             channel.publish("amq.fanout", "", b"m", properties)
     with pytest.raises(TypeError, match="own"):
-        channel.declare_queue("q", durable=True, arguments={"own": object()})  # type: ignore[dict-item]  # that is the point
+        channel.declare_queue("q", durable=True, arguments={"own": object()})  # type: ignore[dict-item]  # invalid
     assert journal.items == []
     assert "q" not in world.broker.vhosts["/"].queues
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def captured(world: Restarts) -> State:
-    """The state that a checkpoint of now amounts to."""
+    """Return the state that a checkpoint written now would restore."""
     world.broker.sync()
     state = State()
     for kind, payload in capture(world.broker.model):
@@ -58,7 +58,7 @@ def positions(world: Restarts) -> list[int]:
     return list(live_positions(world.broker.model, world.committer.journal, 0, log.end))
 
 
-# -- what there is
+# -- topology
 
 
 def test_checkpoint_contains_only_durable_state(world: Restarts) -> None:
@@ -125,7 +125,7 @@ def test_entries_are_separated_by_priority(world: Restarts) -> None:
     channel = declared(world, max_priority=3)
     for priority in (None, 1, 3, 200):
         publish(channel, priority=priority)
-    taken(channel)  # the one of the highest
+    taken(channel)  # the highest-priority message
     place = place_of(world, "q")
     assert {level: list(found.seqs) for level, found in place.levels.items()} == {
         0: [1],
@@ -222,7 +222,7 @@ def test_delayed_exchange_messages_are_captured(world: Restarts) -> None:
     assert len(positions(world)) == 2
 
 
-# -- what is needed of the log
+# -- live records
 
 
 def test_records_of_ready_and_unacked_entries_are_live(world: Restarts) -> None:

@@ -23,7 +23,7 @@ FACTS: list[JournalRecord] = [(16, b"one"), (17, b""), (18, bytes(500))]
 
 @pytest.fixture
 def files() -> FaultyFiles:
-    """A directory with a checkpoint of `FACTS` at position 77."""
+    """Return a disk with a checkpoint of `RECORDS` at position 77."""
     files = FaultyFiles()
     write(files, 77, IDENTITY, FACTS)
     return files

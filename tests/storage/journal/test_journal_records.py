@@ -28,7 +28,7 @@ ARGUMENTS: dict[str, Any] = {"x-own": [1, None, {"a": "b"}], "x-max-priority": 3
 
 
 def applied(*told: JournalRecord, state: State | None = None) -> State:
-    """A state in which these facts are true."""
+    """Apply journal records to a state, and return the state."""
     state = State() if state is None else state
     for kind, payload in told:
         apply(state, kind, payload)
@@ -37,7 +37,7 @@ def applied(*told: JournalRecord, state: State | None = None) -> State:
 
 @pytest.fixture
 def state() -> State:
-    """A state with a place 7 that keeps entries apart by priority, and a stream in place 8."""
+    """Return a state with a priority queue in store 7 and a stream in store 8."""
     state = State()
     state.add_store(7, StoreState(by_priority=True))
     state.add_store(8, StoreState(is_stream=True))
@@ -61,7 +61,7 @@ def test_numbers_are_little_endian_on_every_machine(
         assert from_bytes(b"xx\x01\0\0\0", 2, "I") == array("I", [1])
 
 
-# -- what happens to messages
+# -- message events
 
 
 def test_entries_are_settled_and_delivered(state: State) -> None:
@@ -118,7 +118,7 @@ def test_records_for_an_unknown_store_are_ignored() -> None:
     assert state == State()
 
 
-# -- what there is
+# -- topology
 
 
 def test_vhosts_are_added_and_removed_with_their_contents(channel: Channel) -> None:

@@ -55,7 +55,7 @@ PLACES = st.lists(
 
 
 def records(*items: Item, position: int = 100, threshold: int | None = None) -> list[bytes]:
-    """The payloads of the records of items, checked as a whole."""
+    """Encode items, check the encoder's totals, and return the record payloads."""
     parts, entries, weight = Encoder(threshold).encode(list(items), position)
     data = b"".join(parts)
     scanned = list(record.scan(data))
@@ -69,7 +69,7 @@ def records(*items: Item, position: int = 100, threshold: int | None = None) -> 
 
 
 def same(first: Message, second: Message) -> bool:
-    """Whether two messages are equal in all that is kept."""
+    """Return whether two messages are equal in all persisted fields."""
     deaths = [[vars_of(death) for death in each.deaths] for each in (first, second)]
     return (
         deaths[0] == deaths[1]

@@ -17,7 +17,7 @@ RELEASES = ["release_0.1.0", "release_0.2.0"]
 
 @pytest.fixture
 def data(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
-    """A directory of the version that the test names; its files are kept in base64."""
+    """Decode the base64 files of the requested version into a data directory."""
     data = tmp_path / "data"
     data.mkdir()
     for each in (HERE / request.param).iterdir():
@@ -45,10 +45,10 @@ def test_version_1_without_passwords_opens(data: Path) -> None:
 @pytest.mark.parametrize("data", ["version_2"], indirect=True)
 @pytest.mark.parametrize("right", [True, False])
 def test_version_2_without_time_records_opens(data: Path, right: bool) -> None:
-    clock = ManualClock()  # two messages wait for an hour from now on, one is delayed for two
+    clock = ManualClock()  # two messages expire in an hour, and one is delayed for two hours
     if not right:
         clock = ManualClock(0)
-    for _ in range(2):  # as it was left, then as it is now
+    for _ in range(2):  # in the old format, then as this version closed it
         with Broker(data=data, clock=clock, segment_size=4096) as broker:
             channel = broker.connect().channel()
             ready = [channel.declare_queue(name, passive=True)[1] for name in ("ttl", "dead", "s")]

@@ -44,7 +44,7 @@ def publish(channel: Channel, count: int) -> None:
 
 
 def log_of(*told: JournalRecord) -> FaultyFiles:
-    """A directory whose log has these records."""
+    """Return a disk whose log contains the given records."""
     files = FaultyFiles()
     recovery = Recovery(files)
     list(recovery.frames())
@@ -103,7 +103,7 @@ def test_a_checkpoint_without_its_log_is_not_enough(world: Restarts, channel: Ch
     world.checkpoint()
     name = checkpoints.find(world.files)[0]
     other = FaultyFiles({name: world.files.contents()[name]})
-    if opened(other).log.end:  # the log goes on behind the checkpoint
+    if opened(other).log.end:  # the log continues after the checkpoint
         assert opened(other).log.end == world.upkeep.checkpoint
 
 

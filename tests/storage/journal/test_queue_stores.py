@@ -26,9 +26,9 @@ TRANSIENT = Properties(delivery_mode=1)
 
 
 def batch(world: Restarts) -> list[tuple[int, Any]]:
-    """Kind and contents of what the next batch has; of messages the body. It is committed.
+    """Commit the next batch, and return the kind and contents of each record.
 
-    Without the time, which goes with what expires or has an age.
+    Time records, which accompany messages with a TTL or an age, are omitted.
     """
     taken: list[tuple[int, Any]] = []
     before = world.committer.log.append
@@ -40,7 +40,7 @@ def batch(world: Restarts) -> list[tuple[int, Any]]:
         before(parts)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(world.committer.log, "append", append)  # to look at it on its way
+        patch.setattr(world.committer.log, "append", append)  # captures the written records
         world.broker.sync()
     return taken
 
@@ -53,7 +53,7 @@ def contents(kind: int, payload: bytes) -> Any:
 
 @pytest.fixture
 def channel(world: Restarts) -> Channel:
-    """A channel, and a queue of each kind, nothing of which is left to be written."""
+    """Declare a queue of each type, sync, and return the channel."""
     channel = world.channel()
     for name, kind in {"c": "classic", "q": "quorum", "s": "stream"}.items():
         channel.declare_queue(name, durable=True, arguments={"x-queue-type": kind})
@@ -63,7 +63,7 @@ def channel(world: Restarts) -> Channel:
 
 
 def taken(channel: Channel, queue: str) -> int:
-    """Get a message; its tag."""
+    """Get a message and return its delivery tag."""
     answer = channel.get(queue)
     assert answer is not None
     return answer.entry.tag
@@ -151,7 +151,7 @@ def test_quorum_requeue_is_recorded_with_its_counts(world: Restarts, channel: Ch
     assert share > 0
     channel.ack(taken(channel, "q"))
     assert batch(world) == [(kinds.SETTLED, [2])]
-    assert place == world.broker.vhosts["/"].queues["q"].store.store_id  # type: ignore[union-attr]  # whatever queue it is
+    assert place == world.broker.vhosts["/"].queues["q"].store.store_id  # type: ignore[union-attr]  # any queue type
 
 
 def test_message_delivered_before_the_commit_is_written_as_published(
@@ -162,7 +162,7 @@ def test_message_delivered_before_the_commit_is_written_as_published(
     taken(channel, "q")
     (kind, payload), *rest = batch(world)
     place = world.broker.vhosts["/"].queues["q"].store
-    message = decode(payload, 1, place.store_id).message  # type: ignore[union-attr]  # whatever queue it is
+    message = decode(payload, 1, place.store_id).message  # type: ignore[union-attr]  # any queue type
     assert (kind, message.headers) == (kinds.MESSAGE, {})
     assert [kind for kind, _ in rest] == [kinds.RETURNED, kinds.DELIVERED]
     accounted(world.broker)
@@ -214,7 +214,7 @@ def test_deleted_stream_releases_its_pages(world: Restarts, channel: Channel) ->
     assert not any(segment.live_entries for segment in world.committer.log.segments)
 
 
-# -- exchanges that hold messages
+# -- delayed exchanges
 
 
 def test_delayed_exchange_records_held_and_released_messages(
@@ -237,9 +237,9 @@ def test_delayed_exchange_records_held_and_released_messages(
 
 
 def page_of(world: Restarts, queue: str = "c") -> tuple[Any, Page]:
-    """The place of a queue, and its first page."""
+    """Return a queue's store and its first page."""
     found = world.broker.vhosts["/"].queues[queue]
-    pieces = found.offsets.pieces() if queue == "s" else (p for *_, p in found.ready.pieces())  # type: ignore[attr-defined]  # whatever queue it is
+    pieces = found.offsets.pieces() if queue == "s" else (p for *_, p in found.ready.pieces())  # type: ignore[attr-defined]  # any queue type
     return found.store, next(piece for piece in pieces if isinstance(piece, Page))
 
 
@@ -292,7 +292,7 @@ def test_memory_alarm_counts_only_entries_in_memory(world: Restarts) -> None:
     held = world.broker.memory_used
     assert held is not None
     assert held < 2000 * 1000
-    world.broker.set_policy("p", "c", {"max-length-bytes": 1 << 30})  # looks at every entry
+    world.broker.set_policy("p", "c", {"max-length-bytes": 1 << 30})  # scans every entry
     channel.qos(5000)
     channel.consume("s", tag="t", arguments={"x-stream-offset": "first"})  # reads every entry
     channel.cancel("t")

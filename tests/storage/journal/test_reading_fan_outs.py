@@ -13,7 +13,7 @@ NAMES = [f"q{number}" for number in range(2 * reader.MIN_REFS_TO_CACHE)]
 
 
 def fill(path, bound):
-    """Three messages to each exchange, in turn; `bound` has its queues."""
+    """Publish three rounds of one message per exchange. `bound` maps exchanges to queues."""
     with Broker(data=path, clock=ManualClock()) as broker:
         channel = broker.connect().channel()
         for name in NAMES:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def state() -> State:
-    """A plain place 1, a place 2 by priority, a stream in place 3."""
+    """Return a state with a plain store 1, a priority store 2 and a stream store 3."""
     state = State()
     state.add_store(1, StoreState())
     state.add_store(2, StoreState(by_priority=True))

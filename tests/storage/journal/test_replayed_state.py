@@ -12,7 +12,7 @@ from minibroker.storage.journal.state import Level, State, StoreState
 
 
 def filled(seqs: list[int]) -> Level:
-    """A level with these single entries."""
+    """Return a level with unpaged entries for these sequence numbers."""
     level = Level()
     for seq in seqs:
         level.seqs.append(seq)
@@ -101,7 +101,7 @@ def test_bindings_are_removed_only_with_their_source_or_destination() -> None:
         ("/", "a", True, "q", "", b""),
         ("/", "a", False, "b", "", b""),
         ("/", "b", True, "q", "", b""),
-        ("/", "q", True, "b", "", b""),  # other things of the same names
+        ("/", "q", True, "b", "", b""),  # different objects with the same names
         ("v", "a", True, "q", "", b""),
     ]
     for key in keys:

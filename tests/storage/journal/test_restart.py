@@ -1,4 +1,4 @@
-"""Restoring a broker from its log. For the documented guarantees, see `semantics/test_m_*`."""
+"""Restoring a broker from its log. For the documented guarantees, see `tests/model/restarts`."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def test_restored_state_is_not_recorded_again_but_later_changes_are(world: Resta
 
 
 def test_effects_of_the_restart_are_recorded(world: Restarts) -> None:
-    """That the consumers of a quorum queue were lost counts, and the counts are kept."""
+    """A restart increments a quorum queue's delivery counts, and the new counts persist."""
     channel = declared(world, "quorum")
     publish(channel, 1)
     channel.get("q")

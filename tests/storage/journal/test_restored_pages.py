@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def written(
     count: int, size: int = 0, each: int = 1, segment_size: int = 4096
 ) -> tuple[Log, Level]:
-    """A log with messages of the numbers 1 up to `count`, so many a frame, and their level."""
+    """Write messages 1 to `count`, `each` per frame, and return the log and their level."""
     recovery = Recovery(FaultyFiles())
     list(recovery.frames())
     log = recovery.finish(bytes(16), segment_size)
@@ -42,7 +42,7 @@ def written(
 
 
 def part(level: Level, seqs: range | list[int]) -> Level:
-    """Those of the single entries of a level, as a level."""
+    """Return the selected entries of a level as a new level."""
     found = Level()
     for seq in seqs:
         found.seqs.append(seq)
@@ -52,7 +52,7 @@ def part(level: Level, seqs: range | list[int]) -> Level:
 
 
 def page(level: Level, seqs: range | list[int]) -> Page:
-    """Those of the single entries of a level, as a page."""
+    """Return the selected entries of a level as a page."""
     rows = part(level, seqs)
     return Page(seqs if isinstance(seqs, range) else rows.seqs, rows.positions, sum(rows.shares))
 
@@ -62,7 +62,7 @@ def numbers(pages: list[Page]) -> list[int]:
 
 
 def check(pages: list[Page], level: Level, log: Log) -> None:
-    """Each page is right, and within one segment."""
+    """Assert that each page matches the level and is within one segment."""
     for each in pages:
         assert 0 < len(each) <= PAGE_ENTRIES
         assert list(each.positions) == [level.positions[seq - 1] for seq in each.seqs]
@@ -140,7 +140,7 @@ def test_page_with_settled_or_unacked_entries_is_split(gone: set[int], out: set[
 
 
 def test_only_the_unsettled_entries_of_a_page_are_read() -> None:
-    """The records of what was settled may have been given up by then."""
+    """Compaction may already have removed the records of settled entries."""
     log, level = written(200, each=10)
     first = log.segments[0]
     within = [seq for seq in range(1, 201) if level.positions[seq - 1] < first.end]

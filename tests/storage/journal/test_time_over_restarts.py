@@ -14,30 +14,30 @@ SLACK = SECOND
 
 @dataclass
 class Written:
-    """A message in the log, and what really happened to it."""
+    """A stored message with its true publish time."""
 
     position: int
     due: int
     ttl: int
     born: int
     ran: int = 0
-    """How long a broker ran since then."""
+    """The broker's total uptime since the publish, in milliseconds."""
 
 
 class Log:
-    """A log whose entries are compared with the truth, whatever the wall clock says."""
+    """A simulated log whose deadlines are compared with the true time."""
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
         self.truth = EARLIEST_VALID_TIME + 100 * HOUR
         self.behind = 0
-        """How much the wall clock is behind."""
+        """The wall clock's lag in milliseconds."""
         self.known: list[Any] | None = None
         self.end = 0
         self.entries: list[Written] = []
 
     def run(self) -> None:
-        """A broker opens the log, runs for some hours, and ends."""
+        """Simulate a broker that opens the log, runs for some hours, and stops."""
         self.behind = 0
         if self.random.random() < 0.5:
             self.behind = self.truth - self.random.randrange(HOUR)
@@ -51,7 +51,7 @@ class Log:
             for entry in self.entries:
                 entry.ran += passed
             if self.random.random() < 0.3:
-                self.behind = 0  # the right time has arrived
+                self.behind = 0  # the wall clock is corrected
             if times.unresolved:
                 times.check_wall_clock(time, self.wall)
             self.check(times, time)
@@ -63,15 +63,14 @@ class Log:
 
     @property
     def wall(self) -> int:
-        """What the wall clock says."""
         return self.truth - self.behind
 
     def check(self, times: LogTime, time: int) -> None:
-        """Nothing is due early, and everything after so long under a running broker."""
+        """Assert that no entry expires early, and that each expires within its TTL of uptime."""
         for entry in self.entries:
             is_due = times.corrected(entry.position, entry.due) <= time
             assert not is_due or self.truth - entry.born >= entry.ttl - SLACK, f"early: {entry}"
-            assert is_due or entry.ran < entry.ttl + SLACK, f"stays: {entry}"
+            assert is_due or entry.ran < entry.ttl + SLACK, f"overdue: {entry}"
 
 
 def test_messages_never_expire_early_and_always_expire_eventually() -> None:

@@ -25,34 +25,34 @@ if TYPE_CHECKING:
 __all__ = ["CHANGING", "Fault", "FaultyFile", "FaultyFiles", "PowerCut"]
 
 CHANGING = frozenset({"create", "delete", "rename", "resize", "sync", "write"})
-"""The operations that are counted. `list`, `open` and `read` fail when they are asked to only."""
+"""The counted operations. `list`, `open` and `read` fail only if a fault names them."""
 
 
 class PowerCut(BaseException):
-    """The machine is off: no operation does anything any more."""
+    """The simulated power has failed, so no further operation has an effect."""
 
 
 @dataclass(slots=True)
 class Fault:
-    """Operations that fail."""
+    """A scheduled failure of disk operations."""
 
     kinds: frozenset[str]
     after: int
-    """How many operations of these kinds still succeed."""
+    """The number of matching operations that succeed before the first failure."""
     times: int | None
-    """How many fail then; None: all."""
+    """The number of failures, or None for no limit."""
     code: int
     part: int
-    """How many bytes a write that fails has written."""
+    """The number of bytes that a failing write stores."""
     drops: bool
-    """Whether a sync that fails drops what was not synced: later syncs succeed without it."""
+    """Whether a failing sync drops the unsynced data, so later syncs succeed without it."""
     done: bool
-    """Whether the operation takes place, and only fails to get to the disk."""
+    """Whether a failing operation takes effect, without becoming durable."""
     hit: bool = False
-    """Whether anything failed so far."""
+    """Whether the fault has occurred."""
 
     def hits(self, kind: str) -> bool:
-        """Whether it is the turn of an operation of that kind to fail."""
+        """Count an operation, and return whether it must fail."""
         if kind not in self.kinds or self.times == 0:
             return False
         if self.after > 0:
@@ -65,7 +65,6 @@ class Fault:
 
     @property
     def error(self) -> OSError:
-        """What it raises."""
         return OSError(self.code, os.strerror(self.code))
 
 
@@ -77,7 +76,6 @@ class Change:
     data: bytes | None
 
     def apply(self, content: bytearray) -> None:
-        """Do it."""
         missing = self.offset - len(content)
         if missing > 0:
             content += bytes(missing)
@@ -89,30 +87,27 @@ class Change:
 
 @dataclass(slots=True, eq=False)
 class Inode:
-    """What a file contains for whoever reads it, and what of it is on the disk."""
+    """A file's contents as readers see them, and as they are on disk."""
 
     content: bytearray = field(default_factory=bytearray)
     synced: bytearray = field(default_factory=bytearray)
     unsynced: list[Change] = field(default_factory=list)
-    """What has to happen to `synced`. Less than what makes it `content` after a failed sync."""
+    """Changes not yet applied to `synced`. A failed sync may have dropped some."""
 
     def change(self, change: Change) -> None:
-        """Write or resize."""
         change.apply(self.content)
         self.unsynced.append(change)
 
     def sync(self) -> None:
-        """Bring it to the disk."""
         for change in self.unsynced:
             change.apply(self.synced)
         self.unsynced.clear()
 
     def copy(self) -> Inode:
-        """Another one that is the same."""
         return Inode(bytearray(self.content), bytearray(self.synced), list(self.unsynced))
 
     def after_power_cut(self, random: Random, how: str) -> Inode:
-        """What may be on the disk."""
+        """Return one possible on-disk state after a power cut."""
         left = bytearray(self.synced)
         if how == "prefix":
             self._apply_some(left, random)
@@ -127,7 +122,7 @@ class Inode:
         return Inode(left, bytearray(left))
 
     def _apply_some(self, left: bytearray, random: Random) -> None:
-        """The first changes, and the first bytes of the next one."""
+        """Apply a random prefix of the unsynced changes, which may end within a write."""
         count = random.randrange(len(self.unsynced) + 1)
         rooms = random.random() < 0.5
         for change in self.unsynced[:count]:
@@ -140,12 +135,15 @@ class Inode:
 
 
 HOW = ("nothing", "all", "prefix", "prefix", "sectors", "pages")
-"""What may happen to the unsynced changes of a file: none is there, all, those up to some byte, or
-any sectors or pages of them; where one is missing is what was there before, or zeros."""
+"""The unsynced changes that survive a power cut: none, all, a prefix, or random sectors or pages. A
+missing part has its previous contents, or zeros."""
 
 
 def _mix(left: bytearray, whole: bytearray, piece: int, random: Random) -> None:
-    """Some pieces as they are in `whole`; the size is that of `whole`, or up to the last piece."""
+    """Copy random blocks of `complete` into `left`.
+
+    The result either has the size of `complete`, or grows only up to the last copied block.
+    """
     size = len(whole) if random.random() < 0.5 else min(len(left), len(whole))
     share = random.choice((0.1, 0.5, 0.9))
     for start in range(0, len(whole), piece):
@@ -157,7 +155,7 @@ def _mix(left: bytearray, whole: bytearray, piece: int, random: Random) -> None:
 
 
 class FaultyFile:
-    """See `File` of the segments. Reads and changes its file also when that was deleted."""
+    """A simulated storage `File`. It remains usable after the file is deleted."""
 
     def __init__(self, files: FaultyFiles, name: str, inode: Inode) -> None:
         self.name = name
@@ -166,7 +164,6 @@ class FaultyFile:
         self._closed = False
 
     def read(self, offset: int, size: int) -> bytes:
-        """See `File`."""
         self._check_open()
         self._files._operate("read")
         assert offset >= 0, f"{self.name}: read at {offset}"
@@ -174,17 +171,14 @@ class FaultyFile:
         return bytes(self._inode.content[offset : offset + size])
 
     def write(self, offset: int, data: bytes) -> None:
-        """See `File`."""
         assert offset >= 0, f"{self.name}: write at {offset}"
         self._change("write", Change(offset, bytes(data)))
 
     def resize(self, size: int) -> None:
-        """See `File`."""
         assert size >= 0, f"{self.name}: size {size}"
         self._change("resize", Change(size, None))
 
     def sync(self) -> None:
-        """See `File`."""
         self._check_open()
         fault = self._files._operate("sync", name=self.name)
         if fault is None:
@@ -195,7 +189,6 @@ class FaultyFile:
         raise fault.error
 
     def close(self) -> None:
-        """See `File`."""
         if not self._closed:
             self._closed = True
             self._files.opened.remove(self)
@@ -221,17 +214,17 @@ class FaultyFile:
 
 
 class FaultyFiles:
-    """See `FileSystem` of minibroker.storage.segments."""
+    """A simulated `FileSystem` for `minibroker.storage.segments`."""
 
     def __init__(
         self, contents: Mapping[str, bytes] | None = None, capacity: int | None = None
     ) -> None:
-        """`contents` by name is on the disk already, which has room for `capacity` bytes."""
+        """Create a disk of `capacity` bytes. `contents` maps file names to synced data."""
         self.capacity = capacity
         self.count = 0
-        """How many operations changed something, or tried to."""
+        """The number of modifying operations, including failed ones."""
         self.history: list[str] = []
-        """Their kinds and files, in order."""
+        """The kind and file name of each modifying operation, in order."""
         self.opened: list[FaultyFile] = []
         """The files that were not closed yet."""
         self._names: dict[str, Inode] = {}
@@ -240,7 +233,7 @@ class FaultyFiles:
         self.before: Callable[[], object] | None = None
         """Called before each operation."""
         self.quiet = False
-        """Whether a test is looking at what is there: then reading does not fail."""
+        """Set while a test inspects the files, so that reads do not fail."""
         self._faults: list[Fault] = []
         self._stop: int | None = None
         self._off = False
@@ -248,25 +241,21 @@ class FaultyFiles:
             self._names[name] = Inode(bytearray(content), bytearray(content))
         self._durable = dict(self._names)
 
-    # -- what the log uses
+    # -- the `FileSystem` interface
 
     def list(self) -> dict[str, int]:
-        """See `FileSystem`."""
         self._operate("list")
         return {name: len(inode.content) for name, inode in self._names.items()}
 
     def open(self, name: str) -> FaultyFile:
-        """See `FileSystem`."""
         self._operate("open")
         return self._file(name)
 
     def create(self, name: str) -> FaultyFile:
-        """See `FileSystem`."""
         self._enter("create", name, lambda: self._names.update({name: Inode()}))
         return self._file(name)
 
     def rename(self, old: str, new: str) -> None:
-        """See `FileSystem`."""
 
         def move() -> None:
             if old not in self._names:
@@ -276,21 +265,20 @@ class FaultyFiles:
         self._enter("rename", new, move)
 
     def delete(self, name: str) -> None:
-        """See `FileSystem`."""
         self._enter("delete", name, lambda: self._names.pop(name, None))
 
     def free(self) -> int:
-        """Bytes that may still be written; a disk without a capacity has room for a lot."""
+        """Return the free space in bytes, or 1 TiB if the disk has no capacity limit."""
         if self.capacity is None:
             return 1 << 40
         return self.capacity - sum(len(inode.content) for inode in self._names.values())
 
-    # -- what the test uses
+    # -- fault injection and inspection
 
     def stop_at(self, number: int) -> None:
-        """The power goes off during the operation of that number, counted from 0 like `count`.
+        """Cut the power during the given operation, numbered from 0 like `count`.
 
-        A change that is interrupted may have been made, a sync has not ended.
+        An interrupted change may take effect. An interrupted sync does not complete.
         """
         self._stop = number
 
@@ -305,27 +293,28 @@ class FaultyFiles:
         drops: bool = False,
         done: bool = False,
     ) -> None:
-        """Let an operation fail: of those of these `kinds`, the one `at` operations from now.
+        """Make operations of these `kinds` fail, after `at` more of them have succeeded.
 
-        And the next ones, `times` altogether (None: for ever). See `Fault` for the rest.
+        `times` is the number of failures, or None for no limit. See `Fault` for the other
+        arguments.
         """
         self._faults.append(Fault(frozenset(kinds), at, times, code, part, drops, done))
 
     def heal(self) -> None:
-        """Nothing fails any more."""
+        """Remove all faults and any scheduled power cut."""
         self._faults.clear()
         self._stop = None
 
     def cut(self) -> None:
-        """The power is off: from now on no operation does anything."""
+        """Cut the power now, so that all further operations raise `PowerCut`."""
         self._off = True
 
     def contents(self) -> dict[str, bytes]:
-        """What is in the files, for whoever reads them."""
+        """Return each file's contents, including unsynced data."""
         return {name: bytes(inode.content) for name, inode in self._names.items()}
 
     def after_kill(self) -> FaultyFiles:
-        """The files after the process was killed, and not the machine: nothing is lost."""
+        """Return a copy of the disk after a process kill, which loses no data."""
         copies = {id(inode): inode.copy() for inode in self._inodes()}
         files = FaultyFiles(capacity=self.capacity)
         files._names = {name: copies[id(inode)] for name, inode in self._names.items()}
@@ -333,9 +322,9 @@ class FaultyFiles:
         return files
 
     def after_power_cut(self, seed: int = 0, how: str | None = None) -> FaultyFiles:
-        """The files after a power cut: what was synced, and of the rest what `seed` chooses.
+        """Return a copy of the disk with the synced data, and unsynced data chosen by `seed`.
 
-        `how` is one of `HOW`, for all files; None: each one has another fate.
+        `how` is one of `SURVIVAL_MODES` for all files, or None to choose one for each file.
         """
         random = Random(seed)
         files = FaultyFiles(capacity=self.capacity)
@@ -345,7 +334,7 @@ class FaultyFiles:
         files._durable = dict(files._names)
         return files
 
-    # -- within
+    # -- internals
 
     def _inodes(self) -> Iterable[Inode]:
         return (*self._names.values(), *self._durable.values())
@@ -358,7 +347,7 @@ class FaultyFiles:
         return file
 
     def _enter(self, kind: str, name: str, change: Callable[[], object]) -> None:
-        """Change the directory."""
+        """Apply a change to the directory, subject to faults."""
         fault = self._operate(kind, change, name)
         if fault is not None:
             if fault.done:
@@ -370,7 +359,7 @@ class FaultyFiles:
     def _operate(
         self, kind: str, change: Callable[[], object] = lambda: None, name: str = ""
     ) -> Fault | None:
-        """Count an operation; the fault that it has. `change` is what a power cut interrupts."""
+        """Count an operation and return its fault, if any. A power cut still applies `change`."""
         if self.quiet and kind not in CHANGING:
             return None
         if self.before is not None:

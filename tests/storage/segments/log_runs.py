@@ -19,16 +19,16 @@ STEPS = "a aas aaaas ar aaas s aaaaaa s ra as aaa"
 
 
 class Run:
-    """A log that is written, until the power goes off or to the end, whatever fails."""
+    """Writes a log step by step, and counts the records that must survive."""
 
     def __init__(self, files: FaultyFiles, first: int = 0) -> None:
         self.files = files
         self.appended = first
-        """How many records the log was given."""
+        """The number of records passed to the log."""
         self.written = first
-        """How many of these it took without an error."""
+        """The number of records accepted without an error."""
         self.promised = first
-        """How many of them are on the disk."""
+        """The number of records known to be synced."""
         self.log: Log | None = None
 
     def open(self) -> None:
@@ -52,7 +52,7 @@ class Run:
             self.step(step)
 
     def all(self, steps: str = STEPS) -> bool:
-        """Whether the power stayed on."""
+        """Open the log and run the steps. Return False if the power was cut."""
         try:
             self.open()
             self.all_of(steps)
@@ -62,7 +62,7 @@ class Run:
 
 
 def check(files: FaultyFiles, least: int, most: int) -> int:
-    """Open a log again; how many records there are, which are the first ones that were appended."""
+    """Reopen a log, assert that it has a prefix of the appended records, and count them."""
     opened = open_log(files)
     found = len(opened.found)
     assert opened.payloads == [body(number, 150) for number in range(found)]

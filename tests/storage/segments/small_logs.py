@@ -30,12 +30,12 @@ __all__ = [
 
 IDENTITY = bytes(range(16))
 SEGMENT = 1024
-"""Bytes of a segment, small so that a few frames fill it."""
+"""The segment size in bytes, small enough that a few frames fill a segment."""
 
 
 @dataclass(slots=True)
 class Opened:
-    """A log that was opened, and what was found in it."""
+    """An opened log and the results of its recovery."""
 
     log: Log
     torn: tuple[str, int] | None
@@ -45,12 +45,11 @@ class Opened:
 
     @property
     def payloads(self) -> list[bytes]:
-        """What is in the records."""
         return [payload for _, _, payload in self.found]
 
 
 def records_of(position: int, records: bytes) -> list[tuple[int, int, bytes]]:
-    """Position, kind and payload of the records of a frame."""
+    """Return the position, kind and payload of each record in a frame."""
     return [(position + offset, kind, payload) for offset, kind, payload in record.scan(records)]
 
 
@@ -67,23 +66,23 @@ def open_log(files: FileSystem, since: int = 0, segment_size: int = SEGMENT) -> 
 
 
 def create(segment_size: int = SEGMENT) -> tuple[FaultyFiles, Log]:
-    """A log that is empty."""
+    """Create an empty log on a simulated disk."""
     files = FaultyFiles()
     return files, open_log(files, segment_size=segment_size).log
 
 
 def body(number: int, size: int = 100) -> bytes:
-    """Bytes that begin with a number, so that order and gaps can be seen."""
+    """Return a body that starts with `number`, so that reordering and gaps are visible."""
     return number.to_bytes(4, "big") + Random(number).randbytes(size)
 
 
 def read_all(log: Log, positions: Sequence[int]) -> list[bytes]:
-    """The payloads of the records at some positions."""
+    """Return the payloads of the records at `positions`."""
     return [payload for _, payload in log.read(positions)]
 
 
 def fill(log: Log, *sizes: int) -> list[int]:
-    """Append a frame of one record for each size; their positions."""
+    """Append a one-record frame for each size, and return the record positions."""
     positions: list[int] = []
     for number, size in enumerate(sizes):
         positions.append(log.end + FRAME_HEADER)

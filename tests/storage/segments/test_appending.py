@@ -157,7 +157,7 @@ def test_position_beyond_the_log_or_in_a_deleted_segment_is_not_found() -> None:
     assert len(log.read([positions[0], positions[2]])) == 2
 
 
-# -- what is needed
+# -- usage accounting
 
 
 def test_size_and_live_bytes_are_summed_over_all_segments() -> None:
@@ -177,7 +177,7 @@ def test_size_and_live_bytes_are_summed_over_all_segments() -> None:
 
 
 def three(entries: int = 0) -> tuple[FaultyFiles, Log]:
-    """A log of three segments that are needed by so many."""
+    """Create a log with three segments that each have `entries` live entries."""
     files, log = create(segment_size=300)
     for position in fill(log, 100, 100, 100):
         log.add_usage(position, entries, entries)
@@ -230,7 +230,7 @@ def test_log_checks_its_invariants() -> None:
 
 
 def sparse_for(log: Log, old: list[Segment]) -> tuple[Segment, str]:
-    """A new segment in place of others, and the file that it was written to."""
+    """Rewrite the `old` segments, and return the new segment and its file name."""
     rewriting = Rewrite(log, old, [segment.base + FRAME_HEADER for segment in old])
     list(rewriting)
     return rewriting.new, rewriting.file_name
@@ -316,7 +316,7 @@ def test_failed_roll_makes_the_next_sync_start_a_new_segment() -> None:
         assert left.payloads == [body(0, 10), body(0, 20)]
 
 
-# -- against a list
+# -- comparison with a list
 
 STEPS = st.lists(
     st.one_of(
@@ -328,7 +328,7 @@ STEPS = st.lists(
 
 
 class Pair:
-    """A log, and the list of all that it has to hold."""
+    """A log, and the list of records that it must contain."""
 
     def __init__(self) -> None:
         self.files, self.log = create(segment_size=700)

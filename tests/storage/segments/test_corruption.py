@@ -19,7 +19,7 @@ Found = tuple[list[tuple[int, int, bytes]], list[bytes]]
 
 
 class Sample:
-    """The files of a log, what its owner needs from where on, and what he has to read."""
+    """A log's files, replay position and live positions, and the expected read results."""
 
     def __init__(self, contents: Mapping[str, bytes], since: int, needed: list[int]) -> None:
         self.contents = dict(contents)
@@ -38,7 +38,7 @@ class Sample:
 
 
 def dense() -> Sample:
-    """Two sealed segments and a last one with room, of several frames each."""
+    """Return two sealed segments and a last one with free space, each with several frames."""
     files, log = create(segment_size=400)
     for number in range(9):
         log.append([record.encode(1 + number, body(number, 20)), record.encode(7, body(90, 9))])
@@ -53,7 +53,7 @@ def dense() -> Sample:
 
 
 def sparse() -> Sample:
-    """A sparse segment, a sealed one below the position of a checkpoint, one across it, a last."""
+    """Return four segments: sparse, sealed before a checkpoint, spanning it, and last."""
     files, log = create(segment_size=300)
     positions: list[int] = []
     since = 0
@@ -79,7 +79,7 @@ def sparse() -> Sample:
 
 
 def outcomes(sample: Sample, name: str, every: int) -> Iterator[tuple[int, int, Found]]:
-    """What is read of each change of one bit that is not found."""
+    """Flip single bits, and yield the data read whenever no corruption is reported."""
     for place in range(0, 8 * len(sample.contents[name]), every):
         offset, bit = divmod(place, 8)
         try:

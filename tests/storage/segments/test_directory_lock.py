@@ -34,7 +34,7 @@ except LogLocked as error:
 
 
 def start(program: str, directory: Path) -> subprocess.Popen[str]:
-    """Another process, which finds the modules where this one does."""
+    """Run `program` in a child process with this process's module search path."""
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
     return subprocess.Popen(
         [sys.executable, "-c", program, str(directory)],

@@ -149,7 +149,7 @@ def test_no_file_stays_open_when_its_directory_cannot_be_synced(files: DiskFileS
     with resource_limit("RLIMIT_NOFILE", free + 1), pytest.raises(OSError, match="Too many open"):
         files.create("a")
     assert next_descriptor() == free
-    assert files.list() == {"a": 0}, "it was made, and may be gone after a power cut"
+    assert files.list() == {"a": 0}, "the file exists, but may not survive a power cut"
     files.create("a").close()
 
 

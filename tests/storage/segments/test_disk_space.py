@@ -47,7 +47,7 @@ def test_failure_to_query_free_space_is_tolerated() -> None:
 
 def test_file_system_need_not_report_free_space() -> None:
     class Silent:
-        """One with the methods that are asked for alone."""
+        """A file system with only the required methods."""
 
         def list(self) -> dict[str, int]:
             return {}

@@ -21,7 +21,7 @@ FAULTS: dict[str, dict[str, Any]] = {
     "full for three": {"times": 3},
     "full for ever": {"times": None},
     "full after a part of a write": {"part": 50},
-    "a broken sync that drops what it had": {
+    "a failed sync that drops its data": {
         "kinds": {"sync"},
         "code": errno.EIO,
         "drops": True,
@@ -40,7 +40,7 @@ FAULTS: dict[str, dict[str, Any]] = {
 
 
 def failed_run(fault: dict[str, Any], number: int) -> Run:
-    """Go on after each error as a broker does, and see what would be left at any time."""
+    """Continue after each error, as a broker does, and check the data that would survive."""
     files = FaultyFiles()
     run = Run(files)
     run.open()
@@ -75,7 +75,7 @@ def test_synced_data_survives_any_failure_and_a_later_sync_writes_the_rest(
             return
 
 
-# -- one thing at a time
+# -- individual failures
 
 
 def test_segment_without_synced_data_is_written_again() -> None:
@@ -124,7 +124,7 @@ def test_failure_to_truncate_or_close_a_file_is_tolerated() -> None:
 
 
 def given_up(size: int) -> tuple[FaultyFiles, Log, list[int]]:
-    """A log whose first segment ends with a write of that size that failed, and was not cut off."""
+    """Return a log whose first segment ends with a failed, untruncated write of `size` bytes."""
     files, log = create()
     kept = fill(log, 10)
     log.sync()

@@ -23,7 +23,7 @@ from small_logs import IDENTITY, body, create, open_log, read_all
 
 
 def filled(count: int, segment_size: int = 300) -> tuple[FaultyFiles, list[int]]:
-    """A log of so many frames of 104 bytes + header, two for each segment; their records."""
+    """Write `count` frames, two per segment, and return the disk and the record positions."""
     files, log = create(segment_size)
     positions: list[int] = []
     for number in range(count):
@@ -180,7 +180,10 @@ def test_abandoned_segment_ends_where_the_next_one_begins() -> None:
 
 
 def rewritten(count: int = 6) -> tuple[FaultyFiles, list[int], int]:
-    """A log whose first two segments are one, with every other record; needed from `since`."""
+    """Merge a log's first two segments, keeping every other record.
+
+    Returns the disk, the record positions and the position at which replay starts.
+    """
     files, positions = filled(count)
     log = open_log(files, segment_size=300).log
     old = log.segments[:2]

@@ -12,7 +12,7 @@ from log_runs import Run, check
 
 
 def stopped_runs() -> list[Run]:
-    """Runs that the power ended at each operation in turn."""
+    """Return one run for each operation at which the power can fail, and a complete run."""
     runs: list[Run] = []
     for number in count():
         files = FaultyFiles()

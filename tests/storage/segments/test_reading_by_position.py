@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class Watched:
-    """A file that tells what was read of it."""
+    """A file wrapper that records each read."""
 
     def __init__(self, file: File) -> None:
         self.file = file
@@ -43,7 +43,7 @@ class Watched:
 
 
 def made(*sizes: int) -> tuple[Watched, Segment, list[int], list[tuple[int, bytes]]]:
-    """A dense segment of records of these sizes, and what has to be read at which positions."""
+    """Build a dense segment. Return its file, the segment, the positions and the records."""
     content = bytearray(HEADER_SIZE)
     positions: list[int] = []
     records: list[tuple[int, bytes]] = []

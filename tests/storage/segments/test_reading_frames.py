@@ -16,7 +16,10 @@ BASE = 5000
 
 
 def made(*synced: int, size: int = 50) -> tuple[bytes, list[tuple[int, bytes]]]:
-    """A file with a frame for each number: how many frames it knew to be synced."""
+    """Build a segment file, and return its bytes and the expected frames.
+
+    Each argument adds a frame, and is the number of frames that were synced before it.
+    """
     content = bytearray(encode_header(Segment(BASE, BASE, HEADER_SIZE), IDENTITY))
     positions = [BASE]
     expected: list[tuple[int, bytes]] = []

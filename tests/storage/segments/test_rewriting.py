@@ -25,7 +25,7 @@ END = 1 << 40
 
 
 class Needed:
-    """A log with records of which some are needed, each of them once."""
+    """A log in which each live record has one reference."""
 
     def __init__(self, number: int, segment_size: int = 300, size: int = 50) -> None:
         self.files, self.log = create(segment_size)
@@ -68,7 +68,7 @@ class Needed:
         assert read_all(log, list(self.weights)) == [self.bodies[each] for each in self.weights]
 
 
-# -- which
+# -- selecting segments
 
 
 def dense(base: int, weight: int, size: int = SIZE) -> Segment:
@@ -81,7 +81,7 @@ def sparse(base: int, weight: int, basis: int, size: int = SIZE) -> Segment:
 
 
 def chosen(*segments: Segment, before: int = END) -> list[int]:
-    """Which ones are worth rewriting, by their places. The last one of a log is not among them."""
+    """Return the indexes of the segments selected for a rewrite, never the log's last one."""
     last = dense(END - SIZE, 0)
     log = Log(FaultyFiles(), IDENTITY, [*segments, last], END, SIZE)
     found = select_for_rewrite(log, before)
@@ -137,7 +137,7 @@ def test_small_dense_segment_is_not_merged_for_its_size_alone() -> None:
 
 
 def test_merged_size_is_limited_by_the_index_offsets() -> None:
-    # Of each record of many places one is left: it weighs little, and is copied as a whole.
+    # Each shared record has one reference left, so it counts little but is copied in full.
     size = rewrite.MAX_MERGED_BYTES // 4
     segments = [dense(number * size, 10, size) for number in range(9)]
     assert chosen(*segments) == [0, 1, 2, 3]

@@ -19,7 +19,7 @@ NUMBERS = st.integers(0, 2**64 - 1)
 
 
 def index(**offsets: int) -> Index:
-    """An index of positions p1=offset, p2=offset and so on."""
+    """Build an index from keywords: `p1=10` maps position 1 to offset 10."""
     positions = [int(name[1:]) for name in offsets]
     return Index(array("Q", positions), array("I", offsets.values()))
 

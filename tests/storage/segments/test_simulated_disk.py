@@ -10,7 +10,7 @@ from faulty import HOW, FaultyFiles, PowerCut
 
 
 def outcomes(files: FaultyFiles, how: str | None = None) -> set[bytes | None]:
-    """All that may be in the file `a` after a power cut."""
+    """Return the possible contents of the file `a` after a power cut."""
     return {files.after_power_cut(seed, how).contents().get("a") for seed in range(300)}
 
 

@@ -15,7 +15,7 @@ from small_logs import SEGMENT, body, create, open_log
 
 
 def frames(*sizes: int, segment_size: int = SEGMENT) -> tuple[dict[str, bytes], list[bytes]]:
-    """The files of a log with a frame of one record for each size, synced only when it rolled."""
+    """Write a one-record frame per size, syncing only on rollover. Return files and bodies."""
     files, log = create(segment_size)
     bodies = [body(number, size) for number, size in enumerate(sizes)]
     for each in bodies:
@@ -28,7 +28,7 @@ def frames(*sizes: int, segment_size: int = SEGMENT) -> tuple[dict[str, bytes], 
 
 
 def check_prefix(contents: dict[str, bytes], bodies: list[bytes], least: int = 0) -> int:
-    """Open what is left of a log, write on, and open it again; how many records were left."""
+    """Recover a log, append to it and reopen it. Return the number of recovered records."""
     files = FaultyFiles(contents)
     opened = open_log(files)
     count = len(opened.found)
@@ -67,7 +67,7 @@ def test_last_segment_may_be_zeroed_from_any_byte(room: int, every: int) -> None
             {**contents, last: whole[:size] + bytes(len(whole) - size + room)}, bodies, sealed
         )
         for size in (*range(0, len(whole), every), len(whole))
-        # Such a write began before the file had room: zeros behind half of its header are none.
+        # The header is written before preallocation, so zeros cannot follow half a header.
         if size == 0 or size >= HEADER_SIZE
     ]
     assert (counts[0], counts[-1]) == (sealed, len(bodies))
@@ -96,7 +96,7 @@ def test_truncation_is_reported_with_file_and_offset() -> None:
 def test_any_sectors_of_the_last_frame_may_be_missing_at_any_alignment(
     shift: int, every: int
 ) -> None:
-    # The header of the frame lies across the end of the first sector, or beside it.
+    # The frame header straddles the first sector boundary, or is adjacent to it.
     first = 512 - HEADER_SIZE - 32 - 13 - 4 - shift
     sizes = (1, 466, 480, 520, 992, 1100)
     for size in sizes if every == 1 else sizes[shift % 6 :][:1]:

@@ -27,14 +27,14 @@ __all__ = ["WindowsOs", "as_on_windows"]
 
 
 class WindowsOs:
-    """Everything else is that of this system."""
+    """Applies Windows file restrictions, and delegates all other attributes to `os`."""
 
     def __init__(self) -> None:
         self.opened: dict[int, str] = {}
         self.refused = 0
-        """How often somebody was in the way."""
+        """The number of operations rejected because the file was open."""
         self.links = True
-        """Whether the disk has them: FAT does not."""
+        """Whether the disk supports hard links. FAT does not."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(os, name)
@@ -50,12 +50,12 @@ class WindowsOs:
 
     def unlink(self, path: str) -> None:
         self._refuse_open(path)
-        os.unlink(path)  # noqa: PTH108 -- that is what is wrapped
+        os.unlink(path)  # noqa: PTH108 -- the wrapped function
 
     def replace(self, source: str, target: str) -> None:
         self._refuse_open(source)
         self._refuse_open(target)
-        os.replace(source, target)  # noqa: PTH105 -- that is what is wrapped
+        os.replace(source, target)  # noqa: PTH105 -- the wrapped function
 
     def link(self, source: str, target: str) -> None:
         if not self.links:
@@ -64,7 +64,7 @@ class WindowsOs:
 
     def _refuse_open(self, path: str) -> None:
         place = Path(path)
-        for other in self.opened.copy().values():  # the log's thread opens and deletes meanwhile
+        for other in self.opened.copy().values():  # the commit thread changes the dict concurrently
             if _is_same(place, other):
                 self.refused += 1
                 raise PermissionError(errno.EACCES, "it is being used by another process", path)
@@ -78,7 +78,7 @@ def _is_same(place: Path, other: str) -> bool:
 
 
 def as_on_windows(patch: pytest.MonkeyPatch) -> WindowsOs:
-    """From here on logs are opened as on Windows."""
+    """Patch storage to open data directories as on Windows, and return the `os` double."""
     system = WindowsOs()
     patch.setattr(windows, "os", system)
     patch.setattr(windows, "RETRY_TIMEOUT", 0.05)
