@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from minibroker.model.queues import BaseQueue, Entry
     from minibroker.model.vhost import VHost
 
-__all__ = ["accounted", "described", "message_values"]
+__all__ = ["assert_usage_counts", "durable_state", "message_values"]
 
 
-def described(broker: Broker) -> dict[str, Any]:
+def durable_state(broker: Broker) -> dict[str, Any]:
     """Return all durable state, including the persistent messages in delivery order."""
     found: dict[str, Any] = {"limits": _limits(broker.model.limits), "users": _users(broker)}
     for name, vhost in broker.vhosts.items():
@@ -153,7 +153,7 @@ def _seconds(death: Death) -> int | None:
     return None if death.time is None else death.time // 1000
 
 
-def accounted(broker: Broker) -> None:
+def assert_usage_counts(broker: Broker) -> None:
     """Assert that each segment's live entry count is correct. The log must be synced."""
     assert broker._durability is not None
     log = broker._durability.committer.log
@@ -162,8 +162,8 @@ def accounted(broker: Broker) -> None:
         if position < 0:
             continue  # spilled, to be written with the next commit
         counted[log.find(position).base] += 1
-    told = {each.base: each.live_entries for each in log.segments if each.live_entries}
-    assert told == dict(counted), f"recorded {told}, counted {dict(counted)}"
+    recorded = {each.base: each.live_entries for each in log.segments if each.live_entries}
+    assert recorded == dict(counted), f"recorded {recorded}, counted {dict(counted)}"
     log._check()
 
 

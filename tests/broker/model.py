@@ -1,8 +1,8 @@
 """A small reference model of a broker for `test_broker_machine`, covering SEMANTICS 2.B to 2.I.
 
-The model uses only lists and dicts, shares no code with the broker, and is not optimized. `Refused`
-carries an error's reply code; apart from a commit, an operation that raises it has changed no
-state.
+The model uses only lists and dicts, shares no code with the broker, and is not optimized.
+`ModelError` carries an error's reply code; apart from a commit, an operation that raises it has
+changed no state.
 
 Where the numbered rules leave a choice, the model decides as follows. A consumer that regains
 credit goes to the back of the round-robin order. A settlement first returns credit, then updates
@@ -16,8 +16,8 @@ time.
 
 from __future__ import annotations
 
-from .model_delivering import Refused
-from .model_queue import ChannelModel, ConnectionModel, Msg, QueueModel, Reader
+from .model_delivering import ModelError
+from .model_queue import ChannelModel, ConnectionModel, ConsumerModel, Msg, QueueModel
 from .model_routing import BindingModel, ExchangeModel
 from .model_settling import SettlingModel
 
@@ -25,11 +25,11 @@ __all__ = [
     "BindingModel",
     "ChannelModel",
     "ConnectionModel",
+    "ConsumerModel",
     "ExchangeModel",
     "Model",
+    "ModelError",
     "Msg",
-    "Reader",
-    "Refused",
 ]
 
 
@@ -41,19 +41,19 @@ class Model(SettlingModel):
     def confirm_select(self, channel: ChannelModel) -> None:
         """Apply `confirm.select` (61)."""
         if channel.tx is not None:
-            raise Refused(406)
+            raise ModelError(406)
         channel.published = channel.published or 0
 
     def tx_select(self, channel: ChannelModel) -> None:
         """Apply `tx.select` (61, 66)."""
         if channel.published is not None:
-            raise Refused(406)
+            raise ModelError(406)
         channel.tx = channel.tx or []
 
     def tx_commit(self, channel: ChannelModel) -> None:
         """Apply the transaction's publishes, and then its settlements (66)."""
         if channel.tx is None:
-            raise Refused(406)
+            raise ModelError(406)
         published, channel.tx = channel.tx, []
         results = []
         for msg, names, mandatory in published:
@@ -64,16 +64,16 @@ class Model(SettlingModel):
         for each in settled:
             self._settle(channel, *each)
         if not accepted:
-            raise Refused(406)
+            raise ModelError(406)
 
     def tx_rollback(self, channel: ChannelModel) -> None:
         """Discard the publishes, and make the settled deliveries unacked again (66)."""
         if channel.tx is None:
-            raise Refused(406)
+            raise ModelError(406)
         channel.tx = []
-        self._take_back(channel)
+        self._undo_settlements(channel)
 
-    def _take_back(self, channel: ChannelModel) -> None:
+    def _undo_settlements(self, channel: ChannelModel) -> None:
         for deliveries, _, _ in channel.tx_settled:
             channel.unacked.update({delivery.tag: delivery for delivery in deliveries})
         channel.tx_settled.clear()
@@ -83,20 +83,20 @@ class Model(SettlingModel):
 
     def close_channel(self, channel: ChannelModel) -> None:
         """Cancel the consumers and requeue unacked entries (71) before serving other consumers."""
-        self._give_back(channel, self._stop(channel))
+        self._requeue_unacked(channel, self._stop(channel))
 
     def _stop(self, channel: ChannelModel) -> list[QueueModel]:
         channel.closed = True
-        left = [reader.queue for reader in channel.readers]
-        for reader in list(channel.readers):
-            self._end(reader)
+        left = [consumer.queue for consumer in channel.consumers]
+        for consumer in list(channel.consumers):
+            self._end(consumer)
         return left
 
-    def _give_back(self, channel: ChannelModel, left: list[QueueModel]) -> None:
-        self._take_back(channel)
+    def _requeue_unacked(self, channel: ChannelModel, left: list[QueueModel]) -> None:
+        self._undo_settlements(channel)
         self.recover(channel, "lost")
         for queue in left:
-            if not queue.gone:
+            if not queue.deleted:
                 self._serve(queue)
         channel.connection.channels.remove(channel)
 
@@ -106,7 +106,7 @@ class Model(SettlingModel):
             channel.closed = True
         left = [self._stop(channel) for channel in connection.channels]
         for channel, queues in zip(list(connection.channels), left, strict=True):
-            self._give_back(channel, queues)
+            self._requeue_unacked(channel, queues)
         for queue in list(self.queues.values()):
             if queue.owner is connection:
                 self._remove(queue)

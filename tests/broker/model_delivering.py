@@ -7,16 +7,16 @@ from minibroker.model.profile import Profile
 from .model_queue import (
     ChannelModel,
     ConnectionModel,
+    ConsumerModel,
     Delivery,
+    EntryModel,
     Msg,
-    Place,
     QueueModel,
-    Reader,
 )
 from .model_routing import RoutingModel
 
 
-class Refused(Exception):
+class ModelError(Exception):
     """An operation failed with an AMQP reply code."""
 
     def __init__(self, code: int) -> None:
@@ -35,7 +35,7 @@ class DeliveringModel(RoutingModel):
         self.nack_counts = profile.nack_counts_delivery
         self.levels = profile.quorum_priorities
         self.takeover_by_priority = profile.quorum_takeover_by_priority
-        self.line: list[tuple[QueueModel, Msg, str]] = []
+        self.pending_letters: list[tuple[QueueModel, Msg, str]] = []
         self.routing_letters = False
         self.order = 0
 
@@ -44,7 +44,7 @@ class DeliveringModel(RoutingModel):
     def _touch(self, queue: QueueModel) -> None:
         """Mark the queue as used, which restarts its `x-expires` timer (93)."""
         expires = queue.arguments.get("x-expires")
-        if isinstance(expires, int) and not queue.readers:
+        if isinstance(expires, int) and not queue.consumers:
             queue.idle = self._due(queue.idle, self.now + expires)
         else:
             queue.idle = None
@@ -66,9 +66,9 @@ class DeliveringModel(RoutingModel):
         """Return a queue, if it exists and the connection may use it (34, 35)."""
         queue = self.queues.get(name)
         if queue is None:
-            raise Refused(404)
+            raise ModelError(404)
         if queue.owner not in {None, connection}:
-            raise Refused(405)
+            raise ModelError(405)
         return queue
 
     def declare(
@@ -92,9 +92,9 @@ class DeliveringModel(RoutingModel):
             self._touch(queue)
             return name, 0, 0
         if queue.owner is not (connection if exclusive else None):
-            raise Refused(405)
+            raise ModelError(405)
         if (queue.arguments, queue.auto_delete) != (arguments, auto_delete):
-            raise Refused(406)
+            raise ModelError(406)
         if queue.kind != "quorum":
             self._touch(queue)
         return name, len(queue.ready), queue.consumer_count()
@@ -107,26 +107,26 @@ class DeliveringModel(RoutingModel):
             return 0
         queue = self.queue(name, connection)
         if queue.kind == "quorum" and (if_unused or if_empty):
-            raise Refused(540)
-        if (if_unused and queue.readers) or (if_empty and queue.ready):
-            raise Refused(406)
+            raise ModelError(540)
+        if (if_unused and queue.consumers) or (if_empty and queue.ready):
+            raise ModelError(406)
         count = len(queue.ready)
         self._remove(queue)
         return count
 
     def _remove(self, queue: QueueModel) -> None:
         del self.queues[queue.name]
-        queue.gone = True
+        queue.deleted = True
         queue.ready.clear()
         queue.deadline = queue.idle = None
         self.unbind_destination(queue.name, is_queue=True)
-        for reader in queue.readers:
-            reader.active = False
-            reader.channel.readers.remove(reader)
-            reader.channel.connection.outbox.append(
-                ("cancelled", reader.channel.number, reader.tag)
+        for consumer in queue.consumers:
+            consumer.active = False
+            consumer.channel.consumers.remove(consumer)
+            consumer.channel.connection.outbox.append(
+                ("cancelled", consumer.channel.number, consumer.tag)
             )
-        queue.readers.clear()
+        queue.consumers.clear()
 
     def purge(self, name: str, connection: ConnectionModel) -> int:
         """Apply `queue.purge` (39): unacked entries stay, and nothing is dead-lettered."""
@@ -141,7 +141,7 @@ class DeliveringModel(RoutingModel):
     def publish(self, channel: ChannelModel, msg: Msg, mandatory: bool) -> int:
         """Apply `basic.publish`. Return the sequence number, or 0 outside confirm mode."""
         if msg.exchange not in self.exchanges:
-            raise Refused(404)
+            raise ModelError(404)
         queues = self.route(msg.exchange, msg, (msg.key, *msg.copies))
         if channel.tx is not None:
             keys = dict.fromkeys((msg.key, *msg.copies))  # queue names, for the default exchange
@@ -163,7 +163,7 @@ class DeliveringModel(RoutingModel):
         if mandatory and not queues:
             channel.connection.outbox.append(("returned", channel.number, msg.body))
         self.routing_letters = True  # resulting dead letters are routed afterwards
-        results = [self._push(queue, msg) for queue in queues if not queue.gone]
+        results = [self._push(queue, msg) for queue in queues if not queue.deleted]
         self._run_letters()
         return all(results)
 
@@ -172,13 +172,13 @@ class DeliveringModel(RoutingModel):
             if queue.overflow == "reject-publish-dlx":
                 self._dead_letter(queue, msg, "maxlen")
             return False
-        place = queue.enter(msg, self.now)
-        reader = None if queue.kind == "quorum" and queue.ready else self._next(queue)
-        if reader is not None:
+        entry = queue.enter(msg, self.now)
+        consumer = None if queue.kind == "quorum" and queue.ready else self._next(queue)
+        if consumer is not None:
             queue.taken += 1
-            self._hand_over(place, reader)
+            self._deliver(entry, consumer)
         else:
-            queue.ready.append(place)
+            queue.ready.append(entry)
             dropped = self._over_limits(queue)
             for each in dropped:
                 self._dead_letter(queue, each.msg, "maxlen")
@@ -186,13 +186,13 @@ class DeliveringModel(RoutingModel):
                 self._expire(queue)  # only the head is checked for expiry (89)
         return True
 
-    def _settle_down(self, queue: QueueModel) -> None:
+    def _enforce_limits(self, queue: QueueModel) -> None:
         """Apply the length limits (97), and then expiry (90)."""
-        for place in self._over_limits(queue):
-            self._dead_letter(queue, place.msg, "maxlen")
+        for entry in self._over_limits(queue):
+            self._dead_letter(queue, entry.msg, "maxlen")
         self._expire(queue)
 
-    def _over_limits(self, queue: QueueModel) -> list[Place]:
+    def _over_limits(self, queue: QueueModel) -> list[EntryModel]:
         dropped = []
         while queue.overflow == "drop-head" and queue.ready and queue.exceeds(0):
             dropped.append(queue.take())
@@ -204,22 +204,22 @@ class DeliveringModel(RoutingModel):
         while queue.ready and queue.head().is_due(self.now):
             expired.append(queue.take())
         self._arm(queue)
-        for place in expired:
-            self._dead_letter(queue, place.msg, "expired")
+        for entry in expired:
+            self._dead_letter(queue, entry.msg, "expired")
 
     def _dead_letter(self, queue: QueueModel, msg: Msg, reason: str) -> None:
         """Dead-letter a message. Further dead letters are routed in FIFO order (101 to 108)."""
-        self.line.append((queue, msg, reason))
+        self.pending_letters.append((queue, msg, reason))
         if not self.routing_letters:
             self._run_letters()
 
     def _run_letters(self) -> None:
         self.routing_letters = True
-        while self.line:
-            queue, msg, reason = self.line.pop(0)
+        while self.pending_letters:
+            queue, msg, reason = self.pending_letters.pop(0)
             exchange = queue.arguments.get("x-dead-letter-exchange")
             if exchange in self.exchanges:
-                letter = msg.died(queue, reason)
+                letter = msg.dead_lettered(queue, reason)
                 for target in self.route(letter.exchange, letter, (letter.key, *letter.copies)):
                     if not letter.is_cycle(target.name):
                         self._push(target, letter)
@@ -227,43 +227,43 @@ class DeliveringModel(RoutingModel):
 
     # -- consuming
 
-    def consume(self, channel: ChannelModel, name: str, reader: Reader) -> str:
+    def consume(self, channel: ChannelModel, name: str, consumer: ConsumerModel) -> str:
         """Apply `basic.consume` (81, 82, 86)."""
-        if any(other.tag == reader.tag for other in channel.readers):
-            raise Refused(530)
+        if any(other.tag == consumer.tag for other in channel.consumers):
+            raise ModelError(530)
         queue = self.queue(name, channel.connection)
-        shared = bool(queue.readers) or queue.single_active
-        taken = any(other.exclusive for other in queue.readers) or (reader.exclusive and shared)
+        shared = bool(queue.consumers) or queue.single_active
+        taken = any(other.exclusive for other in queue.consumers) or (consumer.exclusive and shared)
         if queue.kind == "classic" and taken:
-            raise Refused(403)
+            raise ModelError(403)
         if queue.kind == "quorum" and channel.limit is not None:
-            raise Refused(540)
-        reader.queue, reader.prefetch = queue, channel.prefetch
-        channel.readers.append(reader)
-        queue.readers.append(reader)
-        if not queue.single_active or not any(other.active for other in queue.readers):
-            self._activate(reader)
+            raise ModelError(540)
+        consumer.queue, consumer.prefetch = queue, channel.prefetch
+        channel.consumers.append(consumer)
+        queue.consumers.append(consumer)
+        if not queue.single_active or not any(other.active for other in queue.consumers):
+            self._activate(consumer)
         elif queue.kind == "quorum" and self.takeover_by_priority:
-            (active,) = (other for other in queue.readers if other.active)
-            active.yields |= reader.priority > active.priority
-            self._make_way(active)
+            (active,) = (other for other in queue.consumers if other.active)
+            active.yields |= consumer.priority > active.priority
+            self._yield_if_idle(active)
         self._touch(queue)
         self._serve(queue)
-        return reader.tag
+        return consumer.tag
 
-    def _make_way(self, reader: Reader) -> None:
+    def _yield_if_idle(self, consumer: ConsumerModel) -> None:
         """Replace a preempted single active consumer once it has no unacked messages (86)."""
-        queue = reader.queue
-        if reader.yields and reader.active and not reader.held:
-            (queue.blocked if reader in queue.blocked else queue.turn).remove(reader)
-            reader.yields = reader.active = False
-            self._activate(max(queue.readers, key=lambda other: other.priority))
+        queue = consumer.queue
+        if consumer.yields and consumer.active and not consumer.held:
+            (queue.blocked if consumer in queue.blocked else queue.rotation).remove(consumer)
+            consumer.yields = consumer.active = False
+            self._activate(max(queue.consumers, key=lambda other: other.priority))
 
-    def _shown(self, place: Place, in_get: bool) -> tuple[object, ...]:
+    def _delivery_fields(self, entry: EntryModel, in_get: bool) -> tuple[object, ...]:
         """Return the fields of an entry that a consumer receives (72, 73, 104, 105, 110)."""
-        msg, redelivered, count = place.msg, place.redelivered, None
-        if place.queue.kind == "quorum":
-            count = place.returns
+        msg, redelivered, count = entry.msg, entry.redelivered, None
+        if entry.queue.kind == "quorum":
+            count = entry.returns
             if not redelivered and self.profile.letters_show_rejections:
                 quorum = {name for name, each in self.queues.items() if each.kind == "quorum"}
                 count = sum(n for by, why, n in msg.deaths if why == "rejected" and by in quorum)
@@ -272,86 +272,92 @@ class DeliveringModel(RoutingModel):
                 count = None
         return redelivered, msg.exchange, msg.key, msg.body, msg.ttl, msg.deaths, count
 
-    def _activate(self, reader: Reader) -> None:
-        reader.active = True
-        reader.queue.turn.append(reader)
+    def _activate(self, consumer: ConsumerModel) -> None:
+        consumer.active = True
+        consumer.queue.rotation.append(consumer)
 
     def cancel(self, channel: ChannelModel, tag: str) -> None:
         """Apply `basic.cancel` (84)."""
-        for reader in [other for other in channel.readers if other.tag == tag]:
-            self._end(reader)
-            if not reader.queue.gone:
-                self._serve(reader.queue)
+        for consumer in [other for other in channel.consumers if other.tag == tag]:
+            self._end(consumer)
+            if not consumer.queue.deleted:
+                self._serve(consumer.queue)
 
-    def _end(self, reader: Reader) -> None:
-        queue = reader.queue
-        reader.channel.readers.remove(reader)
-        queue.readers.remove(reader)
-        if reader.active:
-            (queue.blocked if reader in queue.blocked else queue.turn).remove(reader)
-            if queue.single_active and queue.readers:
+    def _end(self, consumer: ConsumerModel) -> None:
+        queue = consumer.queue
+        consumer.channel.consumers.remove(consumer)
+        queue.consumers.remove(consumer)
+        if consumer.active:
+            (queue.blocked if consumer in queue.blocked else queue.rotation).remove(consumer)
+            if queue.single_active and queue.consumers:
                 by_priority = queue.kind == "classic" or self.takeover_by_priority
                 rank = (lambda other: other.priority) if by_priority else (lambda _: 0)
-                self._activate(max(queue.readers, key=rank))
-        reader.active = False
-        if queue.auto_delete and not queue.readers:
+                self._activate(max(queue.consumers, key=rank))
+        consumer.active = False
+        if queue.auto_delete and not queue.consumers:
             self._remove(queue)
             return
         self._touch(queue)
 
-    def _next(self, queue: QueueModel) -> Reader | None:
+    def _next(self, queue: QueueModel) -> ConsumerModel | None:
         """Return the longest-waiting consumer of the highest priority that has credit (80).
 
         A consumer that is next but has no credit leaves the rotation until it regains credit.
         Quorum queues remove a consumer as soon as its credit runs out.
         """
-        for reader in sorted(queue.turn, key=lambda reader: -reader.priority):
-            if reader.eligible():
-                return reader
-            queue.turn.remove(reader)
-            queue.blocked.append(reader)
+        for consumer in sorted(queue.rotation, key=lambda consumer: -consumer.priority):
+            if consumer.eligible():
+                return consumer
+            queue.rotation.remove(consumer)
+            queue.blocked.append(consumer)
         return None
 
-    def _hand_over(self, place: Place, reader: Reader) -> None:
-        queue, channel = reader.queue, reader.channel
+    def _deliver(self, entry: EntryModel, consumer: ConsumerModel) -> None:
+        queue, channel = consumer.queue, consumer.channel
         queue.users.add(channel)
-        queue.turn.remove(reader)
-        queue.turn.append(reader)
+        queue.rotation.remove(consumer)
+        queue.rotation.append(consumer)
         channel.last_tag += 1
-        if not reader.no_ack:
-            channel.unacked[channel.last_tag] = Delivery(place, queue, reader, channel.last_tag)
-            reader.held += 1
+        if not consumer.no_ack:
+            channel.unacked[channel.last_tag] = Delivery(entry, queue, consumer, channel.last_tag)
+            consumer.held += 1
             queue.unacked += 1
             channel.held += queue.kind == "classic"
             if channel.limit is not None and queue.kind == "classic":
-                channel.readers.remove(reader)
-                channel.readers.append(reader)
-        if queue.kind == "quorum" and not reader.eligible():
-            queue.turn.remove(reader)
-            queue.blocked.append(reader)
+                channel.consumers.remove(consumer)
+                channel.consumers.append(consumer)
+        if queue.kind == "quorum" and not consumer.eligible():
+            queue.rotation.remove(consumer)
+            queue.blocked.append(consumer)
         channel.connection.outbox.append(
-            ("delivered", channel.number, reader.tag, channel.last_tag, *self._shown(place, False))
+            (
+                "delivered",
+                channel.number,
+                consumer.tag,
+                channel.last_tag,
+                *self._delivery_fields(entry, False),
+            )
         )
 
     def _serve(self, queue: QueueModel) -> None:
         expired = []
-        looks = self._looks(queue)
+        check_expiry = self._checks_head_expiry(queue)
         while queue.ready:
-            if looks and queue.head().is_due(self.now):
+            if check_expiry and queue.head().is_due(self.now):
                 expired.append(queue.take())
                 continue
-            reader = self._next(queue)
-            if reader is None:
+            consumer = self._next(queue)
+            if consumer is None:
                 break
-            self._hand_over(queue.take(), reader)
-            looks = True
+            self._deliver(queue.take(), consumer)
+            check_expiry = True
         self._arm(queue)
-        for place in expired:
-            self._dead_letter(queue, place.msg, "expired")
-        if looks:
+        for entry in expired:
+            self._dead_letter(queue, entry.msg, "expired")
+        if check_expiry:
             self._expire(queue)
 
-    def _looks(self, queue: QueueModel) -> bool:
+    def _checks_head_expiry(self, queue: QueueModel) -> bool:
         """Return whether expiry is checked before the first delivery, and not only after it."""
         due = queue.deadline is not None and queue.deadline[0] <= self.now
         return queue.kind == "quorum" or due
@@ -360,25 +366,25 @@ class DeliveringModel(RoutingModel):
         """Apply `basic.get` (78, 79, 86)."""
         queue = self.queue(name, channel.connection)
         if queue.kind == "quorum" and queue.single_active:
-            raise Refused(405)
+            raise ModelError(405)
         self._touch(queue)
-        if self._looks(queue):
+        if self._checks_head_expiry(queue):
             self._expire(queue)
         if not queue.ready:
             return None
-        place = queue.take()
+        entry = queue.take()
         self._arm(queue)
         channel.last_tag = tag = channel.last_tag + 1
         if not no_ack:
             queue.users.add(channel)
-            channel.unacked[tag] = Delivery(place, queue, None, tag)
+            channel.unacked[tag] = Delivery(entry, queue, None, tag)
             queue.unacked += 1
         before = len(queue.ready)
         self._expire(queue)
         return (
             tag,
             before if queue.kind == "quorum" and not no_ack else len(queue.ready),
-            *self._shown(place, True),
+            *self._delivery_fields(entry, True),
         )
 
     def qos(self, channel: ChannelModel, count: int, shared: bool) -> None:
@@ -392,17 +398,17 @@ class DeliveringModel(RoutingModel):
         channel.limit = (count or None) if shared else None
         self._resume(channel)
 
-    def _unblock(self, queue: QueueModel, readers: list[Reader]) -> None:
+    def _unblock(self, queue: QueueModel, consumers: list[ConsumerModel]) -> None:
         """Append the blocked `consumers` that have regained credit to the rotation."""
-        for each in readers:
+        for each in consumers:
             if each.queue is queue:
-                self._make_way(each)
-        able = [each for each in queue.blocked if each in readers and each.eligible()]
+                self._yield_if_idle(each)
+        able = [each for each in queue.blocked if each in consumers and each.eligible()]
         for each in able:
             queue.blocked.remove(each)
-            queue.turn.append(each)
+            queue.rotation.append(each)
 
     def _resume(self, channel: ChannelModel) -> None:
-        for queue in dict.fromkeys(reader.queue for reader in channel.readers):
-            self._unblock(queue, channel.readers)
+        for queue in dict.fromkeys(consumer.queue for consumer in channel.consumers):
+            self._unblock(queue, channel.consumers)
             self._serve(queue)

@@ -11,7 +11,7 @@ from minibroker.errors import AMQPError
 from minibroker.events import Cancelled, Confirmed, Returned
 from minibroker.model.queues import Entry
 
-from .model import ChannelModel, ConnectionModel, Model, Refused
+from .model import ChannelModel, ConnectionModel, Model, ModelError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from minibroker.model.connection import Event
     from minibroker.wire.fields import Table
 
-__all__ = ["ChannelPair", "Pair", "seen"]
+__all__ = ["ChannelPair", "Pair", "delivery_fields"]
 
 ChannelPair: TypeAlias = "tuple[Channel, ChannelModel]"
 
@@ -29,7 +29,7 @@ TICK = 1
 """Milliseconds between steps, so that no two steps publish at the same time."""
 
 
-def seen(entry: Entry) -> tuple[object, ...]:
+def delivery_fields(entry: Entry) -> tuple[object, ...]:
     """Return the fields of an entry that a consumer receives, in the model's format."""
     message = entry.message
     headers = message.headers
@@ -50,12 +50,12 @@ def seen(entry: Entry) -> tuple[object, ...]:
     )
 
 
-def told(item: Entry | Event) -> tuple[object, ...]:
+def event_fields(item: Entry | Event) -> tuple[object, ...]:
     """Convert a delivery or event to the model's format."""
     if isinstance(item, Entry):
         assert item.consumer is not None
         channel = item.consumer.channel
-        return "delivered", channel.number, item.consumer.tag, item.tag, *seen(item)
+        return "delivered", channel.number, item.consumer.tag, item.tag, *delivery_fields(item)
     if isinstance(item, Confirmed):
         return "confirmed", item.channel.number, item.tag, item.multiple, item.ok
     if isinstance(item, Returned):
@@ -82,7 +82,7 @@ class Pair:
         """Run both operations, and assert that their results or reply codes are equal."""
         try:
             expected = model()
-        except Refused as refused:
+        except ModelError as refused:
             with pytest.raises(AMQPError) as raised:
                 real()
             assert raised.value.reply_code == refused.code
@@ -142,7 +142,7 @@ class Pair:
 
         def get() -> object:
             got = real.get(queue, no_ack)
-            return got and (got.entry.tag, got.message_count, *seen(got.entry))
+            return got and (got.entry.tag, got.message_count, *delivery_fields(got.entry))
 
         self.both(get, lambda: self.model.get(model, queue, no_ack))
 
@@ -152,11 +152,11 @@ class Pair:
 
     # -- comparing
 
-    def agree(self) -> None:
+    def assert_equal(self) -> None:
         """Assert that the broker and the model match, and advance the time by one tick."""
         self.broker._check()
         for real, model in self.connections:
-            outbox = [told(real.drain(0)) for _ in range(len(real.delivery_queue))]
+            outbox = [event_fields(real.drain(0)) for _ in range(len(real.delivery_queue))]
             assert outbox == model.outbox
             model.outbox.clear()
         host = self.broker.vhosts["/"]
@@ -167,7 +167,7 @@ class Pair:
             queue = host.queues[name]
             assert queue.message_count == len(expected.ready)
             assert queue.unacked == expected.unacked
-            assert len(queue.consumers) == len(expected.readers)
+            assert len(queue.consumers) == len(expected.consumers)
         for channel, state in self.channels:
             assert list(channel.unacked) == list(state.unacked)
         self.advance(TICK)
@@ -181,6 +181,6 @@ class Pair:
         for name, queue in list(self.model.queues.items()):
             for _ in range(len(queue.ready)):
                 self.get(takers[id(queue.owner or self.connections[0][1])], name, no_ack=True)
-        self.agree()
+        self.assert_equal()
         self.broker.close()
         self.broker._check()

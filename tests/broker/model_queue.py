@@ -19,7 +19,7 @@ class Msg:
     headers: dict[str, object] = field(default_factory=dict)
     deaths: tuple[tuple[str, str, int], ...] = ()
 
-    def died(self, queue: QueueModel, reason: str) -> Msg:
+    def dead_lettered(self, queue: QueueModel, reason: str) -> Msg:
         """Return the copy that is published to the dead-letter exchange (103, 104, 105)."""
         count = 1
         rest = []
@@ -46,7 +46,7 @@ class Msg:
 
 
 @dataclass(eq=False)
-class Place:
+class EntryModel:
     """A message's entry in one queue."""
 
     msg: Msg
@@ -59,7 +59,7 @@ class Place:
     returns: int = 0
     """Counts towards the delivery limit of a quorum queue."""
 
-    def come_back(self, cause: str, counts: bool) -> None:
+    def requeue(self, cause: str, counts: bool) -> None:
         """Update the entry's position and counts for a requeue.
 
         A classic queue restores the original position (71). A quorum queue puts the entry after
@@ -80,14 +80,14 @@ class Place:
 class Delivery:
     """An entry that was delivered with a tag."""
 
-    place: Place
+    entry: EntryModel
     queue: QueueModel
-    reader: Reader | None
+    consumer: ConsumerModel | None
     tag: int
 
 
 @dataclass(eq=False)
-class Reader:
+class ConsumerModel:
     channel: ChannelModel
     queue: QueueModel
     tag: str
@@ -128,7 +128,7 @@ class ChannelModel:
     closed: bool = False
     last_tag: int = 0
     unacked: dict[int, Delivery] = field(default_factory=dict)
-    readers: list[Reader] = field(default_factory=list)
+    consumers: list[ConsumerModel] = field(default_factory=list)
     prefetch: int = 0
     limit: int | None = None
     held: int = 0
@@ -139,7 +139,7 @@ class ChannelModel:
     """In transaction mode, the uncommitted publishes and their destination queues."""
     tx_settled: list[tuple[list[Delivery], str, bool]] = field(default_factory=list)
 
-    def handed_out(self) -> list[Delivery]:
+    def outstanding(self) -> list[Delivery]:
         """Return the deliveries that are unacked, or settled but not committed."""
         settled = [each for deliveries, _, _ in self.tx_settled for each in deliveries]
         return [*self.unacked.values(), *settled]
@@ -155,16 +155,16 @@ class QueueModel:
     auto_delete: bool
     levels: str
     delivery_limit: int | None = None
-    ready: list[Place] = field(default_factory=list)
-    readers: list[Reader] = field(default_factory=list)
-    turn: list[Reader] = field(default_factory=list)
-    blocked: list[Reader] = field(default_factory=list)
+    ready: list[EntryModel] = field(default_factory=list)
+    consumers: list[ConsumerModel] = field(default_factory=list)
+    rotation: list[ConsumerModel] = field(default_factory=list)
+    blocked: list[ConsumerModel] = field(default_factory=list)
     """Consumers that left the rotation for lack of credit."""
     seq: int = 0
     unacked: int = 0
     taken: int = 0
     """The number of first deliveries."""
-    gone: bool = False
+    deleted: bool = False
     users: set[ChannelModel] = field(default_factory=set)
     """The channels that have ever received a message from the queue."""
     deadline: tuple[int, int] | None = None
@@ -188,17 +188,17 @@ class QueueModel:
         Quorum queues count active consumers and all holders of unacked messages.
         """
         if self.kind == "classic":
-            return len(self.readers)
-        channels = {each.channel for each in self.readers} | self.users
+            return len(self.consumers)
+        channels = {each.channel for each in self.consumers} | self.users
         held = [
-            (channel.number, channel.connection, each.reader.tag if each.reader else each.tag)
+            (channel.number, channel.connection, each.consumer.tag if each.consumer else each.tag)
             for channel in channels
-            for each in channel.handed_out()
+            for each in channel.outstanding()
             if each.queue is self
         ]
         active = [
             (each.channel.number, each.channel.connection, each.tag)
-            for each in self.readers
+            for each in self.consumers
             if each.active
         ]
         return len({*held, *active})
@@ -208,38 +208,38 @@ class QueueModel:
         limit = self.arguments.get("x-max-length")
         return isinstance(limit, int) and len(self.ready) + more > limit
 
-    def enter(self, msg: Msg, now: int) -> Place:
+    def enter(self, msg: Msg, now: int) -> EntryModel:
         """Create an entry that expires after the shorter of the two TTLs (88)."""
         self.seq += 1
         ttls = [msg.ttl, self.arguments.get("x-message-ttl")]
         ttl = min((each for each in ttls if isinstance(each, int)), default=None)
-        return Place(msg, self, self.seq, None if ttl is None else now + ttl)
+        return EntryModel(msg, self, self.seq, None if ttl is None else now + ttl)
 
-    def head(self) -> Place:
+    def head(self) -> EntryModel:
         """Return the next entry to deliver."""
-        returned = [place for place in self.ready if place.returned]
+        returned = [entry for entry in self.ready if entry.returned]
         if returned:
-            return min(returned, key=lambda place: place.seq)
+            return min(returned, key=lambda entry: entry.seq)
         if self.kind == "quorum" and self.levels != "none":
             if self.levels == "two-levels":
-                return self._weighed()
-            return min(self.ready, key=lambda place: (-_level(place, 31, 4), place.seq))
+                return self._weighted_head()
+            return min(self.ready, key=lambda entry: (-_level(entry, 31, 4), entry.seq))
         top = self.arguments.get("x-max-priority", 0)
         assert isinstance(top, int)
-        return min(self.ready, key=lambda place: (-_level(place, top, 0), place.seq))
+        return min(self.ready, key=lambda entry: (-_level(entry, top, 0), entry.seq))
 
-    def _weighed(self) -> Place:
+    def _weighted_head(self) -> EntryModel:
         """Pick the next entry, alternating two high-priority entries with the oldest one."""
-        high = [place for place in self.ready if _level(place, 255, 0) >= 5]
-        return min(high if high and self.taken % 3 < 2 else self.ready, key=lambda place: place.seq)
+        high = [entry for entry in self.ready if _level(entry, 255, 0) >= 5]
+        return min(high if high and self.taken % 3 < 2 else self.ready, key=lambda entry: entry.seq)
 
-    def take(self) -> Place:
-        place = self.head()
-        self.taken += not place.returned
-        self.ready.remove(place)
-        return place
+    def take(self) -> EntryModel:
+        entry = self.head()
+        self.taken += not entry.returned
+        self.ready.remove(entry)
+        return entry
 
 
-def _level(place: Place, top: int, default: int) -> int:
-    priority = place.msg.priority
+def _level(entry: EntryModel, top: int, default: int) -> int:
+    priority = entry.msg.priority
     return default if priority is None else min(priority, top)

@@ -48,14 +48,14 @@ class RoutingModel:
 
     def unbind_destination(self, name: str, is_queue: bool) -> None:
         """Remove the bindings to a deleted queue or exchange."""
-        gone = [
+        deleted = [
             binding
             for binding in self.bindings
             if (binding.destination, binding.is_queue) == (name, is_queue)
         ]
-        for binding in gone:
+        for binding in deleted:
             self.bindings.remove(binding)
-        self._end_unbound({binding.source for binding in gone})
+        self._end_unbound({binding.source for binding in deleted})
 
     def _end_unbound(self, sources: set[str]) -> None:
         for name in sources:

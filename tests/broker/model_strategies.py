@@ -42,7 +42,7 @@ QUORUM = {
 }
 
 
-def fit(arguments: dict[str, Any]) -> dict[str, Any]:
+def make_valid(arguments: dict[str, Any]) -> dict[str, Any]:
     """Remove a dead-letter routing key that has no dead-letter exchange (32)."""
     if "x-dead-letter-exchange" not in arguments:
         arguments.pop("x-dead-letter-routing-key", None)
@@ -50,10 +50,12 @@ def fit(arguments: dict[str, Any]) -> dict[str, Any]:
 
 
 classic_queue = st.tuples(
-    st.fixed_dictionaries({}, optional=SHARED | CLASSIC).map(fit), seldom, seldom
+    st.fixed_dictionaries({}, optional=SHARED | CLASSIC).map(make_valid), seldom, seldom
 )
 quorum_queue = st.tuples(
-    st.fixed_dictionaries({"x-queue-type": st.just("quorum")}, optional=SHARED | QUORUM).map(fit),
+    st.fixed_dictionaries({"x-queue-type": st.just("quorum")}, optional=SHARED | QUORUM).map(
+        make_valid
+    ),
     st.just(False),
     st.just(False),
 )

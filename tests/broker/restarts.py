@@ -59,7 +59,7 @@ class Restarts:
         return self.committer.writer
 
     @property
-    def upkeep(self) -> Compactor:
+    def compactor(self) -> Compactor:
         assert self.broker._durability is not None
         return self.broker._durability.committer.compactor
 
@@ -96,17 +96,19 @@ class Restarts:
     def checkpoint(self) -> None:
         """Commit, and write a checkpoint."""
         with self.writer.exclusive_commit():
-            self.upkeep.make_checkpoint()
+            self.compactor.make_checkpoint()
 
-    def tidy(self) -> None:
+    def compact(self) -> None:
         """Run compaction to completion, without rate limiting or a new checkpoint."""
-        upkeep = self.upkeep
+        compactor = self.compactor
         with self.writer.exclusive_commit():
             self.writer.write(sync=True)
             for _ in range(1000):
-                upkeep._next_step = 0
-                upkeep.compact()
-                if not upkeep._rewrite and not select_for_rewrite(upkeep.log, upkeep.checkpoint):
+                compactor._next_step = 0
+                compactor.compact()
+                if not compactor._rewrite and not select_for_rewrite(
+                    compactor.log, compactor.checkpoint
+                ):
                     return
         raise AssertionError("compaction did not finish")
 

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 def test_vhost_is_created_once_and_deleted_with_its_connections(broker: Broker) -> None:
     broker.add_vhost("test")
-    made = broker.vhosts["test"]
+    vhost = broker.vhosts["test"]
     broker.add_vhost("test")
-    assert broker.vhosts["test"] is made
+    assert broker.vhosts["test"] is vhost
     connection = broker.connect("test")
     connection.channel().declare_queue("q")
     broker.delete_vhost("test")

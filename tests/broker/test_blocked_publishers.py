@@ -109,12 +109,12 @@ def test_no_new_blocked_notification_within_rabbitmqs_monitor_interval(
             gate.block(MEMORY, lambda: "")
             gate.unblock(MEMORY)
         gate.block(MEMORY, lambda: "")
-    told = [Blocked("low on memory"), Unblocked()]
-    assert list(connection.delivery_queue) == told
+    events = [Blocked("low on memory"), Unblocked()]
+    assert list(connection.delivery_queue) == events
     clock.advance(2.4)
-    assert list(connection.delivery_queue) == told
+    assert list(connection.delivery_queue) == events
     clock.advance(0.1)
-    assert list(connection.delivery_queue) == [*told, Blocked("low on memory")]
+    assert list(connection.delivery_queue) == [*events, Blocked("low on memory")]
 
 
 def test_publisher_may_clear_the_block_itself_before_waiting() -> None:

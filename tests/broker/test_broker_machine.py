@@ -24,7 +24,7 @@ from minibroker import Properties
 from minibroker.model.profile import PROFILES
 
 from ..support.hanging import may_take_long
-from .model import BindingModel, ChannelModel, ExchangeModel, Msg, Reader, Refused
+from .model import BindingModel, ChannelModel, ConsumerModel, ExchangeModel, ModelError, Msg
 from .model_pair import ChannelPair, Pair
 from .model_strategies import (
     EXCHANGES,
@@ -70,9 +70,9 @@ class Topology(RuleBasedStateMachine):
             self.pair.end()
 
     @invariant()
-    def agree(self) -> None:
+    def assert_equal(self) -> None:
         if hasattr(self, "pair"):
-            self.pair.agree()
+            self.pair.assert_equal()
 
     @precondition(lambda self: len(self.pair.channels) < 4)
     @rule(number=number)
@@ -93,16 +93,16 @@ class Topology(RuleBasedStateMachine):
             queue = known.arguments, known.owner is not None, known.auto_delete
         self.pair.declare(number, name, *queue)
 
-    @rule(number=number, name=queue_name, what=st.sampled_from(("purge", "", "unused", "empty")))
-    def delete_queue(self, number: int, name: str, what: str) -> None:
+    @rule(number=number, name=queue_name, action=st.sampled_from(("purge", "", "unused", "empty")))
+    def delete_queue(self, number: int, name: str, action: str) -> None:
         real, state = self.pair.channel(number)
         model = self.pair.model
-        if what == "purge":
+        if action == "purge":
             self.pair.both(
                 lambda: real.purge_queue(name), lambda: model.purge(name, state.connection)
             )
             return
-        flags = what == "unused", what == "empty"
+        flags = action == "unused", action == "empty"
         self.pair.both(
             lambda: real.delete_queue(name, *flags),
             lambda: model.delete(name, state.connection, *flags),
@@ -159,7 +159,7 @@ class Topology(RuleBasedStateMachine):
 
         def change() -> None:
             if exchange is None and not unbind:
-                raise Refused(404)
+                raise ModelError(404)
             if not unbind or binding in model.bindings:
                 model.queue(queue, state.connection)
             (model.unbind if unbind else model.bind)(binding)
@@ -276,9 +276,9 @@ class BrokerMachine(Topology):
         def subscribe() -> object:
             known = model.queues.get(queue)
             if known is None:
-                raise Refused(530 if any(each.tag == tag for each in state.readers) else 404)
+                raise ModelError(530 if any(each.tag == tag for each in state.consumers) else 404)
             return model.consume(
-                state, queue, Reader(state, known, tag, no_ack, exclusive, priority)
+                state, queue, ConsumerModel(state, known, tag, no_ack, exclusive, priority)
             )
 
         self.pair.both(
@@ -290,8 +290,8 @@ class BrokerMachine(Topology):
 
     @rule(queue=queue_name, priorities=st.lists(st.integers(0, 1), min_size=2, max_size=4))
     def compete(self, queue: str, priorities: list[int]) -> None:
-        for place, priority in enumerate(priorities):
-            self.consume(place, queue, TAGS[place % 2], False, False, priority, None)
+        for index, priority in enumerate(priorities):
+            self.consume(index, queue, TAGS[index % 2], False, False, priority, None)
 
     @rule(number=number, tag=st.sampled_from(TAGS))
     def cancel(self, number: int, tag: str) -> None:
@@ -319,14 +319,14 @@ class BrokerMachine(Topology):
     @precondition(lambda self: any(state.unacked for _, state in self.pair.channels))
     @rule(
         number=number,
-        place=st.integers(0, 4),
+        index=st.integers(0, 4),
         how=st.sampled_from(("ack", "nack", "reject")),
         multiple=st.booleans(),
         requeue=st.booleans(),
     )
-    def settle(self, number: int, place: int, how: str, multiple: bool, requeue: bool) -> None:
+    def settle(self, number: int, index: int, how: str, multiple: bool, requeue: bool) -> None:
         real, state = self.holder(number)
-        tag = tag_at(state, place)
+        tag = tag_at(state, index)
         if how == "ack":
             call = lambda: real.ack(tag, multiple)  # noqa: E731 -- three parallel cases
         elif how == "nack":
@@ -358,10 +358,10 @@ class BrokerMachine(Topology):
         self.pair.advance(milliseconds)
 
 
-def tag_at(state: ChannelModel, place: int) -> int:
+def tag_at(state: ChannelModel, index: int) -> int:
     """Return the unacked tag at an index, or an unknown tag if the index is out of range."""
     tags = list(state.unacked)
-    return tags[place] if place < len(tags) else state.last_tag + place
+    return tags[index] if index < len(tags) else state.last_tag + index
 
 
 settings.register_profile(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
     from minibroker.model.channel import Channel
 
-WARM = 3
+WARM_UP = 3
 """Warm-up messages, which fill the route cache and start the timeout timers."""
 COUNTED = 10
 """Measured messages. The budget applies to each one, not to their average."""
@@ -42,8 +42,8 @@ def round_trip(
     return run
 
 
-def budget_holds(run: Callable[[], None], budget: int) -> None:
-    for _ in range(WARM):
+def assert_within_budget(run: Callable[[], None], budget: int) -> None:
+    for _ in range(WARM_UP):
         run()
     for _ in range(COUNTED):
         names = calls(run)
@@ -58,7 +58,7 @@ def test_publish_deliver_ack_takes_seven_python_calls(
     channel.qos(prefetch)
     channel.declare_queue("jobs", durable=durable)
     channel.consume("jobs")
-    budget_holds(round_trip(channel, connection, "", "jobs"), 7)
+    assert_within_budget(round_trip(channel, connection, "", "jobs"), 7)
 
 
 @pytest.mark.parametrize(("exchange", "key"), [("amq.direct", "k"), ("amq.topic", "a.b.c")])
@@ -68,7 +68,7 @@ def test_the_type_of_the_exchange_costs_no_calls_on_repeated_keys(
     channel.declare_queue("jobs")
     channel.bind_queue("jobs", exchange, key)
     channel.consume("jobs")
-    budget_holds(round_trip(channel, connection, exchange, key), 7)
+    assert_within_budget(round_trip(channel, connection, exchange, key), 7)
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_properties_that_the_broker_only_passes_on_cost_no_calls(
         assert isinstance(entry, Entry)
         channel.ack(entry.tag)
 
-    budget_holds(run, 7)
+    assert_within_budget(run, 7)
 
 
 def test_publish_get_ack_takes_twelve_python_calls(channel: Channel) -> None:
@@ -101,7 +101,7 @@ def test_publish_get_ack_takes_twelve_python_calls(channel: Channel) -> None:
         assert got is not None
         channel.ack(got.entry.tag)
 
-    budget_holds(run, 12)
+    assert_within_budget(run, 12)
 
 
 @pytest.mark.parametrize("copies", [1, 2, 5, 20])
@@ -121,7 +121,7 @@ def test_each_further_queue_of_a_fanout_takes_three_more_calls(
             assert isinstance(entry, Entry)
             channel.ack(entry.tag)
 
-    budget_holds(run, 7 + 3 * (copies - 1))
+    assert_within_budget(run, 7 + 3 * (copies - 1))
 
 
 def test_queued_message_stays_within_the_call_budget(broker: Broker, channel: Channel) -> None:
@@ -140,7 +140,7 @@ def test_queued_message_stays_within_the_call_budget(broker: Broker, channel: Ch
         takers.ack(entry.tag)
         held.append(taker.drain(0))
 
-    budget_holds(run, 7)
+    assert_within_budget(run, 7)
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10])
@@ -156,7 +156,7 @@ def test_persistence_costs_five_more_calls_and_a_confirm_one(
     channel.consume("jobs")
     if confirms:
         channel.confirm_select()
-    budget_holds(round_trip(channel, connection, "", "jobs"), 7 + 5 + confirms)
+    assert_within_budget(round_trip(channel, connection, "", "jobs"), 7 + 5 + confirms)
 
 
 def test_commit_makes_no_call_per_message(

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 START = 1_000_000
 
 
-class Driven:
+class TimerDriver:
     """Timers with the two methods that a clock requires."""
 
     def __init__(self, clock: ManualClock) -> None:
@@ -132,7 +132,7 @@ def test_a_manual_clock_starts_at_the_same_time_every_run() -> None:
 
 def test_each_timer_runs_with_the_clock_exactly_at_its_deadline() -> None:
     clock = ManualClock(START)
-    driven, seen = Driven(clock), list[int]()
+    driven, seen = TimerDriver(clock), list[int]()
     for when in (START + 20, START + 10, START + 5_000):
         driven.at(when, lambda _: seen.append(clock.now()))
     clock.advance("1s")
@@ -142,7 +142,7 @@ def test_each_timer_runs_with_the_clock_exactly_at_its_deadline() -> None:
 
 def test_timers_due_at_the_target_or_in_the_past_run() -> None:
     clock = ManualClock(START)
-    driven, seen = Driven(clock), list[int]()
+    driven, seen = TimerDriver(clock), list[int]()
     driven.at(START + 1_000, seen.append)
     driven.at(START - 50, seen.append)
     clock.advance(0)
@@ -153,7 +153,7 @@ def test_timers_due_at_the_target_or_in_the_past_run() -> None:
 
 def test_drivers_on_one_clock_interleave_chronologically() -> None:
     clock, seen = ManualClock(START), list[str]()
-    one, two = Driven(clock), Driven(clock)
+    one, two = TimerDriver(clock), TimerDriver(clock)
     for driven, name in ((one, "one"), (two, "two")):
         for when in (10, 20, 30) if driven is one else (5, 20, 25):
             driven.at(START + when, lambda now, name=name: seen.append(f"{name} {now - START}"))  # type: ignore[misc]  # the default binds the loop's name
@@ -163,7 +163,7 @@ def test_drivers_on_one_clock_interleave_chronologically() -> None:
 
 def test_chain_of_timers_that_set_each_other_runs_in_one_advance() -> None:
     clock = ManualClock(START)
-    driven, seen = Driven(clock), list[int]()
+    driven, seen = TimerDriver(clock), list[int]()
 
     def climb(now: int) -> None:
         seen.append(now - START)
@@ -177,7 +177,7 @@ def test_chain_of_timers_that_set_each_other_runs_in_one_advance() -> None:
 
 def test_detached_driver_is_not_run() -> None:
     clock = ManualClock(START)
-    driven, seen = Driven(clock), list[int]()
+    driven, seen = TimerDriver(clock), list[int]()
     driven.at(START + 1, seen.append)
     clock.detach(driven)
     clock.detach(driven)
@@ -187,7 +187,7 @@ def test_detached_driver_is_not_run() -> None:
 
 def test_nested_advance_raises_a_clear_error() -> None:
     clock = ManualClock(START)
-    driven = Driven(clock)
+    driven = TimerDriver(clock)
     driven.at(START + 10, lambda _: clock.advance(1))
     with pytest.raises(RuntimeError, match=r"ManualClock\.advance was called from"):
         clock.advance(1)
@@ -198,7 +198,7 @@ def test_nested_advance_raises_a_clear_error() -> None:
 
 def test_driver_exception_leaves_the_clock_at_its_deadline() -> None:
     clock = ManualClock(START)
-    driven = Driven(clock)
+    driven = TimerDriver(clock)
 
     def fail(now: int) -> None:
         if now == START + 10:
@@ -221,7 +221,7 @@ def test_a_bad_duration_does_not_move_the_clock() -> None:
 
 def test_concurrent_advances_are_serialized() -> None:
     clock = ManualClock(START)
-    driven, seen = Driven(clock), list[int]()
+    driven, seen = TimerDriver(clock), list[int]()
     for number in range(100):
         driven.at(START + number * 100, seen.append)
 

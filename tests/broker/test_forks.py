@@ -46,20 +46,22 @@ CALLS: dict[str, Callable[[Broker, LocalConnection, Channel], object]] = {
 
 @pytest.fixture(params=["memory", "log"])
 def broker(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Broker]:
-    with Broker(data=tmp_path if request.param == "log" else None) as made:
-        yield made
+    with Broker(data=tmp_path if request.param == "log" else None) as broker:
+        yield broker
 
 
-def told_by(calls: dict[str, Callable[..., object]], *arguments: object) -> Callable[[], str]:
+def report_outcomes(
+    calls: dict[str, Callable[..., object]], *arguments: object
+) -> Callable[[], str]:
     """Return a function that runs the calls and reports each result or error."""
 
-    def told(call: Callable[..., object]) -> str:
+    def outcome(call: Callable[..., object]) -> str:
         try:
             return f"returned {call(*arguments)}"
         except BrokerElsewhere as error:
             return str(error)
 
-    return lambda: "\n".join(f"{name}: {told(call)}" for name, call in calls.items())
+    return lambda: "\n".join(f"{name}: {outcome(call)}" for name, call in calls.items())
 
 
 def test_every_call_in_a_child_raises_an_error_with_advice(broker: Broker) -> None:
@@ -68,9 +70,9 @@ def test_every_call_in_a_child_raises_an_error_with_advice(broker: Broker) -> No
         channel.declare_queue("q", durable=True)
         channel.consume("q")
         channel.publish("", "q", b"parent")
-        said = in_a_child(told_by(CALLS, broker, connection, channel)).split("\n")
+        outcomes = in_a_child(report_outcomes(CALLS, broker, connection, channel)).split("\n")
         where = "in memory" if broker.directory is None else f"on {broker.directory}"
-        for name, line in zip(CALLS, said, strict=True):
+        for name, line in zip(CALLS, outcomes, strict=True):
             assert line.startswith(
                 f"{name}: the broker {where} belongs to the parent process {os.getpid()} "
             )

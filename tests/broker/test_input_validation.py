@@ -16,7 +16,7 @@ from minibroker.model.access import TopicPermissions
 from minibroker.wire.amqp import decode_properties, encode_properties_cached
 from minibroker.wire.typed_values import Byte
 
-from .described import described
+from .described import durable_state
 from .restarts import Restarts
 
 if TYPE_CHECKING:
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 
 EARLY = datetime(1969, 12, 31, tzinfo=UTC)
 HUGE = 1 << 64
-NO_TEXT = "\udc80"
-REFUSED: dict[str, Call] = {
+LONE_SURROGATE = "\udc80"
+INVALID_CALLS: dict[str, Call] = {
     "a policy with a large number": lambda b, _: b.set_policy("p", "q", {"max-length": HUGE}),
     "an operator policy with one": lambda b, _: b.set_policy(
         "p", "q", {"max-length-bytes": HUGE}, operator=True
@@ -36,8 +36,8 @@ REFUSED: dict[str, Call] = {
     "a policy with an object": lambda b, _: b.set_policy("p", "q", {"ha-params": object()}),
     "a policy with a large priority": lambda b, _: b.set_policy("p", "q", {}, priority=HUGE),
     "a policy with a text as priority": lambda b, _: b.set_policy("p", "q", {}, priority="1"),
-    "a policy whose name is no text": lambda b, _: b.set_policy(NO_TEXT, "q", {}),
-    "a policy whose pattern is no text": lambda b, _: b.set_policy("p", NO_TEXT, {}),
+    "a policy whose name is no text": lambda b, _: b.set_policy(LONE_SURROGATE, "q", {}),
+    "a policy whose pattern is no text": lambda b, _: b.set_policy("p", LONE_SURROGATE, {}),
     "a policy without a definition": lambda b, _: b.set_policy("p", "q", None),
     "an operator policy with a non-limit key": lambda b, _: b.set_policy(
         "p", "q", {"alternate-exchange": "x"}, operator=True
@@ -47,13 +47,13 @@ REFUSED: dict[str, Call] = {
     "a text as limit": lambda b, _: b.set_limits("/", queues="5"),
     "a user with a large limit": lambda b, _: b.add_user("u", connections=HUGE),
     "a user with a number as tag": lambda b, _: b.add_user("u", [1]),
-    "a user with a tag that is no text": lambda b, _: b.add_user("u", [NO_TEXT]),
-    "a user whose name is no text": lambda b, _: b.add_user(NO_TEXT),
-    "a user whose password is no text": lambda b, _: b.add_user("u", password=NO_TEXT),
+    "a user with a tag that is no text": lambda b, _: b.add_user("u", [LONE_SURROGATE]),
+    "a user whose name is no text": lambda b, _: b.add_user(LONE_SURROGATE),
+    "a user whose password is no text": lambda b, _: b.add_user("u", password=LONE_SURROGATE),
     "a user with a number as password": lambda b, _: b.add_user("u", password=1234),
     "a password of bytes": lambda b, _: b.change_password("known", b"secret"),
-    "a virtual host whose name is no text": lambda b, _: b.add_vhost(NO_TEXT),
-    "a permission that is no text": lambda b, _: b.set_permissions("known", write=NO_TEXT),
+    "a virtual host whose name is no text": lambda b, _: b.add_vhost(LONE_SURROGATE),
+    "a permission that is no text": lambda b, _: b.set_permissions("known", write=LONE_SURROGATE),
     "a permission of bytes": lambda b, _: b.set_permissions("known", read=b".*"),
     "a topic permission of the wrong type": lambda b, _: b.set_permissions(
         "known",
@@ -63,13 +63,13 @@ REFUSED: dict[str, Call] = {
         "known", "/", "amq.topic", write=None
     ),
     "a topic permission for no text": lambda b, _: b.set_permissions(
-        "known", topics=[TopicPermissions(NO_TEXT, "", "")]
+        "known", topics=[TopicPermissions(LONE_SURROGATE, "", "")]
     ),
     "a queue with a large number": lambda _, c: c.declare_queue(
         "new", durable=True, arguments={"x-max-length": HUGE}
     ),
     "a queue with a date": lambda _, c: c.declare_queue("new", arguments={"since": EARLY}),
-    "a queue whose name is no text": lambda _, c: c.declare_queue(NO_TEXT),
+    "a queue whose name is no text": lambda _, c: c.declare_queue(LONE_SURROGATE),
     "an exchange with a date": lambda _, c: c.declare_exchange(
         "new", durable=True, arguments={"since": [{"a": EARLY}]}
     ),
@@ -82,7 +82,7 @@ REFUSED: dict[str, Call] = {
         "k",
         {"x": object()},
     ),
-    "a routing key that is no text": lambda _, c: c.bind_queue("q", "amq.topic", NO_TEXT),
+    "a routing key that is no text": lambda _, c: c.bind_queue("q", "amq.topic", LONE_SURROGATE),
 }
 
 MESSAGES: dict[str, Properties] = {
@@ -90,7 +90,7 @@ MESSAGES: dict[str, Properties] = {
     "a priority with a point": Properties(priority=5.0),  # type: ignore[arg-type]  # invalid
     "a large delivery mode": Properties(delivery_mode=256),
     "a long text": Properties(correlation_id="x" * 256),
-    "no text": Properties(message_id=NO_TEXT),
+    "no text": Properties(message_id=LONE_SURROGATE),
     "a number as text": Properties(message_id=1),  # type: ignore[arg-type]  # invalid
     "an early time": Properties(timestamp=EARLY),
     "a time without a zone": Properties(timestamp=EARLY.replace(tzinfo=None)),
@@ -104,7 +104,7 @@ MESSAGES: dict[str, Properties] = {
 
 
 @pytest.fixture(params=["with a log", "in memory"])
-def anywhere(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[Broker]:
+def any_broker(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[Broker]:
     """Yield a broker with a queue, a user and a policy, with and without storage."""
     world = Restarts(clock)
     broker = world.broker if request.param == "with a log" else Broker(clock=clock)
@@ -117,23 +117,23 @@ def anywhere(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[Bro
     broker.close()  # writes a checkpoint
 
 
-@pytest.mark.parametrize("what", REFUSED)
-def test_rejected_input_changes_no_state(anywhere: Broker, what: str) -> None:
-    channel = anywhere.connect(user="known").channel()
-    before = described(anywhere)
+@pytest.mark.parametrize("what", INVALID_CALLS)
+def test_rejected_input_changes_no_state(any_broker: Broker, what: str) -> None:
+    channel = any_broker.connect(user="known").channel()
+    before = durable_state(any_broker)
     with pytest.raises((TypeError, ValueError)):
-        REFUSED[what](anywhere, channel)
-    assert described(anywhere) == before
-    anywhere.sync()
+        INVALID_CALLS[what](any_broker, channel)
+    assert durable_state(any_broker) == before
+    any_broker.sync()
 
 
 @pytest.mark.parametrize("mode", ["plain", "confirms", "a transaction"])
 @pytest.mark.parametrize("what", MESSAGES)
-@pytest.mark.parametrize("anywhere", ["with a log"], indirect=True)
+@pytest.mark.parametrize("any_broker", ["with a log"], indirect=True)
 def test_unencodable_message_is_rejected_with_a_data_directory(
-    anywhere: Broker, what: str, mode: str
+    any_broker: Broker, what: str, mode: str
 ) -> None:
-    connection = anywhere.connect(user="known")
+    connection = any_broker.connect(user="known")
     channel = connection.channel()
     if mode == "confirms":
         channel.confirm_select()
@@ -149,19 +149,19 @@ def test_unencodable_message_is_rejected_with_a_data_directory(
 
 
 @pytest.mark.parametrize("what", [each for each in MESSAGES if each != "headers that are none"])
-@pytest.mark.parametrize("anywhere", ["in memory"], indirect=True)
-def test_unencodable_message_warns_each_time_in_memory(anywhere: Broker, what: str) -> None:
-    channel, properties = anywhere.connect(user="known").channel(), MESSAGES[what]
+@pytest.mark.parametrize("any_broker", ["in memory"], indirect=True)
+def test_unencodable_message_warns_each_time_in_memory(any_broker: Broker, what: str) -> None:
+    channel, properties = any_broker.connect(user="known").channel(), MESSAGES[what]
     for _ in range(2):
-        with warnings.catch_warnings(record=True, action="always") as told:
+        with warnings.catch_warnings(record=True, action="always") as warned:
             channel.publish("", "q", b"", properties)
-        [warning] = told
+        [warning] = warned
         assert "only an in-memory broker accepts this value" in str(warning.message)
         assert channel.get("q").entry.message.properties == properties
 
 
-def test_headers_are_captured_at_publish_time(anywhere: Broker) -> None:
-    connection = anywhere.connect(user="known")
+def test_headers_are_captured_at_publish_time(any_broker: Broker) -> None:
+    connection = any_broker.connect(user="known")
     channel = connection.channel()
     headers: dict[str, Any] = {"n": 0, "more": [{}]}
     properties = Properties(headers=headers, delivery_mode=2)
@@ -177,8 +177,8 @@ def test_headers_are_captured_at_publish_time(anywhere: Broker) -> None:
         assert decode_properties(encode_properties_cached(carried))[0] == carried
 
 
-def test_a_message_that_was_received_may_be_changed_and_sent_again(anywhere: Broker) -> None:
-    channel = anywhere.connect(user="known").channel()
+def test_a_message_that_was_received_may_be_changed_and_sent_again(any_broker: Broker) -> None:
+    channel = any_broker.connect(user="known").channel()
     channel.publish("", "q", b"", Properties(headers={"tries": 1}, delivery_mode=2))
     for number in range(1, 4):
         got = channel.get("q", no_ack=True)
@@ -238,11 +238,11 @@ def test_arguments_may_be_modified_after_the_call(world: Restarts) -> None:
     channel.declare_queue("q", durable=True, arguments=table)
     channel.declare_exchange("x", durable=True, arguments=table)
     channel.bind_queue("q", "x", "k", table)
-    before = described(broker)
+    before = durable_state(broker)
     table["more"][0]["a"] = table["x-max-length"] = definition["max-length"] = object()
-    topic.write = NO_TEXT
-    assert described(broker) == before
-    assert described(world.restart()) == before
+    topic.write = LONE_SURROGATE
+    assert durable_state(broker) == before
+    assert durable_state(world.restart()) == before
 
 
 def test_tags_may_be_one_string_and_a_negative_limit_means_none(broker: Broker) -> None:

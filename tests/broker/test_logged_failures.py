@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-class Told(logging.Handler):
+class RecordingHandler(logging.Handler):
     """Records log messages, and whether each has a traceback."""
 
     def __init__(self) -> None:
@@ -32,14 +32,14 @@ class Told(logging.Handler):
 
 
 @pytest.fixture
-def told() -> Iterator[Told]:
-    told, logger = Told(), logging.getLogger("minibroker.broker")
-    logger.addHandler(told)
-    yield told
-    logger.removeHandler(told)
+def logged() -> Iterator[RecordingHandler]:
+    logged, logger = RecordingHandler(), logging.getLogger("minibroker.broker")
+    logger.addHandler(logged)
+    yield logged
+    logger.removeHandler(logged)
 
 
-def raised(error: Exception) -> Exception:
+def with_traceback(error: Exception) -> Exception:
     """Raise and catch `error`, so that its traceback ends in this function."""
     try:
         raise error
@@ -47,39 +47,39 @@ def raised(error: Exception) -> Exception:
         return caught
 
 
-def test_each_cause_is_logged_once_per_interval(told: Told) -> None:
+def test_each_cause_is_logged_once_per_interval(logged: RecordingHandler) -> None:
     now = [0.0]
     failures = FailureLog(lambda: now[0])
     for number in range(3):
-        failures.report(f"work {number}", raised(ValueError(number)))
-    failures.report("work", raised(LookupError("other")))
-    assert told.lines == [
+        failures.report(f"work {number}", with_traceback(ValueError(number)))
+    failures.report("work", with_traceback(LookupError("other")))
+    assert logged.lines == [
         "work 0 failed: ValueError: 0",
         "work failed: LookupError: other",
     ]
     now[0] = REPEAT_INTERVAL
-    failures.report("work 4", raised(ValueError(4)))
-    assert told.lines[2:] == ["work 4 failed: ValueError: 4"]
+    failures.report("work 4", with_traceback(ValueError(4)))
+    assert logged.lines[2:] == ["work 4 failed: ValueError: 4"]
 
 
-def test_os_errors_are_logged_on_one_line_and_once_per_errno(told: Told) -> None:
+def test_os_errors_are_logged_on_one_line_and_once_per_errno(logged: RecordingHandler) -> None:
     failures = FailureLog()
     for code in (errno.ENOSPC, errno.EIO, errno.EIO):
-        failures.report("work", raised(OSError(code, os.strerror(code))))
-    failures.report("work", raised(ValueError()))
-    assert [line[:22] for line in told.lines[:2]] == [
+        failures.report("work", with_traceback(OSError(code, os.strerror(code))))
+    failures.report("work", with_traceback(ValueError()))
+    assert [line[:22] for line in logged.lines[:2]] == [
         "work failed: [Errno 28",
         "work failed: [Errno 5]",
     ]
-    assert told.traced == [False, False, True]
+    assert logged.traced == [False, False, True]
 
 
-def test_number_of_tracked_causes_is_bounded(told: Told) -> None:
+def test_number_of_tracked_causes_is_bounded(logged: RecordingHandler) -> None:
     failures = FailureLog()
     for number in range(MAX_CAUSES + 1):
         failures.report("work", OSError(number, "no traceback"))
     assert len(failures._logged_at) == 1
-    assert len(told.lines) == MAX_CAUSES + 1
+    assert len(logged.lines) == MAX_CAUSES + 1
 
 
 def test_failing_log_handler_does_not_raise_to_the_caller() -> None:
@@ -93,7 +93,7 @@ def test_failing_log_handler_does_not_raise_to_the_caller() -> None:
     logger.removeHandler(broken)
 
 
-def test_failing_timer_does_not_stop_other_timers(told: Told) -> None:
+def test_failing_timer_does_not_stop_other_timers(logged: RecordingHandler) -> None:
     with Broker() as broker, broker.connect() as connection:
         channel = connection.channel()
         channel.declare_queue("dead")
@@ -109,12 +109,12 @@ def test_failing_timer_does_not_stop_other_timers(told: Told) -> None:
             broker.timers.new(fail).set(0)
         channel.publish("", "q", b"m", Properties(expiration="1"))
         assert connection.drain(10) is not None
-    [line] = told.lines
+    [line] = logged.lines
     assert line.startswith("timer ")
     assert line.endswith("fail (will be retried) failed: ZeroDivisionError: ")
 
 
-def test_failing_wake_callback_does_not_affect_the_publisher(told: Told) -> None:
+def test_failing_wake_callback_does_not_affect_the_publisher(logged: RecordingHandler) -> None:
     def fail() -> None:
         raise RuntimeError("the loop is closed")
 
@@ -130,12 +130,12 @@ def test_failing_wake_callback_does_not_affect_the_publisher(told: Told) -> None
         assert len(consumer.delivery_queue) == 4
         assert len(connection.delivery_queue) == 1
         consumer.close()
-    [line] = told.lines
+    [line] = logged.lines
     assert line == "waking the client of a connection failed: RuntimeError: the loop is closed"
 
 
 def test_broker_closes_despite_failures_during_close(
-    told: Told, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    logged: RecordingHandler, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def fail(*_: object) -> None:
         raise ZeroDivisionError("on purpose")
@@ -149,6 +149,6 @@ def test_broker_closes_despite_failures_during_close(
     broker.close()
     assert broker.closed
     assert called == [2, 1]
-    assert [line.split(" failed")[0] for line in told.lines] == ["an on_close callback"]
+    assert [line.split(" failed")[0] for line in logged.lines] == ["an on_close callback"]
     monkeypatch.undo()
     Broker(data=tmp_path).close()  # the directory is unlocked

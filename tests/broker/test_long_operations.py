@@ -23,18 +23,18 @@ if TYPE_CHECKING:
     from minibroker import ManualClock
     from minibroker.model.channel import Channel
 
-FEW = 3
+BATCH_SIZE = 3
 LETTERS = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
-def in_pieces(broker: Broker, most: int = FEW) -> Broker:
+def with_batch_size(broker: Broker, most: int = BATCH_SIZE) -> Broker:
     """Limit the number of entries that queues process per slice, and return the broker."""
     vhost = broker.vhosts["/"]
     vhost.work_batch_size = most
     return broker
 
 
-def served(broker: Broker) -> Channel:
+def server_channel(broker: Broker) -> Channel:
     """Open a channel on a connection that cannot block, as a server's connections cannot."""
     return broker.attach("/", "guest").channel()
 
@@ -86,7 +86,7 @@ def test_other_threads_get_the_lock_between_slices() -> None:
 def test_large_in_process_settlement_is_complete_on_return(
     broker: Broker, requeue: bool, queue: str
 ) -> None:
-    channel = filled(in_pieces(broker).connect().channel(), 20)
+    channel = filled(with_batch_size(broker).connect().channel(), 20)
     for _ in range(20):
         channel.get("q")
     channel.nack(0, multiple=True, requeue=requeue)
@@ -96,7 +96,7 @@ def test_large_in_process_settlement_is_complete_on_return(
 def test_deferred_settlement_of_a_network_client_invalidates_its_tags_at_once(
     broker: Broker, clock: ManualClock
 ) -> None:
-    channel = filled(served(in_pieces(broker)), 20)
+    channel = filled(server_channel(with_batch_size(broker)), 20)
     for _ in range(20):
         channel.get("q")
     channel.nack(0, multiple=True, requeue=False)
@@ -113,7 +113,7 @@ def test_deferred_settlement_of_a_network_client_invalidates_its_tags_at_once(
 def test_crash_between_slices_loses_and_duplicates_nothing(
     world: Restarts, after: int, requeue: bool
 ) -> None:
-    channel = filled(served(in_pieces(world.broker)), 20)
+    channel = filled(server_channel(with_batch_size(world.broker)), 20)
     for _ in range(20):
         channel.get("q")
     channel.nack(0, multiple=True, requeue=requeue)
@@ -126,7 +126,7 @@ def test_crash_between_slices_loses_and_duplicates_nothing(
 
 
 def test_closing_a_connection_requeues_all_messages(broker: Broker, clock: ManualClock) -> None:
-    channel = filled(served(in_pieces(broker)), 20)
+    channel = filled(server_channel(with_batch_size(broker)), 20)
     for _ in range(20):
         channel.get("q")
     channel.connection.close()
@@ -138,7 +138,7 @@ def test_closing_a_connection_requeues_all_messages(broker: Broker, clock: Manua
 def test_many_channels_with_few_unacked_messages_are_requeued_in_slices(
     broker: Broker, clock: ManualClock
 ) -> None:
-    connection = filled(served(in_pieces(broker)), 20).connection
+    connection = filled(server_channel(with_batch_size(broker)), 20).connection
     for _ in range(10):
         channel = connection.channel()
         channel.qos(2)
@@ -154,12 +154,12 @@ def test_many_channels_with_few_unacked_messages_are_requeued_in_slices(
 def test_large_nack_across_consumers_is_processed_in_consumer_tag_order(
     broker: Broker, clock: ManualClock
 ) -> None:
-    channel = filled(served(in_pieces(broker, most=1000)), 20)
+    channel = filled(server_channel(with_batch_size(broker, most=1000)), 20)
     channel.qos(10)
     channel.consume("q", tag="b")
     channel.consume("q", tag="a")
     vhost = broker.vhosts["/"]
-    vhost.settlement_backlog.most = FEW
+    vhost.settlement_backlog.most = BATCH_SIZE
     channel.nack(0, multiple=True, requeue=False)
     clock.advance(0)
     assert drained(channel, "dead") == [*range(10, 20), *range(10)]
@@ -199,9 +199,9 @@ def transaction(channel: Channel) -> Channel:
 def test_clients_are_served_while_a_transaction_is_committed(
     broker: Broker, clock: ManualClock
 ) -> None:
-    channel = transaction(served(in_pieces(broker)))
+    channel = transaction(server_channel(with_batch_size(broker)))
     channel.begin_commit(send_event=True)
-    assert counts(broker) == {"dead": FEW, "q": 0}
+    assert counts(broker) == {"dead": BATCH_SIZE, "q": 0}
     broker._check()
     assert broker.connect().channel().get("dead", no_ack=True) is not None
     assert not channel.connection.delivery_queue
@@ -212,7 +212,7 @@ def test_clients_are_served_while_a_transaction_is_committed(
 
 @pytest.mark.parametrize("after", range(0, 15, 2))
 def test_transaction_is_logged_atomically(world: Restarts, after: int) -> None:
-    channel = transaction(served(in_pieces(world.broker)))
+    channel = transaction(server_channel(with_batch_size(world.broker)))
     world.broker.sync()
     channel.begin_commit(send_event=True)
     for _ in range(after):
@@ -227,7 +227,7 @@ def test_transaction_is_logged_atomically(world: Restarts, after: int) -> None:
 
 
 def test_network_tx_commit_is_answered_after_it_is_logged(world: Restarts) -> None:
-    channel = transaction(served(in_pieces(world.broker)))
+    channel = transaction(server_channel(with_batch_size(world.broker)))
     channel.begin_commit(send_event=True)
     while world.broker.model.atomic_jobs.step():
         pass
@@ -239,7 +239,7 @@ def test_network_tx_commit_is_answered_after_it_is_logged(world: Restarts) -> No
 def test_transaction_completes_even_if_a_queue_rejects_part_of_it(
     broker: Broker,
 ) -> None:
-    channel = in_pieces(broker).connect().channel()
+    channel = with_batch_size(broker).connect().channel()
     channel.declare_queue("q", arguments={"x-max-length": 5, "x-overflow": "reject-publish"})
     channel.declare_queue("r")
     channel.tx_select()
@@ -251,7 +251,7 @@ def test_transaction_completes_even_if_a_queue_rejects_part_of_it(
     assert counts(broker) == {"q": 5, "r": 10}
 
 
-@pytest.mark.parametrize("most", [FEW, 1 << 30])
+@pytest.mark.parametrize("most", [BATCH_SIZE, 1 << 30])
 @pytest.mark.parametrize("seed", range(10))
 def test_large_transaction_has_the_same_result_as_separate_publishes(
     make_broker: Callable[..., Broker], clock: ManualClock, seed: int, most: int
@@ -259,7 +259,7 @@ def test_large_transaction_has_the_same_result_as_separate_publishes(
     """The result is independent of the messages' routes and of waiting consumers."""
     found = []
     for in_transaction in (False, True):
-        broker, random = in_pieces(make_broker(), most), Random(seed)
+        broker, random = with_batch_size(make_broker(), most), Random(seed)
         channel = broker.connect().channel()
         _declare(channel, random)
         channel.declare_queue("e", arguments={"x-max-priority": 3})
@@ -310,7 +310,7 @@ def test_a_consumer_of_several_queues_gets_a_transaction_in_the_order_of_its_mes
 def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
     broker: Broker, clock: ManualClock
 ) -> None:
-    channel = filled(served(in_pieces(broker)), 20, **{"x-message-ttl": 1000})
+    channel = filled(server_channel(with_batch_size(broker)), 20, **{"x-message-ttl": 1000})
     clock.detach(broker)
     clock.advance("2s")
     channel.publish("", "q", b"20", PERSISTENT)
@@ -326,7 +326,7 @@ def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
 
 
 def test_get_skips_all_expired_messages(broker: Broker, clock: ManualClock) -> None:
-    channel = filled(in_pieces(broker).connect().channel(), 20, **{"x-message-ttl": 1000})
+    channel = filled(with_batch_size(broker).connect().channel(), 20, **{"x-message-ttl": 1000})
     clock.detach(broker)
     clock.advance("2s")
     channel.publish("", "q", b"20", PERSISTENT)
@@ -339,7 +339,7 @@ def test_get_skips_all_expired_messages(broker: Broker, clock: ManualClock) -> N
 
 
 def test_a_new_limit_drops_the_oldest_in_order(broker: Broker, clock: ManualClock) -> None:
-    channel = filled(in_pieces(broker).connect().channel(), 20)
+    channel = filled(with_batch_size(broker).connect().channel(), 20)
     broker.set_policy("short", "^q$", {"max-length": 5})
     channel.publish("", "q", b"20", PERSISTENT)
     clock.advance(0)
@@ -348,7 +348,7 @@ def test_a_new_limit_drops_the_oldest_in_order(broker: Broker, clock: ManualCloc
 
 
 def test_in_process_consumer_has_the_whole_backlog_on_return(broker: Broker) -> None:
-    channel = filled(in_pieces(broker).connect().channel(), 20)
+    channel = filled(with_batch_size(broker).connect().channel(), 20)
     channel.consume("q", no_ack=True)
     assert [int(entry.message.body) for entry in channel.connection.delivery_queue] == list(
         range(20)
@@ -364,19 +364,19 @@ def _declare(channel: Channel, random: Random) -> None:
 
 
 def _step(channel: Channel, clock: ManualClock, random: Random) -> None:
-    what, queue, number = random.random(), random.choice("abcd"), random.randrange(10)
-    if what < 0.5:
+    roll, queue, number = random.random(), random.choice("abcd"), random.randrange(10)
+    if roll < 0.5:
         for each in range(number):
             expiration = random.choice([None, None, "2000"])
             channel.publish("", queue, str(each).encode(), Properties(expiration=expiration))
-    elif what < 0.7:
+    elif roll < 0.7:
         for _ in range(number):
             channel.get(queue)
-    elif what < 0.8:
+    elif roll < 0.8:
         channel.nack(0, multiple=True, requeue=random.random() < 0.5)
-    elif what < 0.85:
+    elif roll < 0.85:
         channel.recover()
-    elif what < 0.9:
+    elif roll < 0.9:
         channel.purge_queue(queue)
     else:
         clock.advance(random.choice([0, 1]))
@@ -389,7 +389,7 @@ def test_result_is_independent_of_the_slice_size(
     make_broker: Callable[..., Broker], clock: ManualClock, seed: int
 ) -> None:
     def run(most: int) -> list[list[int]]:
-        broker, random = in_pieces(make_broker(), most), Random(seed)
+        broker, random = with_batch_size(make_broker(), most), Random(seed)
         channel = broker.connect().channel()
         _declare(channel, random)
         for _ in range(60):
@@ -405,8 +405,8 @@ def test_result_is_independent_of_the_slice_size(
 def test_delayed_messages_with_the_same_due_time_arrive_in_order(
     broker: Broker, clock: ManualClock
 ) -> None:
-    vhost = in_pieces(broker).vhosts["/"]
-    vhost.work_batch_size = FEW
+    vhost = with_batch_size(broker).vhosts["/"]
+    vhost.work_batch_size = BATCH_SIZE
     channel = filled(broker.connect().channel(), 0)
     channel.declare_exchange("x", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     channel.bind_queue("q", "x", "")

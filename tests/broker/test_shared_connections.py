@@ -30,10 +30,10 @@ def connection(library, tmp_path):
     """Connect to a broker with no commit thread, so only a wait for a confirm writes the log."""
     with Broker(data=tmp_path, fsync="never", clock=ManualClock()) as broker, use(broker):
         where = "minibroker://" if library is kombu else broker
-        with library.Connection(where, transport_options=CONFIRMS) as made:
-            made.broker_of_test = broker
-            library.Queue("q")(made.default_channel).declare()
-            yield made
+        with library.Connection(where, transport_options=CONFIRMS) as connection:
+            connection.broker_of_test = broker
+            library.Queue("q")(connection.default_channel).declare()
+            yield connection
     reset()
 
 
@@ -55,7 +55,7 @@ def test_a_confirm_costs_the_same_however_many_deliveries_wait(library, connecti
 
 
 @pytest.fixture
-def unanswered(connection, monkeypatch):
+def start_unconfirmed(connection, monkeypatch):
     """Yield a function that starts a publish whose confirm is withheld.
 
     The function returns the publish's future and the broker-side channel.
@@ -78,17 +78,19 @@ def unanswered(connection, monkeypatch):
         yield start
 
 
-def test_a_wait_for_a_confirm_ends_when_another_thread_closes_the_channel(connection, unanswered):
-    publishing, _ = unanswered()
+def test_a_wait_for_a_confirm_ends_when_another_thread_closes_the_channel(
+    connection, start_unconfirmed
+):
+    publishing, _ = start_unconfirmed()
     connection.default_channel.close()
     with pytest.raises(Exception, match="closed"):
         publishing.result(TIMEOUT / 2)
 
 
 def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
-    connection, unanswered
+    connection, start_unconfirmed
 ):
-    publishing, channel = unanswered()
+    publishing, channel = start_unconfirmed()
     with channel.lock:  # so that this thread is first
         channel.close_with_error(PreconditionFailed("too late"))
         with pytest.raises(Exception, match="too late"):
@@ -97,8 +99,8 @@ def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
         publishing.result(TIMEOUT / 2)
 
 
-def test_multiple_ack_does_not_override_an_earlier_nack(connection, unanswered):
-    (first, channel), (second, _) = unanswered(), unanswered()
+def test_multiple_ack_does_not_override_an_earlier_nack(connection, start_unconfirmed):
+    (first, channel), (second, _) = start_unconfirmed(), start_unconfirmed()
     with channel.lock:
         channel.on_written(1, ok=False)
         channel.on_written(2, ok=True)

@@ -25,7 +25,7 @@ class FastClock:
         return self.time
 
 
-class Work:
+class FakeDriver:
     """A driver with a list of deadlines."""
 
     def __init__(self, *deadlines: int) -> None:
@@ -45,9 +45,9 @@ class Work:
             self.ran.append(self.deadlines.pop(0))
 
 
-def ticker_of(work: Work) -> Ticker:
+def ticker_of(driver: FakeDriver) -> Ticker:
     """Return a ticker that is not expected to report a failure."""
-    return Ticker(work, FastClock(), unexpected)
+    return Ticker(driver, FastClock(), unexpected)
 
 
 def unexpected(what: str, error: Exception) -> None:
@@ -55,75 +55,75 @@ def unexpected(what: str, error: Exception) -> None:
 
 
 def test_no_thread_starts_before_there_is_a_deadline() -> None:
-    work = Work()
-    ticker = ticker_of(work)
+    driver = FakeDriver()
+    ticker = ticker_of(driver)
     assert not ticker.running
     ticker.stop()
     assert not ticker.running
 
 
 def test_due_timers_run_in_order_and_the_thread_then_waits() -> None:
-    work = Work(900, 1000, 950)
-    ticker = ticker_of(work)
+    driver = FakeDriver(900, 1000, 950)
+    ticker = ticker_of(driver)
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(TIMEOUT)
-    assert work.ran == [900, 950, 1000]
+    assert driver.idle.wait(TIMEOUT)
+    assert driver.ran == [900, 950, 1000]
     assert ticker.running
     ticker.stop()
     assert not ticker.running
 
 
 def test_an_earlier_deadline_wakes_the_thread() -> None:
-    work = Work(900)
-    ticker = ticker_of(work)
+    driver = FakeDriver(900)
+    ticker = ticker_of(driver)
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(TIMEOUT)
-    work.idle.clear()
-    work.deadlines = [1000]
+    assert driver.idle.wait(TIMEOUT)
+    driver.idle.clear()
+    driver.deadlines = [1000]
     ticker.on_earlier_deadline(1000)
-    assert work.idle.wait(TIMEOUT)
-    assert work.ran == [900, 1000]
+    assert driver.idle.wait(TIMEOUT)
+    assert driver.ran == [900, 1000]
     ticker.stop()
 
 
 def test_thread_does_not_restart_after_stop() -> None:
-    work = Work(900)
-    ticker = ticker_of(work)
+    driver = FakeDriver(900)
+    ticker = ticker_of(driver)
     ticker.stop()
     ticker.on_earlier_deadline(900)
     assert not ticker.running
-    assert work.ran == []
+    assert driver.ran == []
 
 
 def test_thread_exits_when_its_driver_is_collected() -> None:
-    work = Work(900)
-    idle = work.idle
-    ticker = ticker_of(work)
+    driver = FakeDriver(900)
+    idle = driver.idle
+    ticker = ticker_of(driver)
     ticker.on_earlier_deadline(900)
     assert idle.wait(TIMEOUT)
-    del work
+    del driver
     gc.collect()
     ticker._thread.join(TIMEOUT)
     assert not ticker.running
 
 
 def test_stopping_from_its_own_thread_does_not_wait_for_itself() -> None:
-    class Suicidal(Work):
+    class SelfStopping(FakeDriver):
         def run_due(self, now: int) -> None:
             super().run_due(now)
             ticker.stop()
 
-    work = Suicidal(900)
-    ticker = ticker_of(work)
+    driver = SelfStopping(900)
+    ticker = ticker_of(driver)
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(TIMEOUT)
+    assert driver.idle.wait(TIMEOUT)
     ticker.stop()
-    assert work.ran == [900]
+    assert driver.ran == [900]
     assert not ticker.running
 
 
 def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Failing(Work):
+    class Failing(FakeDriver):
         failures = 2
 
         def next_deadline(self) -> int | None:
@@ -133,11 +133,11 @@ def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch)
             return super().next_deadline()
 
     monkeypatch.setattr(ticker_module, "RETRY_DELAY", 0.001)
-    work, told = Failing(900), list[str]()
-    ticker = Ticker(work, FastClock(), lambda what, error: told.append(f"{what}: {error!r}"))
+    driver, failures = Failing(900), list[str]()
+    ticker = Ticker(driver, FastClock(), lambda what, error: failures.append(f"{what}: {error!r}"))
     ticker.on_earlier_deadline(900)
-    assert work.idle.wait(TIMEOUT)
-    assert told == ["running timers: LookupError(1)", "running timers: LookupError(0)"]
+    assert driver.idle.wait(TIMEOUT)
+    assert failures == ["running timers: LookupError(1)", "running timers: LookupError(0)"]
     ticker.stop()
 
 
@@ -147,21 +147,21 @@ def test_a_thread_that_cannot_start_is_started_the_next_time(
     def fail(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
-    work, told = Work(900), list[str]()
-    ticker = Ticker(work, FastClock(), lambda what, _: told.append(what))
+    driver, failures = FakeDriver(900), list[str]()
+    ticker = Ticker(driver, FastClock(), lambda what, _: failures.append(what))
     with monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", fail)
         assert not ticker.on_earlier_deadline(900)
-    assert told == ["starting the timer thread"]
+    assert failures == ["starting the timer thread"]
     assert ticker.on_earlier_deadline(900)
-    assert work.idle.wait(TIMEOUT)
+    assert driver.idle.wait(TIMEOUT)
     ticker.stop()
 
 
 @pytest.mark.parametrize("line", range(1, 8))
 def test_thread_exits_whichever_line_it_is_stopped_at(line) -> None:
-    work = Work(900)
-    ticker = ticker_of(work)
+    driver = FakeDriver(900)
+    ticker = ticker_of(driver)
     executed = itertools.count(1)
 
     def trace(frame, event, _argument):

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from minibroker.model.message import Message
 
 
-def told(connection: LocalConnection) -> list[object]:
+def take_events(connection: LocalConnection) -> list[object]:
     """Clear the connection's delivery queue and return its deliveries and events."""
     items: list[object] = list(connection.delivery_queue)
     connection.delivery_queue.clear()
@@ -22,7 +22,7 @@ def told(connection: LocalConnection) -> list[object]:
 
 def entries(connection: LocalConnection) -> list[Entry]:
     """Clear the delivery queue and return its deliveries."""
-    return [item for item in told(connection) if isinstance(item, Entry)]
+    return [item for item in take_events(connection) if isinstance(item, Entry)]
 
 
 def delivered(connection: LocalConnection) -> list[str]:
@@ -37,10 +37,12 @@ def delivered_bodies(connection: LocalConnection) -> list[bytes]:
 
 def returned_bodies(channel: Channel) -> list[bytes]:
     """Clear the delivery queue and return the bodies of the returned messages."""
-    return [item.message.body for item in told(channel.connection) if isinstance(item, Returned)]
+    return [
+        item.message.body for item in take_events(channel.connection) if isinstance(item, Returned)
+    ]
 
 
-def turns(connection: LocalConnection) -> str:
+def consumer_order(connection: LocalConnection) -> str:
     """Clear the delivery queue and return the deliveries' consumer tags, concatenated."""
     found = entries(connection)
     return "".join(entry.consumer.tag for entry in found if entry.consumer is not None)

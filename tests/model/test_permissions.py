@@ -153,20 +153,20 @@ def test_an_invalid_regular_expression_is_named_in_the_error() -> None:
 # -- declaring and binding
 
 
-def ann(
+def restricted_channel(
     broker: Broker,
     configure: str = "",
     write: str = "",
     read: str = "",
     topics: Iterable[TopicPermissions] = (),
 ) -> Channel:
-    """Open a channel as the user `ann`, with only the given permissions."""
+    """Open a channel as the user `restricted_channel`, with only the given permissions."""
     broker.add_user("ann")
     broker.set_permissions("ann", configure=configure, write=write, read=read, topics=topics)
     return broker.connect(user="ann").channel()
 
 
-def refusal(call: Callable[[], object]) -> str:
+def error_text(call: Callable[[], object]) -> str:
     with pytest.raises(AccessRefused) as caught:
         call()
     return str(caught.value)
@@ -175,7 +175,7 @@ def refusal(call: Callable[[], object]) -> str:
 @pytest.mark.semantics(118)
 def test_declaring_and_deleting_need_configure(broker: Broker, channel: Channel) -> None:
     channel.declare_queue("other")
-    user = ann(broker, configure="^mine", write=".*", read=".*")
+    user = restricted_channel(broker, configure="^mine", write=".*", read=".*")
     user.declare_queue("mine")
     user.declare_exchange("mine")
     user.delete_queue("mine")
@@ -184,12 +184,12 @@ def test_declaring_and_deleting_need_configure(broker: Broker, channel: Channel)
         "queue": lambda: user.declare_queue("other"),
         "exchange": lambda: user.declare_exchange("other"),
     }.items():
-        assert refusal(call) == (
+        assert error_text(call) == (
             f"configure access to {kind} 'other' in vhost '/' refused for user 'ann'"
         )
-    assert "queue 'other'" in refusal(lambda: user.delete_queue("other"))
-    assert "exchange 'other'" in refusal(lambda: user.delete_exchange("other"))
-    assert refusal(user.declare_queue).startswith("configure access to queue 'amq.gen-")
+    assert "queue 'other'" in error_text(lambda: user.delete_queue("other"))
+    assert "exchange 'other'" in error_text(lambda: user.delete_exchange("other"))
+    assert error_text(user.declare_queue).startswith("configure access to queue 'amq.gen-")
 
 
 @pytest.mark.semantics(118)
@@ -198,14 +198,14 @@ def test_binding_needs_write_on_the_destination_and_read_on_the_source(
 ) -> None:
     channel.declare_queue("q")
     channel.declare_exchange("x")
-    user = ann(broker, write="^q$", read="^x$")
+    user = restricted_channel(broker, write="^q$", read="^x$")
     user.bind_queue("q", "x", "k")
     user.unbind_queue("q", "x", "k")
     for bind in (user.bind_queue, user.unbind_queue):
-        assert refusal(lambda: bind("q", "amq.direct", "k")) == (  # noqa: B023 -- called at once
+        assert error_text(lambda: bind("q", "amq.direct", "k")) == (  # noqa: B023 -- called at once
             "read access to exchange 'amq.direct' in vhost '/' refused for user 'ann'"
         )
-        assert refusal(lambda: bind("p", "x", "k")) == (  # noqa: B023 -- called at once
+        assert error_text(lambda: bind("p", "x", "k")) == (  # noqa: B023 -- called at once
             "write access to queue 'p' in vhost '/' refused for user 'ann'"
         )
 
@@ -214,21 +214,21 @@ def test_binding_needs_write_on_the_destination_and_read_on_the_source(
 def test_dead_letter_and_alternate_exchanges_need_read_and_write_when_declared(
     broker: Broker,
 ) -> None:
-    user = ann(broker, configure=".*", write="^dlx$", read="^q")
+    user = restricted_channel(broker, configure=".*", write="^dlx$", read="^q")
     dead: dict[str, FieldValue] = {"x-dead-letter-exchange": "dlx"}
     alternate: dict[str, FieldValue] = {"alternate-exchange": "dlx"}
     user.declare_queue("q", arguments=dead)
     user.declare_exchange("qx", arguments=alternate)
-    assert "read access to queue 'p'" in refusal(lambda: user.declare_queue("p", arguments=dead))
+    assert "read access to queue 'p'" in error_text(lambda: user.declare_queue("p", arguments=dead))
     assert "read access to exchange 'p'" in (
-        refusal(lambda: user.declare_exchange("p", arguments=alternate))
+        error_text(lambda: user.declare_exchange("p", arguments=alternate))
     )
     other: dict[str, FieldValue] = {"x-dead-letter-exchange": ""}
     assert "write access to exchange 'amq.default'" in (
-        refusal(lambda: user.declare_queue("q2", arguments=other))
+        error_text(lambda: user.declare_queue("q2", arguments=other))
     )
     assert "write access to exchange 'no'" in (
-        refusal(lambda: user.declare_exchange("q3", arguments={"alternate-exchange": "no"}))
+        error_text(lambda: user.declare_exchange("q3", arguments={"alternate-exchange": "no"}))
     )
     user.declare_queue("q", arguments=dead)
     assert set(broker.vhosts["/"].queues) == {"q"}
@@ -237,10 +237,12 @@ def test_dead_letter_and_alternate_exchanges_need_read_and_write_when_declared(
 @pytest.mark.semantics(119)
 @pytest.mark.parametrize("header", ["CC", "BCC"])
 def test_topic_permissions_apply_to_cc_and_bcc_keys_too(broker: Broker, header: str) -> None:
-    user = ann(broker, write=".*", topics=[TopicPermissions("amq.topic", write="^ann", read="")])
+    user = restricted_channel(
+        broker, write=".*", topics=[TopicPermissions("amq.topic", write="^ann", read="")]
+    )
     user.publish("amq.topic", "ann.1", b"", Properties(headers={header: ["ann.2"]}))
     copied = Properties(headers={header: ["ann.2", "bob.1"]})
-    assert "topic 'bob.1'" in refusal(lambda: user.publish("amq.topic", "ann.1", b"", copied))
+    assert "topic 'bob.1'" in error_text(lambda: user.publish("amq.topic", "ann.1", b"", copied))
 
 
 @pytest.mark.semantics(119)
@@ -250,7 +252,7 @@ def test_topic_permissions_are_checked_when_binding_to_topic_exchanges_and_unbin
     channel.declare_queue("q")
     channel.declare_exchange("x")
     topics = [TopicPermissions("amq.topic", write="", read=r"^{username}\.")]
-    user = ann(broker, write=".*", read=".*", topics=topics)
+    user = restricted_channel(broker, write=".*", read=".*", topics=topics)
     user.bind_queue("q", "amq.topic", "ann.#")
     user.bind_exchange("x", "amq.topic", "ann.#")
     user.bind_queue("q", "amq.direct", "bob.1")
@@ -265,7 +267,7 @@ def test_topic_permissions_are_checked_when_binding_to_topic_exchanges_and_unbin
         lambda: user.unbind_exchange("x", "amq.topic", "bob.#"),
     ]
     for call in calls:
-        assert refusal(call) == text
+        assert error_text(call) == text
 
 
 @pytest.mark.semantics(120)
@@ -277,17 +279,17 @@ def test_a_passive_declare_needs_a_permission_from_4_3(
     broker.connect().channel().declare_queue("q", durable=True)
     allowed = "^q$|^amq.direct$"
     for permissions in ((allowed, "", ""), ("", allowed, ""), ("", "", allowed)):
-        user = ann(broker, *permissions)
+        user = restricted_channel(broker, *permissions)
         user.declare_queue("q", passive=True)
         user.declare_exchange("amq.direct", passive=True)
-    user = ann(broker)
+    user = restricted_channel(broker)
     calls: list[Callable[[], object]] = [
         lambda: user.declare_queue("q", passive=True),
         lambda: user.declare_exchange("amq.direct", passive=True),
     ]
     for call in calls:
         if profile == "rabbitmq-4.3":
-            assert "access to" in refusal(call)
+            assert "access to" in error_text(call)
         else:
             call()
 

@@ -183,17 +183,17 @@ def test_combining_fewer_than_two_listeners_needs_no_wrapper() -> None:
 
 
 def test_both_listeners_are_notified_and_the_second_goes_first_on_enqueue() -> None:
-    heard: list[tuple[str, str]] = []
+    calls: list[tuple[str, str]] = []
     ledger = combine_listeners(
-        RecordingListener("counts", heard), RecordingListener("keeps", heard)
+        RecordingListener("counts", calls), RecordingListener("keeps", calls)
     )
     assert ledger is not None
     entry = Entry(None, Message("", "", PLAIN, b""), 1)  # type: ignore[arg-type]  # unused
     ledger.on_enqueue(entry)
     ledger.on_deliver(entry)
     ledger.on_remove(entry)
-    assert heard[:2] == [("keeps", "entered"), ("counts", "entered")]
-    assert sorted(heard[2:]) == [
+    assert calls[:2] == [("keeps", "entered"), ("counts", "entered")]
+    assert sorted(calls[2:]) == [
         ("counts", "handed"),
         ("counts", "left"),
         ("keeps", "handed"),

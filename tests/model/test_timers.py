@@ -165,12 +165,12 @@ def test_a_callback_that_raises_keeps_the_deadline_that_it_has_set() -> None:
 
 
 def test_on_error_receives_the_exception_instead_of_the_caller() -> None:
-    told: list[tuple[Timer, Exception]] = []
-    timers = Timers(on_error=lambda timer, error: told.append((timer, error)))
+    failures: list[tuple[Timer, Exception]] = []
+    timers = Timers(on_error=lambda timer, error: failures.append((timer, error)))
     timer = timers.new(failing(1, []))
     timer.set(10)
     assert run_due(timers, 10) == 10 + RETRY_DELAY
-    [(named_timer, error)] = told
+    [(named_timer, error)] = failures
     assert named_timer is timer
     assert isinstance(error, LookupError)
 
@@ -189,23 +189,23 @@ def test_an_interrupt_goes_to_the_caller_and_the_callback_is_called_again() -> N
 
 
 def test_on_earlier_is_called_only_for_a_new_earliest_deadline() -> None:
-    told: list[int] = []
-    timers = Timers(lambda deadline: told.append(deadline) is None)
+    failures: list[int] = []
+    timers = Timers(lambda deadline: failures.append(deadline) is None)
     first = timers.new(lambda _: None)
     first.set(100)
     timers.new(lambda _: None).set(200)
     timers.new(lambda _: None).set(100)
     timers.new(lambda _: None).set(50)
-    assert told == [100, 50]
+    assert failures == [100, 50]
 
 
 def test_on_earlier_is_called_again_after_it_returned_false() -> None:
-    told: list[int] = []
-    timers = Timers(lambda deadline: told.append(deadline) is None and len(told) > 1)
+    failures: list[int] = []
+    timers = Timers(lambda deadline: failures.append(deadline) is None and len(failures) > 1)
     timers.new(print).set(100)
     timers.new(print).set(200)
     timers.new(print).set(300)
-    assert told == [100, 100]
+    assert failures == [100, 100]
 
 
 def test_a_timer_shows_its_deadline_and_its_callback() -> None:
@@ -218,10 +218,10 @@ def test_a_timer_shows_its_deadline_and_its_callback() -> None:
 
 def test_ten_thousand_timers_are_set_cleared_and_run() -> None:
     timers, ran = Timers(), list[int]()
-    made = [timers.new(ran.append) for _ in range(10_000)]
-    for number, timer in enumerate(made):
+    created = [timers.new(ran.append) for _ in range(10_000)]
+    for number, timer in enumerate(created):
         timer.set(number * 7919 % 10_007)
-    for timer in made[::2]:
+    for timer in created[::2]:
         timer.clear()
     assert len(timers) == 5_000
     assert run_due(timers, 20_000) is None
@@ -243,7 +243,7 @@ def test_timers_behave_like_a_list_that_is_sorted_every_time(
     steps: list[tuple[str, int, int]],
 ) -> None:
     timers, log = Timers(), list[tuple[str, int]]()
-    made = [timers.new(named(log, str(number))) for number in range(6)]
+    created = [timers.new(named(log, str(number))) for number in range(6)]
     model: list[tuple[int, str]] = []
     expected: list[tuple[str, int]] = []
     for step, number, when in steps:
@@ -255,11 +255,11 @@ def test_timers_behave_like_a_list_that_is_sorted_every_time(
             run_due(timers, when)
         elif step == "clear":
             model = [one for one in model if one[1] != name]
-            made[number].clear()
+            created[number].clear()
         else:
             if (when, name) not in model:
                 model = [one for one in model if one[1] != name] + [(when, name)]
-            made[number].set(when)
+            created[number].set(when)
         timers._check()
         assert log == expected
         assert timers.next == min((deadline for deadline, _ in model), default=None)

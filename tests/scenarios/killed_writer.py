@@ -41,13 +41,13 @@ def run(directory: str, first: int) -> None:
 def settle_some(broker: Broker, reader: LocalConnection, number: int) -> None:
     """Ack most deliveries and requeue the rest, then sync and print the acked numbers."""
     settled: list[str] = []
-    for place in range(35):
+    for index in range(35):
         if not reader.delivery_queue:
             break
         entry = reader.drain(0)
         assert isinstance(entry, Entry)
         channel = entry.consumer.channel  # type: ignore[union-attr]  # a consumer has it
-        if (place + number) % 7 == 0:
+        if (index + number) % 7 == 0:
             channel.nack(entry.tag, requeue=True)
         else:
             channel.ack(entry.tag)

@@ -7,38 +7,38 @@ from __future__ import annotations
 
 import pytest
 
+from crash_workload import SEGMENT, Guarantees, run_workload
 from faulty import FaultyFiles, PowerCut
 from minibroker import Broker, ManualClock
-from story import SEGMENT, Promises, tell
 
-FATES = 16
+DISK_STATES = 16
 """The number of possible disk states tested after each crash."""
 
 
-def reopened(files: FaultyFiles, promises: Promises) -> None:
+def check_recovery(files: FaultyFiles, guarantees: Guarantees) -> None:
     """Open the broker and check the guarantees, twice."""
     for _ in range(2):
         with Broker(data=files, clock=ManualClock(), segment_size=SEGMENT) as broker:
-            promises.check(broker)
+            guarantees.check(broker)
     assert not files.opened
 
 
 @pytest.fixture(scope="module")
 def operations() -> list[str]:
     """Run the complete workload and return its disk operations."""
-    files, promises = FaultyFiles(), Promises()
-    tell(files, promises)
-    reopened(files.after_kill(), promises)
+    files, guarantees = FaultyFiles(), Guarantees()
+    run_workload(files, guarantees)
+    check_recovery(files.after_kill(), guarantees)
     return files.history
 
 
-def crashed(at: int) -> tuple[FaultyFiles, Promises]:
+def crashed(at: int) -> tuple[FaultyFiles, Guarantees]:
     """Run the workload with a power cut at the operation numbered `at`."""
-    files, promises = FaultyFiles(), Promises()
+    files, guarantees = FaultyFiles(), Guarantees()
     files.stop_at(at)
     with pytest.raises(PowerCut):
-        tell(files, promises)
-    return files, promises
+        run_workload(files, guarantees)
+    return files, guarantees
 
 
 def test_workload_covers_all_risky_operations(operations: list[str]) -> None:
@@ -55,10 +55,10 @@ def test_guarantees_hold_after_a_power_cut_at_any_operation(
     operations: list[str], part: int, every: int
 ) -> None:
     for at in range(part, len(operations), 8)[::every]:
-        files, promises = crashed(at)
-        for seed in range(FATES):
+        files, guarantees = crashed(at)
+        for seed in range(DISK_STATES):
             try:
-                reopened(files.after_power_cut(seed), promises)
+                check_recovery(files.after_power_cut(seed), guarantees)
             except BaseException as error:
                 error.add_note(f"after operation {at} ({operations[at]}), disk {seed}")
                 raise
@@ -66,9 +66,9 @@ def test_guarantees_hold_after_a_power_cut_at_any_operation(
 
 def test_guarantees_hold_after_a_kill_at_any_operation(operations: list[str], every: int) -> None:
     for at in range(len(operations))[::every]:
-        files, promises = crashed(at)
+        files, guarantees = crashed(at)
         try:
-            reopened(files.after_kill(), promises)
+            check_recovery(files.after_kill(), guarantees)
         except BaseException as error:
             error.add_note(f"after operation {at} ({operations[at]})")
             raise

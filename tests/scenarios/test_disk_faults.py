@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from crash_workload import PERSISTENT, SEGMENT, contents
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.errors import InternalError, PublisherBlocked
 from minibroker.events import Blocked, Confirmed, Unblocked
 from minibroker.model.queues import Entry
-from story import PERSISTENT, SEGMENT, contents
 
 if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 QUEUES = ("one", "two", "quorum")
 
 
-class Diary:
+class Publisher:
     """Publishes on a disk that may fail, and records the broker's responses."""
 
     def __init__(self, files: FaultyFiles) -> None:
@@ -36,7 +36,7 @@ class Diary:
         """The numbers of unconfirmed messages, by publish tag."""
         self.confirmed: set[int] = set()
         self.refused: set[int] = set()
-        self.told: list[object] = []
+        self.events: list[object] = []
 
     def declare(self) -> None:
         for name in QUEUES:
@@ -58,7 +58,7 @@ class Diary:
         else:
             self.outstanding[tag] = self.number
 
-    def listen(self) -> None:
+    def drain_events(self) -> None:
         """Drain and record pending events, which commits if necessary."""
         while True:
             try:
@@ -66,7 +66,7 @@ class Diary:
             except TimeoutError:
                 return
             assert not isinstance(event, Entry)
-            self.told.append(event)
+            self.events.append(event)
             if isinstance(event, Confirmed):
                 for tag in [tag for tag in self.outstanding if tag <= event.tag]:
                     number = self.outstanding.pop(tag)
@@ -81,7 +81,7 @@ class Diary:
 
     def compare(self) -> None:
         """Reopen the broker, and assert that it is unchanged and has all confirmed messages."""
-        self.listen()
+        self.drain_events()
         self.broker._check()
         before = {name: contents(self.broker, name) for name in QUEUES}
         self.broker.close()
@@ -90,44 +90,44 @@ class Diary:
             again._check()
             assert {name: contents(again, name) for name in QUEUES} == before
         for name in QUEUES:
-            there = set(before[name] or ())
-            assert self.confirmed <= there, f"lost in {name}"
-            assert not there & self.refused, "a rejected message was enqueued"
-            assert there <= set(range(1, self.number + 1))
+            stored = set(before[name] or ())
+            assert self.confirmed <= stored, f"lost in {name}"
+            assert not stored & self.refused, "a rejected message was enqueued"
+            assert stored <= set(range(1, self.number + 1))
 
 
 def test_failed_sync_nacks_its_messages_and_no_later_sync_confirms_them() -> None:
     files = FaultyFiles()
-    diary = Diary(files)
-    diary.declare()
-    diary.sync()
+    publisher = Publisher(files)
+    publisher.declare()
+    publisher.sync()
     files.fail(kinds={"sync"}, code=errno.EIO, drops=True)
-    diary.publish()
-    diary.listen()
-    assert [type(event) for event in diary.told] == [Confirmed, Blocked]
-    assert diary.confirmed == set()
-    assert diary.told[-1] == Blocked("low on disk")
+    publisher.publish()
+    publisher.drain_events()
+    assert [type(event) for event in publisher.events] == [Confirmed, Blocked]
+    assert publisher.confirmed == set()
+    assert publisher.events[-1] == Blocked("low on disk")
     begun = sum(operation.startswith("create") for operation in files.history)
-    diary.publish()  # waits for the disk, which now works
-    diary.listen()
-    assert diary.told[-2:] == [Unblocked(), diary.told[-1]]
-    assert diary.confirmed == {2}
+    publisher.publish()  # waits for the disk, which now works
+    publisher.drain_events()
+    assert publisher.events[-2:] == [Unblocked(), publisher.events[-1]]
+    assert publisher.confirmed == {2}
     assert sum(operation.startswith("create") for operation in files.history) == begun + 1
-    diary.compare()
+    publisher.compare()
 
 
 def test_tx_commit_raises_if_it_cannot_be_written() -> None:
     files = FaultyFiles()
-    diary = Diary(files)
-    diary.declare()
-    diary.sync()
-    channel = diary.connection.channel()
+    publisher = Publisher(files)
+    publisher.declare()
+    publisher.sync()
+    channel = publisher.connection.channel()
     channel.tx_select()
     channel.publish("", "one", b"1 " + b"x" * 7, PERSISTENT)
     files.fail(times=None)
     with pytest.raises(InternalError, match="No space left on device"):
         channel.tx_commit()
     files.heal()
-    diary.number = 1
-    diary.sync()
-    diary.compare()
+    publisher.number = 1
+    publisher.sync()
+    publisher.compare()

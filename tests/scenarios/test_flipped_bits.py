@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from crash_workload import PERSISTENT, SEGMENT, contents
 from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import LogCorrupt, LogVersionUnknown
-from story import PERSISTENT, SEGMENT, contents
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -54,9 +54,9 @@ def small_log(closed: bool) -> tuple[FaultyFiles, dict[str, list[int] | None]]:
     else:
         left = files.after_kill()
     with Broker(data=left.after_kill(), clock=ManualClock(), segment_size=SEGMENT) as again:
-        there = {name: contents(again, name) for name in QUEUES}
-    assert sum(len(numbers or ()) for numbers in there.values()) == 22
-    return left, there
+        stored = {name: contents(again, name) for name in QUEUES}
+    assert sum(len(numbers or ()) for numbers in stored.values()) == 22
+    return left, stored
 
 
 def flipped(contents: dict[str, bytes]) -> Iterator[tuple[str, int, dict[str, bytes]]]:
@@ -73,7 +73,7 @@ def flipped(contents: dict[str, bytes]) -> Iterator[tuple[str, int, dict[str, by
 
 @pytest.mark.parametrize("closed", [True, False], ids=["closed", "killed"])
 def test_flipped_bit_is_harmless_or_detected(closed: bool, every: int) -> None:
-    files, there = small_log(closed)
+    files, stored = small_log(closed)
     refused = 0
     for name, offset, changed in islice(flipped(files.contents()), 0, None, every):
         damaged = FaultyFiles(changed)
@@ -88,6 +88,6 @@ def test_flipped_bit_is_harmless_or_detected(closed: bool, every: int) -> None:
         except LogVersionUnknown:
             refused += 1
         else:
-            assert found == there, f"{name}, {offset}"
+            assert found == stored, f"{name}, {offset}"
         assert not damaged.opened
     assert refused > 1000 // every

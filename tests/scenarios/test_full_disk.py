@@ -27,9 +27,9 @@ BODY = bytes(range(256)) * 16
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """Mount a 1 MiB file system."""
-    place = tmp_path / "disk"
-    place.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(place)]
+    mount_point = tmp_path / "disk"
+    mount_point.mkdir()
+    mount = ["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(mount_point)]
     try:
         mounted = subprocess.run(mount, capture_output=True, check=False)
     except FileNotFoundError:
@@ -37,9 +37,9 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     if mounted.returncode:
         pytest.skip("requires permission to mount")
     try:
-        yield place
+        yield mount_point
     finally:
-        subprocess.run(["umount", str(place)], check=True)
+        subprocess.run(["umount", str(mount_point)], check=True)
 
 
 def publish_until_full(broker: Broker) -> int:
@@ -79,10 +79,10 @@ def test_full_disk_blocks_publishers_until_space_is_freed(small_disk: Path) -> N
         channel.confirm_select()
         channel.publish("", "q", b"there is room", PERSISTENT, timeout=10)
         assert next_confirm(connection)
-        there = broker.vhosts["/"].queues["q"].message_count
-        assert there > confirmed
+        stored = broker.vhosts["/"].queues["q"].message_count
+        assert stored > confirmed
     with Broker(data=small_disk / "log") as broker:
-        assert broker.vhosts["/"].queues["q"].message_count == there
+        assert broker.vhosts["/"].queues["q"].message_count == stored
 
 
 def test_consuming_frees_space_on_a_full_disk(small_disk: Path) -> None:

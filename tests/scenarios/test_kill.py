@@ -29,7 +29,7 @@ SEGMENT = 1 << 16
 WRITER = Path(__file__).with_name("killed_writer.py")
 
 
-class Promises:
+class Guarantees:
     """The confirms and settlements that all killed writers have reported."""
 
     def __init__(self) -> None:
@@ -37,7 +37,7 @@ class Promises:
         self.settled: set[int] = set()
         self.next = 1
 
-    def hear(self, line: str) -> None:
+    def record(self, line: str) -> None:
         kind, *numbers = line.split()
         if kind == "c":
             self.confirmed.update(range(self.next, int(numbers[0]) + 1))
@@ -45,9 +45,9 @@ class Promises:
             self.settled.update(map(int, numbers))
 
 
-def let_it_work_and_kill_it(directory: Path, promises: Promises, lines: int) -> None:
+def run_and_kill_writer(directory: Path, guarantees: Guarantees, lines: int) -> None:
     writer = subprocess.Popen(
-        [sys.executable, str(WRITER), str(directory), str(promises.next)],
+        [sys.executable, str(WRITER), str(directory), str(guarantees.next)],
         stdout=subprocess.PIPE,
         text=True,
     )
@@ -56,16 +56,16 @@ def let_it_work_and_kill_it(directory: Path, promises: Promises, lines: int) -> 
         for _ in range(lines):
             line = writer.stdout.readline()
             assert line, "the writer exited before the kill"
-            promises.hear(line)
+            guarantees.record(line)
         writer.kill()
         # Read the remaining output, ignoring an incomplete last line.
         for line in writer.stdout.read().splitlines(keepends=True):
             if line.endswith("\n"):
-                promises.hear(line)
+                guarantees.record(line)
     assert writer.returncode == (1 if sys.platform == "win32" else -signal.SIGKILL)
 
 
-def garble_the_end(directory: Path, chance: random.Random) -> None:
+def append_garbage(directory: Path, chance: random.Random) -> None:
     """Write garbage after the last frame, as a torn write might."""
     files = disk_file_system(directory)
     newest = checkpoint.find(files)
@@ -78,7 +78,7 @@ def garble_the_end(directory: Path, chance: random.Random) -> None:
         file.write(chance.randbytes(chance.randrange(1, 3000)))
 
 
-def what_is_there(directory: Path, copy: Path) -> dict[int, bool]:
+def stored_messages(directory: Path, copy: Path) -> dict[int, bool]:
     """Open a copy of the directory, and map each queued message to its redelivered flag."""
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(directory, copy)
@@ -102,20 +102,22 @@ def test_confirmed_messages_survive_every_kill_and_settled_ones_stay_gone(
     tmp_path: Path, seed: int
 ) -> None:
     chance = random.Random(seed)
-    promises = Promises()
+    guarantees = Guarantees()
     directory = tmp_path / "log"
     for cycle in range(CYCLES):
-        let_it_work_and_kill_it(directory, promises, chance.randrange(1, 60))
+        run_and_kill_writer(directory, guarantees, chance.randrange(1, 60))
         if cycle % 2:
-            garble_the_end(directory, chance)
-        there = what_is_there(directory, tmp_path / "copy")
-        assert list(there) == sorted(there), "out of order"
-        assert not promises.settled & set(there), "a settled message reappeared"
-        lost = promises.confirmed - set(there) - promises.settled
+            append_garbage(directory, chance)
+        stored = stored_messages(directory, tmp_path / "copy")
+        assert list(stored) == sorted(stored), "out of order"
+        assert not guarantees.settled & set(stored), "a settled message reappeared"
+        lost = guarantees.confirmed - set(stored) - guarantees.settled
         # One round of settlements may have reached the disk without being reported. Settled
         # messages were delivered, so they precede all undelivered messages.
         assert len(lost) <= ROUND, f"lost: {sorted(lost)}"
-        fresh = min((number for number, redelivered in there.items() if not redelivered), default=0)
+        fresh = min(
+            (number for number, redelivered in stored.items() if not redelivered), default=0
+        )
         assert not fresh or all(number < fresh for number in lost), f"lost: {sorted(lost)}"
-        promises.settled |= lost
-        promises.next = max([promises.next, *there, *promises.confirmed]) + 1
+        guarantees.settled |= lost
+        guarantees.next = max([guarantees.next, *stored, *guarantees.confirmed]) + 1

@@ -11,18 +11,18 @@ from typing import Any
 
 import pytest
 
-from faulty import CHANGING, FaultyFiles
+from crash_workload import PERSISTENT, SEGMENT
+from faulty import MODIFYING, FaultyFiles
 from minibroker import Broker, ManualClock
 from minibroker.errors import InternalError, PublisherBlocked
 from minibroker.events import Confirmed
 from minibroker.storage.inspection import check
-from story import PERSISTENT, SEGMENT
 
 STEP = 13
 """The sampling interval for the 70,000 pairs of faults, even in an exhaustive run."""
 LARGE = 1800
 """A body size at which two messages fill a segment."""
-ALL = CHANGING | {"list", "open", "read"}
+ALL = MODIFYING | {"list", "open", "read"}
 FAULTS: dict[str, dict[str, Any]] = {
     "nothing was done": {"kinds": ALL},
     "partial write, unsynced data dropped": {"part": 700, "drops": True},
@@ -30,7 +30,7 @@ FAULTS: dict[str, dict[str, Any]] = {
 }
 
 
-class Life:
+class Workload:
     """A broker with a few long-lived messages, and segments full of short-lived ones."""
 
     def __init__(self, files: FaultyFiles) -> None:
@@ -61,9 +61,9 @@ class Life:
         except PublisherBlocked:
             return
         self.outstanding[tag] = self.number
-        self.listen()
+        self.drain_events()
 
-    def listen(self) -> None:
+    def drain_events(self) -> None:
         while True:
             try:
                 event = self.connection.drain(0)
@@ -83,13 +83,13 @@ class Life:
         if got is not None:
             self.settled.add(number_of(got.entry.message.body))
 
-    def tidy(self) -> None:
+    def compact(self) -> None:
         """Commit and run a compaction step, as the commit thread would."""
         assert self.broker._durability is not None
         self.broker._durability.committer.compactor._next_step = 0
         self.broker._durability.committer.commit()
 
-    def live(self) -> None:
+    def run(self) -> None:
         """Run the fixed sequence of publishes, gets and compactions."""
         for queue in ("keep", "q"):
             self.channel.declare_queue(queue, durable=True)
@@ -101,45 +101,45 @@ class Life:
             self.put("q", LARGE)
             self.take("q")
             self.take("q")
-            self.tidy()
+            self.compact()
         self.put("keep", 10)
 
-    def compare(self, files: FaultyFiles, *, all_of_it: bool) -> None:
+    def compare(self, files: FaultyFiles, *, check_settled: bool) -> None:
         """Assert that the files pass `check` and open with the expected messages."""
         problems = check(files).problems
         assert not problems, problems[0]
         with Broker(data=files, clock=ManualClock(), segment_size=SEGMENT) as again:
             again._check()
-            there: list[int] = []
+            stored: list[int] = []
             channel = again.connect().channel()
             for queue in ("keep", "q"):
                 while queue in again.vhosts["/"].queues and (got := channel.get(queue)):
-                    there.append(number_of(got.entry.message.body))
-        assert len(there) == len(set(there)), f"duplicates in {there}"
-        lost = self.confirmed - self.settled - set(there)
+                    stored.append(number_of(got.entry.message.body))
+        assert len(stored) == len(set(stored)), f"duplicates in {stored}"
+        lost = self.confirmed - self.settled - set(stored)
         assert not lost, f"lost: {lost}"
-        if all_of_it:
-            assert not self.settled & set(there), "settled messages reappeared"
+        if check_settled:
+            assert not self.settled & set(stored), "settled messages reappeared"
 
 
 def number_of(body: bytes) -> int:
     return int(body.partition(b" ")[0])
 
 
-def lived(faults: list[tuple[str, int]]) -> Life:
+def run_with_faults(faults: list[tuple[str, int]]) -> Workload:
     files = FaultyFiles()
     for name, at in faults:
         files.fail(at, **FAULTS[name])
-    life = Life(files)
-    life.live()
-    return life
+    workload = Workload(files)
+    workload.run()
+    return workload
 
 
 def count_of_operations(name: str) -> int:
     """Count the workload's operations that the named fault can affect."""
     files = FaultyFiles()
     files.fail(1 << 30, **FAULTS[name])
-    Life(files).live()
+    Workload(files).run()
     (left,) = files._faults
     return (1 << 30) - left.after
 
@@ -153,15 +153,15 @@ def test_confirmed_messages_survive_any_two_failed_operations(
     pairs = list(combinations_with_replacement(range(total), 2))
     for one, other in pairs[:: STEP * every]:
         try:
-            life = lived([(first, one), (second, other - one)])
-            life.compare(life.files.after_kill(), all_of_it=False)
-            life.files.heal()
-            life.put("keep", 10)
-            assert life.number in life.confirmed, "publishing did not resume"
-            life.compare(life.files.after_kill(), all_of_it=True)
-            life.broker.close()
-            assert not life.files.opened, "files are left open"
-            life.compare(life.files, all_of_it=True)
+            workload = run_with_faults([(first, one), (second, other - one)])
+            workload.compare(workload.files.after_kill(), check_settled=False)
+            workload.files.heal()
+            workload.put("keep", 10)
+            assert workload.number in workload.confirmed, "publishing did not resume"
+            workload.compare(workload.files.after_kill(), check_settled=True)
+            workload.broker.close()
+            assert not workload.files.opened, "files are left open"
+            workload.compare(workload.files, check_settled=True)
         except BaseException as error:
             error.add_note(f"operations {one} and {other}")
             raise

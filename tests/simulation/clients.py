@@ -49,31 +49,31 @@ class Client:
         self.steps: list[tuple[int, Callable[[], object]]] = [
             (12, self.publish),
             (6, self.get),
-            (8, self.listen),
+            (8, self.poll),
             (8, self.settle),
             (3, self.consume),
             (1, self.cancel),
             (2, self.commit),
             (1, self.purge),
-            (1, self.declare_again),
-            (1, self.rule),
+            (1, self.redeclare),
+            (1, self.change_policy),
             (2, self.sync),
             (10, self.write_out),
             (1, self.reconnect),
-            (3, self.rest),
+            (3, self.sleep),
         ]
 
-    def live(self) -> None:
+    def run(self) -> None:
         """Perform random steps until the simulation's step budget is used up."""
         weights = [weight for weight, _ in self.steps]
         steps = [step for _, step in self.steps]
-        while self.world.goes_on():
+        while self.world.take_step():
             if self.channel is None or self.channel.closed:
                 self.reconnect()
             else:
                 self.random.choices(steps, weights)[0]()
 
-    def _ask(self, what: str, call: Callable[[], object], intent: Intent | None = None) -> bool:
+    def _call(self, action: str, call: Callable[[], object], intent: Intent | None = None) -> bool:
         """Make one call and check its effect against the model. Return whether it succeeded."""
         world, intent = self.world, intent or Intent()
         error: Exception | None = None
@@ -81,12 +81,12 @@ class Client:
             try:
                 call()
             except (PublisherBlocked, InternalError) as failed:
-                assert world.is_ill(), f"{what}: {failed!r} without a disk fault"
+                assert world.is_disk_faulty(), f"{action}: {failed!r} without a disk fault"
                 error = failed
             except AMQPError as refused:
                 error = refused
-            world.tell(f"{self.name}: {what}: {error!r}" if error else f"{self.name}: {what}")
-            world.look()
+            world.record(f"{self.name}: {action}: {error!r}" if error else f"{self.name}: {action}")
+            world.observe()
         return error is None
 
     # -- connection
@@ -99,7 +99,7 @@ class Client:
         self.held.clear()
         self.transaction = Intent()
         if before is not None:
-            self._ask("close", before.close)
+            self._call("close", before.close)
         self.connection = world.broker.connect()
         self.channel = self.connection.channel()
         modes = ("", "confirm", "confirm", "tx")
@@ -107,7 +107,7 @@ class Client:
         if self.mode:
             getattr(self.channel, f"{self.mode}_select")()
         self.channel.qos(self.random.choice((1, 3, 10)))
-        world.tell(f"{self.name}: connect {self.mode}")
+        world.record(f"{self.name}: connect {self.mode}")
 
     # -- publishing
 
@@ -132,31 +132,33 @@ class Client:
         )
         model, persistent = world.model, properties.delivery_mode == 2
         key = "late" if exchange == LATER else key
-        body, patience = body_of(number, random.choice(SIZES)), random.choice((0, 0.1, 3))
-        model.sent[number] = Sent(persistent, len(body), ttl, model.time, world.turns.time)
-        comes = {(exchange or key, number)}
+        body, timeout = body_of(number, random.choice(SIZES)), random.choice((0, 0.1, 3))
+        model.sent[number] = Sent(persistent, len(body), ttl, model.time, world.scheduler.time)
+        adds = {(exchange or key, number)}
         if exchange == ALL:
-            comes = {(name, number) for name, rules in QUEUES.items() if rules.bound}
+            adds = {(name, number) for name, rules in QUEUES.items() if rules.bound}
         intent = self.transaction if self.mode == "tx" else Intent()
         tag = 0
 
         def call() -> None:
             nonlocal tag
-            tag = self.channel.publish(exchange, key, body, properties, timeout=patience)
+            tag = self.channel.publish(exchange, key, body, properties, timeout=timeout)
 
-        there = set(model.there)
+        observed = set(model.observed)
         if self.mode == "tx":
-            if self._ask(f"publish {number} to {exchange or key} in tx", call):
-                self.transaction.comes |= comes
+            if self._call(f"publish {number} to {exchange or key} in tx", call):
+                self.transaction.adds |= adds
             return
-        intent.comes = comes
-        if not self._ask(f"publish {number} to {exchange or key}", call, intent):
-            assert not intent.came, f"{number} was rejected but enqueued"
+        intent.adds = adds
+        if not self._call(f"publish {number} to {exchange or key}", call, intent):
+            assert not intent.added, f"{number} was rejected but enqueued"
             return
         if self.mode == "confirm":
-            kept = any(persistent or not RULES[name].forgets for name, _ in intent.came)
+            kept = any(persistent or not RULES[name].drops_transient for name, _ in intent.added)
             self.waiting[tag] = intent.batch if kept else None
-        missing = {each for each in comes - intent.came if each[0] in there & set(model.there)}
+        missing = {
+            each for each in adds - intent.added if each[0] in observed & set(model.observed)
+        }
         for name, _ in missing:
             may_be_gone = ttl is not None or name in {"short", "timed", "ruled", "stream"}
             assert may_be_gone, f"{name}: {number} is missing"
@@ -167,10 +169,10 @@ class Client:
             return
         world, intent, self.transaction = self.world, self.transaction, Intent()
         if self.random.random() < 0.3:
-            self._ask("rollback", self.channel.tx_rollback)
+            self._call("rollback", self.channel.tx_rollback)
             self.held = list(self.channel.unacked.values())
             return
-        if self._ask("commit", self.channel.tx_commit, intent) and intent.batch is not None:
+        if self._call("commit", self.channel.tx_commit, intent) and intent.batch is not None:
             world.confirmed(intent.batch)
 
     # -- consuming
@@ -184,45 +186,48 @@ class Client:
             nonlocal got
             got = self.channel.get(name, no_ack=no_ack)
             if got is not None and no_ack:
-                intent.goes.add((name, number_of(got.entry)))
+                intent.removes.add((name, number_of(got.entry)))
 
         intent = Intent()
-        if self._ask(f"get from {name}{' without ack' * no_ack}", call, intent) and got is not None:
-            number = self.world.reader.recognise(got.entry)
-            self.world.tell(f"  it is {number}")
+        if (
+            self._call(f"get from {name}{' without ack' * no_ack}", call, intent)
+            and got is not None
+        ):
+            number = self.world.reader.identify(got.entry)
+            self.world.record(f"  it is {number}")
             if not no_ack:
                 self.held.append(got.entry)
 
     def consume(self) -> None:
         name = self.random.choice(tuple(QUEUES))
         arguments = {"x-stream-offset": "first"} if name == "stream" else None
-        self._ask(f"consume {name}", lambda: self.channel.consume(name, arguments=arguments))
+        self._call(f"consume {name}", lambda: self.channel.consume(name, arguments=arguments))
 
     def cancel(self) -> None:
         for tag in list(self.channel.consumers)[:1]:
-            self._ask("cancel", lambda: self.channel.cancel(tag))  # noqa: B023 -- called at once
+            self._call("cancel", lambda: self.channel.cancel(tag))  # noqa: B023 -- called at once
 
-    def listen(self) -> None:
+    def poll(self) -> None:
         """Drain a random number of events, with a random timeout."""
-        patience = self.random.choice((0, 0, 0.01, 1))
-        self.hear(patience, self.random.choice((1, 5, 20)))
+        timeout = self.random.choice((0, 0, 0.01, 1))
+        self.drain_events(timeout, self.random.choice((1, 5, 20)))
 
-    def hear(self, patience: float = 0, most: int = 10_000) -> None:
+    def drain_events(self, timeout: float = 0, most: int = 10_000) -> None:
         """Process up to `most` deliveries and events."""
         if self.connection is None:
             return
         for _ in range(most):
             try:
-                event = self.connection.drain(patience)
+                event = self.connection.drain(timeout)
             except (TimeoutError, AMQPError):
                 break
             if isinstance(event, Entry):
-                self.world.reader.recognise(event)
+                self.world.reader.identify(event)
                 self.held.append(event)
             elif isinstance(event, Confirmed):
                 self._confirmed(event)
             elif isinstance(event, Cancelled):
-                self.world.tell(f"{self.name}: cancelled")
+                self.world.record(f"{self.name}: cancelled")
 
     def _confirmed(self, event: Confirmed) -> None:
         self.refused = not event.ok
@@ -231,7 +236,7 @@ class Client:
                 batch = self.waiting.pop(tag)
                 if event.ok and batch is not None:
                     self.world.confirmed(batch)
-        self.world.tell(f"{self.name}: {'confirmed' if event.ok else 'refused'} {event.tag}")
+        self.world.record(f"{self.name}: {'confirmed' if event.ok else 'refused'} {event.tag}")
 
     def settle(self) -> None:
         if not self.held:
@@ -245,48 +250,50 @@ class Client:
         name, number, tag = entry.queue.name, number_of(entry), entry.tag
         intent = Intent()
         if how != "requeue":
-            intent.goes.add((name, number))
+            intent.removes.add((name, number))
         if how == "requeue":
             self.world.model.returned[name, number] += 1
-        if how == "reject" and RULES[name].leads:
-            intent.comes.add((DEAD, number))
+        if how == "reject" and RULES[name].forwards_to:
+            intent.adds.add((DEAD, number))
         if self.mode == "tx":
-            self.transaction.goes |= intent.goes
-            self.transaction.comes |= intent.comes
+            self.transaction.removes |= intent.removes
+            self.transaction.adds |= intent.adds
             intent = Intent()
         calls = {
             "ack": lambda: self.channel.ack(tag),
             "requeue": lambda: self.channel.nack(tag, requeue=True),
             "reject": lambda: self.channel.reject(tag, requeue=False),
         }
-        self._ask(f"{how} {number} of {name}", calls[how], intent)
+        self._call(f"{how} {number} of {name}", calls[how], intent)
 
     # -- topology
 
     def purge(self) -> None:
         name = self.random.choice(tuple(QUEUES))
-        self._ask(f"purge {name}", lambda: self.channel.purge_queue(name), Intent(empties=name))
+        self._call(f"purge {name}", lambda: self.channel.purge_queue(name), Intent(empties=name))
 
-    def declare_again(self) -> None:
+    def redeclare(self) -> None:
         """Delete and redeclare a queue."""
         name = self.random.choice([name for name in QUEUES if name != "late"])
-        self._ask(f"delete {name}", lambda: self.channel.delete_queue(name), Intent(empties=name))
+        self._call(f"delete {name}", lambda: self.channel.delete_queue(name), Intent(empties=name))
         with self.world.broker._lock:  # publishers must not see the queue before it is bound
-            self._ask(f"declare {name}", lambda: declare(self.channel, name))
+            self._call(f"declare {name}", lambda: declare(self.channel, name))
 
-    def rule(self) -> None:
+    def change_policy(self) -> None:
         """Set or delete the policy that limits a queue's length."""
         broker, length = self.world.broker, self.random.choice((None, 2, 6))
         if length is None:
-            self._ask("no policy", lambda: broker.delete_policy("length"))
+            self._call("no policy", lambda: broker.delete_policy("length"))
         else:
             definition = {"max-length": length}
-            self._ask(f"at most {length}", lambda: broker.set_policy("length", "ruled", definition))
+            self._call(
+                f"at most {length}", lambda: broker.set_policy("length", "ruled", definition)
+            )
 
     def sync(self) -> None:
         broker, model = self.world.broker, self.world.model
         newest = model.next_batch - (not broker._durability.committer.journal.has_work)
-        if self._ask("sync", broker.sync):
+        if self._call("sync", broker.sync):
             model.confirmed(newest)
 
     def write_out(self) -> None:
@@ -296,12 +303,12 @@ class Client:
         journal, progress = committer.journal, committer.writer.progress
         newest = world.model.next_batch - (not (journal.items or journal.dirty_stores))
         failed, failures = committer.failed, progress.failures
-        self._ask("write out", world.broker.write_out)
+        self._call("write out", world.broker.write_out)
         if not failed and progress.failures == failures:
             world.written_out = max(world.written_out, newest)
 
-    def rest(self) -> None:
-        self.world.turns.sleep(self.random.choice((0.001, 0.05, 0.3, 2)))
+    def sleep(self) -> None:
+        self.world.scheduler.sleep(self.random.choice((0.001, 0.05, 0.3, 2)))
 
 
 def declare(channel: Channel, name: str) -> None:
@@ -309,5 +316,5 @@ def declare(channel: Channel, name: str) -> None:
     channel.declare_queue(name, durable=True, arguments=QUEUES[name].arguments)
     if QUEUES[name].bound:
         channel.bind_queue(name, ALL)
-    if name == RULES[LATER].leads:
+    if name == RULES[LATER].forwards_to:
         channel.bind_queue(name, LATER, name)

@@ -19,21 +19,21 @@ if TYPE_CHECKING:
 
     from ..storage.segments.faulty import FaultyFiles
 
-__all__ = ["FILLING", "ContentsReader", "body_of", "number_of"]
+__all__ = ["PADDING", "ContentsReader", "body_of", "number_of"]
 
 TIME = re.compile(r"datetime\.datetime\([^)]*\)")
-FILLING = bytes(range(256)) * 32
+PADDING = bytes(range(256)) * 32
 
 
 def body_of(number: int, size: int) -> bytes:
     """Return a body that encodes the message's number and size."""
-    return b"%d %d " % (number, size) + FILLING[:size]
+    return b"%d %d " % (number, size) + PADDING[:size]
 
 
 def number_of(entry: Entry) -> int:
     """Assert that the message body is intact, and return its number."""
-    number, size, filling = entry.message.body.split(b" ", 2)
-    assert filling == FILLING[: int(size)], f"message {int(number)} is corrupt"
+    number, size, padding = entry.message.body.split(b" ", 2)
+    assert padding == PADDING[: int(size)], f"message {int(number)} is corrupt"
     return int(number)
 
 
@@ -65,22 +65,22 @@ class ContentsReader:
             if entry.queue.stores_messages:
                 held.setdefault(entry.queue, []).append(number_of(entry))
         self._numbers = {queue: self._numbers.get(queue, {}) for queue in vhost.queues.values()}
-        there = {
+        observed = {
             name: self._of(queue, sorted(held.get(queue, ())))
             for name, queue in vhost.queues.items()
         }
         exchange = vhost.exchanges.get(LATER)
         if exchange is not None:
             waiting = [int(message.body.split()[0]) for _, _, message in exchange.all_held()]
-            there[LATER] = Contents((), frozenset(), tuple(waiting))
-        return there
+            observed[LATER] = Contents((), frozenset(), tuple(waiting))
+        return observed
 
     def _of(self, queue: BaseQueue, held: list[int]) -> Contents:
         if isinstance(queue, Stream):
             return self._of_stream(queue)
         known = self._numbers[queue]
         ready: list[int] = []
-        back: list[int] = []
+        redelivered: list[int] = []
         for _, came_back, piece in queue.ready.pieces():
             if isinstance(piece, Page):
                 ready += self._in_page(queue, piece)
@@ -90,10 +90,12 @@ class ContentsReader:
                 number = known[piece.seq] = self._seen(piece)
             ready.append(number)
             if came_back:
-                back.append(number)
-        ruled = queue.vhost.policies.queue_settings(queue.name, queue.declared_settings).max_length
+                redelivered.append(number)
+        policy_limit = queue.vhost.policies.queue_settings(
+            queue.name, queue.declared_settings
+        ).max_length
         limit = queue.settings.max_length
-        return Contents(tuple(ready), frozenset(back), tuple(held), limit, ruled)
+        return Contents(tuple(ready), frozenset(redelivered), tuple(held), limit, policy_limit)
 
     def _of_stream(self, stream: Stream) -> Contents:
         known, offsets = self._numbers[stream], stream.offsets
@@ -130,7 +132,7 @@ class ContentsReader:
         assert now == before, f"{entry.queue!r}: {number} was {before}, and is {now}"
         return number
 
-    def recognise(self, entry: Entry) -> int:
+    def identify(self, entry: Entry) -> int:
         """Assert that a delivery is the message seen at its position. Return its number."""
         number = number_of(entry)
         known = self._numbers.get(entry.queue, {}).get(entry.seq, number)

@@ -19,6 +19,6 @@ def run(seed: int) -> str | None:
     except Exception as error:  # noqa: BLE001 -- any error fails the run
         where = traceback.format_exception(error, limit=-4)
         repeat = f"python -m tests.simulation --seed {seed}"
-        steps = "\n".join(world.story)
+        steps = "\n".join(world.trace)
         return f"{steps}\n{''.join(where)}\nSeed {seed}. To repeat: {repeat}\n"
     return None

@@ -1,9 +1,9 @@
 """A deterministic scheduler: one thread runs at a time, and time passes only while all wait.
 
-`Turns` provides the parts of `threading` that the broker uses, and `in_place` substitutes it. It
-picks the next thread wherever a real switch could occur: before a lock is acquired, during a wait,
-and at each `maybe_switch`. The choice comes from a seed, so a run repeats exactly. Underneath are
-real threads, each of which blocks until it is scheduled.
+`Scheduler` provides the parts of `threading` that the broker uses, and `installed` substitutes it.
+It picks the next thread wherever a real switch could occur: before a lock is acquired, during a
+wait, and at each `maybe_switch`. The choice comes from a seed, so a run repeats exactly. Underneath
+are real threads, each of which blocks until it is scheduled.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from minibroker.storage.commit.committer import Committer
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["Abandoned", "Stuck", "Turns"]
+__all__ = ["Abandoned", "Scheduler", "Stuck"]
 
 TIMEOUT = 100
 """Real seconds that a thread waits to be scheduled before it reports a hang."""
-MOST = 100_000
+MAX_SWITCH_POINTS = 100_000
 """The number of switch points without any wait that indicates an infinite loop."""
-TAKES = 1e-6
+SWITCH_INTERVAL = 1e-6
 """Simulated seconds between two switch points."""
 
 
@@ -44,7 +44,7 @@ class Stuck(Exception):
     """The threads are deadlocked, or one of them never yields."""
 
 
-class Turns:
+class Scheduler:
     """Selects the running thread and keeps the time, in seconds from an arbitrary origin."""
 
     def __init__(self, random: Random) -> None:
@@ -55,7 +55,7 @@ class Turns:
         self.ended = False
         """Whether all threads except the main one must exit immediately."""
         self.passed = 0
-        self.still = False
+        self.suspended = False
         """Whether switching is suspended, while the broker's state is inspected."""
         self.errors: list[BaseException] = []
         """The exceptions that terminated threads."""
@@ -66,13 +66,13 @@ class Turns:
 
     def maybe_switch(self) -> None:
         """Mark a switch point, at which another thread may be scheduled."""
-        if self.still:
+        if self.suspended:
             return
         if self.ended:
             raise Abandoned
-        self.time += TAKES
+        self.time += SWITCH_INTERVAL
         self.passed += 1
-        if self.passed > MOST:
+        if self.passed > MAX_SWITCH_POINTS:
             self.passed = 0
             raise Stuck(f"{self.current.name} never waits")
         if self.random.random() < self.chance:
@@ -86,7 +86,7 @@ class Turns:
         me.until, me.deadline = until, None if seconds is None else self.time + max(seconds, 0)
         chosen = self._choose()
         if chosen is not me:
-            self._hand_over(chosen)
+            self._switch_to(chosen)
             me.wait_for_turn()
         return until is None or bool(until())
 
@@ -94,24 +94,24 @@ class Turns:
         self.wait(lambda: False, seconds)
 
     def _choose(self) -> Thread:
-        able = [each for each in self.threads if each.is_able()]
-        if not able:
+        runnable = [each for each in self.threads if each.is_runnable()]
+        if not runnable:
             deadlines = [each.deadline for each in self.threads if each.deadline is not None]
             if not deadlines:
                 raise Stuck(f"deadlock: {[each.name for each in self.threads]}")
             self.time = max(self.time, min(deadlines))
             self.passed = 0
-            able = [each for each in self.threads if each.is_able()]
-        return self.random.choice(able)
+            runnable = [each for each in self.threads if each.is_runnable()]
+        return self.random.choice(runnable)
 
-    def _hand_over(self, to: Thread) -> None:
+    def _switch_to(self, to: Thread) -> None:
         self.current = to
         to.turn.release()
 
     def thread_ended(self, thread: Thread) -> None:
         """Remove a finished thread and schedule the next one."""
         self.threads.remove(thread)
-        self._hand_over(self.first if self.ended else self._choose())
+        self._switch_to(self.first if self.ended else self._choose())
 
     def end_all(self) -> None:
         """Terminate all other threads immediately, as a process kill would."""
@@ -119,7 +119,7 @@ class Turns:
         if self.current is not self.first:
             self.first.wait_for_turn()  # a hung thread exits at its next switch point
         for each in [each for each in self.threads if each is not self.first]:
-            self._hand_over(each)
+            self._switch_to(each)
             self.first.wait_for_turn()
         assert self.threads == [self.first]
         gc.collect(0)  # finalize the threads' objects now, for determinism
@@ -162,7 +162,7 @@ class Turns:
         return id(self.current)
 
     @contextmanager
-    def in_place(self) -> Iterator[None]:
+    def installed(self) -> Iterator[None]:
         """Replace `threading`, time and `secrets` in the broker with deterministic versions."""
         users = [
             module
@@ -191,18 +191,18 @@ class Turns:
 class Thread:
     """See `threading.Thread`."""
 
-    def __init__(self, turns: Turns, target: Callable[[], None], name: str) -> None:
+    def __init__(self, scheduler: Scheduler, target: Callable[[], None], name: str) -> None:
         self.name = name
         self.turn = threading.Lock()
         """Released to schedule the thread, which then reacquires it."""
         self.turn.acquire()
         self.until: Callable[[], object] | None = None
         self.deadline: float | None = None
-        self._turns = turns
+        self._turns = scheduler
         self._target = target
         self._alive = False
 
-    def is_able(self) -> bool:
+    def is_runnable(self) -> bool:
         if self.deadline is not None and self.deadline <= self._turns.time:
             return True
         return self.until is None or bool(self.until())
@@ -242,29 +242,29 @@ class Thread:
 class Lock:
     """See `threading.RLock`."""
 
-    def __init__(self, turns: Turns) -> None:
-        self.turns = turns
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
         self.owner: Thread | None = None
         self.depth = 0
 
     def acquire(self, blocking: bool = True) -> bool:
-        turns = self.turns
-        if turns.ended and turns.current is turns.first:
+        scheduler = self.scheduler
+        if scheduler.ended and scheduler.current is scheduler.first:
             return True
-        if self.owner is not turns.current:
-            turns.maybe_switch()
+        if self.owner is not scheduler.current:
+            scheduler.maybe_switch()
             if self.owner is not None:
                 if not blocking:
                     return False
-                turns.wait(lambda: self.owner is None)
-            self.owner = turns.current
+                scheduler.wait(lambda: self.owner is None)
+            self.owner = scheduler.current
         self.depth += 1
         return True
 
     def release(self) -> None:
-        if self.turns.ended:
+        if self.scheduler.ended:
             return  # another thread may have been the owner
-        assert self.owner is self.turns.current, "released by a thread that is not the owner"
+        assert self.owner is self.scheduler.current, "released by a thread that is not the owner"
         self.depth -= 1
         if not self.depth:
             self.owner = None
@@ -291,31 +291,31 @@ class Condition:
 
     def wait(self, timeout: float | None = None) -> bool:
         lock = self._lock
-        assert lock.owner is lock.turns.current, "waits without the lock"
-        told = [False]
-        self._waiting.append(told)
+        assert lock.owner is lock.scheduler.current, "waits without the lock"
+        notified = [False]
+        self._waiting.append(notified)
         depth, lock.depth, lock.owner = lock.depth, 0, None
-        lock.turns.wait(lambda: told[0], timeout)
+        lock.scheduler.wait(lambda: notified[0], timeout)
         if lock.owner is not None:
-            lock.turns.wait(lambda: lock.owner is None)
-        lock.owner, lock.depth = lock.turns.current, depth
-        if not told[0]:
-            self._waiting = [each for each in self._waiting if each is not told]
-        return told[0]
+            lock.scheduler.wait(lambda: lock.owner is None)
+        lock.owner, lock.depth = lock.scheduler.current, depth
+        if not notified[0]:
+            self._waiting = [each for each in self._waiting if each is not notified]
+        return notified[0]
 
     def wait_for(self, predicate: Callable[[], Any], timeout: float | None = None) -> Any:
-        turns = self._lock.turns
-        end = None if timeout is None else turns.time + timeout
+        scheduler = self._lock.scheduler
+        end = None if timeout is None else scheduler.time + timeout
         while not (result := predicate()):
-            left = None if end is None else end - turns.time
+            left = None if end is None else end - scheduler.time
             if left is not None and left <= 0:
                 break
             self.wait(left)
         return result
 
     def notify(self) -> None:
-        turns = self._lock.turns
-        assert turns.ended or self._lock.owner is turns.current, "notifies without the lock"
+        scheduler = self._lock.scheduler
+        assert scheduler.ended or self._lock.owner is scheduler.current, "notifies without the lock"
         if self._waiting:
             self._waiting.pop(0)[0] = True
 
@@ -327,8 +327,8 @@ class Condition:
 class Event:
     """See `threading.Event`."""
 
-    def __init__(self, turns: Turns) -> None:
-        self._turns = turns
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._turns = scheduler
         self._is_set = False
 
     def is_set(self) -> bool:

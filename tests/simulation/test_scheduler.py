@@ -8,46 +8,48 @@ from random import Random
 import pytest
 
 from .run import run
-from .scheduler import Stuck, Turns
+from .scheduler import Scheduler, Stuck
 from .world import World
 
 
-def told(seed):
+def run_threads(seed):
     """Run three threads that share a lock and a condition. Return their trace and end time."""
-    turns, said = Turns(Random(seed)), []
-    lock = turns.RLock()
-    changed = turns.Condition(lock)
+    scheduler, trace = Scheduler(Random(seed)), []
+    lock = scheduler.RLock()
+    changed = scheduler.Condition(lock)
 
-    def speak(name):
+    def record(name):
         for number in range(3):
             with lock:
-                said.append((name, number))
+                trace.append((name, number))
                 changed.notify_all()
                 changed.wait(0.1)
-            turns.sleep(1)
+            scheduler.sleep(1)
 
-    threads = [turns.Thread(lambda name=name: speak(name), name, daemon=True) for name in "abc"]
+    threads = [
+        scheduler.Thread(lambda name=name: record(name), name, daemon=True) for name in "abc"
+    ]
     for each in threads:
         each.start()
     for each in threads:
         each.join()
-    return said, turns.time
+    return trace, scheduler.time
 
 
 def test_the_order_of_threads_follows_from_the_seed():
-    orders = [told(seed) for seed in range(8)]
-    assert orders == [told(seed) for seed in range(8)]
-    assert len({str(said) for said, _ in orders}) > 1
+    orders = [run_threads(seed) for seed in range(8)]
+    assert orders == [run_threads(seed) for seed in range(8)]
+    assert len({str(trace) for trace, _ in orders}) > 1
 
 
 def test_time_passes_only_while_all_threads_wait():
-    assert told(1)[1] == pytest.approx(1003.3, abs=0.5)
+    assert run_threads(1)[1] == pytest.approx(1003.3, abs=0.5)
 
 
 def test_threads_that_wait_for_each_other_are_an_error():
-    turns = Turns(Random(1))
+    scheduler = Scheduler(Random(1))
     with pytest.raises(Stuck):
-        turns.wait(lambda: False)
+        scheduler.wait(lambda: False)
 
 
 def test_a_run_repeats_exactly_however_long_it_really_takes(monkeypatch):
@@ -59,7 +61,7 @@ def test_a_run_repeats_exactly_however_long_it_really_takes(monkeypatch):
         )
         world = World(3)
         world.run()
-        stories.append((list(world.story), world.turns.time, world.files.count))
+        stories.append((list(world.trace), world.scheduler.time, world.files.count))
     assert stories[0] == stories[1]
 
 
@@ -74,7 +76,7 @@ def test_two_threads_writing_the_log_at_once_fail_the_run():
     world = World(3)
     write = world.alone(lambda: None, world.appending)
     write()
-    assert world.turns.errors == []
+    assert world.scheduler.errors == []
     world.appending.append(object())
     write()
-    assert "at once" in str(world.turns.errors[0])
+    assert "at once" in str(world.scheduler.errors[0])

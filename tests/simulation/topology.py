@@ -26,13 +26,13 @@ class Rules:
     arguments: Table = field(default_factory=dict)
     ttl: int | None = None
     """Milliseconds after which a message expires."""
-    tries: int | None = None
+    max_requeues: int | None = None
     """The maximum number of requeues per message."""
     retains: int | None = None
     """The total body size above which the oldest messages may be dropped."""
-    leads: str = ""
+    forwards_to: str = ""
     """The queue that receives dead-lettered or released messages."""
-    forgets: bool = True
+    drops_transient: bool = True
     """Whether a restart drops transient messages."""
     bound: bool = False
     """Whether the queue is bound to `ALL`. At most one dead-lettering queue is, so that a message
@@ -41,20 +41,20 @@ class Rules:
 
 QUEUES = {
     "plain": Rules(bound=True),
-    "timed": Rules({**LETTERS, "x-message-ttl": 1000}, ttl=1000, leads=DEAD),
-    "short": Rules({**LETTERS, "x-max-length": 5}, leads=DEAD),
-    "levels": Rules({**LETTERS, "x-max-priority": 3}, leads=DEAD),
+    "timed": Rules({**LETTERS, "x-message-ttl": 1000}, ttl=1000, forwards_to=DEAD),
+    "short": Rules({**LETTERS, "x-max-length": 5}, forwards_to=DEAD),
+    "levels": Rules({**LETTERS, "x-max-priority": 3}, forwards_to=DEAD),
     "quorum": Rules(
         {**LETTERS, "x-queue-type": "quorum", "x-delivery-limit": 3},
-        tries=3,
-        leads=DEAD,
-        forgets=False,
+        max_requeues=3,
+        forwards_to=DEAD,
+        drops_transient=False,
         bound=True,
     ),
     "stream": Rules(
         {"x-queue-type": "stream", "x-max-length-bytes": 2000},
         retains=2000,
-        forgets=False,
+        drops_transient=False,
         bound=True,
     ),
     "ruled": Rules(),
@@ -62,4 +62,4 @@ QUEUES = {
     DEAD: Rules(),
 }
 """A policy limits the length of `ruled`, and `LATER` releases its messages to `late`."""
-RULES = {**QUEUES, LATER: Rules(leads="late")}
+RULES = {**QUEUES, LATER: Rules(forwards_to="late")}

@@ -17,12 +17,12 @@ from minibroker.model.profile import PROFILES
 from minibroker.model.timers import Timers
 from minibroker.storage.inspection import check
 
-from ..broker.described import accounted
-from ..storage.segments.faulty import CHANGING, FaultyFiles
+from ..broker.described import assert_usage_counts
+from ..storage.segments.faulty import MODIFYING, FaultyFiles
 from .clients import Client, declare
 from .model import Model
 from .queue_contents import ContentsReader
-from .scheduler import Abandoned, Turns
+from .scheduler import Abandoned, Scheduler
 from .topology import ALL, DEAD, LATER, QUEUES, RULES
 
 if TYPE_CHECKING:
@@ -34,14 +34,14 @@ __all__ = ["World"]
 
 run_next = Timers.run_next
 NEVER = float("inf")
-ENDS = ("kill", "kill", "power", "power", "close")
+STOP_MODES = ("kill", "kill", "power", "power", "close")
 PUNCTUAL = {"plain", "quorum", "short", "timed", "ruled", LATER}
 """Queues whose head is never overdue. A classic priority queue does not check every level."""
 YEAR = 365 * 86400
 EPOCH = 1_780_000_000.0
 """The wall clock time at second 0 of the run."""
 KINDS = (
-    CHANGING,
+    MODIFYING,
     {"write"},
     {"sync"},
     {"resize", "sync"},
@@ -52,7 +52,7 @@ KINDS = (
 """The operations that fail together."""
 
 
-class InOrder(dict[Any, None]):
+class OrderedSet(dict[Any, None]):
     """A set with a deterministic iteration order."""
 
     def add(self, each: object) -> None:
@@ -67,10 +67,10 @@ class World:
 
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
-        self.turns = Turns(random)
+        self.scheduler = Scheduler(random)
         self.model = Model()
         self.files = FaultyFiles()
-        self.story: deque[str] = deque(maxlen=60)
+        self.trace: deque[str] = deque(maxlen=60)
         """The last steps."""
         self.steps = 0
         """The number of client steps left before the next restart."""
@@ -85,8 +85,8 @@ class World:
         }
         self._number = 0
         self._values: dict[tuple[str, int], tuple[Any, ...]] = {}
-        self._looked = self._opened = self.turns.time
-        self._ill_until = 0.0
+        self._observed_at = self._opened = self.scheduler.time
+        self._faulty_until = 0.0
         self.appending: list[Thread] = []
         self.syncing: list[Thread] = []
         self.written_out = 0
@@ -98,43 +98,43 @@ class World:
 
     # -- the interface for clients
 
-    def tell(self, step: str) -> None:
-        self.story.append(f"{self.turns.time:9.3f} {step}")
+    def record(self, step: str) -> None:
+        self.trace.append(f"{self.scheduler.time:9.3f} {step}")
 
     def next_number(self) -> int:
         self._number += 1
         return self._number
 
-    def goes_on(self) -> bool:
+    def take_step(self) -> bool:
         """Use one step of the budget, and return whether one was left."""
         self.steps -= 1
         return self.steps >= 0
 
-    def is_ill(self) -> bool:
+    def is_disk_faulty(self) -> bool:
         """Return whether the disk is failing or has failed recently."""
-        return self.turns.time < self._ill_until
+        return self.scheduler.time < self._faulty_until
 
-    def look(self) -> None:
+    def observe(self) -> None:
         """Compare the broker with the model."""
         self.keep_time()
-        self.turns.still = True  # no thread may run between a step and its check
+        self.scheduler.suspended = True  # no thread may run between a step and its check
         try:
             with self.broker._lock:
-                self.model.look(self.reader.contents())
+                self.model.observe(self.reader.contents())
         finally:
-            self.turns.still = False
+            self.scheduler.suspended = False
 
     def set_wall_clock(self) -> None:
         """Change the wall clock at random, as an operator or a clock reset would."""
         skew = self.random.choice((0, 0, self.skew, 2, -2, 3600, -3600, -40 * YEAR))
         self.model.time += max(skew - self.skew, 0) * 1000  # a backward jump adds no time
         if skew != self.skew:
-            self.tell(f"CLOCK: {skew:+} s")
+            self.record(f"CLOCK: {skew:+} s")
         self.skew = skew
 
     def keep_time(self) -> None:
         """Advance the model's upper bound on the time that has passed for the broker."""
-        passed, self._looked = self.turns.time - self._looked, self.turns.time
+        passed, self._observed_at = self.scheduler.time - self._observed_at, self.scheduler.time
         self.model.time += passed * 1000
 
     def confirmed(self, batch: int) -> None:
@@ -144,11 +144,11 @@ class World:
 
     # -- the disk
 
-    def weather(self) -> None:
+    def inject_faults(self) -> None:
         """Inject and clear disk faults, and change the wall clock, while clients run."""
         random = self.random
         while self.alive:
-            self.turns.sleep(random.choice((0.01, 0.3, 3)))
+            self.scheduler.sleep(random.choice((0.01, 0.3, 3)))
             if random.random() < 0.1:
                 self.set_wall_clock()
             if random.random() < 0.5 or not self.alive:
@@ -168,105 +168,105 @@ class World:
                 done=random.random() < 0.3,
             )
             often = "always" if times is None else f"{times} times"
-            self.tell(f"DISK: {sorted(kinds)} fail {often}: {errno.errorcode[code]}")
-            self._ill_until = float("inf")
-            self.turns.sleep(random.choice((0.001, 0.1, 2)))
+            self.record(f"DISK: {sorted(kinds)} fail {often}: {errno.errorcode[code]}")
+            self._faulty_until = float("inf")
+            self.scheduler.sleep(random.choice((0.001, 0.1, 2)))
             self.heal()
 
     def heal(self) -> None:
         self.files.heal()
-        self._ill_until = self.turns.time + 2
-        self.tell("DISK: healthy")
+        self._faulty_until = self.scheduler.time + 2
+        self.record("DISK: healthy")
 
     # -- start and stop cycles
 
-    def run(self, lives: int = 4, steps: int = 50) -> None:
+    def run(self, cycles: int = 4, steps: int = 50) -> None:
         """Start and stop the broker several times, propagating assertion and broker errors."""
 
-        def looking_on(timers: Timers, now: int) -> bool:
+        def run_and_observe(timers: Timers, now: int) -> bool:
             try:
                 return run_next(timers, now)
             finally:
                 killed = isinstance(sys.exception(), Abandoned)  # in the middle of a step
                 if not killed and self.broker is not None and timers is self.broker.timers:
-                    self.look_on()
+                    self.observe_in_thread()
 
-        with self.turns.in_place(), patch.object(Timers, "run_next", looking_on):
+        with self.scheduler.installed(), patch.object(Timers, "run_next", run_and_observe):
             try:
-                for _ in range(lives):
+                for _ in range(cycles):
                     self.steps = self.random.choice((0, 2, steps // 2, steps, 2 * steps))
-                    self.live()
+                    self.run_cycle()
             finally:
-                self.turns.end_all()
+                self.scheduler.end_all()
                 if self.broker is not None:
                     self.broker._durability.forked()  # prevents a close at interpreter exit
 
-    def live(self) -> None:
+    def run_cycle(self) -> None:
         """Open the broker, run the clients, and then close or crash the broker."""
-        self.files.before = self.turns.maybe_switch
+        self.files.before = self.scheduler.maybe_switch
         self.open()
         self.clients = clients = [
             Client(self, f"client {n}") for n in range(self.random.choice((1, 2, 3)))
         ]
         self.alive = len(clients)
-        weather = self.start("weather", self.weather)
+        injector = self.start("faults", self.inject_faults)
         for each in clients:
             self.start(each.name, partial(self.client, each))
-        self.turns.wait(lambda: not self.alive or self.turns.errors)
+        self.scheduler.wait(lambda: not self.alive or self.scheduler.errors)
         self.raise_errors()
         # Data that a kill left in the page cache must reach the disk in the next cycle.
-        ends = ("power", "power", "power", "close") if self.how == "kill" else ENDS
+        ends = ("power", "power", "power", "close") if self.how == "kill" else STOP_MODES
         self.how = how = self.random.choice(ends)
-        self.tell(f"END: {how}")
+        self.record(f"END: {how}")
         if how == "close":
-            self.close(weather)
+            self.close(injector)
         else:
             self.crash(how)
 
     def client(self, client: Client) -> None:
         try:
-            client.live()
+            client.run()
         finally:
             self.alive -= 1
 
     def start(self, name: str, target: Callable[[], None]) -> Thread:
-        thread = self.turns.Thread(target=target, name=name, daemon=True)
+        thread = self.scheduler.Thread(target=target, name=name, daemon=True)
         thread.start()
         return thread
 
     def raise_errors(self) -> None:
         """Raise the first exception that terminated a thread."""
-        if self.turns.errors:
-            raise self.turns.errors[0]
+        if self.scheduler.errors:
+            raise self.scheduler.errors[0]
 
     def open(self) -> None:
         """Open the broker and check the recovered state against the model."""
         self.set_wall_clock()
-        self._opened = self.turns.time
+        self._opened = self.scheduler.time
         clock = SystemClock(
-            lambda: int((EPOCH + self.turns.time + self.skew) * 1e9), self.turns.nanoseconds
+            lambda: int((EPOCH + self.scheduler.time + self.skew) * 1e9), self.scheduler.nanoseconds
         )
         while True:
             try:
                 self.broker = Broker(data=self.files, clock=clock, **self.options)
                 break
             except OSError as error:
-                assert self.is_ill(), "the broker failed to open without a disk fault"
+                assert self.is_disk_faulty(), "the broker failed to open without a disk fault"
                 assert not self.files.opened, "files are left open"
-                self.tell(f"OPEN: {error!r}")
+                self.record(f"OPEN: {error!r}")
                 if self.random.random() < 0.3:
                     self.heal()
         # An unpersisted dead letter may be dead-lettered again, for a different reason.
         for each in [each for each in self._values if each[0] == DEAD]:
-            if not self.model.is_sure(*each):
+            if not self.model.is_durable(*each):
                 del self._values[each]
-        self.broker.vhosts["/"].connections = InOrder()
+        self.broker.vhosts["/"].connections = OrderedSet()
         with self.broker._lock:
             self.reader = ContentsReader(self.broker, self.files, self._values)
             self.keep_time()
             self.model.restart(self.reader.contents())
             self.watch(self.broker)
-        self.tell(f"OPEN at {self.skew:+} s: {self.options}")
+        self.record(f"OPEN at {self.skew:+} s: {self.options}")
         self.heal()
         self.prepare()
 
@@ -276,7 +276,7 @@ class World:
         self.appending, self.syncing, self.written_out = [], [], 0
 
         def batching(take: Callable[[], object]) -> object:
-            self.look_on()
+            self.observe_in_thread()
             self.model.batch()
             return take()
 
@@ -284,17 +284,17 @@ class World:
             setattr(journal, name, partial(batching, getattr(journal, name)))
         log = journal.log
         for part, name in ((journal, "encode"), (journal, "write_pending"), (log, "append")):
-            setattr(part, name, self.alone(getattr(part, name), self.appending))
+            setattr(part, name, self.exclusive(getattr(part, name), self.appending))
         for name in ("sync", "roll"):
-            setattr(log, name, self.alone(getattr(log, name), self.syncing))
+            setattr(log, name, self.exclusive(getattr(log, name), self.syncing))
 
-    def alone(self, work: Callable[..., Any], busy: list[Thread]) -> Callable[..., Any]:
+    def exclusive(self, work: Callable[..., Any], busy: list[Thread]) -> Callable[..., Any]:
         """Wrap `work` so that the run fails if two threads are in `busy` at once."""
 
         def working(*args: Any) -> Any:
-            me = self.turns.current
+            me = self.scheduler.current
             if any(each is not me for each in busy):
-                self.turns.errors.append(AssertionError("two threads write the log at once"))
+                self.scheduler.errors.append(AssertionError("two threads write the log at once"))
             busy.append(me)
             try:
                 return work(*args)
@@ -303,54 +303,54 @@ class World:
 
         return working
 
-    def look_on(self) -> None:
+    def observe_in_thread(self) -> None:
         """Call `observe` from a broker thread, so that a failure ends the run, not the thread."""
         try:
-            self.look()
+            self.observe()
         except AssertionError as error:
-            self.turns.errors.append(error)
+            self.scheduler.errors.append(error)
 
     def prepare(self) -> None:
         """Declare missing queues and exchanges. Recovered ones must still have their bindings."""
-        there = self.broker.vhosts["/"]
+        vhost = self.broker.vhosts["/"]
         with self.broker._lock:
             channel = self.broker.connect().channel()
-            if LATER not in there.exchanges:
+            if LATER not in vhost.exchanges:
                 delayed = {"x-delayed-type": "direct"}
                 channel.declare_exchange(ALL, "fanout", durable=True)
                 channel.declare_exchange(
                     LATER, "x-delayed-message", durable=True, arguments=delayed
                 )
-            for name in [name for name in QUEUES if name not in there.queues]:
+            for name in [name for name in QUEUES if name not in vhost.queues]:
                 declare(channel, name)
             channel.connection.close()
-        self.look()
+        self.observe()
 
-    def works(self) -> None:
+    def assert_recovered(self) -> None:
         """Assert that publishing and expiry work again after all faults are cleared."""
         client = Client(self, "last client")
         client.reconnect("confirm")
         client.publish_to("plain")
-        self.turns.sleep(1)
-        client.hear()
+        self.scheduler.sleep(1)
+        client.drain_events()
         assert not client.refused, "publishes are still nacked"
         for each in (client, *self.clients):
-            each.hear()
+            each.drain_events()
             assert not each.waiting, f"{each.name} received no confirm for {each.waiting}"
         self.broker.sync()
         with self.broker._lock:
-            accounted(self.broker)
+            assert_usage_counts(self.broker)
             self.files.quiet = True
             self.broker._check()
             self.files.quiet = False
-        for name, contents in self.model.there.items():
-            assert contents.limit == contents.ruled, f"{name}: stale limit {contents.limit}"
-        for name in PUNCTUAL & self.model.there.keys():
-            contents = self.model.there[name]
+        for name, contents in self.model.observed.items():
+            assert contents.limit == contents.policy_limit, f"{name}: stale limit {contents.limit}"
+        for name in PUNCTUAL & self.model.observed.keys():
+            contents = self.model.observed[name]
             for number in contents.ready[:1] + contents.held * (name == LATER):
                 sent = self.model.sent[number]
                 ttl = min(RULES[name].ttl or NEVER, sent.ttl or NEVER) / 1000
-                overdue = self.turns.time - max(sent.second, self._opened) - ttl
+                overdue = self.scheduler.time - max(sent.second, self._opened) - ttl
                 assert overdue < 0, f"{name}: {number} is overdue for {overdue} s"
 
     def crash(self, how: str) -> None:
@@ -364,23 +364,23 @@ class World:
             else self.files.after_kill()
         )
         self.files.cut()
-        self.turns.end_all()
+        self.scheduler.end_all()
         self.broker._durability.forked()
         self.files = left
 
-    def close(self, weather: Thread) -> None:
+    def close(self, injector: Thread) -> None:
         """Close the broker cleanly, and assert that the log is intact."""
-        self.turns.wait(lambda: not weather.is_alive())
+        self.scheduler.wait(lambda: not injector.is_alive())
         self.heal()
-        self.turns.sleep(3)
-        self.look()
-        self.works()
+        self.scheduler.sleep(3)
+        self.observe()
+        self.assert_recovered()
         try:
             self.broker.close()
         except LogError as error:
-            self.tell(repr(error))
+            self.record(repr(error))
             raise
-        self.turns.end_all()
+        self.scheduler.end_all()
         self.raise_errors()
         self.model.confirmed(self.model.next_batch)
         self.files.before = None

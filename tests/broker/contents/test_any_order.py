@@ -9,7 +9,7 @@ import pytest
 
 from minibroker import Properties
 
-from ..described import accounted
+from ..described import assert_usage_counts
 from ..restarts import Restarts, persistent
 
 if TYPE_CHECKING:
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from minibroker.wire.fields import Table
 
 
-def there(broker: Broker, queue: str) -> list[str]:
+def peek_bodies(broker: Broker, queue: str) -> list[str]:
     return [each.body.decode() for each in broker.contents.peek(queue, count=10_000).messages]
 
 
@@ -44,21 +44,21 @@ def test_removing_any_messages_keeps_the_rest_in_order(
         for _ in range(random.randrange(4)):
             channel.get("from")
         channel.connection.close()  # requeues the unacked messages
-        before = there(broker, "from"), there(broker, "to")
+        before = peek_bodies(broker, "from"), peek_bodies(broker, "to")
         numbers = [each.number for each in broker.contents.peek("from", count=10_000).messages]
         chosen = random.sample(numbers, min(len(numbers), random.randrange(40)))
         moved = broker.contents.move("from", "to", numbers=chosen)
         assert moved.count == len(chosen)
-        after = there(broker, "from"), there(broker, "to")
+        after = peek_bodies(broker, "from"), peek_bodies(broker, "to")
         assert after[0] == [
             body for body, number in zip(before[0], numbers, strict=True) if number not in chosen
         ]
         assert sorted(after[0] + after[1]) == sorted(before[0] + before[1])
         broker._check()
         if random.random() < 0.2:
-            world.tidy()
-    assert sorted(there(world.broker, "from") + there(world.broker, "to"), key=int) == [
+            world.compact()
+    assert sorted(peek_bodies(world.broker, "from") + peek_bodies(world.broker, "to"), key=int) == [
         str(number) for number in range(published)
     ]
     world.broker.sync()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)

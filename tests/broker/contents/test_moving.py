@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture(autouse=True)
-def _turns_are_short(monkeypatch: pytest.MonkeyPatch) -> None:
+def _one_step_per_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     """Release the lock after every step, regardless of the machine's speed."""
 
-    def in_turns(
+    def run_stepwise(
         guard: BrokerLock, step: Callable[[], bool], between: Callable[[], None] = lambda: None
     ) -> None:
         more = True
@@ -40,7 +40,7 @@ def _turns_are_short(monkeypatch: pytest.MonkeyPatch) -> None:
                 more = step()
             between()
 
-    monkeypatch.setattr("minibroker.broker.contents.run_in_slices", in_turns)
+    monkeypatch.setattr("minibroker.broker.contents.run_in_slices", run_stepwise)
 
 
 def bodies(broker: Broker, queue: str) -> list[str]:
@@ -63,7 +63,7 @@ def letters(channel: Channel) -> Channel:
     return channel
 
 
-def die(channel: Channel, queue: str = "work") -> None:
+def reject_all(channel: Channel, queue: str = "work") -> None:
     """Reject every message in a queue without requeuing it."""
     while (got := channel.get(queue)) is not None:
         channel.reject(got.entry.tag, requeue=False)
@@ -150,7 +150,7 @@ def test_move_does_not_count_as_a_delivery(broker: Broker, channel: Channel) -> 
     assert broker.vhosts["/"].queues["from"].delivered_auto_ack == 1
 
 
-def story(files: FaultyFiles, arguments: Table, power_for: int | None = None) -> int:
+def run_move(files: FaultyFiles, arguments: Table, power_for: int | None = None) -> int:
     """Move 60 messages, and return the number of disk operations.
 
     If `power_for` is given, the power fails after that many operations.
@@ -179,10 +179,10 @@ def test_crash_during_a_move_leaves_each_message_in_exactly_one_queue(
         "minibroker.storage.commit.committer.MAX_BATCH_BYTES", 0
     )  # each slice is written
     halves = 0
-    for power_for in range(story(FaultyFiles(), arguments)):
+    for power_for in range(run_move(FaultyFiles(), arguments)):
         files = FaultyFiles()
         with suppress(PowerCut):  # the number of operations depends on thread timing
-            story(files, arguments, power_for)
+            run_move(files, arguments, power_for)
         for left in (files.after_kill(), *(files.after_power_cut(seed) for seed in range(4))):
             with Broker(data=left, clock=ManualClock(), segment_size=4096) as broker:
                 here, there = bodies(broker, "from"), bodies(broker, "to")
@@ -264,7 +264,7 @@ def test_requeue_returns_dead_letters_to_their_first_queue_without_x_death(
     letters.bind_queue("audit", "amq.topic", "#")
     properties = Properties(headers={"mine": 1}, expiration="60000")
     letters.publish("amq.topic", "orders.new", b"1", properties)
-    die(letters)
+    reject_all(letters)
     (dead,) = broker.contents.peek("dead").messages
     assert dead.origin is not None
     assert (dead.origin.queue, dead.origin.exchange) == ("work", "amq.topic")
@@ -274,7 +274,7 @@ def test_requeue_returns_dead_letters_to_their_first_queue_without_x_death(
     assert back.properties.headers == {"mine": 1, "x-requeue-count": 1, "x-requeued-from": "dead"}
     assert back.expires_in is None
     assert len(bodies(broker, "audit")) == 1  # no second copy
-    die(letters)
+    reject_all(letters)
     broker.contents.requeue("dead")
     (back,) = broker.contents.peek("work").messages
     assert back.properties.headers is not None
@@ -284,7 +284,7 @@ def test_requeue_returns_dead_letters_to_their_first_queue_without_x_death(
 @pytest.mark.parametrize("before", [2**63 - 1, -(2**63), "many", None])
 def test_requeued_dead_letter_is_encodable_for_any_requeue_count(broker, letters, before):
     fill(letters, "work", 1, Properties(headers={"x-requeue-count": before}))
-    die(letters)
+    reject_all(letters)
     broker.contents.requeue("dead")
     (back,) = broker.contents.peek("work").messages
     assert b"x-requeue-count" in encode_properties(back.properties)
@@ -294,7 +294,7 @@ def test_origin_selects_the_dead_letters_of_one_queue(broker: Broker, letters: C
     letters.declare_queue("other", arguments={"x-dead-letter-exchange": "dlx"})
     for queue in ("work", "other"):
         fill(letters, queue, 2)
-        die(letters, queue)
+        reject_all(letters, queue)
     moved = broker.contents.requeue("dead", origin="other")
     assert (moved.count, moved.left) == (2, {})
     assert [len(bodies(broker, name)) for name in ("work", "other", "dead")] == [0, 2, 2]
@@ -313,9 +313,9 @@ def test_requeue_uses_the_first_death_after_a_retry_cycle(
     channel.declare_queue("parked")
     channel.publish("", "work", b"1")
     for _ in range(3):
-        die(channel)
+        reject_all(channel)
         clock.advance("1s")
-    die(channel)
+    reject_all(channel)
     assert broker.contents.move("retry", "parked").count == 1
     assert broker.contents.requeue("parked").count == 1
     assert bodies(broker, "work") == ["1"]
@@ -327,7 +327,7 @@ def test_dead_letters_of_a_deleted_queue_use_their_original_route(
     letters.bind_queue("work", "amq.direct", "k")
     letters.publish("amq.direct", "k", b"1")
     letters.publish("", "work", b"2")
-    die(letters)
+    reject_all(letters)
     letters.delete_queue("work")
     letters.declare_queue("work2")
     letters.bind_queue("work2", "amq.direct", "k")

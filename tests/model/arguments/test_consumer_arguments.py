@@ -24,7 +24,7 @@ def parse(
     return parse_consumer(arguments, "q", "/", kind, profile)
 
 
-def refusal(key: str, value: FieldValue, kind: QueueKind = "classic") -> str:
+def error_text(key: str, value: FieldValue, kind: QueueKind = "classic") -> str:
     with pytest.raises(PreconditionFailed) as caught:
         parse({key: value}, kind, V4_3)
     return str(caught.value)
@@ -49,7 +49,7 @@ def test_a_priority_is_any_integer(priority: int) -> None:
      (True, "bool")],
 )  # fmt: skip
 def test_a_non_integer_priority_is_rejected(value: FieldValue, name: str) -> None:
-    assert refusal("x-priority", value) == (
+    assert error_text("x-priority", value) == (
         f"invalid arg 'x-priority' for queue 'q' in vhost '/': \"expected integer, got {name}\""
     )
 
@@ -63,8 +63,10 @@ def test_quorum_consumers_accept_their_own_timeout_from_4_3_on() -> None:
     with pytest.raises(PreconditionFailed, match="queue type rabbit_classic_queue") as caught:
         parse(own, kind="classic", profile=V4_3)
     assert caught.value.log_text.endswith("; the profile rabbitmq-4.2 accepts it")
-    assert refusal("x-consumer-timeout", -1, "quorum").endswith("{value_negative,-1}")
-    assert refusal("x-consumer-timeout", "1", "quorum").endswith('"expected integer, got longstr"')
+    assert error_text("x-consumer-timeout", -1, "quorum").endswith("{value_negative,-1}")
+    assert error_text("x-consumer-timeout", "1", "quorum").endswith(
+        '"expected integer, got longstr"'
+    )
 
 
 @pytest.mark.parametrize(
@@ -92,7 +94,7 @@ def test_a_stream_offset_is_a_name_a_number_a_timestamp_or_an_age(
     [("5x", '{longstr,<<"5x">>}'), ("0m", '{longstr,<<"0m">>}')],
 )
 def test_an_offset_that_is_an_invalid_age_is_rejected(value: FieldValue, term: str) -> None:
-    assert refusal("x-stream-offset", value, "stream") == (
+    assert error_text("x-stream-offset", value, "stream") == (
         "invalid arg 'x-stream-offset' for queue 'q' in vhost '/': "
         f"{{invalid_stream_offset_arg,{term}}}"
     )
@@ -118,19 +120,20 @@ def test_an_offset_without_a_number_ends_the_connection_as_in_rabbitmq(value: Fi
 def test_an_argument_for_another_queue_type_is_rejected(
     kind: QueueKind, key: str, value: FieldValue
 ) -> None:
-    assert refusal(key, value, kind) == (
+    assert error_text(key, value, kind) == (
         f"invalid arg '{key}' for queue 'q' in vhost '/' of queue type rabbit_{kind}_queue"
     )
 
 
 @pytest.mark.semantics(139)
 @pytest.mark.parametrize(
-    ("kind", "value", "said"), [("classic", 1, "unacceptable_type"), ("quorum", True, "queue type")]
+    ("kind", "value", "reason"),
+    [("classic", 1, "unacceptable_type"), ("quorum", True, "queue type")],
 )
 def test_cancel_on_ha_failover_is_validated_up_to_3_13(
-    kind: QueueKind, value: FieldValue, said: str
+    kind: QueueKind, value: FieldValue, reason: str
 ) -> None:
-    with pytest.raises(PreconditionFailed, match=said):
+    with pytest.raises(PreconditionFailed, match=reason):
         parse({"x-cancel-on-ha-failover": value}, kind, get_profile("rabbitmq-3.13"))
     parse({"x-cancel-on-ha-failover": value}, kind)
 

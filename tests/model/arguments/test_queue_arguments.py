@@ -33,7 +33,7 @@ def parse(profile: Profile = V4_2, /, **arguments: FieldValue) -> QueueSettings:
     return parse_queue(QueueDeclaration("q", durable=True, arguments=table), profile)
 
 
-def refusal(profile: Profile = V4_2, /, **arguments: FieldValue) -> str:
+def error_text(profile: Profile = V4_2, /, **arguments: FieldValue) -> str:
     with pytest.raises(PreconditionFailed) as caught:
         parse(profile, **arguments)
     return str(caught.value)
@@ -102,19 +102,19 @@ def test_every_argument_of_a_stream_is_parsed() -> None:
 def test_an_invalid_value_is_rejected_with_the_argument_name(
     profile: Profile, key: str, value: FieldValue, reason: str
 ) -> None:
-    text = refusal(profile, **{key.replace("-", "_"): value})
+    text = error_text(profile, **{key.replace("-", "_"): value})
     assert text == f"invalid arg '{key}' for queue 'q' in vhost '/': {reason}"
 
 
 def test_a_dead_letter_exchange_of_the_wrong_type_has_its_own_error_text() -> None:
-    assert refusal(x_dead_letter_exchange=5, x_queue_type="fast") == (
+    assert error_text(x_dead_letter_exchange=5, x_queue_type="fast") == (
         "invalid type 'signedint' for arg 'x-dead-letter-exchange' in queue 'q' in vhost '/'"
     )
 
 
 def test_two_invalid_values_are_reported_in_rabbitmqs_order() -> None:
-    assert "x-expires" in refusal(x_max_length=-1, x_message_ttl=-1, x_expires=-1)
-    assert "x-queue-type" in refusal(x_expires=-1, x_queue_type="fast")
+    assert "x-expires" in error_text(x_max_length=-1, x_message_ttl=-1, x_expires=-1)
+    assert "x-queue-type" in error_text(x_expires=-1, x_queue_type="fast")
 
 
 def test_an_unknown_argument_is_ignored() -> None:
@@ -141,7 +141,7 @@ def test_an_unknown_argument_is_ignored() -> None:
 def test_an_argument_of_another_queue_type_is_rejected(
     kind: str, key: str, value: FieldValue
 ) -> None:
-    text = refusal(**{"x_queue_type": kind, key.replace("-", "_"): value})
+    text = error_text(**{"x_queue_type": kind, key.replace("-", "_"): value})
     assert (
         text == f"invalid arg '{key}' for queue 'q' in vhost '/' of queue type rabbit_{kind}_queue"
     )
@@ -216,7 +216,7 @@ def test_a_quorum_queue_drops_from_the_head_instead_of_reject_publish_dlx() -> N
 )
 def test_the_sizes_of_a_stream_have_bounds(key: str, good: int, bad: int, text: str) -> None:
     parse(x_queue_type="stream", **{key: good})
-    assert refusal(x_queue_type="stream", **{key: bad}) == text
+    assert error_text(x_queue_type="stream", **{key: bad}) == text
 
 
 @pytest.mark.semantics(43)
@@ -231,8 +231,8 @@ def test_the_newest_profile_denies_queues_neither_durable_nor_exclusive() -> Non
 
 @pytest.mark.semantics(44)
 def test_the_newest_profile_rejects_queue_mode_and_version_1() -> None:
-    assert "unsupported queue mode 'lazy'" in refusal(V4_3, x_queue_mode="lazy")
-    assert "unsupported queue version '1'" in refusal(V4_3, x_queue_version=1)
+    assert "unsupported queue mode 'lazy'" in error_text(V4_3, x_queue_mode="lazy")
+    assert "unsupported queue version '1'" in error_text(V4_3, x_queue_version=1)
     parse(V4_3, x_queue_version=2)
     parse(V4_2, x_queue_version=1)
 
@@ -241,8 +241,8 @@ def test_the_newest_profile_rejects_queue_mode_and_version_1() -> None:
 def test_the_consumer_timeout_is_for_quorum_queues_only_where_it_cancels() -> None:
     assert parse(V4_2, x_consumer_timeout=5).consumer_timeout == 5
     assert parse(V4_2, x_consumer_timeout="5").consumer_timeout is None
-    assert "expected integer" in refusal(V4_3, x_queue_type="quorum", x_consumer_timeout="5")
-    assert "of queue type rabbit_classic_queue" in refusal(V4_3, x_consumer_timeout=5)
+    assert "expected integer" in error_text(V4_3, x_queue_type="quorum", x_consumer_timeout="5")
+    assert "of queue type rabbit_classic_queue" in error_text(V4_3, x_consumer_timeout=5)
 
 
 @pytest.mark.semantics("113b")
@@ -257,12 +257,12 @@ def test_the_delayed_retry_type_is_any_string_and_needs_no_delay() -> None:
         assert parse(V4_3, x_queue_type="quorum", x_delayed_retry_type=kind).delayed_retry_type == (
             kind
         )
-    assert "rabbit_classic_queue" in refusal(V4_3, x_delayed_retry_type="all")
+    assert "rabbit_classic_queue" in error_text(V4_3, x_delayed_retry_type="all")
 
 
 def test_up_to_3_13_only_replicated_queues_accept_a_leader_locator() -> None:
     parse(V4_2, x_queue_leader_locator="balanced")
-    assert "rabbit_classic_queue" in refusal(V3_10, x_queue_leader_locator="balanced")
+    assert "rabbit_classic_queue" in error_text(V3_10, x_queue_leader_locator="balanced")
     parse(V3_10, x_queue_type="quorum", x_queue_leader_locator="balanced")
 
 
@@ -305,9 +305,9 @@ def test_a_name_prefix_is_a_string_of_up_to_64_bytes_in_newer_profiles() -> None
     for asked, profile, prefix in (("mine-", V4_2, "mine-"), ("", V4_2, None), (5, V3_10, None)):
         declaration = QueueDeclaration("", arguments={"x-name-prefix": asked})
         assert parse_name_prefix(declaration, profile) == prefix
-    assert refusal(x_name_prefix=5).endswith("{unacceptable_type,signedint}")
+    assert error_text(x_name_prefix=5).endswith("{unacceptable_type,signedint}")
     parse(x_name_prefix="x" * 64)
-    assert refusal(x_name_prefix="é" * 33).endswith("name_prefix_too_long")
+    assert error_text(x_name_prefix="é" * 33).endswith("name_prefix_too_long")
 
 
 VALUES = st.none() | st.booleans() | st.integers(-2, 300) | st.text(max_size=3) | st.sampled_from(

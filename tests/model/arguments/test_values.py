@@ -44,8 +44,8 @@ TEXTS = [
     ],
 )  # fmt: skip
 def test_an_integer_argument_rejects_every_other_type(value: FieldValue, name: str) -> None:
-    said = {key: QUEUE_ARGUMENTS[key].check(value) for key in INTEGERS}
-    assert said == dict.fromkeys(INTEGERS, f'"expected integer, got {name}"')
+    reason = {key: QUEUE_ARGUMENTS[key].check(value) for key in INTEGERS}
+    assert reason == dict.fromkeys(INTEGERS, f'"expected integer, got {name}"')
 
 
 @pytest.mark.semantics(32)

@@ -36,7 +36,7 @@ def events(connection: LocalConnection) -> list[object]:
     return [item for item in items if not isinstance(item, Entry)]
 
 
-def closing(connection: LocalConnection) -> str:
+def close_reason(connection: LocalConnection) -> str:
     """Assert that exactly one channel was closed, and return the error text."""
     (event,) = events(connection)
     assert isinstance(event, ChannelClosed)
@@ -66,7 +66,7 @@ def test_a_channel_is_closed_half_an_hour_after_a_delivery_that_is_not_acked(
     connection = make_broker(profile=profile).connect()
     consuming(connection.channel(7))
     clock.advance("30m")
-    assert closing(connection) == (
+    assert close_reason(connection) == (
         "delivery acknowledgement on channel 7 timed out. Timeout value used: 1800000 ms. "
         "This timeout value can be configured, see consumers doc guide to learn more"
     )
@@ -101,7 +101,7 @@ def test_each_delivery_has_its_own_half_hour(
     clock.advance("29m")
     assert not channel.closed
     clock.advance("2m")  # the timeout may fire up to 1/30 late
-    assert "timed out" in closing(connection)
+    assert "timed out" in close_reason(connection)
 
 
 def test_settling_an_earlier_delivery_does_not_hide_an_overdue_one(
@@ -112,7 +112,7 @@ def test_settling_an_earlier_delivery_does_not_hide_an_overdue_one(
     channel.ack(1)
     channel.ack(3)
     clock.advance("11m")
-    assert "timed out" in closing(connection)
+    assert "timed out" in close_reason(connection)
     assert ready(connection) == 1
 
 
@@ -131,7 +131,7 @@ def test_get_deliveries_time_out_and_auto_ack_deliveries_do_not(
     channel.publish("", "q", b"")
     channel.get("q")
     clock.advance("31m")
-    assert "timed out" in closing(connection)
+    assert "timed out" in close_reason(connection)
 
 
 def test_up_to_4_2_a_consumer_has_no_timeout_of_its_own(
@@ -141,7 +141,7 @@ def test_up_to_4_2_a_consumer_has_no_timeout_of_its_own(
     clock.advance("29m")
     assert events(connection) == []
     clock.advance("2m")
-    assert "Timeout value used: 1800000 ms." in closing(connection)
+    assert "Timeout value used: 1800000 ms." in close_reason(connection)
 
 
 def test_a_queue_may_have_a_timeout_for_its_consumers(
@@ -156,7 +156,7 @@ def test_a_queue_may_have_a_timeout_for_its_consumers(
     assert events(connection) == []
     channel.get("q")
     clock.advance("62s")
-    assert "Timeout value used: 60000 ms." in closing(connection)
+    assert "Timeout value used: 60000 ms." in close_reason(connection)
 
 
 def test_the_queue_timeout_applies_after_an_empty_first_get(
@@ -171,7 +171,7 @@ def test_the_queue_timeout_applies_after_an_empty_first_get(
     channel.ack(1)
     channel.get("q")
     clock.advance("62s")
-    assert "Timeout value used: 60000 ms." in closing(connection)
+    assert "Timeout value used: 60000 ms." in close_reason(connection)
 
 
 def test_a_policy_may_give_queues_a_timeout(
@@ -180,7 +180,7 @@ def test_a_policy_may_give_queues_a_timeout(
     broker.set_policy("timeout", "^q$", {"consumer-timeout": 60_000}, apply_to="queues")
     consuming(channel)
     clock.advance("62s")
-    assert "Timeout value used: 60000 ms." in closing(connection)
+    assert "Timeout value used: 60000 ms." in close_reason(connection)
 
 
 def test_the_consumer_timeout_overrides_the_queue_timeout(
@@ -207,7 +207,7 @@ def test_the_timeout_of_all_consumers_can_be_set(
     connection = make_broker(profile=profile).connect()
     consuming(connection.channel())
     clock.advance("1034ms")
-    assert "Timeout value used: 1000 ms." in closing(connection)
+    assert "Timeout value used: 1000 ms." in close_reason(connection)
 
 
 def test_a_shorter_timeout_added_later_is_enforced(
@@ -219,14 +219,14 @@ def test_a_shorter_timeout_added_later_is_enforced(
     channel.publish("", "r", b"")
     channel.consume("r")
     clock.advance("1100ms")
-    assert "Timeout value used: 1000 ms." in closing(connection)
+    assert "Timeout value used: 1000 ms." in close_reason(connection)
 
 
 def test_other_channels_stay_open(connection: LocalConnection, clock: ManualClock) -> None:
     slow, other = connection.channel(), connection.channel()
     consuming(slow)
     clock.advance("31m")
-    assert "timed out" in closing(connection)
+    assert "timed out" in close_reason(connection)
     assert not connection.closed
     assert other.get("q") is not None
 
@@ -243,7 +243,7 @@ def test_an_uncommitted_ack_stops_the_timeout_until_a_rollback(
     assert events(connection) == []
     channel.tx_rollback()
     clock.advance("2h")
-    assert "timed out" in closing(connection)
+    assert "timed out" in close_reason(connection)
 
 
 # -- RabbitMQ 4.3
@@ -406,11 +406,11 @@ def deliveries(channel: Channel) -> dict[int, Entry]:
     return dict(channel.unacked)
 
 
-def same_for_all(entry: Entry) -> int | None:
+def fixed_timeout(entry: Entry) -> int | None:
     return TIMEOUT
 
 
-class Watch:
+class TimeoutRecorder:
     """`AckTimeouts` with its timers. `checked` records the time of each check."""
 
     def __init__(self) -> None:
@@ -423,46 +423,46 @@ class Watch:
 
 
 @pytest.fixture
-def watched() -> Watch:
-    return Watch()
+def recorder() -> TimeoutRecorder:
+    return TimeoutRecorder()
 
 
-def test_the_first_delivery_starts_the_checks(watched: Watch) -> None:
-    assert not watched.timeouts.running
-    watched.watch(1000, 1)
-    assert watched.timeouts.running
-    assert watched.timers.next == 1000 + STEP
-    watched.watch(1005, 2)
-    assert watched.timers.next == 1000 + STEP
-    run_due(watched.timers, 1000 + STEP)
-    assert watched.checked == [1000 + STEP]
+def test_the_first_delivery_starts_the_checks(recorder: TimeoutRecorder) -> None:
+    assert not recorder.timeouts.running
+    recorder.watch(1000, 1)
+    assert recorder.timeouts.running
+    assert recorder.timers.next == 1000 + STEP
+    recorder.watch(1005, 2)
+    assert recorder.timers.next == 1000 + STEP
+    run_due(recorder.timers, 1000 + STEP)
+    assert recorder.checked == [1000 + STEP]
 
 
 def test_a_shorter_timeout_shortens_the_interval_and_a_longer_one_does_not(
-    watched: Watch,
+    recorder: TimeoutRecorder,
 ) -> None:
-    watched.watch(1000, 1)
-    watched.watch(1001, 2, TIMEOUT * 2)
-    assert watched.timers.next == 1000 + STEP
-    watched.watch(1002, 3, TIMEOUT // 2)
-    assert watched.timers.next == 1002 + STEP // 2
+    recorder.watch(1000, 1)
+    recorder.watch(1001, 2, TIMEOUT * 2)
+    assert recorder.timers.next == 1000 + STEP
+    recorder.watch(1002, 3, TIMEOUT // 2)
+    assert recorder.timers.next == 1002 + STEP // 2
 
 
-def test_the_shortest_interval_is_a_millisecond(watched: Watch) -> None:
-    watched.watch(1000, 1, 0)
-    assert watched.timers.next == 1001
+def test_the_shortest_interval_is_a_millisecond(recorder: TimeoutRecorder) -> None:
+    recorder.watch(1000, 1, 0)
+    assert recorder.timers.next == 1001
 
 
 def test_a_delivery_is_as_old_as_the_first_sample_that_includes_it(
-    watched: Watch, deliveries: dict[int, Entry]
+    recorder: TimeoutRecorder, deliveries: dict[int, Entry]
 ) -> None:
-    watched.watch(1000, 1)
-    watched.timeouts.add_sample(1010, 2, 1)
-    watched.timeouts.add_sample(1020, 2, 1)
-    watched.timeouts.add_sample(1030, 4, 1)
+    recorder.watch(1000, 1)
+    recorder.timeouts.add_sample(1010, 2, 1)
+    recorder.timeouts.add_sample(1020, 2, 1)
+    recorder.timeouts.add_sample(1030, 4, 1)
 
     def overdue(now: int) -> int | None:
-        found = watched.timeouts.find_overdue(now, deliveries, same_for_all)
+        found = recorder.timeouts.find_overdue(now, deliveries, fixed_timeout)
         if found is None:
             return None
         entry, timeout = found
@@ -475,53 +475,53 @@ def test_a_delivery_is_as_old_as_the_first_sample_that_includes_it(
         assert overdue(noted + TIMEOUT) == tag
         del deliveries[tag]
     assert overdue(10_000) is None  # tag 5 is newer than the last sample
-    assert list(watched.timeouts.samples) == [(1000, 1), (1010, 2), (1030, 4)]
+    assert list(recorder.timeouts.samples) == [(1000, 1), (1010, 2), (1030, 4)]
 
 
 def test_deliveries_without_a_timeout_are_skipped(
-    watched: Watch, deliveries: dict[int, Entry]
+    recorder: TimeoutRecorder, deliveries: dict[int, Entry]
 ) -> None:
-    watched.watch(1000, 5)
+    recorder.watch(1000, 5)
 
     def only_the_third(entry: Entry) -> int | None:
         return TIMEOUT if entry.tag == 3 else None
 
-    assert watched.timeouts.find_overdue(1000 + TIMEOUT - 1, deliveries, only_the_third) is None
-    found = watched.timeouts.find_overdue(1000 + TIMEOUT, deliveries, only_the_third)
+    assert recorder.timeouts.find_overdue(1000 + TIMEOUT - 1, deliveries, only_the_third) is None
+    found = recorder.timeouts.find_overdue(1000 + TIMEOUT, deliveries, only_the_third)
     assert found == (deliveries[3], TIMEOUT)
 
 
-def test_samples_of_settled_deliveries_are_dropped(watched: Watch) -> None:
-    watched.watch(1000, 1)
-    watched.timeouts.add_sample(1010, 2, 1)
-    watched.timeouts.add_sample(1020, 9, 3)
-    assert list(watched.timeouts.samples) == [(1020, 9)]
-    assert watched.timers.next == 1020 + STEP
+def test_samples_of_settled_deliveries_are_dropped(recorder: TimeoutRecorder) -> None:
+    recorder.watch(1000, 1)
+    recorder.timeouts.add_sample(1010, 2, 1)
+    recorder.timeouts.add_sample(1020, 9, 3)
+    assert list(recorder.timeouts.samples) == [(1020, 9)]
+    assert recorder.timers.next == 1020 + STEP
 
 
-def test_stop_clears_all_state(watched: Watch) -> None:
-    watched.timeouts.stop()
-    watched.watch(1000, 1)
-    watched.timeouts.stop()
-    assert not watched.timeouts.running
-    assert watched.timers.next is None
-    watched.watch(2000, 2, TIMEOUT * 2)
-    assert watched.timers.next == 2000 + STEP * 2
+def test_stop_clears_all_state(recorder: TimeoutRecorder) -> None:
+    recorder.timeouts.stop()
+    recorder.watch(1000, 1)
+    recorder.timeouts.stop()
+    assert not recorder.timeouts.running
+    assert recorder.timers.next is None
+    recorder.watch(2000, 2, TIMEOUT * 2)
+    assert recorder.timers.next == 2000 + STEP * 2
 
 
 def test_time_in_which_the_machine_slept_does_not_count(
-    watched: Watch, deliveries: dict[int, Entry]
+    recorder: TimeoutRecorder, deliveries: dict[int, Entry]
 ) -> None:
-    timeouts = watched.timeouts
-    watched.watch(1000, 5)
+    timeouts = recorder.timeouts
+    recorder.watch(1000, 5)
     timeouts.discount_suspension(1000 + STEP)
     timeouts.add_sample(1000 + STEP, 5, 1)
     awake = 1000 + 2 * STEP + 1_000_000
     timeouts.discount_suspension(awake)
-    assert timeouts.find_overdue(awake, deliveries, same_for_all) is None
+    assert timeouts.find_overdue(awake, deliveries, fixed_timeout) is None
     timeouts.add_sample(awake, 5, 1)
     rest = awake + TIMEOUT - 2 * STEP
     timeouts._next_check = rest  # as if checks had run in between
     timeouts.discount_suspension(rest)
-    assert timeouts.find_overdue(rest - 1, deliveries, same_for_all) is None
-    assert timeouts.find_overdue(rest, deliveries, same_for_all) == (deliveries[1], TIMEOUT)
+    assert timeouts.find_overdue(rest - 1, deliveries, fixed_timeout) is None
+    assert timeouts.find_overdue(rest, deliveries, fixed_timeout) == (deliveries[1], TIMEOUT)

@@ -18,7 +18,7 @@ from minibroker.events import Cancelled
 from minibroker.model import credit
 from minibroker.model.queues import Entry
 
-from ..helpers import entries, publish, ready, turns
+from ..helpers import consumer_order, entries, publish, ready
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -40,7 +40,7 @@ def test_consumers_are_served_round_robin(
     for tag in "XYZ":
         connection.channel().consume("q", tag=tag)
     publish(q, 7)
-    assert turns(connection) == "XYZXYZX"
+    assert consumer_order(connection) == "XYZXYZX"
 
 
 @pytest.mark.semantics(80)
@@ -53,10 +53,10 @@ def test_a_higher_priority_gets_everything_until_its_prefetch_is_full(
     q.qos(2)
     q.consume("q", tag="H", arguments={"x-priority": 10})
     publish(q, 5)
-    assert turns(connection) == "HHXYZ"
+    assert consumer_order(connection) == "HHXYZ"
     publish(q, 1)
     q.ack(1)
-    assert turns(connection) == "H"
+    assert consumer_order(connection) == "H"
 
 
 @pytest.mark.semantics(80)
@@ -67,9 +67,9 @@ def test_the_highest_priority_is_served_first_when_several_regain_credit(
     q.consume("q", tag="L")
     q.consume("q", tag="H", arguments={"x-priority": 1})
     publish(q, 3)
-    assert turns(connection) == "HL"
+    assert consumer_order(connection) == "HL"
     q.ack(0, multiple=True)
-    assert turns(connection) == "H"
+    assert consumer_order(connection) == "H"
 
 
 @pytest.mark.semantics(81)
@@ -125,10 +125,10 @@ def test_an_exclusive_consumer_locks_out_later_consumers(
         other.consume("q", tag="B", exclusive=exclusive)
     assert (caught.value.reply_code, str(caught.value)) == (403, IN_USE)
     publish(q, 1)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
     q.close()
     other.consume("q", tag="B", exclusive=exclusive)
-    assert turns(connection) == "B"
+    assert consumer_order(connection) == "B"
 
 
 @pytest.mark.semantics(82)
@@ -158,7 +158,7 @@ def test_own_messages_are_delivered(connection: LocalConnection, q: Channel) -> 
     # The model has no no_local option, because the protocol layer discards the flag.
     q.consume("q", tag="A")
     publish(q, 1)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
 
 
 # -- 85: the broker cancels
@@ -216,9 +216,9 @@ def test_the_first_consumer_is_active_and_the_rest_stand_by(
     for tag in "ABC":
         single.consume("q", tag=tag)
     publish(single, 3)
-    assert turns(connection) == "AA"  # no takeover, although A has no credit
+    assert consumer_order(connection) == "AA"  # no takeover, although A has no credit
     single.ack(1)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
 
 
 @pytest.mark.semantics(86)
@@ -229,16 +229,16 @@ def test_the_next_in_order_of_subscription_takes_over(
         single.consume("q", tag=tag)
     single.cancel("A")
     publish(single, 2)
-    assert turns(connection) == "BB"
+    assert consumer_order(connection) == "BB"
     single.cancel("B")
     publish(single, 1)
-    assert turns(connection) == "C"
+    assert consumer_order(connection) == "C"
     single.consume("q", tag="A")
     publish(single, 1)
-    assert turns(connection) == "C"
+    assert consumer_order(connection) == "C"
     single.cancel("C")
     publish(single, 1)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
 
 
 @pytest.mark.semantics(86)
@@ -248,7 +248,7 @@ def test_the_highest_priority_takes_over(connection: LocalConnection, single: Ch
     publish(single, 1)
     single.cancel("A")
     publish(single, 1)
-    assert turns(connection) == "AC"
+    assert consumer_order(connection) == "AC"
 
 
 @pytest.mark.semantics(86)
@@ -262,7 +262,7 @@ def test_in_a_quorum_queue_a_higher_priority_takes_over_on_subscribing(
     publish(channel, 1)
     channel.cancel("B")
     publish(channel, 1)
-    assert turns(channel.connection) == expected
+    assert consumer_order(channel.connection) == expected
 
 
 @pytest.mark.semantics(86)
@@ -287,13 +287,13 @@ def test_a_preempted_consumer_gets_nothing_more_and_must_settle_first(
     channel.consume("q", tag="B", arguments={"x-priority": 1})
     publish(channel, 1)
     channel.ack(1)
-    assert turns(channel.connection) == "AA"
+    assert consumer_order(channel.connection) == "AA"
     last(channel)
-    assert turns(channel.connection) == expected
+    assert consumer_order(channel.connection) == expected
 
 
 @pytest.fixture
-def newcomer(broker: Broker) -> Channel:
+def single_active_channel(broker: Broker) -> Channel:
     """Open a new connection and declare a single-active-consumer quorum queue."""
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True, arguments={**QUORUM, **SINGLE_ACTIVE})
@@ -307,48 +307,57 @@ def newcomer(broker: Broker) -> Channel:
     [("ack", False, "B"), ("reject", False, "B"), ("nack", True, "BB")],
 )
 def test_a_credit_based_consumer_is_preempted_with_or_without_credit_left(
-    channel: Channel, newcomer: Channel, granted: int, cause: str, *, requeue: bool, expected: str
+    channel: Channel,
+    single_active_channel: Channel,
+    granted: int,
+    cause: str,
+    *,
+    requeue: bool,
+    expected: str,
 ) -> None:
     consumer = channel.consumers[channel.consume("q", credited=True)]
     for left in (granted, granted - 1):
         credit.grant(consumer, left)
         publish(channel, 1)
-    newcomer.consume("q", tag="B", arguments={"x-priority": 1})
+    single_active_channel.consume("q", tag="B", arguments={"x-priority": 1})
     publish(channel, 1)
     channel.accept([1])
-    assert turns(newcomer.connection) == ""
+    assert consumer_order(single_active_channel.connection) == ""
     credit.settle(channel, [2], cause, requeue)
-    assert turns(newcomer.connection) == expected
+    assert consumer_order(single_active_channel.connection) == expected
 
 
 @pytest.mark.semantics(86)
 @pytest.mark.parametrize(("shared", "multiple"), [(0, False), (0, True), (5, False)])
 def test_a_consumer_on_a_congested_connection_is_still_preempted(
-    channel: Channel, newcomer: Channel, shared: int, *, multiple: bool
+    channel: Channel, single_active_channel: Channel, shared: int, *, multiple: bool
 ) -> None:
     channel.consume("q")
     channel.qos(shared, global_=True)
     publish(channel, 1)
     channel.connection.pause_consumers()
-    newcomer.consume("q", tag="B", arguments={"x-priority": 1})
-    publish(newcomer, 1)
+    single_active_channel.consume("q", tag="B", arguments={"x-priority": 1})
+    publish(single_active_channel, 1)
     channel.ack(1, multiple)
-    assert turns(newcomer.connection) == "B"
+    assert consumer_order(single_active_channel.connection) == "B"
 
 
 @pytest.mark.semantics(86)
 def test_the_new_active_consumer_first_gets_messages_requeued_by_a_commit(
-    channel: Channel, newcomer: Channel
+    channel: Channel, single_active_channel: Channel
 ) -> None:
     channel.consume("q")
     publish(channel, 2)
-    newcomer.consume("q", tag="B", arguments={"x-priority": 1})
-    newcomer.publish("", "q", b"later")
+    single_active_channel.consume("q", tag="B", arguments={"x-priority": 1})
+    single_active_channel.publish("", "q", b"later")
     channel.tx_select()
     channel.ack(1)
     channel.nack(2)
     channel.tx_commit()
-    assert [each.message.body for each in entries(newcomer.connection)] == [b"1", b"later"]
+    assert [each.message.body for each in entries(single_active_channel.connection)] == [
+        b"1",
+        b"later",
+    ]
 
 
 @pytest.mark.semantics(86)
@@ -359,7 +368,7 @@ def test_closing_a_channel_passes_its_unacked_messages_to_the_next_consumer(
     active.consume("q", tag="A")
     single.consume("q", tag="B")
     publish(single, 2)
-    assert turns(connection) == "AA"
+    assert consumer_order(connection) == "AA"
     active.close()
     passed_on = entries(connection)
     assert [entry.consumer.tag for entry in passed_on if entry.consumer is not None] == ["B", "B"]
@@ -449,7 +458,7 @@ def test_cancelling_passes_the_turn_on(connection: LocalConnection, q: Channel) 
     q.cancel("A")
     q.cancel("A")
     publish(q, 2)
-    assert turns(connection) == "BB"
+    assert consumer_order(connection) == "BB"
 
 
 def test_get_returns_the_head_or_none(q: Channel) -> None:

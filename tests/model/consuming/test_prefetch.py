@@ -9,7 +9,7 @@ import pytest
 from minibroker import PROFILES
 from minibroker.errors import NotImplementedByBroker
 
-from ..helpers import entries, publish, turns
+from ..helpers import consumer_order, entries, publish
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,12 +44,12 @@ def test_a_prefetch_limit_is_for_each_consumer_started_afterwards(
     q.consume("q", tag="B")
     q.consume("q", tag="C")
     publish(q, 9)
-    got = turns(connection)
+    got = consumer_order(connection)
     assert (got.count("B"), got.count("C"), got.count("A")) == (2, 2, 5)
     q.qos(1)  # does not affect existing consumers
     q.ack(0, multiple=True)
     publish(q, 9)
-    got = turns(connection)
+    got = consumer_order(connection)
     assert (got.count("B"), got.count("C"), got.count("A")) == (2, 2, 5)
 
 
@@ -60,7 +60,7 @@ def test_a_prefetch_limit_affects_only_its_channel(connection: LocalConnection, 
     other.consume("q", tag="A")
     q.consume("q", tag="B")
     publish(q, 5)
-    assert sorted(turns(connection)) == ["A", "A", "A", "A", "B"]
+    assert sorted(consumer_order(connection)) == ["A", "A", "A", "A", "B"]
 
 
 @pytest.mark.semantics(77)
@@ -78,11 +78,11 @@ def test_a_global_limit_is_shared_and_applies_on_top_of_per_consumer_limits(
     channel.consume("r", tag="B")
     publish(channel, 5)
     publish(channel, 5, "r")
-    assert turns(connection) == "AAB"
+    assert consumer_order(connection) == "AAB"
     channel.ack(1)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
     channel.ack(3)  # A may be next, but is at its own limit
-    assert turns(connection) == "B"
+    assert consumer_order(connection) == "B"
 
 
 @pytest.mark.semantics(77)
@@ -94,9 +94,9 @@ def test_a_global_limit_also_applies_to_existing_consumers(
     q.qos(2, global_=True)
     q.ack(1)
     publish(q, 1)
-    assert turns(connection) == "AAAA"
+    assert consumer_order(connection) == "AAAA"
     q.ack(3, multiple=True)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
 
 
 @pytest.mark.semantics(77)
@@ -105,10 +105,10 @@ def test_consumers_share_a_global_limit_in_turn(connection: LocalConnection, q: 
     for tag in "XYZ":
         q.consume("q", tag=tag)
     publish(q, 7)
-    got = turns(connection)
+    got = consumer_order(connection)
     for number in range(1, 7):
         q.ack(number)
-        got += turns(connection)
+        got += consumer_order(connection)
     assert got == "XYZXYZX"
 
 
@@ -120,10 +120,10 @@ def test_consumers_share_a_global_limit_by_priority(
     q.consume("q", tag="L")
     q.consume("q", tag="H", arguments={"x-priority": 1})
     publish(q, 3)
-    got = turns(connection)
+    got = consumer_order(connection)
     for tag in (1, 2):
         q.ack(tag)
-        got += turns(connection)
+        got += consumer_order(connection)
     assert got == "HHH"
 
 
@@ -135,9 +135,9 @@ def test_a_global_limit_is_removed_by_0_or_by_a_per_consumer_limit(
     q.qos(1, global_=True)
     q.consume("q", tag="A")
     publish(q, 3)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
     q.qos(0, **lift)
-    assert turns(connection) == "AA"
+    assert consumer_order(connection) == "AA"
 
 
 @pytest.mark.semantics(77)
@@ -151,7 +151,7 @@ def test_rabbitmq_4_3_treats_a_global_limit_as_per_consumer(
     channel.consume("q", tag="A")
     channel.consume("q", tag="B")
     publish(channel, 9)
-    assert turns(connection) == "ABAB"
+    assert consumer_order(connection) == "ABAB"
 
 
 @pytest.mark.semantics(77)
@@ -161,7 +161,7 @@ def test_0_is_no_limit(connection: LocalConnection, q: Channel, global_: bool) -
     q.qos(0, global_=global_)
     q.consume("q", tag="A")
     publish(q, 100)
-    assert turns(connection) == "A" * 100
+    assert consumer_order(connection) == "A" * 100
 
 
 @pytest.mark.semantics(78)
@@ -174,12 +174,12 @@ def test_get_and_auto_ack_consumers_have_no_limit(
     assert [q.get("q") is not None for _ in range(2)] == [True, True]
     q.consume("q", tag="N", no_ack=True)
     publish(q, 2)
-    assert turns(connection) == "NNNN"
+    assert consumer_order(connection) == "NNNN"
     # Messages from `get` do not count towards the limit.
     q.cancel("N")
     q.consume("q", tag="A")
     publish(q, 2)
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
     assert q.get("q") is not None
 
 

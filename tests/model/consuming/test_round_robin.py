@@ -32,7 +32,7 @@ def make(broker: Broker) -> Make:
     return consumer
 
 
-def turns(consumers: Consumers, count: int) -> str:
+def consumer_order(consumers: Consumers, count: int) -> str:
     """Rotate `count` times, assuming unlimited credit, and return the consumer tags."""
     tags = ""
     for _ in range(count):
@@ -47,7 +47,7 @@ def test_equal_priorities_are_served_round_robin(make: Make) -> None:
     consumers = Consumers()
     for tag in "XYZ":
         consumers.add(make(tag))
-    assert turns(consumers, 7) == "XYZXYZX"
+    assert consumer_order(consumers, 7) == "XYZXYZX"
 
 
 def test_a_higher_priority_is_served_alone_until_it_is_paused(make: Make) -> None:
@@ -55,15 +55,15 @@ def test_a_higher_priority_is_served_alone_until_it_is_paused(make: Make) -> Non
     low, high, other = make("l"), make("h", priority=5, prefetch=1), make("o")
     for consumer in (low, high, other):
         consumers.add(consumer)
-    assert turns(consumers, 3) == "hhh"
+    assert consumer_order(consumers, 3) == "hhh"
     high.credit = 0
     consumers.pause(high)
     assert high.paused
-    assert turns(consumers, 3) == "lol"
+    assert consumer_order(consumers, 3) == "lol"
     high.credit = 1
     consumers.resume((high,))
     assert not high.paused
-    assert turns(consumers, 2) == "hh"
+    assert consumer_order(consumers, 2) == "hh"
 
 
 def test_unlimited_and_auto_ack_consumers_never_run_out_of_credit(make: Make) -> None:
@@ -89,10 +89,10 @@ def test_a_single_active_consumer_is_followed_by_the_next_in_line(make: Make) ->
         consumers.add(consumer)
     assert [consumer.active for consumer in consumers.all] == [True, False, False]
     consumers.remove(second)
-    assert turns(consumers, 2) == "11"
+    assert consumer_order(consumers, 2) == "11"
     consumers.remove(first)
     assert third.active
-    assert turns(consumers, 2) == "33"
+    assert consumer_order(consumers, 2) == "33"
     consumers.remove(third)
     assert not consumers.waiting
     consumers._check()

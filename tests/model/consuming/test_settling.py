@@ -9,7 +9,7 @@ import pytest
 from minibroker.errors import ChannelInvalid, NotImplementedByBroker, PreconditionFailed
 from minibroker.model.settlement import Settlement, group_by_consumer
 
-from ..helpers import entries, publish, ready, turns
+from ..helpers import consumer_order, entries, publish, ready
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -35,7 +35,7 @@ def tag_of_get(channel: Channel, no_ack: bool = False) -> int:
     return answer.entry.tag
 
 
-def left(channel: Channel, queue: str = "q") -> list[tuple[bytes, bool]]:
+def drain_ready(channel: Channel, queue: str = "q") -> list[tuple[bytes, bool]]:
     """Consume all ready messages, and return each body with its redelivered flag."""
     found = []
     while (answer := channel.get(queue, no_ack=True)) is not None:
@@ -181,7 +181,7 @@ def test_requeued_messages_take_their_original_positions(
         channel.close()
     else:
         taker.close()
-    assert left(q) == [
+    assert drain_ready(q) == [
         (b"0", True),
         (b"2", True),
         (b"3", True),
@@ -201,7 +201,7 @@ def test_messages_requeued_from_several_channels_are_merged_in_order(
         tag_of_get(channel)
     second.nack(0, multiple=True)
     first.close()
-    assert [body for body, _ in left(q)] == [b"0", b"1", b"2", b"3", b"4", b"5"]
+    assert [body for body, _ in drain_ready(q)] == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
 
 @pytest.mark.semantics(71)
@@ -213,7 +213,7 @@ def test_deliveries_that_were_never_drained_are_requeued_too(
     consuming.consume("q")
     consuming.close()
     assert entries(connection) == []
-    assert left(q) == [(b"1", True), (b"2", True)]
+    assert drain_ready(q) == [(b"1", True), (b"2", True)]
 
 
 @pytest.mark.semantics(71)
@@ -261,7 +261,7 @@ def test_a_dead_lettered_copy_starts_as_not_redelivered(q: Channel) -> None:
         answer = q.get("source")
         assert answer is not None
         q.reject(answer.entry.tag, requeue=requeue)
-    assert left(q) == [(b"1", False)]
+    assert drain_ready(q) == [(b"1", False)]
 
 
 # -- 75: recover
@@ -292,8 +292,8 @@ def test_recover_requeues_only_its_own_channels_deliveries(
     q.recover()
     assert q.unacked == {}
     assert len(other.unacked) == 1
-    assert left(q) == [(b"1", True), (b"3", False)]
-    assert left(q, "r") == [(b"r", True)]
+    assert drain_ready(q) == [(b"1", True), (b"3", False)]
+    assert drain_ready(q, "r") == [(b"r", True)]
 
 
 @pytest.mark.semantics(75)
@@ -345,12 +345,12 @@ def test_deliveries_of_a_cancelled_consumer_stay_unacked(
     publish_bodies(q, b"1", b"2")
     assert bodies(connection) == [b"1", b"2"]
     consuming.cancel(tag)
-    assert left(q) == []
+    assert drain_ready(q) == []
     consuming.ack(1)
     publish_bodies(q, b"3")
     assert bodies(connection) == []
     give_back(consuming)
-    assert left(q) == [(b"2", True), (b"3", False)]
+    assert drain_ready(q) == [(b"2", True), (b"3", False)]
 
 
 # -- effects of a settlement
@@ -361,9 +361,9 @@ def test_an_ack_of_get_gives_no_credit(connection: LocalConnection, q: Channel) 
     publish(q, 3)
     q.get("q")
     q.consume("q", tag="A")
-    assert turns(connection) == "A"
+    assert consumer_order(connection) == "A"
     q.ack(1)
-    assert turns(connection) == ""
+    assert consumer_order(connection) == ""
 
 
 def test_a_nack_or_reject_without_requeue_dead_letters(q: Channel) -> None:
@@ -476,7 +476,7 @@ def test_consumers_that_had_the_same_tag_requeue_as_one_group(
     q.cancel("A")
     q.consume("q", tag="A")
     q.consume("q", tag="B")
-    assert turns(connection) == "AA"
+    assert consumer_order(connection) == "AA"
     q.nack(0, multiple=True)
     assert [entry.message.body for entry in entries(connection)] == [b"0", b"1"]
 

@@ -43,7 +43,7 @@ def deaths(message: Message) -> list[dict[str, FieldValue]]:
     return [row for row in header if isinstance(row, dict)]
 
 
-def beginnings(message: Message) -> dict[str, FieldValue]:
+def death_summary_headers(message: Message) -> dict[str, FieldValue]:
     """Return the `x-first-death-*` and `x-last-death-*` headers."""
     return {key: value for key, value in message.headers.items() if "-death-" in key}
 
@@ -234,7 +234,7 @@ def test_the_first_death_is_set_once_and_the_last_one_each_time_from_3_13_on(
         "x-last-death-queue": "a",
         "x-last-death-reason": "rejected",
     }
-    assert beginnings(answer.entry.message) == (first | last if shows_last else first)
+    assert death_summary_headers(answer.entry.message) == (first | last if shows_last else first)
     channel.nack(answer.entry.tag)
     clock.advance("1s")
     last = {
@@ -242,7 +242,9 @@ def test_the_first_death_is_set_once_and_the_last_one_each_time_from_3_13_on(
         "x-last-death-queue": "b",
         "x-last-death-reason": "expired",
     }
-    assert beginnings(next_message(channel, "dead")) == (first | last if shows_last else first)
+    assert death_summary_headers(next_message(channel, "dead")) == (
+        first | last if shows_last else first
+    )
 
 
 # -- 107: client-supplied headers

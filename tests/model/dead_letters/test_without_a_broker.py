@@ -26,20 +26,20 @@ if TYPE_CHECKING:
     from minibroker.wire.fields import FieldValue
 
 NOW = 1_767_225_601_999
-WHOLE = 1_767_225_601_000
+DEATH_TIME = 1_767_225_601_000
 """`NOW` rounded down, because the `x-death` header stores times in seconds."""
 
 
-class Place:
+class StandaloneVHost:
     """A standalone virtual host for dead-lettering."""
 
     def __init__(self, profile: str = "rabbitmq-4.2") -> None:
         self.vhost = VHost("/", BrokerModel(lambda: NOW, str, profile=get_profile(profile)))
         self.letters = self.vhost.dead_letters
 
-    def queue(self, name: str, to: str | None = None, *, kept: int | None = None) -> Queue:
+    def queue(self, name: str, to: str | None = None, *, max_length: int | None = None) -> Queue:
         """Create a queue that dead-letters to `to`, with an optional length limit."""
-        settings = QueueSettings(max_length=kept)
+        settings = QueueSettings(max_length=max_length)
         if to is not None:
             settings = replace(settings, dead_letter_exchange="", dead_letter_routing_key=to)
         queue = Queue(QueueDeclaration(name), settings, self.vhost)
@@ -64,50 +64,50 @@ def death(queue: str, reason: str = "expired") -> Death:
 
 
 def test_a_dead_letter_is_routed_with_its_history() -> None:
-    place = Place()
-    dead, queue = place.queue("dead"), place.queue("q", "dead")
-    place.letters.send(queue, Message("in", "k", PLAIN, b"m"), "rejected")
+    host = StandaloneVHost()
+    dead, queue = host.queue("dead"), host.queue("q", "dead")
+    host.letters.send(queue, Message("in", "k", PLAIN, b"m"), "rejected")
     letter = only(dead)
     assert (letter.exchange, letter.routing_key, letter.body) == ("", "dead", b"m")
     (entered,) = letter.deaths
     assert (entered.queue, entered.reason, entered.exchange) == ("q", "rejected", "in")
-    assert (entered.routing_keys, entered.time, entered.count) == (("k",), WHOLE, 1)
+    assert (entered.routing_keys, entered.time, entered.count) == (("k",), DEATH_TIME, 1)
     assert letter.headers["x-death"] == [death_table(entered)]
 
 
 @pytest.mark.parametrize("exchange", [None, "missing"])
 def test_without_an_exchange_to_go_to_a_message_is_dropped(exchange: str | None) -> None:
-    place = Place()
-    queue = place.queue("q")
+    host = StandaloneVHost()
+    queue = host.queue("q")
     queue.settings = replace(queue.settings, dead_letter_exchange=exchange)
-    place.letters.send(queue, Message("", "q", PLAIN, b"m"), "rejected")
+    host.letters.send(queue, Message("", "q", PLAIN, b"m"), "rejected")
     assert not queue.ready
-    assert not place.letters.pending
+    assert not host.letters.pending
 
 
 def test_a_chain_of_queues_needs_no_recursion() -> None:
-    place = Place()
+    host = StandaloneVHost()
     size = 400
-    queues = [place.queue(f"q{n}", f"q{n + 1}", kept=0) for n in range(size)]
-    last = place.queue(f"q{size}")
+    queues = [host.queue(f"q{n}", f"q{n + 1}", max_length=0) for n in range(size)]
+    last = host.queue(f"q{size}")
     queues[0].push(Message("", "q0", PLAIN, b"m"))
     assert len(only(last).deaths) == size
-    assert not place.letters.running
+    assert not host.letters.running
 
 
 def test_messages_displaced_by_dead_letters_are_dead_lettered_in_order() -> None:
-    place = Place()
-    end = place.queue("end")
-    place.queue("middle", "end", kept=1)
-    first = place.queue("first", "middle", kept=0)
+    host = StandaloneVHost()
+    end = host.queue("end")
+    host.queue("middle", "end", max_length=1)
+    first = host.queue("first", "middle", max_length=0)
     for body in (b"a", b"b", b"c"):
         first.push(Message("", "first", PLAIN, body))
     assert bodies(end) == [b"a", b"b"]
 
 
 def test_the_next_dead_letter_is_still_sent_after_an_error_in_a_queue() -> None:
-    place = Place()
-    dead, queue = place.queue("dead"), place.queue("q", "dead")
+    host = StandaloneVHost()
+    dead, queue = host.queue("dead"), host.queue("q", "dead")
 
     class Broken(Queue):
         __slots__ = ()
@@ -115,36 +115,36 @@ def test_the_next_dead_letter_is_still_sent_after_an_error_in_a_queue() -> None:
         def push(self, message: Message) -> bool:
             raise RuntimeError("broken")
 
-    place.vhost.default_exchange.route_cache["broken"] = (
+    host.vhost.default_exchange.route_cache["broken"] = (
         Broken(QueueDeclaration("broken"), QueueSettings(), queue.vhost),
     )
-    broken = place.queue("source", "broken")
+    broken = host.queue("source", "broken")
     with pytest.raises(RuntimeError, match="broken"):
-        place.letters.send(broken, Message("", "source", PLAIN, b"a"), "rejected")
-    assert not place.letters.running
-    place.letters.send(queue, Message("", "q", PLAIN, b"b"), "rejected")
+        host.letters.send(broken, Message("", "source", PLAIN, b"a"), "rejected")
+    assert not host.letters.running
+    host.letters.send(queue, Message("", "q", PLAIN, b"b"), "rejected")
     assert bodies(dead) == [b"b"]
 
 
 def test_a_dead_letter_does_not_enter_the_queue_that_closes_its_cycle() -> None:
-    place = Place()
-    a, b = place.queue("a", "b"), place.queue("b", "a")
+    host = StandaloneVHost()
+    a, b = host.queue("a", "b"), host.queue("b", "a")
     letter = ExtendedMessage("", "b", PLAIN, b"m", deaths=(death("a"),))
-    place.letters.send(b, letter, "expired")
+    host.letters.send(b, letter, "expired")
     assert not a.ready
-    place.letters.send(b, letter, "rejected")
+    host.letters.send(b, letter, "rejected")
     assert bodies(a) == [b"m"]
 
 
 def test_the_message_and_its_history_are_shared_and_do_not_change() -> None:
-    place = Place()
-    dead, queue = place.queue("dead"), place.queue("q", "dead")
+    host = StandaloneVHost()
+    dead, queue = host.queue("dead"), host.queue("q", "dead")
     before = death("q")
     headers: dict[str, FieldValue] = {"zz": 1, "aa": 2, "CC": ["cc"]}
     message = ExtendedMessage(
         "", "q", Properties(headers=headers, expiration="5"), b"", 5, ("cc",), (before,)
     )
-    place.letters.send(queue, message, "expired")
+    host.letters.send(queue, message, "expired")
     assert before.count == 1
     assert message.deaths == (before,)
     assert list(headers) == ["zz", "aa", "CC"]
@@ -154,13 +154,13 @@ def test_the_message_and_its_history_are_shared_and_do_not_change() -> None:
 
 
 def test_the_first_death_stays_and_the_last_one_names_the_latest_exchange() -> None:
-    place = Place()
-    dead, queue = place.queue("dead"), place.queue("q", "dead")
+    host = StandaloneVHost()
+    dead, queue = host.queue("dead"), host.queue("q", "dead")
     headers = {"x-first-death-queue": "first", "x-last-death-queue": "first"}
     message = ExtendedMessage(
         "latest", "q", Properties(headers=headers), b"", deaths=(death("first"),)
     )
-    place.letters.send(queue, message, "maxlen")
+    host.letters.send(queue, message, "maxlen")
     letter = only(dead)
     assert letter.headers["x-first-death-queue"] == "first"
     assert letter.headers["x-last-death-queue"] == "q"
@@ -172,8 +172,8 @@ def test_the_first_death_stays_and_the_last_one_names_the_latest_exchange() -> N
 
 
 def test_rows_of_a_client_are_read_field_by_field() -> None:
-    place = Place("rabbitmq-3.13")
-    dead, queue = place.queue("dead"), place.queue("q", "dead")
+    host = StandaloneVHost("rabbitmq-3.13")
+    dead, queue = host.queue("dead"), host.queue("q", "dead")
     time = datetime(2020, 1, 1, tzinfo=UTC)
     rows: list[FieldValue] = [
         {"queue": "full", "reason": "expired", "count": 7, "time": time, "exchange": "x",
@@ -185,7 +185,7 @@ def test_rows_of_a_client_are_read_field_by_field() -> None:
         "no table",
     ]  # fmt: skip
     message = Message("", "q", Properties(headers={"x-death": rows}), b"")
-    place.letters.send(queue, message, "rejected")
+    host.letters.send(queue, message, "rejected")
     new, full, bare, odd = only(dead).deaths
     assert (new.queue, new.count) == ("q", 1)
     assert (full.queue, full.reason, full.count, full.exchange) == ("full", "expired", 7, "x")
@@ -197,20 +197,20 @@ def test_rows_of_a_client_are_read_field_by_field() -> None:
 
 
 def test_the_broker_s_own_history_wins_over_the_header() -> None:
-    place = Place("rabbitmq-3.13")
-    dead, queue = place.queue("dead"), place.queue("q", "dead")
+    host = StandaloneVHost("rabbitmq-3.13")
+    dead, queue = host.queue("dead"), host.queue("q", "dead")
     properties = Properties(headers={"x-death": [{"queue": "fake", "reason": "expired"}]})
     message = ExtendedMessage("", "q", properties, b"", deaths=(death("real"),))
-    place.letters.send(queue, message, "rejected")
+    host.letters.send(queue, message, "rejected")
     assert [row.queue for row in only(dead).deaths] == ["q", "real"]
 
 
 def rows_after(rows: FieldValue, reason: str = "rejected") -> list[dict[str, FieldValue]]:
     """Return the `x-death` header after a death in `q`, under the RabbitMQ 3.10 profile."""
-    place = Place("rabbitmq-3.10")
-    dead, queue = place.queue("dead"), place.queue("q", "dead")
+    host = StandaloneVHost("rabbitmq-3.10")
+    dead, queue = host.queue("dead"), host.queue("q", "dead")
     message = Message("x", "key", Properties(headers={"x-death": rows}), b"")
-    place.letters.send(queue, message, reason)
+    host.letters.send(queue, message, reason)
     header = only(dead).headers["x-death"]
     assert isinstance(header, list)
     return header
@@ -257,12 +257,12 @@ def test_any_client_written_x_death_still_allows_dead_lettering(profile: str) ->
         headers += [value, [value], [value, ROW, ROW], [{**ROW, "routing-keys": [value]}]]
         for field in ("queue", "reason", "count", "time", "exchange", "original-expiration", "x"):
             headers += [[{**ROW, field: value}], [{**ROW, field: value}, {}, {field: value}]]
-    place = Place(profile)
-    queue, dead = place.queue("q", "dead"), place.queue("dead")
+    host = StandaloneVHost(profile)
+    queue, dead = host.queue("q", "dead"), host.queue("dead")
     for header in headers:
         message = Message("", "q", Properties(headers={"x-death": header}), b"")
         for count in (1, 2):
-            place.letters.send(queue, message, "rejected")
+            host.letters.send(queue, message, "rejected")
             message = only(dead)
             dead.purge()
             encode_properties(message.properties)
@@ -272,21 +272,21 @@ def test_any_client_written_x_death_still_allows_dead_lettering(profile: str) ->
 
 @pytest.mark.parametrize("profile", PROFILES)
 def test_a_death_count_wraps_around_at_64_bits(profile: str) -> None:
-    place = Place(profile)
-    queue, dead = place.queue("q", "dead"), place.queue("dead")
+    host = StandaloneVHost(profile)
+    queue, dead = host.queue("q", "dead"), host.queue("dead")
     rows = [{"queue": "q", "reason": "rejected", "count": Long(LAST)}]
     message = Message("", "q", Properties(headers={"x-death": rows}), b"")
-    place.letters.send(queue, message, "rejected")
-    continued = place.vhost.profile.continues_client_x_death
+    host.letters.send(queue, message, "rejected")
+    continued = host.vhost.profile.continues_client_x_death
     assert only(dead).deaths[0].count == (-LAST - 1 if continued else 1)
 
 
 @pytest.mark.parametrize("profile", PROFILES)
 def test_non_string_header_names_do_not_block_dead_lettering(profile: str) -> None:
-    place = Place(profile)
-    queue, dead = place.queue("q", "dead"), place.queue("dead")
+    host = StandaloneVHost(profile)
+    queue, dead = host.queue("q", "dead"), host.queue("dead")
     headers: dict[Any, FieldValue] = {2: "a", "b": 1, None: 0}
-    place.letters.send(queue, Message("", "q", Properties(headers=headers), b""), "rejected")
+    host.letters.send(queue, Message("", "q", Properties(headers=headers), b""), "rejected")
     assert headers.items() <= only(dead).headers.items()
 
 

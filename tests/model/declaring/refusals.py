@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.wire.fields import FieldValue
 
-__all__ = ["declare", "exists", "locked", "refusal"]
+__all__ = ["declare", "error_text", "exists", "locked"]
 
 
 def declare(channel: Channel, kind: str = "classic", /, **arguments: FieldValue) -> str:
@@ -26,7 +26,7 @@ def declare(channel: Channel, kind: str = "classic", /, **arguments: FieldValue)
     return channel.declare_queue("q", durable=True, arguments=table).queue
 
 
-def refusal(call: Callable[[], object], error: type[AMQPError] = PreconditionFailed) -> str:
+def error_text(call: Callable[[], object], error: type[AMQPError] = PreconditionFailed) -> str:
     """Assert that `call` raises exactly the class `error`, and return the error text."""
     with pytest.raises(error) as caught:
         call()

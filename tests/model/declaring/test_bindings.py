@@ -228,7 +228,7 @@ def test_unencodable_tables_are_rejected_without_side_effects(
 DELAYED = {"x-delayed-type": "fanout"}
 
 
-def alive(name: str) -> int:
+def count_in_memory(name: str) -> int:
     """Count the exchange objects with this name that remain after garbage collection."""
     gc.collect()
     return sum(isinstance(each, Exchange) and each.name == name for each in gc.get_objects())
@@ -254,7 +254,7 @@ def test_a_deleted_exchange_is_not_kept_alive_by_its_destinations(
             channel.delete_exchange("short")
     with pytest.raises(NotFound):
         channel.declare_exchange("short", passive=True)
-    assert alive("short") == 0
+    assert count_in_memory("short") == 0
 
 
 def test_one_of_two_bindings_to_a_queue_still_ends_with_the_queue(
@@ -299,4 +299,4 @@ def test_an_exchange_bound_to_itself_is_deleted_like_any_other(channel: Channel)
     channel.delete_exchange("selfish")
     with pytest.raises(NotFound):
         channel.declare_exchange("selfish", passive=True)
-    assert alive("selfish") == 0
+    assert count_in_memory("selfish") == 0

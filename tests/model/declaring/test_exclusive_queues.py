@@ -10,7 +10,7 @@ from minibroker import Broker
 from minibroker.errors import NotFound, ResourceLocked
 
 from ..helpers import ready
-from .refusals import locked, refusal
+from .refusals import error_text, locked
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -38,11 +38,11 @@ def test_redeclaring_an_exclusive_queue_compares_everything_except_durable(
     channel: Channel,
 ) -> None:
     channel.declare_queue("q", exclusive=True)
-    assert refusal(lambda: channel.declare_queue("q", exclusive=True, auto_delete=True)) == (
+    assert error_text(lambda: channel.declare_queue("q", exclusive=True, auto_delete=True)) == (
         "inequivalent arg 'auto_delete' for queue 'q' in vhost '/': "
         "received 'true' but current is 'false'"
     )
-    assert refusal(lambda: channel.declare_queue("q"), ResourceLocked) == locked("q")
+    assert error_text(lambda: channel.declare_queue("q"), ResourceLocked) == locked("q")
 
 
 @pytest.mark.semantics(34)
@@ -66,7 +66,7 @@ def test_an_exclusive_queue_is_locked_for_other_connections(
         lambda: other.unbind_queue("q", "amq.direct", "k"),
     ]
     for call in calls:
-        assert refusal(call, ResourceLocked) == locked("q")
+        assert error_text(call, ResourceLocked) == locked("q")
     channel.publish("amq.direct", "k", b"")
     assert channel.declare_queue("q", passive=True).message_count == 1
 
@@ -104,7 +104,7 @@ def test_removing_a_missing_binding_skips_the_ownership_check(
     other.unbind_queue("q", "amq.direct", "other")
     other.unbind_queue("q", "amq.direct", "k")
     other.unbind_queue("q", "amq.topic", "k", {"n": 1})
-    assert refusal(
+    assert error_text(
         lambda: other.unbind_queue("q", "amq.direct", "k", {"n": 1}), ResourceLocked
     ) == locked("q")
 

@@ -10,7 +10,7 @@ import pytest
 from minibroker import PROFILES, Broker
 from minibroker.errors import NotFound, ResourceLocked
 
-from .refusals import declare, locked, refusal
+from .refusals import declare, error_text, locked
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -30,11 +30,11 @@ def test_a_queue_declared_again_with_another_property_is_inequivalent(channel: C
     text = (
         "inequivalent arg '{}' for queue 'q' in vhost '/': received 'true' but current is 'false'"
     )
-    assert refusal(lambda: channel.declare_queue("q", durable=True)) == text.format("durable")
-    assert refusal(lambda: channel.declare_queue("q", auto_delete=True)) == (
+    assert error_text(lambda: channel.declare_queue("q", durable=True)) == text.format("durable")
+    assert error_text(lambda: channel.declare_queue("q", auto_delete=True)) == (
         text.format("auto_delete")
     )
-    assert refusal(lambda: channel.declare_queue("q", exclusive=True), ResourceLocked) == (
+    assert error_text(lambda: channel.declare_queue("q", exclusive=True), ResourceLocked) == (
         locked("q")
     )
     assert channel.declare_queue("q") == ("q", 0, 0)
@@ -44,21 +44,21 @@ def test_a_queue_declared_again_with_another_property_is_inequivalent(channel: C
 def test_an_argument_that_differs_is_inequivalent_and_the_text_says_how(channel: Channel) -> None:
     text = "inequivalent arg 'x-message-ttl' for queue 'q' in vhost '/': received "
     declare(channel, message_ttl=1000)
-    assert refusal(lambda: declare(channel)) == (
+    assert error_text(lambda: declare(channel)) == (
         f"{text}none but current is the value '1000' of type 'signedint'"
     )
-    assert refusal(lambda: declare(channel, message_ttl=2000)) == (
+    assert error_text(lambda: declare(channel, message_ttl=2000)) == (
         f"{text}'2000' but current is '1000'"
     )
-    assert refusal(lambda: declare(channel, message_ttl="1000")) == (
+    assert error_text(lambda: declare(channel, message_ttl="1000")) == (
         f"{text}'1000' but current is '1000'"
     )
-    assert refusal(lambda: declare(channel, message_ttl=1000.0)) == (
+    assert error_text(lambda: declare(channel, message_ttl=1000.0)) == (
         f"{text}'1.0e3' but current is '1000'"
     )
     channel.delete_queue("q")
     declare(channel)
-    assert refusal(lambda: declare(channel, message_ttl=1000)) == (
+    assert error_text(lambda: declare(channel, message_ttl=1000)) == (
         f"{text}the value '1000' of type 'signedint' but current is none"
     )
 
@@ -68,7 +68,7 @@ def test_the_text_names_the_virtual_host(broker: Broker) -> None:
     broker.add_vhost("v")
     channel = broker.connect("v").channel()
     channel.declare_queue("q")
-    assert "for queue 'q' in vhost 'v': received" in refusal(
+    assert "for queue 'q' in vhost 'v': received" in error_text(
         lambda: channel.declare_queue("q", durable=True)
     )
 
@@ -76,7 +76,7 @@ def test_the_text_names_the_virtual_host(broker: Broker) -> None:
 @pytest.mark.semantics(29)
 def test_an_existing_queue_is_compared_before_values_are_validated(channel: Channel) -> None:
     declare(channel)
-    assert refusal(lambda: declare(channel, max_length=-1)).startswith("inequivalent arg")
+    assert error_text(lambda: declare(channel, max_length=-1)).startswith("inequivalent arg")
     assert declare(channel, foo=object()) == "q"  # type: ignore[arg-type]  # unused
 
 
@@ -84,13 +84,13 @@ def test_an_existing_queue_is_compared_before_values_are_validated(channel: Chan
 def test_another_type_of_queue_is_inequivalent(channel: Channel) -> None:
     text = "inequivalent arg 'x-queue-type' for queue 'q' in vhost '/': received "
     declare(channel, "quorum")
-    assert refusal(lambda: declare(channel)) == f"{text}'classic' but current is 'quorum'"
-    assert refusal(lambda: declare(channel, queue_type="classic")) == (
+    assert error_text(lambda: declare(channel)) == f"{text}'classic' but current is 'quorum'"
+    assert error_text(lambda: declare(channel, queue_type="classic")) == (
         f"{text}'classic' but current is 'quorum'"
     )
     channel.delete_queue("q")
     declare(channel)
-    assert refusal(lambda: declare(channel, "quorum")) == (
+    assert error_text(lambda: declare(channel, "quorum")) == (
         f"{text}'quorum' but current is 'classic'"
     )
 
@@ -138,16 +138,16 @@ def test_the_arguments_of_the_queue_type_are_compared(
     again({key: value})
     again({key: value})
     for arguments in ({}, {key: other}):
-        assert f"inequivalent arg '{key}'" in refusal(lambda: again(arguments))  # noqa: B023 -- called at once
+        assert f"inequivalent arg '{key}'" in error_text(lambda: again(arguments))  # noqa: B023 -- called at once
     channel.delete_queue("q")
     again({})
-    assert f"inequivalent arg '{key}'" in refusal(lambda: again({key: value}))
+    assert f"inequivalent arg '{key}'" in error_text(lambda: again({key: value}))
 
 
 @pytest.mark.semantics(30)
 def test_the_dead_letter_routing_key_is_compared(channel: Channel) -> None:
     declare(channel, dead_letter_exchange="x", dead_letter_routing_key="a")
-    assert "inequivalent arg 'x-dead-letter-routing-key'" in refusal(
+    assert "inequivalent arg 'x-dead-letter-routing-key'" in error_text(
         lambda: declare(channel, dead_letter_exchange="x")
     )
 
@@ -192,7 +192,7 @@ def test_an_exchanges_type_properties_and_alternate_exchange_are_compared(
         ),
     ]
     for name, received, current, call in calls:
-        assert refusal(call) == text.format(name, received, current)
+        assert error_text(call) == text.format(name, received, current)
 
 
 @pytest.mark.semantics(31)
@@ -209,7 +209,7 @@ def test_values_are_compared_by_class_and_value(channel: Channel) -> None:
     declare(channel, max_length=5)
     declare(channel, max_length=int("5"))
     for other in (5.0, "5", True, None):
-        assert "inequivalent arg 'x-max-length'" in refusal(
+        assert "inequivalent arg 'x-max-length'" in error_text(
             lambda: declare(channel, max_length=other)  # noqa: B023 -- called at once
         )
 
@@ -223,10 +223,10 @@ def test_a_setting_lets_a_quorum_queue_be_declared_again_as_classic(
     declare(channel, "quorum", max_length=5, delivery_limit=3)
     again: Table = {"x-queue-type": "classic", "x-max-length": 5}
     assert channel.declare_queue("q", arguments=again).queue == "q"
-    assert "inequivalent arg 'x-max-length'" in refusal(
+    assert "inequivalent arg 'x-max-length'" in error_text(
         lambda: channel.declare_queue("q", arguments={"x-queue-type": "classic"})
     )
-    assert "inequivalent arg 'x-queue-type'" in refusal(lambda: declare(channel, max_length=5))
+    assert "inequivalent arg 'x-queue-type'" in error_text(lambda: declare(channel, max_length=5))
 
 
 # -- 32: invalid values
@@ -258,7 +258,7 @@ BAD: list[tuple[str, FieldValue, str]] = [
 def test_an_invalid_value_is_rejected_and_creates_no_queue(
     channel: Channel, name: str, value: FieldValue, reason: str
 ) -> None:
-    text = refusal(lambda: declare(channel, **{name: value}))
+    text = error_text(lambda: declare(channel, **{name: value}))
     assert text == f"invalid arg 'x-{name.replace('_', '-')}' for queue 'q' in vhost '/': {reason}"
     with pytest.raises(NotFound):
         channel.declare_queue("q", passive=True)
@@ -273,7 +273,7 @@ def test_boundary_values_are_accepted(channel: Channel) -> None:
 
 @pytest.mark.semantics(32)
 def test_a_dead_letter_exchange_must_be_a_string(channel: Channel) -> None:
-    assert refusal(lambda: declare(channel, dead_letter_exchange=5)) == (
+    assert error_text(lambda: declare(channel, dead_letter_exchange=5)) == (
         "invalid type 'signedint' for arg 'x-dead-letter-exchange' in queue 'q' in vhost '/'"
     )
 
@@ -299,8 +299,8 @@ def test_replicated_queues_must_be_durable_named_not_exclusive_not_auto_delete(
         ),
     ]
     for name, call in calls:
-        assert refusal(call) == text.format(name)
-    assert refusal(lambda: channel.declare_queue(durable=True, arguments=arguments)) == (
+        assert error_text(call) == text.format(name)
+    assert error_text(lambda: channel.declare_queue(durable=True, arguments=arguments)) == (
         f"Cannot declare a server-named queue for type rabbit_{kind}_queue"
     )
 
@@ -308,12 +308,12 @@ def test_replicated_queues_must_be_durable_named_not_exclusive_not_auto_delete(
 @pytest.mark.semantics(32)
 def test_an_argument_of_another_queue_type_is_rejected(channel: Channel) -> None:
     text = "invalid arg 'x-{}' for queue 'q' in vhost '/' of queue type rabbit_{}_queue"
-    assert refusal(lambda: declare(channel, delivery_limit=1)) == (
+    assert error_text(lambda: declare(channel, delivery_limit=1)) == (
         text.format("delivery-limit", "classic")
     )
-    assert refusal(lambda: declare(channel, "quorum", max_priority=300)) == (
+    assert error_text(lambda: declare(channel, "quorum", max_priority=300)) == (
         text.format("max-priority", "quorum")
     )
-    assert refusal(lambda: declare(channel, "stream", message_ttl=1)) == (
+    assert error_text(lambda: declare(channel, "stream", message_ttl=1)) == (
         text.format("message-ttl", "stream")
     )

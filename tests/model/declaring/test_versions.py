@@ -9,7 +9,7 @@ import pytest
 from minibroker import PROFILES, Broker
 from minibroker.errors import CommandInvalid, InternalError, NotFound, PreconditionFailed
 
-from .refusals import declare, refusal
+from .refusals import declare, error_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,10 +28,12 @@ def test_an_unknown_exchange_type_is_rejected(
     channel = make_broker(profile=profile).connect().channel()
     error = CommandInvalid if profile == "rabbitmq-3.10" else PreconditionFailed
     text = "unknown exchange type 'nonesuch'"
-    assert refusal(lambda: channel.declare_exchange("x", "nonesuch"), error) == text
+    assert error_text(lambda: channel.declare_exchange("x", "nonesuch"), error) == text
     with pytest.raises(NotFound):
         channel.declare_exchange("x", passive=True)
-    again = refusal(lambda: channel.declare_exchange("amq.direct", "nonesuch", durable=True), error)
+    again = error_text(
+        lambda: channel.declare_exchange("amq.direct", "nonesuch", durable=True), error
+    )
     assert again == text
 
 
@@ -51,7 +53,7 @@ def test_a_transient_non_exclusive_queue_is_rejected_from_4_3(
     for call in calls:
         if profile == "rabbitmq-4.3":
             assert "Feature `transient_nonexcl_queues` is deprecated." in (
-                refusal(call, InternalError)
+                error_text(call, InternalError)
             )
         else:
             call()
@@ -71,7 +73,7 @@ def test_queue_mode_and_version_1_are_rejected_from_4_3(
     for name, value in gone:
         if profile == "rabbitmq-4.3":
             key = name.replace("_", "-")
-            assert refusal(
+            assert error_text(
                 lambda: declare(channel, **{name: value})  # noqa: B023 -- called at once
             ).startswith(f"invalid arg 'x-{key}' for queue 'q' in vhost '/'")
         else:

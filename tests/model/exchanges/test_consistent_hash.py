@@ -125,7 +125,7 @@ def test_a_weight_is_a_whole_number_from_1(
 
 
 @pytest.fixture
-def of_eight(
+def make_hash_exchange(
     declare: Callable[..., Exchange], bind: Callable[..., bool]
 ) -> Callable[[Table], Exchange]:
     """Return a factory for consistent hash exchanges with eight destinations."""
@@ -144,18 +144,20 @@ def of_eight(
     "value", ["text", 5, True, 1.5, b"bytes", [1, "a"], {"b": 1, "a": 2}, None, "\ud800"]
 )
 def test_hash_header_hashes_the_value_of_that_header(
-    of_eight: Callable[[Table], Exchange], matched: Callable[..., list[str]], value: FieldValue
+    make_hash_exchange: Callable[[Table], Exchange],
+    matched: Callable[..., list[str]],
+    value: FieldValue,
 ) -> None:
-    exchange = of_eight({"hash-header": "h"})
+    exchange = make_hash_exchange({"hash-header": "h"})
     (owner,) = matched(exchange, "k", headers={"h": value})
     assert matched(exchange, "another key", headers={"h": value, "i": 1}) == [owner]
     assert not exchange.routes_by_key
 
 
 def test_different_header_values_go_to_different_destinations(
-    of_eight: Callable[[Table], Exchange], matched: Callable[..., list[str]]
+    make_hash_exchange: Callable[[Table], Exchange], matched: Callable[..., list[str]]
 ) -> None:
-    exchange = of_eight({"hash-header": "h"})
+    exchange = make_hash_exchange({"hash-header": "h"})
     owners = {matched(exchange, "k", headers={"h": number})[0] for number in range(100)}
     assert owners == set("abcdefgh")
     missing = [matched(exchange, key) for key in KEYS[:100]]
@@ -165,9 +167,9 @@ def test_different_header_values_go_to_different_destinations(
 @pytest.mark.semantics(54)
 @pytest.mark.parametrize("name", ["message_id", "correlation_id", "timestamp"])
 def test_hash_property_hashes_that_property(
-    of_eight: Callable[[Table], Exchange], matched: Callable[..., list[str]], name: str
+    make_hash_exchange: Callable[[Table], Exchange], matched: Callable[..., list[str]], name: str
 ) -> None:
-    exchange = of_eight({"hash-property": name})
+    exchange = make_hash_exchange({"hash-property": name})
     values = [
         datetime.fromtimestamp(number, UTC) if name == "timestamp" else str(number)
         for number in range(100)
@@ -198,9 +200,9 @@ def test_invalid_hash_arguments_are_rejected(
 
 
 def test_only_the_first_of_several_keys_is_hashed(
-    of_eight: Callable[[Table], Exchange], matched: Callable[..., list[str]]
+    make_hash_exchange: Callable[[Table], Exchange], matched: Callable[..., list[str]]
 ) -> None:
-    exchange = of_eight({})
+    exchange = make_hash_exchange({})
     assert exchange.routes_by_key
     assert [matched(exchange, key, "copy") for key in KEYS[:50]] == [
         matched(exchange, key) for key in KEYS[:50]

@@ -28,7 +28,7 @@ from minibroker.wire.properties import PLAIN, Properties
 from ...support.timers import run_due
 
 
-class Place:
+class StandaloneVHost:
     """A standalone virtual host and router."""
 
     def __init__(self) -> None:
@@ -42,9 +42,9 @@ class Place:
 
     def exchange(self, name: str, type: str = "fanout", **arguments: str) -> Exchange:
         named = {key.replace("_", "-"): value for key, value in arguments.items()}
-        made = create(ExchangeDeclaration(name, type, arguments=named), self.vhost)
-        self.exchanges[name] = made
-        return made
+        exchange = create(ExchangeDeclaration(name, type, arguments=named), self.vhost)
+        self.exchanges[name] = exchange
+        return exchange
 
     def queue(self, name: str) -> Queue:
         queue = Queue(QueueDeclaration(name), QueueSettings(), self.vhost)
@@ -71,208 +71,208 @@ def message(key: str = "k", properties: Properties = PLAIN) -> Message:
 
 
 @pytest.fixture
-def place() -> Place:
+def host() -> StandaloneVHost:
     """Return a virtual host with only the default exchange."""
-    return Place()
+    return StandaloneVHost()
 
 
 @pytest.mark.semantics(50)
-def test_a_queue_with_several_bindings_gets_a_message_once(place: Place) -> None:
-    x, a, b = place.exchange("x", "topic"), place.queue("a"), place.queue("b")
-    place.bind(x, a, key="#")
-    place.bind(x, b, a, key="k")
-    place.bind(x, a, key="*")
-    assert place.route(x, message()) == (a, b)
+def test_a_queue_with_several_bindings_gets_a_message_once(host: StandaloneVHost) -> None:
+    x, a, b = host.exchange("x", "topic"), host.queue("a"), host.queue("b")
+    host.bind(x, a, key="#")
+    host.bind(x, b, a, key="k")
+    host.bind(x, a, key="*")
+    assert host.route(x, message()) == (a, b)
 
 
 @pytest.mark.semantics(50)
-def test_a_queue_that_several_exchanges_lead_to_gets_a_message_once(place: Place) -> None:
-    x, y, z, a = place.exchange("x"), place.exchange("y"), place.exchange("z"), place.queue("a")
-    place.bind(x, y, z, a)
-    place.bind(y, a)
-    place.bind(z, a)
-    assert place.route(x, message()) == (a,)
+def test_a_queue_that_several_exchanges_lead_to_gets_a_message_once(host: StandaloneVHost) -> None:
+    x, y, z, a = host.exchange("x"), host.exchange("y"), host.exchange("z"), host.queue("a")
+    host.bind(x, y, z, a)
+    host.bind(y, a)
+    host.bind(z, a)
+    assert host.route(x, message()) == (a,)
 
 
 @pytest.mark.semantics(50)
-def test_bindings_between_exchanges_may_form_cycles(place: Place) -> None:
-    x, y, a, b = place.exchange("x"), place.exchange("y"), place.queue("a"), place.queue("b")
-    place.bind(x, x, y, a)
-    place.bind(y, x, y, b)
-    assert place.route(x, message()) == (a, b)
-    assert place.route(y, message()) == (b, a)
+def test_bindings_between_exchanges_may_form_cycles(host: StandaloneVHost) -> None:
+    x, y, a, b = host.exchange("x"), host.exchange("y"), host.queue("a"), host.queue("b")
+    host.bind(x, x, y, a)
+    host.bind(y, x, y, b)
+    assert host.route(x, message()) == (a, b)
+    assert host.route(y, message()) == (b, a)
 
 
-def test_queues_nearer_to_the_first_exchange_come_first(place: Place) -> None:
-    x, y, z = place.exchange("x"), place.exchange("y"), place.exchange("z")
-    far, middle, near = place.queue("far"), place.queue("middle"), place.queue("near")
-    place.bind(x, y, near)
-    place.bind(y, z, middle)
-    place.bind(z, far)
-    assert place.route(x, message()) == (near, middle, far)
+def test_queues_nearer_to_the_first_exchange_come_first(host: StandaloneVHost) -> None:
+    x, y, z = host.exchange("x"), host.exchange("y"), host.exchange("z")
+    far, middle, near = host.queue("far"), host.queue("middle"), host.queue("near")
+    host.bind(x, y, near)
+    host.bind(y, z, middle)
+    host.bind(z, far)
+    assert host.route(x, message()) == (near, middle, far)
 
 
-def test_a_chain_of_ten_thousand_exchanges_is_followed_to_its_end(place: Place) -> None:
-    chain = [place.exchange(str(number)) for number in range(10_000)]
+def test_a_chain_of_ten_thousand_exchanges_is_followed_to_its_end(host: StandaloneVHost) -> None:
+    chain = [host.exchange(str(number)) for number in range(10_000)]
     for source, destination in pairwise(chain):
         source.bind(Binding(source, destination, "", {}))
-    a = place.queue("a")
-    place.bind(chain[-1], a)
-    assert place.route(chain[0], message()) == (a,)
+    a = host.queue("a")
+    host.bind(chain[-1], a)
+    assert host.route(chain[0], message()) == (a,)
 
 
 @pytest.mark.semantics(47)
-def test_a_message_without_any_queue_is_unroutable(place: Place) -> None:
-    x = place.exchange("x", "direct")
-    assert place.route(x, message()) == ()
-    assert place.route(x, message()) is not HELD
-    assert place.route(place.default, message("no such queue")) == ()
+def test_a_message_without_any_queue_is_unroutable(host: StandaloneVHost) -> None:
+    x = host.exchange("x", "direct")
+    assert host.route(x, message()) == ()
+    assert host.route(x, message()) is not HELD
+    assert host.route(host.default, message("no such queue")) == ()
 
 
 @pytest.mark.semantics(51)
-def test_all_keys_of_a_message_count_and_a_queue_gets_it_once(place: Place) -> None:
-    x, a, b = place.exchange("x", "direct"), place.queue("a"), place.queue("b")
-    place.bind(x, a, key="1")
-    place.bind(x, a, b, key="2")
+def test_all_keys_of_a_message_count_and_a_queue_gets_it_once(host: StandaloneVHost) -> None:
+    x, a, b = host.exchange("x", "direct"), host.queue("a"), host.queue("b")
+    host.bind(x, a, key="1")
+    host.bind(x, a, b, key="2")
     copied = ExtendedMessage("x", "1", PLAIN, b"", extra_keys=("2", "3"))
-    assert place.route(x, copied) == (a, b)
-    assert place.route(place.default, ExtendedMessage("", "b", PLAIN, b"", extra_keys=("a",))) == (
+    assert host.route(x, copied) == (a, b)
+    assert host.route(host.default, ExtendedMessage("", "b", PLAIN, b"", extra_keys=("a",))) == (
         b,
         a,
     )
-    assert place.router.walk(x, copied, ("3",)) == ()
+    assert host.router.walk(x, copied, ("3",)) == ()
 
 
-def test_a_route_with_several_keys_is_not_cached(place: Place) -> None:
-    x, a = place.exchange("x", "direct"), place.queue("a")
-    place.bind(x, a, key="2")
-    assert place.route(x, ExtendedMessage("x", "1", PLAIN, b"", extra_keys=("2",))) == (a,)
+def test_a_route_with_several_keys_is_not_cached(host: StandaloneVHost) -> None:
+    x, a = host.exchange("x", "direct"), host.queue("a")
+    host.bind(x, a, key="2")
+    assert host.route(x, ExtendedMessage("x", "1", PLAIN, b"", extra_keys=("2",))) == (a,)
     assert x.route_cache == {}
-    assert place.route(x, message("1")) == ()
+    assert host.route(x, message("1")) == ()
 
 
 @pytest.mark.semantics(52)
-def test_the_alternate_exchange_is_used_when_no_binding_matches(place: Place) -> None:
-    x, other = place.exchange("x", "direct", alternate_exchange="other"), place.exchange("other")
-    a, b = place.queue("a"), place.queue("b")
-    place.bind(x, a, key="k")
-    place.bind(other, b)
-    assert place.route(x, message("k")) == (a,)
-    assert place.route(x, message("nothing")) == (b,)
+def test_the_alternate_exchange_is_used_when_no_binding_matches(host: StandaloneVHost) -> None:
+    x, other = host.exchange("x", "direct", alternate_exchange="other"), host.exchange("other")
+    a, b = host.queue("a"), host.queue("b")
+    host.bind(x, a, key="k")
+    host.bind(other, b)
+    assert host.route(x, message("k")) == (a,)
+    assert host.route(x, message("nothing")) == (b,)
 
 
 @pytest.mark.semantics(52)
-def test_alternate_exchanges_are_followed_through_chains_and_cycles(place: Place) -> None:
-    x = place.exchange("x", "direct", alternate_exchange="y")
-    y = place.exchange("y", "direct", alternate_exchange="z")
-    z = place.exchange("z", "direct", alternate_exchange="x")
-    a = place.queue("a")
-    assert place.route(x, message()) == ()
-    place.bind(z, a)
-    assert place.route(x, message()) == (a,)
-    assert place.route(y, message()) == (a,)
-    assert place.route(x, message("other")) == ()
+def test_alternate_exchanges_are_followed_through_chains_and_cycles(host: StandaloneVHost) -> None:
+    x = host.exchange("x", "direct", alternate_exchange="y")
+    y = host.exchange("y", "direct", alternate_exchange="z")
+    z = host.exchange("z", "direct", alternate_exchange="x")
+    a = host.queue("a")
+    assert host.route(x, message()) == ()
+    host.bind(z, a)
+    assert host.route(x, message()) == (a,)
+    assert host.route(y, message()) == (a,)
+    assert host.route(x, message("other")) == ()
 
 
 @pytest.mark.semantics(52)
 def test_a_binding_to_an_exchange_that_leads_nowhere_counts_as_a_destination(
-    place: Place,
+    host: StandaloneVHost,
 ) -> None:
-    x, other = place.exchange("x", alternate_exchange="other"), place.exchange("other")
-    place.bind(other, place.queue("a"))
-    place.bind(x, place.exchange("empty"))
-    assert place.route(x, message()) == ()
+    x, other = host.exchange("x", alternate_exchange="other"), host.exchange("other")
+    host.bind(other, host.queue("a"))
+    host.bind(x, host.exchange("empty"))
+    assert host.route(x, message()) == ()
 
 
 @pytest.mark.semantics(52)
-def test_an_exchange_on_the_way_uses_its_own_alternate_exchange(place: Place) -> None:
-    x, y = place.exchange("x"), place.exchange("y", "direct", alternate_exchange="other")
-    other, a, b = place.exchange("other"), place.queue("a"), place.queue("b")
-    place.bind(x, y, a)
-    place.bind(other, b)
-    assert place.route(x, message()) == (a, b)
+def test_an_exchange_on_the_way_uses_its_own_alternate_exchange(host: StandaloneVHost) -> None:
+    x, y = host.exchange("x"), host.exchange("y", "direct", alternate_exchange="other")
+    other, a, b = host.exchange("other"), host.queue("a"), host.queue("b")
+    host.bind(x, y, a)
+    host.bind(other, b)
+    assert host.route(x, message()) == (a, b)
 
 
 @pytest.mark.semantics(52)
-def test_a_missing_alternate_exchange_is_ignored_until_it_exists(place: Place) -> None:
-    x, a = place.exchange("x", alternate_exchange="later"), place.queue("a")
-    assert place.route(x, message()) == ()
-    place.bind(place.exchange("later"), a)
-    assert place.route(x, message()) == (a,)
+def test_a_missing_alternate_exchange_is_ignored_until_it_exists(host: StandaloneVHost) -> None:
+    x, a = host.exchange("x", alternate_exchange="later"), host.queue("a")
+    assert host.route(x, message()) == ()
+    host.bind(host.exchange("later"), a)
+    assert host.route(x, message()) == (a,)
 
 
-def test_the_default_exchange_leads_nowhere_as_an_alternate(place: Place) -> None:
-    x = place.exchange("x", alternate_exchange="")
-    place.queue("a")
-    assert place.route(x, message("a")) == ()
+def test_the_default_exchange_leads_nowhere_as_an_alternate(host: StandaloneVHost) -> None:
+    x = host.exchange("x", alternate_exchange="")
+    host.queue("a")
+    assert host.route(x, message("a")) == ()
 
 
-def test_the_default_exchange_routes_from_its_own_cache(place: Place) -> None:
-    a = place.queue("a")
-    assert place.route(place.default, message("a")) == (a,)
-    place.router.clear_cache()
-    assert place.default.route_cache == {"a": (a,)}
+def test_the_default_exchange_routes_from_its_own_cache(host: StandaloneVHost) -> None:
+    a = host.queue("a")
+    assert host.route(host.default, message("a")) == (a,)
+    host.router.clear_cache()
+    assert host.default.route_cache == {"a": (a,)}
 
 
-def test_a_route_is_cached_until_the_topology_changes(place: Place) -> None:
-    x, a, b = place.exchange("x", "topic"), place.queue("a"), place.queue("b")
-    place.bind(x, a, key="#")
-    assert place.route(x, message("k")) == (a,)
-    assert place.route(x, message("l")) == (a,)
+def test_a_route_is_cached_until_the_topology_changes(host: StandaloneVHost) -> None:
+    x, a, b = host.exchange("x", "topic"), host.queue("a"), host.queue("b")
+    host.bind(x, a, key="#")
+    assert host.route(x, message("k")) == (a,)
+    assert host.route(x, message("l")) == (a,)
     assert x.route_cache == {"k": (a,), "l": (a,)}
-    assert place.route(x, message("k")) is x.route_cache["k"]
-    place.bind(x, b, key="k")
+    assert host.route(x, message("k")) is x.route_cache["k"]
+    host.bind(x, b, key="k")
     assert x.route_cache == {}
-    assert place.route(x, message("k")) == (a, b)
+    assert host.route(x, message("k")) == (a, b)
 
 
-def test_an_unroutable_key_is_cached_too(place: Place) -> None:
-    x = place.exchange("x", "direct")
-    assert place.route(x, message()) == ()
+def test_an_unroutable_key_is_cached_too(host: StandaloneVHost) -> None:
+    x = host.exchange("x", "direct")
+    assert host.route(x, message()) == ()
     assert x.route_cache == {"k": ()}
 
 
-def test_routes_that_depend_on_more_than_the_key_are_not_cached(place: Place) -> None:
-    x, a = place.exchange("x", "headers"), place.queue("a")
-    first = place.exchange("first")
+def test_routes_that_depend_on_more_than_the_key_are_not_cached(host: StandaloneVHost) -> None:
+    x, a = host.exchange("x", "headers"), host.queue("a")
+    first = host.exchange("first")
     x.bind(Binding(x, a, "", {"n": 1}))
-    place.bind(first, x)
+    host.bind(first, x)
     matching = message("k", Properties(headers={"n": 1}))
     for exchange in (x, first):
-        assert place.route(exchange, message()) == ()
-        assert place.route(exchange, matching) == (a,)
+        assert host.route(exchange, message()) == ()
+        assert host.route(exchange, matching) == (a,)
         assert exchange.route_cache == {}
 
 
-def test_consistent_hashing_of_the_routing_key_is_cached(place: Place) -> None:
-    x, a = place.exchange("x", "x-consistent-hash"), place.queue("a")
-    place.bind(x, a, key="1")
-    assert place.route(x, message()) == (a,)
+def test_consistent_hashing_of_the_routing_key_is_cached(host: StandaloneVHost) -> None:
+    x, a = host.exchange("x", "x-consistent-hash"), host.queue("a")
+    host.bind(x, a, key="1")
+    assert host.route(x, message()) == (a,)
     assert x.route_cache == {"k": (a,)}
 
 
-def test_the_route_cache_is_bounded(place: Place) -> None:
-    x, a = place.exchange("x"), place.queue("a")
-    place.bind(x, a)
+def test_the_route_cache_is_bounded(host: StandaloneVHost) -> None:
+    x, a = host.exchange("x"), host.queue("a")
+    host.bind(x, a)
     for number in range(ROUTE_CACHE_SIZE):
-        place.router.route(x, message(str(number)))
+        host.router.route(x, message(str(number)))
     assert len(x.route_cache) == ROUTE_CACHE_SIZE
-    assert place.route(x, message("one more")) == (a,)
+    assert host.route(x, message("one more")) == (a,)
     assert x.route_cache == {"one more": (a,)}
-    place.router.clear_cache()
+    host.router.clear_cache()
     assert x.route_cache == {}
-    place.router._check()
+    host.router._check()
 
 
-def test_walk_bypasses_the_cache(place: Place) -> None:
-    x, a = place.exchange("x"), place.queue("a")
-    place.bind(x, a)
-    assert place.router.walk(x, message(), ("k",)) == (a,)
+def test_walk_bypasses_the_cache(host: StandaloneVHost) -> None:
+    x, a = host.exchange("x"), host.queue("a")
+    host.bind(x, a)
+    assert host.router.walk(x, message(), ("k",)) == (a,)
     assert x.route_cache == {}
 
 
-def delayed(place: Place, name: str) -> DelayedExchange:
-    exchange = place.exchange(name, "x-delayed-message", x_delayed_type="fanout")
+def delayed(host: StandaloneVHost, name: str) -> DelayedExchange:
+    exchange = host.exchange(name, "x-delayed-message", x_delayed_type="fanout")
     assert isinstance(exchange, DelayedExchange)
     return exchange
 
@@ -281,51 +281,51 @@ DELAYED = message("k", Properties(headers={"x-delay": 5}))
 
 
 @pytest.mark.semantics("113b")
-def test_a_message_that_is_held_is_neither_routed_nor_unroutable(place: Place) -> None:
-    d, a = delayed(place, "d"), place.queue("a")
-    place.bind(d, a)
-    routed = place.route(d, DELAYED)
+def test_a_message_that_is_held_is_neither_routed_nor_unroutable(host: StandaloneVHost) -> None:
+    d, a = delayed(host, "d"), host.queue("a")
+    host.bind(d, a)
+    routed = host.route(d, DELAYED)
     assert routed is HELD
     assert routed == ()
     assert not routed
     assert repr(routed) == "HELD"
     assert d.held == 1
-    run_due(place.vhost.timers, 5)
-    assert place.released == [(a,)]
-    assert place.route(d, message()) == (a,)
+    run_due(host.vhost.timers, 5)
+    assert host.released == [(a,)]
+    assert host.route(d, message()) == (a,)
 
 
 @pytest.mark.semantics("113b")
-def test_a_delayed_exchange_behind_another_one_holds_its_part(place: Place) -> None:
-    x, d, a, b = place.exchange("x"), delayed(place, "d"), place.queue("a"), place.queue("b")
-    place.bind(x, d, a)
-    place.bind(d, a, b, x)
-    assert place.route(x, DELAYED) == (a,)
-    assert place.route(x, message()) == (a, b)
+def test_a_delayed_exchange_behind_another_one_holds_its_part(host: StandaloneVHost) -> None:
+    x, d, a, b = host.exchange("x"), delayed(host, "d"), host.queue("a"), host.queue("b")
+    host.bind(x, d, a)
+    host.bind(d, a, b, x)
+    assert host.route(x, DELAYED) == (a,)
+    assert host.route(x, message()) == (a, b)
     assert x.route_cache == {}
-    run_due(place.vhost.timers, 5)
-    assert place.released == [(a, b)]
+    run_due(host.vhost.timers, 5)
+    assert host.released == [(a, b)]
     assert d.held == 0
 
 
 @pytest.mark.semantics("113b")
-def test_a_held_message_does_not_go_to_the_alternate_exchange(place: Place) -> None:
-    d, other, a = delayed(place, "d"), place.exchange("other"), place.queue("a")
+def test_a_held_message_does_not_go_to_the_alternate_exchange(host: StandaloneVHost) -> None:
+    d, other, a = delayed(host, "d"), host.exchange("other"), host.queue("a")
     d.alternate = "other"
-    place.bind(other, a)
-    assert place.route(d, DELAYED) is HELD
-    run_due(place.vhost.timers, 5)
-    assert place.released == [(a,)]
+    host.bind(other, a)
+    assert host.route(d, DELAYED) is HELD
+    run_due(host.vhost.timers, 5)
+    assert host.released == [(a,)]
 
 
 @pytest.mark.semantics("113b")
-def test_a_delayed_exchange_can_be_the_alternate(place: Place) -> None:
-    x, d, a = place.exchange("x"), delayed(place, "d"), place.queue("a")
+def test_a_delayed_exchange_can_be_the_alternate(host: StandaloneVHost) -> None:
+    x, d, a = host.exchange("x"), delayed(host, "d"), host.queue("a")
     x.alternate = "d"
-    place.bind(d, a)
-    assert place.route(x, DELAYED) is HELD
-    run_due(place.vhost.timers, 5)
-    assert place.released == [(a,)]
+    host.bind(d, a)
+    assert host.route(x, DELAYED) is HELD
+    run_due(host.vhost.timers, 5)
+    assert host.released == [(a,)]
 
 
 @settings(deadline=None)
@@ -337,14 +337,14 @@ def test_a_delayed_exchange_can_be_the_alternate(place: Place) -> None:
 def test_a_route_is_the_set_of_reachable_queues_and_the_cache_agrees(
     bindings: list[tuple[int, int, str]], alternates: list[tuple[int, int]], start: int
 ) -> None:
-    place = Place()
-    exchanges = [place.exchange(str(number), "direct") for number in range(6)]
-    nodes: list[Destination] = [*exchanges, *(place.queue(name) for name in "abcd")]
+    host = StandaloneVHost()
+    exchanges = [host.exchange(str(number), "direct") for number in range(6)]
+    nodes: list[Destination] = [*exchanges, *(host.queue(name) for name in "abcd")]
     for source, destination, key in bindings:
-        place.bind(exchanges[source], nodes[destination], key=key)
+        host.bind(exchanges[source], nodes[destination], key=key)
     for source, alternate in alternates:
         exchanges[source].alternate = str(alternate)
-    place.router.clear_cache()
+    host.router.clear_cache()
     for key in ("k", "l"):
         reached = {start}
         while True:
@@ -359,8 +359,8 @@ def test_a_route_is_the_set_of_reachable_queues_and_the_cache_agrees(
                 break
             reached = more
         expected = {nodes[number] for number in reached if number >= 6}
-        routed = place.route(exchanges[start], message(key))
+        routed = host.route(exchanges[start], message(key))
         assert set(routed) == expected
         assert len(routed) == len(expected)
-        assert place.route(exchanges[start], message(key)) is routed
-        assert place.router.walk(exchanges[start], message(key), (key,)) == routed
+        assert host.route(exchanges[start], message(key)) is routed
+        assert host.router.walk(exchanges[start], message(key), (key,)) == routed

@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from minibroker.model.queues import BaseQueue
 
 
-class Watched:
+class FlowRecorder:
     """A `FlowControl` whose notifications and failures are recorded."""
 
     def __init__(self) -> None:
-        self.told: list[str | None] = []
+        self.notifications: list[str | None] = []
         self.failures: list[str] = []
         self.interrupts = 0
-        self.gate = FlowControl(self.told.append, self._failed, unblocked=self)
+        self.gate = FlowControl(self.notifications.append, self._failed, unblocked=self)
 
     def _failed(self, what: str, error: Exception) -> None:
         self.failures.append(f"{what}: {error}")
@@ -41,12 +41,12 @@ class Watched:
 
 
 @pytest.fixture
-def watched() -> Watched:
-    return Watched()
+def recorder() -> FlowRecorder:
+    return FlowRecorder()
 
 
-def test_flow_control_blocks_while_any_reason_is_set(watched: Watched) -> None:
-    gate = watched.gate
+def test_flow_control_blocks_while_any_reason_is_set(recorder: FlowRecorder) -> None:
+    gate = recorder.gate
     assert not gate.blocked
     gate.block(MEMORY, lambda: "much")
     gate.block(DISK, lambda: "little")
@@ -56,38 +56,38 @@ def test_flow_control_blocks_while_any_reason_is_set(watched: Watched) -> None:
     gate.unblock(DISK)
     assert not gate.blocked
     gate._check()
-    assert watched.interrupts == 1
+    assert recorder.interrupts == 1
 
 
-def test_connections_are_notified_once_per_change_of_reason(watched: Watched) -> None:
-    gate = watched.gate
+def test_connections_are_notified_once_per_change_of_reason(recorder: FlowRecorder) -> None:
+    gate = recorder.gate
     gate.block(MEMORY, lambda: "a")
     gate.block(MEMORY, lambda: "b")
     gate.block(DISK, lambda: "c")
     gate.unblock(MEMORY)
     gate.unblock(DISK)
-    assert watched.told == ["low on memory", "low on memory & disk", "low on disk", None]
+    assert recorder.notifications == ["low on memory", "low on memory & disk", "low on disk", None]
 
 
 def test_a_lagging_log_blocks_publishers_without_a_notification(
-    watched: Watched,
+    recorder: FlowRecorder,
 ) -> None:
-    gate = watched.gate
+    gate = recorder.gate
     gate.block(LOG_BEHIND, lambda: "4 bytes wait")
     assert (gate.blocked, gate.blocked_reason, gate.detail) == (True, None, "4 bytes wait")
     gate.unblock(LOG_BEHIND)
-    assert (watched.told, watched.interrupts) == ([], 1)
+    assert (recorder.notifications, recorder.interrupts) == ([], 1)
 
 
-def test_clearing_an_unset_reason_changes_nothing(watched: Watched) -> None:
-    watched.gate.block(DISK, lambda: "full")
-    watched.gate.unblock(MEMORY)
-    assert watched.gate.blocked
-    assert (watched.told, watched.interrupts) == (["low on disk"], 0)
+def test_clearing_an_unset_reason_changes_nothing(recorder: FlowRecorder) -> None:
+    recorder.gate.block(DISK, lambda: "full")
+    recorder.gate.unblock(MEMORY)
+    assert recorder.gate.blocked
+    assert (recorder.notifications, recorder.interrupts) == (["low on disk"], 0)
 
 
-def test_the_detail_is_computed_when_it_is_read(watched: Watched) -> None:
-    gate = watched.gate
+def test_the_detail_is_computed_when_it_is_read(recorder: FlowRecorder) -> None:
+    gate = recorder.gate
     used = [1]
     gate.block(MEMORY, lambda: f"{used[0]} bytes")
     gate.block(LOG_BEHIND, lambda: "behind")
@@ -106,8 +106,8 @@ def test_default_flow_control_neither_notifies_nor_waits() -> None:
 # -- publishers that cannot block a thread
 
 
-def test_a_callback_runs_once_when_publishing_resumes(watched: Watched) -> None:
-    gate = watched.gate
+def test_a_callback_runs_once_when_publishing_resumes(recorder: FlowRecorder) -> None:
+    gate = recorder.gate
     called: list[str] = []
     gate.block(MEMORY, lambda: "")
     gate.block(LOG_BEHIND, lambda: "")
@@ -122,8 +122,8 @@ def test_a_callback_runs_once_when_publishing_resumes(watched: Watched) -> None:
     assert called == ["one", "other"]
 
 
-def test_a_duplicate_callback_runs_once_and_a_removed_one_never(watched: Watched) -> None:
-    gate = watched.gate
+def test_a_duplicate_callback_runs_once_and_a_removed_one_never(recorder: FlowRecorder) -> None:
+    gate = recorder.gate
     called: list[str] = []
 
     def twice() -> None:
@@ -142,8 +142,8 @@ def test_a_duplicate_callback_runs_once_and_a_removed_one_never(watched: Watched
     assert called == ["twice"]
 
 
-def test_a_callback_may_block_again_and_re_register(watched: Watched) -> None:
-    gate = watched.gate
+def test_a_callback_may_block_again_and_re_register(recorder: FlowRecorder) -> None:
+    gate = recorder.gate
     called: list[bool] = []
 
     def publishes() -> None:
@@ -160,14 +160,14 @@ def test_a_callback_may_block_again_and_re_register(watched: Watched) -> None:
     gate._check()
 
 
-def test_publishers_do_not_wait_for_a_permanent_reason(watched: Watched) -> None:
-    gate, woken = watched.gate, list[str]()
+def test_publishers_do_not_wait_for_a_permanent_reason(recorder: FlowRecorder) -> None:
+    gate, woken = recorder.gate, list[str]()
     gate.block(MEMORY, lambda: "a")
     assert gate.should_wait
     gate.call_when_unblocked(lambda: woken.append("woken"))
     gate.block(DISK, lambda: "b", permanent=True)
     gate._check()
-    assert (gate.blocked, gate.should_wait, woken, watched.interrupts) == (
+    assert (gate.blocked, gate.should_wait, woken, recorder.interrupts) == (
         True,
         False,
         ["woken"],
@@ -183,40 +183,40 @@ def test_publishers_do_not_wait_for_a_permanent_reason(watched: Watched) -> None
     gate._check()
 
 
-def test_a_failing_callback_does_not_affect_other_publishers(watched: Watched) -> None:
+def test_a_failing_callback_does_not_affect_other_publishers(recorder: FlowRecorder) -> None:
     def fail() -> None:
         raise ZeroDivisionError("on purpose")
 
-    gate, told = watched.gate, watched.failures
+    gate, notifications = recorder.gate, recorder.failures
     gate.block(MEMORY, lambda: "")
     gate.call_when_unblocked(fail)
-    gate.call_when_unblocked(lambda: told.append("another one"))
+    gate.call_when_unblocked(lambda: notifications.append("another one"))
     gate.unblock(MEMORY)
-    assert told == ["resuming a blocked publisher: on purpose", "another one"]
+    assert notifications == ["resuming a blocked publisher: on purpose", "another one"]
 
 
 # -- the memory alarm
 
 
-class Publishers:
+class AlarmRecorder:
     """A `MemoryAlarm` whose notifications are recorded."""
 
     def __init__(self, limit: int) -> None:
-        self.told: list[bool] = []
-        self.alarm = MemoryAlarm(limit, self.told.append)
+        self.notifications: list[bool] = []
+        self.alarm = MemoryAlarm(limit, self.notifications.append)
 
 
-def entries(broker: Broker, body: bytes, places: int) -> list[Entry]:
+def entries(broker: Broker, body: bytes, count: int) -> list[Entry]:
     """Return the entries of one message in several new queues."""
     channel = broker.connect().channel()
     message = Message("", "", PLAIN, body)
-    names = [channel.declare_queue().queue for _ in range(places)]
+    names = [channel.declare_queue().queue for _ in range(count)]
     queues: list[BaseQueue] = [broker.vhosts["/"].queues[name] for name in names]
     return [Entry(queue, message, 1) for queue in queues]
 
 
 def test_a_body_counts_once_however_many_queues_hold_it(broker: Broker) -> None:
-    alarm = Publishers(10**6).alarm
+    alarm = AlarmRecorder(10**6).alarm
     three = entries(broker, bytes(1000), 3)
     for entry in three:
         alarm.on_enqueue(entry)
@@ -233,28 +233,28 @@ def test_a_body_counts_once_however_many_queues_hold_it(broker: Broker) -> None:
 
 def test_the_alarm_is_raised_above_the_limit_and_cleared_at_it(broker: Broker) -> None:
     limit = 100 + ENTRY_BYTES
-    publishers = Publishers(limit)
+    publishers = AlarmRecorder(limit)
     (first,) = entries(broker, bytes(100), 1)
     (second,) = entries(broker, b"", 1)
     publishers.alarm.on_enqueue(first)
-    assert publishers.told == []
+    assert publishers.notifications == []
     publishers.alarm.on_enqueue(second)
-    assert publishers.told == [True]
+    assert publishers.notifications == [True]
     publishers.alarm._check()
     publishers.alarm.on_remove(second)
-    assert publishers.told == [True, False]
+    assert publishers.notifications == [True, False]
     assert not publishers.alarm.active
     publishers.alarm._check()
 
 
 def test_the_alarm_notifies_once_however_far_above_the_limit(broker: Broker) -> None:
-    publishers = Publishers(0)
+    publishers = AlarmRecorder(0)
     several = entries(broker, bytes(10), 3)
     for entry in several:
         publishers.alarm.on_enqueue(entry)
     for entry in several:
         publishers.alarm.on_remove(entry)
-    assert publishers.told == [True, False]
+    assert publishers.notifications == [True, False]
 
 
 def test_a_broker_tracks_memory_as_messages_enter_and_leave(

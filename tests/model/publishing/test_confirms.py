@@ -12,7 +12,7 @@ from minibroker.errors import PreconditionFailed
 from minibroker.events import Confirmed, Returned
 from minibroker.model.queues import Entry
 
-from ..helpers import told
+from ..helpers import take_events
 
 if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 def confirms(connection: LocalConnection) -> list[tuple[int, bool]]:
     """Clear the delivery queue and return each confirm's sequence number and ack flag."""
-    return [(item.tag, item.ok) for item in told(connection) if isinstance(item, Confirmed)]
+    return [(item.tag, item.ok) for item in take_events(connection) if isinstance(item, Confirmed)]
 
 
 @pytest.mark.semantics(61, 65)
@@ -59,7 +59,7 @@ def test_each_channel_counts_its_own_confirms(connection: LocalConnection) -> No
     assert [first.publish("", "q", b""), first.publish("", "q", b"")] == [1, 2]
     assert second.publish("", "q", b"") == 1
     assert plain.publish("", "q", b"") == 0
-    items = told(connection)
+    items = take_events(connection)
     assert [(item.channel, item.tag) for item in items if isinstance(item, Confirmed)] == [
         (first, 1),
         (first, 2),
@@ -104,7 +104,7 @@ def test_a_confirm_is_queued_after_the_delivery_of_its_message(
     channel.consume("q", no_ack=True)
     channel.confirm_select()
     channel.publish("", "q", b"")
-    delivery, confirm = told(connection)
+    delivery, confirm = take_events(connection)
     assert isinstance(delivery, Entry)
     assert isinstance(confirm, Confirmed)
 
@@ -116,7 +116,7 @@ def test_an_unroutable_mandatory_message_is_returned_before_it_is_confirmed(
     channel.confirm_select()
     carried = Properties(message_id="7", timestamp=datetime(2026, 11, 23, tzinfo=UTC))
     channel.publish("amq.topic", "a.b", b"body", carried, mandatory=True)
-    returned, confirmed = told(connection)
+    returned, confirmed = take_events(connection)
     assert isinstance(returned, Returned)
     assert (returned.channel, returned.reply_code, returned.reply_text) == (
         channel,
@@ -135,7 +135,7 @@ def test_an_unroutable_message_is_just_confirmed_when_it_is_not_mandatory(
 ) -> None:
     channel.confirm_select()
     channel.publish("", "nowhere", b"")
-    assert told(connection) == [Confirmed(channel, 1, multiple=False, ok=True)]
+    assert take_events(connection) == [Confirmed(channel, 1, multiple=False, ok=True)]
 
 
 @pytest.mark.semantics(63, 67)
@@ -143,7 +143,7 @@ def test_without_confirms_a_mandatory_message_is_returned_alone(
     connection: LocalConnection, channel: Channel
 ) -> None:
     assert channel.publish("", "nowhere", b"", mandatory=True) == 0
-    (returned,) = told(connection)
+    (returned,) = take_events(connection)
     assert isinstance(returned, Returned)
 
 
@@ -201,7 +201,7 @@ def test_a_nack_for_one_queue_does_not_hold_up_confirms_of_others(
     for queue in ("open", "full", "open", "full"):
         channel.publish("", queue, b"")
     # The confirms are not coalesced, so each covers only its own message.
-    assert told(connection) == [
+    assert take_events(connection) == [
         Confirmed(channel, 1, multiple=False, ok=True),
         Confirmed(channel, 2, multiple=False, ok=False),
         Confirmed(channel, 3, multiple=False, ok=True),

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 REPLY_TO = "amq.rabbitmq.reply-to"
-ASKING = Properties(reply_to=REPLY_TO, correlation_id="1")
+REQUEST = Properties(reply_to=REPLY_TO, correlation_id="1")
 
 
 @pytest.fixture
@@ -40,11 +40,11 @@ def responder(broker: Broker) -> Channel:
 def address(channel: Channel, responder: Channel) -> str:
     """Consume replies, send a request, and return the address that the responder receives."""
     channel.consume(REPLY_TO, tag="replies", no_ack=True)
-    return ask(channel, responder)
+    return send_request(channel, responder)
 
 
-def ask(requester: Channel, responder: Channel) -> str:
-    requester.publish("", "rpc", b"request", ASKING)
+def send_request(requester: Channel, responder: Channel) -> str:
+    requester.publish("", "rpc", b"request", REQUEST)
     answer = responder.get("rpc", no_ack=True)
     assert answer is not None
     reply_to = answer.entry.message.properties.reply_to
@@ -79,10 +79,10 @@ def test_a_new_reply_consumer_is_allowed_after_a_cancel(
     channel: Channel, responder: Channel
 ) -> None:
     channel.consume(REPLY_TO, tag="a", no_ack=True)
-    before = ask(channel, responder)
+    before = send_request(channel, responder)
     channel.cancel("a")
     channel.consume(REPLY_TO, tag="a", no_ack=True)
-    assert ask(channel, responder) != before
+    assert send_request(channel, responder) != before
 
 
 @pytest.mark.semantics(115)
@@ -92,7 +92,7 @@ def test_a_tag_in_use_is_rejected_and_creates_no_address(channel: Channel) -> No
     with pytest.raises(NotAllowed, match="attempt to reuse consumer tag 'c'"):
         channel.consume(REPLY_TO, tag="c", no_ack=True)
     with pytest.raises(PreconditionFailed, match="fast reply consumer does not exist"):
-        channel.publish("", "q", b"", ASKING)
+        channel.publish("", "q", b"", REQUEST)
 
 
 # -- 116: requests
@@ -103,7 +103,7 @@ def test_a_request_without_a_reply_consumer_is_rejected(
     channel: Channel, responder: Channel
 ) -> None:
     with pytest.raises(PreconditionFailed, match="^fast reply consumer does not exist$"):
-        channel.publish("", "rpc", b"request", ASKING)
+        channel.publish("", "rpc", b"request", REQUEST)
     assert responder.get("rpc") is None
 
 
@@ -113,7 +113,7 @@ def test_a_consumer_on_another_channel_of_the_connection_does_not_count(
 ) -> None:
     channel.consume(REPLY_TO, no_ack=True)
     with pytest.raises(PreconditionFailed, match="^fast reply consumer does not exist$"):
-        connection.channel().publish("", "rpc", b"request", ASKING)
+        connection.channel().publish("", "rpc", b"request", REQUEST)
 
 
 @pytest.mark.semantics(116)
@@ -121,15 +121,15 @@ def test_reply_to_is_rewritten_to_an_unguessable_address(
     connection: LocalConnection, channel: Channel, responder: Channel, address: str
 ) -> None:
     assert re.fullmatch(rf"{re.escape(REPLY_TO)}\.[A-Za-z0-9_-]{{16,}}", address)
-    assert ask(channel, responder) == address
+    assert send_request(channel, responder) == address
     other = connection.channel()
     other.consume(REPLY_TO, no_ack=True)
-    assert ask(other, responder) != address
+    assert send_request(other, responder) != address
 
 
 @pytest.mark.semantics(116)
 def test_the_publisher_s_own_properties_stay_as_they_were(channel: Channel, address: str) -> None:
-    assert ASKING.reply_to == REPLY_TO
+    assert REQUEST.reply_to == REPLY_TO
 
 
 @pytest.mark.semantics(116)
@@ -163,7 +163,7 @@ def test_any_number_of_replies_come_in_order_whatever_the_prefetch(
 ) -> None:
     channel.qos(1)
     channel.consume(REPLY_TO, no_ack=True)
-    address = ask(channel, responder)
+    address = send_request(channel, responder)
     for number in range(5):
         responder.publish("", address, b"%d" % number, Properties(expiration="0"))
     assert delivered_bodies(connection) == [b"0", b"1", b"2", b"3", b"4"]
@@ -271,7 +271,7 @@ def test_from_4_2_on_a_reply_uses_up_its_delivery_tag(
     channel, responder = broker.connect().channel(), broker.connect().channel()
     responder.declare_queue("rpc")
     channel.consume(REPLY_TO, no_ack=True)
-    address = ask(channel, responder)
+    address = send_request(channel, responder)
     for _ in tags:
         responder.publish("", address, b"")
     assert [each.tag for each in entries(channel.connection)] == tags
@@ -306,7 +306,7 @@ def test_replies_are_not_counted_by_a_memory_limit(make_broker: Callable[..., Br
     requester, responder = connection.channel(), broker.connect().channel()
     responder.declare_queue("rpc")
     requester.consume(REPLY_TO, no_ack=True)
-    address = ask(requester, responder)
+    address = send_request(requester, responder)
     responder.publish("", address, b"x" * 20_000)
     assert delivered_bodies(connection) == [b"x" * 20_000]
     assert broker.memory_used == 0

@@ -42,7 +42,7 @@ def declared(channel: Channel, arguments: dict[str, Any]) -> None:
         channel.bind_queue(queue, "amq.fanout")
 
 
-def left(channel: Channel, queue: str) -> list[tuple[bytes, bool]]:
+def drain_ready(channel: Channel, queue: str) -> list[tuple[bytes, bool]]:
     """Consume all ready messages, and return each body with its redelivered flag."""
     found = []
     if queue not in channel.vhost.queues:
@@ -92,7 +92,7 @@ def test_queue_contents_match_individual_publishes(
             broker._check()
         clock.advance("500ms")
         channel = broker.connect().channel()
-        found = [left(channel, queue) for queue in ("dead", "r", "q")]
+        found = [drain_ready(channel, queue) for queue in ("dead", "r", "q")]
         results.append(found)
         broker.close()
     assert results[0] == results[1]

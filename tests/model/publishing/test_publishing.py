@@ -20,7 +20,7 @@ from minibroker.model.arguments.checks import MAX_EXPIRY
 from minibroker.model.message import parse_cc_bcc, parse_expiration
 from minibroker.model.queues import Entry
 
-from ..helpers import next_message, returned_bodies, told
+from ..helpers import next_message, returned_bodies, take_events
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -63,29 +63,31 @@ def test_checks_of_a_publish_run_in_rabbitmqs_order(
     size = broker.profile.max_message_size
     admin = Permissions(".*", ".*", ".*")
 
-    def refusal(body: bytes = b"", exchange: str = "missing") -> str:
+    def error_text(body: bytes = b"", exchange: str = "missing") -> str:
         with pytest.raises((PreconditionFailed, AccessRefused, NotFound)) as caught:
             channel.publish(exchange, "key", body, bad)
         return str(caught.value)
 
-    assert refusal(bytes(size + 1)).startswith(f"message size {size + 1} is larger")
-    assert refusal().startswith("write access to exchange 'missing'")
+    assert error_text(bytes(size + 1)).startswith(f"message size {size + 1} is larger")
+    assert error_text().startswith("write access to exchange 'missing'")
 
     channel.connection.access.permissions = admin
-    assert refusal() == "no exchange 'missing' in vhost '/'"
+    assert error_text() == "no exchange 'missing' in vhost '/'"
     internal = "amq.rabbitmq.trace"
-    assert refusal(exchange=internal).startswith("cannot publish to internal exchange")
+    assert error_text(exchange=internal).startswith("cannot publish to internal exchange")
     topic = "amq.topic"
     channel.connection.access.topics = {topic: TopicPermissions(topic, write="^no$", read="")}
-    assert refusal(exchange=topic) == "fast reply consumer does not exist"
+    assert error_text(exchange=topic) == "fast reply consumer does not exist"
     bad = bad.replace(reply_to=None)
-    assert refusal(exchange=topic) == "invalid expiration 'abc': no_integer"
+    assert error_text(exchange=topic) == "invalid expiration 'abc': no_integer"
     bad = bad.replace(expiration=None)
-    assert refusal(exchange=topic).startswith("invalid message: {unacceptable_type_in_header")
+    assert error_text(exchange=topic).startswith("invalid message: {unacceptable_type_in_header")
     bad = bad.replace(headers=None)
-    assert refusal(exchange=topic).startswith("write access to topic 'key' in exchange 'amq.topic'")
+    assert error_text(exchange=topic).startswith(
+        "write access to topic 'key' in exchange 'amq.topic'"
+    )
     channel.connection.access.topics = {}
-    assert refusal(exchange=topic).startswith("user_id property set to 'alice'")
+    assert error_text(exchange=topic).startswith("user_id property set to 'alice'")
 
 
 @pytest.mark.semantics(56)
@@ -102,7 +104,7 @@ def test_a_rejected_publish_changes_nothing(connection: LocalConnection, channel
     ):
         with pytest.raises((PreconditionFailed, AccessRefused, NotFound)):
             channel.publish(exchange, key, b"", properties, mandatory=True)
-    assert told(connection) == []
+    assert take_events(connection) == []
     assert got(channel) is None
     assert channel.publish("", "q", b"") == 1
 
@@ -239,7 +241,7 @@ def test_mandatory_requires_a_queue_and_not_a_consumer(
 ) -> None:
     channel.declare_queue("q")
     channel.publish("", "q", b"", mandatory=True)
-    assert told(connection) == []
+    assert take_events(connection) == []
     assert got(channel) is not None
 
 
@@ -249,7 +251,7 @@ def test_a_mandatory_message_routed_to_a_full_queue_is_not_returned(
 ) -> None:
     channel.declare_queue("full", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
     channel.publish("", "full", b"", mandatory=True)
-    assert told(connection) == []
+    assert take_events(connection) == []
 
 
 @pytest.mark.semantics(68)
@@ -264,7 +266,7 @@ def test_messages_of_one_channel_keep_their_order_through_exchange_and_queue(
     channel.consume("q")
     for body in bodies[25:]:
         channel.publish("amq.topic", f"key.{body!r}", body)
-    items = told(connection)
+    items = take_events(connection)
     assert [item.message.body for item in items if isinstance(item, Entry)] == bodies
 
 
@@ -280,7 +282,7 @@ def test_a_redelivery_takes_its_original_place(
     channel.publish("", "q", b"4")
     channel.reject(first.entry.tag)
     channel.consume("q", no_ack=True)
-    items = told(connection)
+    items = take_events(connection)
     bodies = [item.message.body for item in items if isinstance(item, Entry)]
     assert bodies == [b"1", b"2", b"3", b"4"]
 

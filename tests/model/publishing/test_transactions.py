@@ -11,7 +11,7 @@ from minibroker.errors import ChannelInvalid, NotFound, PreconditionFailed
 from minibroker.events import Returned
 from minibroker.model.queues import Entry
 
-from ..helpers import next_message, ready, returned_bodies, told
+from ..helpers import next_message, ready, returned_bodies, take_events
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -32,7 +32,7 @@ def tx(connection: LocalConnection) -> Channel:
 
 def delivered(connection: LocalConnection) -> list[tuple[bytes, bool]]:
     """Clear the delivery queue and return each delivered body with its redelivered flag."""
-    items = told(connection)
+    items = take_events(connection)
     return [(item.message.body, item.redelivered) for item in items if isinstance(item, Entry)]
 
 
@@ -75,9 +75,9 @@ def test_mandatory_messages_are_returned_at_commit(
 ) -> None:
     tx.publish("", "nowhere", b"1", mandatory=True)
     tx.publish("", "nowhere", b"2", Properties(headers={"a": 1}), mandatory=True)
-    assert told(connection) == []
+    assert take_events(connection) == []
     tx.tx_commit()
-    returned = [item for item in told(connection) if isinstance(item, Returned)]
+    returned = [item for item in take_events(connection) if isinstance(item, Returned)]
     assert [(item.reply_code, item.message.body) for item in returned] == [
         (312, b"1"),
         (312, b"2"),
@@ -112,7 +112,7 @@ def test_a_binding_removed_before_the_commit_still_counts(tx: Channel, channel: 
 
 def returned(connection: LocalConnection) -> list[tuple[int, bytes]]:
     """Clear the delivery queue and return the reply code and body of each returned message."""
-    items = [item for item in told(connection) if isinstance(item, Returned)]
+    items = [item for item in take_events(connection) if isinstance(item, Returned)]
     return [(item.reply_code, item.message.body) for item in items]
 
 
@@ -173,7 +173,7 @@ def test_a_queue_or_exchange_deleted_before_the_commit_is_no_error(
     channel.delete_queue("r")
     tx.tx_commit()
     assert ready(channel) == 1
-    assert told(connection) == []
+    assert take_events(connection) == []
 
 
 def test_a_time_to_live_begins_at_the_commit(tx: Channel, clock: ManualClock) -> None:

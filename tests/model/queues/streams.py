@@ -30,7 +30,7 @@ def consume(
     return channel.consume("s", tag=tag, arguments=arguments)
 
 
-def kept(broker: Broker) -> list[str]:
+def retained(broker: Broker) -> list[str]:
     """Return the bodies that a new consumer reads from the start of the stream."""
     with broker.connect() as connection:
         consume(connection.channel(), prefetch=1000)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
     from minibroker.model.queues.ready import ReadyEntries
 
-NOWHERE: Any = None
+NO_QUEUE: Any = None
 STEPS = st.lists(
     st.one_of(
         st.tuples(st.just("append"), st.none() | st.integers(0, 12)),
@@ -32,7 +32,7 @@ STEPS = st.lists(
 def entry(seq: int, priority: int | None = None) -> Entry:
     """Return an entry that belongs to no queue."""
     message = Message("", "", Properties(priority=priority), b"%d" % seq)
-    return Entry(NOWHERE, message, seq)
+    return Entry(NO_QUEUE, message, seq)
 
 
 def level(entry: Entry, top: int, default: int = 0) -> int:
@@ -41,7 +41,7 @@ def level(entry: Entry, top: int, default: int = 0) -> int:
     return default if priority is None else min(priority, top)
 
 
-ORIGINAL_PLACES: dict[
+ORIGINAL_POSITIONS: dict[
     str, tuple[Callable[[], ReadyEntries], Callable[[Entry], tuple[int, int]]]
 ] = {
     "fifo": (Fifo, lambda entry: (0, entry.seq)),
@@ -49,12 +49,12 @@ ORIGINAL_PLACES: dict[
 }
 
 
-@pytest.mark.parametrize("kind", ORIGINAL_PLACES)
+@pytest.mark.parametrize("kind", ORIGINAL_POSITIONS)
 @given(steps=STEPS)
 def test_requeued_entries_return_to_their_original_positions(
     kind: str, steps: list[tuple[str, int | None]]
 ) -> None:
-    make, order = ORIGINAL_PLACES[kind]
+    make, order = ORIGINAL_POSITIONS[kind]
     ready, model, out, seq = make(), list[Entry](), list[Entry](), 0
     for step, number in steps:
         if step == "append":

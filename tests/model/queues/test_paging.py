@@ -20,7 +20,7 @@ from minibroker.model.queues.paged import (
 from minibroker.model.queues.paged import first_seq as first
 from minibroker.wire.properties import PLAIN, Properties
 
-from ...broker.described import accounted
+from ...broker.described import assert_usage_counts
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def taken(channel: Channel, count: int) -> list[int]:
     return found
 
 
-def objects(world: Restarts) -> int:
+def entries_in_memory(world: Restarts) -> int:
     """Count the entries that are in memory rather than paged out."""
     return sum(not isinstance(piece, Page) for _, _, piece in fifo(world).pieces())
 
@@ -70,7 +70,7 @@ def test_all_entries_stay_in_memory_up_to_the_count_and_size_limits(
 ) -> None:
     publish(channel, IN_MEMORY_ENTRIES)
     world.broker.sync()
-    assert (objects(world), len(fifo(world))) == (IN_MEMORY_ENTRIES, IN_MEMORY_ENTRIES)
+    assert (entries_in_memory(world), len(fifo(world))) == (IN_MEMORY_ENTRIES, IN_MEMORY_ENTRIES)
 
 
 def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
@@ -79,7 +79,7 @@ def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
     for _ in range(5):
         publish(channel, 1000)
         world.broker.sync()
-        assert objects(world) <= 2 * PAGE_ENTRIES
+        assert entries_in_memory(world) <= 2 * PAGE_ENTRIES
         world.broker._check()
     assert len(fifo(world)) == 5000
     assert all(len(page) <= PAGE_ENTRIES for page in fifo(world).middle if isinstance(page, Page))
@@ -89,7 +89,7 @@ def test_large_bodies_are_paged_by_their_bytes(world: Restarts, channel: Channel
     size = IN_MEMORY_BYTES // 8
     publish(channel, 40, size=size)
     world.broker.sync()
-    assert objects(world) <= (IN_MEMORY_BYTES + PAGE_BYTES) // size
+    assert entries_in_memory(world) <= (IN_MEMORY_BYTES + PAGE_BYTES) // size
     publish(channel, 1, size=IN_MEMORY_BYTES)
     publish(channel, 1, size=IN_MEMORY_BYTES)
     world.broker.sync()
@@ -136,11 +136,11 @@ def test_spilled_messages_are_gone_after_a_restart_and_use_no_space(
     for _ in range(3):
         world.broker.sync()
     assert fifo(world).middle_count > 1000
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     world.crash()
     assert world.count("q") == 3
     assert sum(segment.live_entries for segment in world.committer.log.segments) == 3
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_records_about_spilled_messages_do_not_affect_messages_after_a_restart(
@@ -173,11 +173,11 @@ def test_a_message_that_two_queues_spill_is_written_for_each(
         channel.publish("amq.fanout", "", b"%d" % number, Properties(expiration="60000"))
     for _ in range(3):
         world.broker.sync()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     for queue in ("q", "r"):
         assert world.drained(queue) == [str(number) for number in range(1500)]
     world.broker.sync()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     assert world.committer.log.live_bytes == 0
 
 
@@ -189,7 +189,7 @@ def test_entries_not_yet_written_wait_at_the_tail(world: Restarts, channel: Chan
     assert all(isinstance(piece, Page) for piece in fifo(world).middle)
     assert len(fifo(world).tail) >= 1000
     world.broker.sync()
-    assert objects(world) <= 2 * PAGE_ENTRIES
+    assert entries_in_memory(world) <= 2 * PAGE_ENTRIES
     assert taken(channel, 1200) == list(range(1, 1201))
 
 
@@ -210,7 +210,7 @@ def test_entries_with_an_expiry_are_paged_with_it(
     for number in range(1000):
         publish(channel, 1, persistent(expiration=str(1000 + number)))
     world.broker.sync()
-    assert objects(world) <= 2 * PAGE_ENTRIES
+    assert entries_in_memory(world) <= 2 * PAGE_ENTRIES
     clock.advance("1500ms")
     assert taken(channel, 1) == [502]
     world.broker._check()
@@ -250,9 +250,9 @@ def test_an_unreadable_page_stays_in_the_queue_and_is_retried(
 def test_iterating_over_all_entries_changes_nothing(world: Restarts, channel: Channel) -> None:
     publish(channel, 1000)
     world.broker.sync()
-    before = objects(world)
+    before = entries_in_memory(world)
     assert [entry.seq for entry in fifo(world)] == list(range(1, 1001))
-    assert objects(world) == before
+    assert entries_in_memory(world) == before
 
 
 def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
@@ -260,12 +260,12 @@ def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
 ) -> None:
     publish(channel, 1000)
     world.broker.sync()
-    held = objects(world)
+    held = entries_in_memory(world)
     assert [entry.seq for entry in fifo(world).clear()][:3] == [1, 2, 3]
-    place = fifo(world).store
+    store = fifo(world).store
     assert len(fifo(world)) == 0
     assert held < 1000
-    assert len(place.settled) == 1000 - held  # type: ignore[attr-defined]  # a queue store
+    assert len(store.settled) == 1000 - held  # type: ignore[attr-defined]  # a queue store
     fifo(world)._check()
     publish(channel, 1)
     assert taken(channel, 1) == [1001]
@@ -276,7 +276,7 @@ def test_pages_are_restored_after_a_restart_without_loading_them(
 ) -> None:
     publish(channel, 1000)
     world.restart()
-    assert objects(world) <= PAGE_ENTRIES  # the head page, loaded by the invariant check
+    assert entries_in_memory(world) <= PAGE_ENTRIES  # the head page, loaded by the invariant check
     assert len(fifo(world)) == 1000
     publish(world.channel(), 1)
     numbers = [first(piece) for _, _, piece in fifo(world).pieces()]

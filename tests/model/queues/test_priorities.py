@@ -222,7 +222,7 @@ def test_quorum_queues_reject_x_max_priority(quorum: Callable[..., Channel], pro
 # -- 113b: delayed retry
 
 
-def returned(channel: Channel, how: str) -> None:
+def requeue_head(channel: Channel, how: str) -> None:
     """Get the head of `q`, and requeue it with a nack or a reject."""
     answer = channel.get("q")
     assert answer is not None
@@ -251,7 +251,7 @@ def test_the_retry_type_selects_which_requeues_are_delayed(
 ) -> None:
     channel = quorum("rabbitmq-4.3", delayed_retry_type=kind, delayed_retry_min=1000)
     publish(channel, ("m", None))
-    returned(channel, how)
+    requeue_head(channel, how)
     assert ready(channel) == (0 if waits else 1)
     clock.advance("1s")
     assert taken(channel) == ["m"]
@@ -269,7 +269,7 @@ def test_each_failure_waits_longer_up_to_the_maximum(
     )
     publish(channel, ("m", None))
     for delay in (1000, 2000, 2500, 2500):
-        returned(channel, "reject")
+        requeue_head(channel, "reject")
         clock.advance((delay - 1) / 1000)
         assert ready(channel) == 0
         clock.advance("1ms")
@@ -283,7 +283,7 @@ def test_without_a_maximum_each_failure_waits_the_minimum(
     channel = quorum("rabbitmq-4.3", delayed_retry_type="failed", delayed_retry_min=1000)
     publish(channel, ("m", None))
     for _ in range(3):
-        returned(channel, "reject")
+        requeue_head(channel, "reject")
         assert ready(channel) == 0
         clock.advance(1)
         assert ready(channel) == 1
@@ -299,7 +299,7 @@ def test_without_a_minimum_or_of_an_unknown_type_nothing_waits(
 ) -> None:
     channel = quorum("rabbitmq-4.3", **arguments)
     publish(channel, ("m", None))
-    returned(channel, "reject")
+    requeue_head(channel, "reject")
     assert ready(channel) == 1
 
 
@@ -337,9 +337,9 @@ def test_a_retry_over_the_delivery_limit_does_not_wait_but_is_dead_lettered(
     )
     channel.declare_queue("dead", durable=True)
     publish(channel, ("m", None))
-    returned(channel, "reject")
+    requeue_head(channel, "reject")
     clock.advance("1s")
-    returned(channel, "reject")
+    requeue_head(channel, "reject")
     assert channel.declare_queue("dead", passive=True).message_count == 1
 
 
@@ -352,7 +352,7 @@ def test_a_policy_sets_the_delayed_retry(
     declare(channel, "quorum")
     broker.set_policy("retry", "^q$", {"delayed-retry-type": "all", "delayed-retry-min": 1000})
     publish(channel, ("m", None))
-    returned(channel, "nack")
+    requeue_head(channel, "nack")
     assert ready(channel) == 0
     clock.advance("1s")
     assert ready(channel) == 1
@@ -379,7 +379,7 @@ def test_deleting_the_queue_discards_delayed_retries(
 ) -> None:
     channel = quorum("rabbitmq-4.3", delayed_retry_type="all", delayed_retry_min=1000)
     publish(channel, ("m", None))
-    returned(channel, "nack")
+    requeue_head(channel, "nack")
     channel.delete_queue("q")
     declare(channel, "quorum")
     clock.advance("1h")
@@ -393,7 +393,7 @@ def test_before_4_3_the_retry_arguments_are_ignored(
 ) -> None:
     channel = quorum(profile, delayed_retry_type="all", delayed_retry_min=1000)
     publish(channel, ("m", None))
-    returned(channel, "nack")
+    requeue_head(channel, "nack")
     assert ready(channel) == 1
 
 

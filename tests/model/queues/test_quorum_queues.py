@@ -244,7 +244,7 @@ def with_dead_letters(make_broker: Callable[..., Broker]) -> Callable[..., Chann
     return declare
 
 
-def handed_out(channel: Channel) -> Entry:
+def next_delivery(channel: Channel) -> Entry:
     """Remove and return the next delivery."""
     item = channel.connection.delivery_queue.popleft()
     assert isinstance(item, Entry)
@@ -257,9 +257,9 @@ def test_a_message_is_shared_unchanged_though_deliveries_show_their_counts(
     channel = with_dead_letters("rabbitmq-4.2")
     channel.publish("", "q", b"body")
     channel.consume("q")
-    first = handed_out(channel)
+    first = next_delivery(channel)
     channel.nack(first.tag)
-    second = handed_out(channel)
+    second = next_delivery(channel)
     assert first.message.headers == {}
     assert second.message.headers == {"x-delivery-count": 1}
     channel.reject(second.tag, requeue=False)
@@ -322,7 +322,7 @@ def test_purge_also_removes_delayed_retries(
     assert channel.get("q") is None
 
 
-def held_five(channel: Channel) -> None:
+def hold_five_of_seven(channel: Channel) -> None:
     """Publish messages 1 to 7, and get 1 to 5 without acking them."""
     for number in range(1, 8):
         channel.publish("", "q", b"%d" % number)
@@ -361,15 +361,15 @@ def test_requeued_messages_are_ordered_by_requeue_time(
 ) -> None:
     arguments = {} if limit is None else {"delivery_limit": limit}
     channel = with_dead_letters(profile, **arguments)
-    held_five(channel)
+    hold_five_of_seven(channel)
     channel.nack(4)
     channel.nack(2)
     assert order(channel) == singly
     channel.ack(0, multiple=True)
-    held_five(channel)
+    hold_five_of_seven(channel)
     channel.nack(0, multiple=True)
     assert order(channel) == multiple
-    held_five(channel)
+    hold_five_of_seven(channel)
     channel.recover()
     assert order(channel) == recovered
 

@@ -12,7 +12,7 @@ from minibroker.model.queues import Entry, Stream
 from minibroker.model.queues.offsets import COMPACT_THRESHOLD, StreamEntry
 
 from ..helpers import delivered
-from .streams import consume, declare, kept, publish
+from .streams import consume, declare, publish, retained
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,11 +29,11 @@ def test_the_oldest_messages_are_removed_above_max_length_bytes(
 ) -> None:
     declare(channel, max_length_bytes=10)
     publish(channel, "aaaa", "bbbb", "cc")
-    assert kept(broker) == ["aaaa", "bbbb", "cc"]
+    assert retained(broker) == ["aaaa", "bbbb", "cc"]
     publish(channel, "d")
-    assert kept(broker) == ["bbbb", "cc", "d"]
+    assert retained(broker) == ["bbbb", "cc", "d"]
     publish(channel, "larger than the limit")
-    assert kept(broker) == ["larger than the limit"]
+    assert retained(broker) == ["larger than the limit"]
 
 
 @pytest.mark.semantics(143)
@@ -45,11 +45,11 @@ def test_messages_older_than_max_age_are_removed(
     clock.advance("30s")
     publish(channel, "b", "c")
     clock.advance("29999ms")
-    assert kept(broker) == ["a", "b", "c"]
+    assert retained(broker) == ["a", "b", "c"]
     clock.advance("1ms")
-    assert kept(broker) == ["b", "c"]
+    assert retained(broker) == ["b", "c"]
     clock.advance("30s")
-    assert kept(broker) == []
+    assert retained(broker) == []
 
 
 def test_retention_ignores_whether_messages_were_read(
@@ -82,7 +82,7 @@ def test_a_long_stream_with_retention_keeps_the_right_ones(
     for number in range(5000):
         publish(channel, f"{number:03}")
     broker._check()
-    assert kept(broker) == [str(number) for number in range(4993, 5000)]
+    assert retained(broker) == [str(number) for number in range(4993, 5000)]
 
 
 @pytest.mark.semantics(111)
@@ -92,14 +92,14 @@ def test_policies_set_and_lower_the_retention(
     declare(channel, max_length_bytes=3)
     publish(channel, "a", "b", "c")
     broker.set_policy("p", "^s$", {"max-length-bytes": 2}, apply_to="streams")
-    assert kept(broker) == ["b", "c"]
+    assert retained(broker) == ["b", "c"]
     broker.set_policy("p", "^s$", {"max-age": "10s", "max-length-bytes": 9})
     clock.advance("10s")
-    assert kept(broker) == []
+    assert retained(broker) == []
     broker.delete_policy("p")
     publish(channel, "d", "e", "f", "g")
     clock.advance("1h")
-    assert kept(broker) == ["e", "f", "g"]
+    assert retained(broker) == ["e", "f", "g"]
 
 
 # -- unsupported operations

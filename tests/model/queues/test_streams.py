@@ -13,7 +13,7 @@ from minibroker.model.queues import Entry
 from minibroker.wire.properties import Properties
 
 from ..helpers import delivered
-from .streams import consume, declare, kept, publish
+from .streams import consume, declare, publish, retained
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -258,7 +258,7 @@ def test_acked_messages_stay_and_are_read_again_by_the_next_reader(
     tag = consume(channel)
     channel.ack(0, multiple=True)
     channel.cancel(tag)
-    assert kept(broker) == ["a", "b"]
+    assert retained(broker) == ["a", "b"]
     assert channel.declare_queue("s", passive=True).message_count == 2
 
 
@@ -304,7 +304,7 @@ def test_from_4_0_on_a_rejection_only_gives_credit(
     verb, _, requeue = how.partition(" ")
     getattr(channel, verb)(1, requeue=bool(requeue))
     assert delivered(connection) == ["b"]
-    assert kept(broker) == ["a", "b"]
+    assert retained(broker) == ["a", "b"]
 
 
 @pytest.mark.parametrize("how", ["nack", "reject"])
@@ -334,7 +334,7 @@ def test_nothing_is_requeued_when_a_channel_recovers_or_closes(
     assert delivered(connection) == ["a", "b"]
     getattr(channel, end)()
     assert delivered(connection) == []
-    assert kept(broker) == ["a", "b"]
+    assert retained(broker) == ["a", "b"]
 
 
 def test_a_cancelled_reader_gets_nothing_more(
@@ -355,7 +355,7 @@ def test_confirms_and_bindings_work_as_for_any_queue(
     channel.confirm_select()
     channel.publish("amq.topic", "a.b", b"m")
     assert [item.ok for item in connection.delivery_queue if isinstance(item, Confirmed)] == [True]
-    assert kept(broker) == ["m"]
+    assert retained(broker) == ["m"]
 
 
 def test_consumers_are_cancelled_when_the_stream_is_deleted(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from minibroker.model.message import Message
 
 if TYPE_CHECKING:
-    End = Callable[[], Broker]
+    Restart = Callable[[], Broker]
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
@@ -53,7 +53,7 @@ def deaths(message: Message) -> Any:
 def test_the_ttl_keeps_running_across_a_restart(
     world: Restarts,
     clock: ManualClock,
-    restart: End,
+    restart: Restart,
     kind: str,
     ttl: int | None,
     expiration: str | None,
@@ -74,7 +74,7 @@ def test_the_ttl_keeps_running_across_a_restart(
 @KINDS
 @pytest.mark.semantics(92)
 def test_the_property_expiration_is_delivered_unchanged_after_a_restart(
-    world: Restarts, clock: ManualClock, restart: End, kind: str
+    world: Restarts, clock: ManualClock, restart: Restart, kind: str
 ) -> None:
     publish(declared(world, kind, message_ttl=50000), "m", expiration="10000")
     clock.advance("5s")
@@ -99,7 +99,7 @@ def test_messages_that_expired_during_downtime_are_dead_lettered_on_open(
 @KINDS
 @pytest.mark.semantics(91, 92)
 def test_an_unacked_message_that_was_to_expire_expires_after_the_restart(
-    world: Restarts, clock: ManualClock, restart: End, kind: str
+    world: Restarts, clock: ManualClock, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind, message_ttl=1000)
     publish(channel, "m")
@@ -114,7 +114,7 @@ def test_an_unacked_message_that_was_to_expire_expires_after_the_restart(
 
 @pytest.mark.semantics(89, 92)
 def test_also_after_a_restart_a_message_behind_a_live_one_expires_at_the_head_only(
-    world: Restarts, clock: ManualClock, restart: End
+    world: Restarts, clock: ManualClock, restart: Restart
 ) -> None:
     channel = declared(world)
     publish(channel, "alive")
@@ -161,7 +161,7 @@ def after_power_cut(world: Restarts, seed: int) -> Restarts:
 @KINDS
 @pytest.mark.semantics(102, 125)
 def test_dead_letters_without_an_exchange_stay_dropped(
-    world: Restarts, restart: End, kind: str
+    world: Restarts, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind, dead_letter_exchange="nowhere")
     publish(channel, "m")
@@ -177,7 +177,7 @@ def test_dead_letters_without_an_exchange_stay_dropped(
 @KINDS
 @pytest.mark.semantics(105, 125)
 def test_x_death_continues_counting_after_a_restart(
-    world: Restarts, clock: ManualClock, restart: End, kind: str
+    world: Restarts, clock: ManualClock, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     back: dict[str, Any] = {**DEAD, "x-dead-letter-routing-key": "q", "x-message-ttl": 1000}
@@ -205,7 +205,7 @@ def test_x_death_continues_counting_after_a_restart(
 @KINDS
 @pytest.mark.semantics(51, 103, 125)
 def test_further_routing_keys_are_kept_for_the_dead_letters(
-    world: Restarts, restart: End, kind: str
+    world: Restarts, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     arguments: dict[str, Any] = {"x-queue-type": kind, "x-dead-letter-exchange": "amq.direct"}

@@ -15,7 +15,7 @@ from minibroker.errors import (
 )
 from minibroker.model.access import TopicPermissions
 
-from ...broker.described import described
+from ...broker.described import durable_state
 from ...broker.restarts import PERSISTENT, Restarts
 
 if TYPE_CHECKING:
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
     from minibroker import Broker, ManualClock
 
 if TYPE_CHECKING:
-    End = Callable[[], Broker]
+    Restart = Callable[[], Broker]
 ALL_TYPES = ("direct", "fanout", "topic", "headers", "x-consistent-hash", "x-delayed-message")
 
 
-def unchanged(world: Restarts, restart: End) -> None:
+def assert_survives_restart(world: Restarts, restart: Restart) -> None:
     """Restart the broker, and assert that its durable state is unchanged."""
     world.broker.sync()
-    before = described(world.broker)
+    before = durable_state(world.broker)
     restart()
-    assert described(world.broker) == before
+    assert durable_state(world.broker) == before
 
 
 def names(world: Restarts, what: str) -> set[str]:
@@ -48,7 +48,7 @@ def names(world: Restarts, what: str) -> set[str]:
 @pytest.mark.semantics(125)
 @pytest.mark.parametrize("type", ALL_TYPES)
 def test_a_durable_exchange_of_any_type_survives_with_its_flags_and_arguments(
-    world: Restarts, restart: End, type: str
+    world: Restarts, restart: Restart, type: str
 ) -> None:
     arguments: dict[str, Any] = {"alternate-exchange": "amq.fanout", "own": [1, {"a": None}]}
     if type == "x-delayed-message":
@@ -56,7 +56,7 @@ def test_a_durable_exchange_of_any_type_survives_with_its_flags_and_arguments(
     channel = world.channel()
     for name, flags in {"x": {}, "i": {"internal": True}, "a": {"auto_delete": True}}.items():
         channel.declare_exchange(name, type, durable=True, arguments=arguments, **flags)
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     world.channel().declare_exchange("x", type, durable=True, arguments=arguments)
     with pytest.raises(PreconditionFailed, match="inequivalent arg 'internal'"):
         world.channel().declare_exchange("i", type, durable=True, arguments=arguments)
@@ -64,7 +64,7 @@ def test_a_durable_exchange_of_any_type_survives_with_its_flags_and_arguments(
 
 @pytest.mark.semantics(125)
 def test_transient_exchanges_and_queues_and_all_their_bindings_are_gone(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_exchange("lasting", "direct", durable=True)
@@ -85,7 +85,7 @@ def test_transient_exchanges_and_queues_and_all_their_bindings_are_gone(
 
 
 @pytest.mark.semantics(125)
-def test_deletions_and_unbinds_survive_a_restart(world: Restarts, restart: End) -> None:
+def test_deletions_and_unbinds_survive_a_restart(world: Restarts, restart: Restart) -> None:
     channel = world.channel()
     for name in ("x", "y", "z"):
         channel.declare_exchange(name, "topic", durable=True)
@@ -100,7 +100,7 @@ def test_deletions_and_unbinds_survive_a_restart(world: Restarts, restart: End) 
     channel.delete_queue("z")
     channel.unbind_queue("x", "x", "k.*")
     channel.unbind_exchange("z", "amq.topic", "e")
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     assert (names(world, "exchanges"), names(world, "queues")) == ({"x", "z"}, {"x", "y"})
     bound = [
         (source, each.destination.name)
@@ -112,7 +112,7 @@ def test_deletions_and_unbinds_survive_a_restart(world: Restarts, restart: End) 
 
 @pytest.mark.semantics(36, 125)
 def test_an_auto_delete_exchange_is_still_deleted_with_its_last_binding(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_exchange("x", "direct", durable=True, auto_delete=True)
@@ -125,14 +125,14 @@ def test_an_auto_delete_exchange_is_still_deleted_with_its_last_binding(
 
 
 @pytest.mark.semantics(125)
-def test_bindings_with_arguments_route_as_before(world: Restarts, restart: End) -> None:
+def test_bindings_with_arguments_route_as_before(world: Restarts, restart: Restart) -> None:
     channel = world.channel()
     for queue, match in {"all": "all", "any": "any"}.items():
         channel.declare_queue(queue, durable=True)
         arguments: dict[str, Any] = {"x-match": match, "a": 1, "b": None}
         channel.bind_queue(queue, "amq.headers", "", arguments)
         channel.bind_queue(queue, "amq.headers", "", {**arguments, "a": 2})
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     channel = world.channel()
     for headers in ({"a": 1}, {"a": 2, "b": "x"}, {"a": 3}):
         channel.publish("amq.headers", "", b"", PERSISTENT.replace(headers=headers))
@@ -144,7 +144,7 @@ def test_bindings_with_arguments_route_as_before(world: Restarts, restart: End) 
 
 @pytest.mark.semantics(125)
 def test_consistent_hashing_chooses_the_same_queues_as_before(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_exchange("x", "x-consistent-hash", durable=True)
@@ -182,10 +182,10 @@ def test_consistent_hashing_chooses_the_same_queues_as_before(
     ],
 )
 def test_a_durable_queue_survives_with_its_arguments(
-    world: Restarts, restart: End, arguments: dict[str, Any]
+    world: Restarts, restart: Restart, arguments: dict[str, Any]
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments=arguments)
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     channel = world.channel()
     channel.declare_queue("q", durable=True, arguments=arguments)
     other = {**arguments, "x-max-length-bytes": 77}
@@ -195,7 +195,7 @@ def test_a_durable_queue_survives_with_its_arguments(
 
 @pytest.mark.semantics(33, 125)
 def test_exclusive_queues_are_gone_even_when_declared_durable(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_queue("mine", durable=True, exclusive=True)
@@ -207,11 +207,13 @@ def test_exclusive_queues_are_gone_even_when_declared_durable(
 
 
 @pytest.mark.semantics(28, 125)
-def test_a_durable_queue_named_by_the_broker_keeps_its_name(world: Restarts, restart: End) -> None:
+def test_a_durable_queue_named_by_the_broker_keeps_its_name(
+    world: Restarts, restart: Restart
+) -> None:
     channel = world.channel()
     name = channel.declare_queue("", durable=True).queue
     channel.publish("", name, b"m", PERSISTENT)
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     assert world.drained(name) == ["m"]
 
 
@@ -233,7 +235,7 @@ def test_a_durable_auto_delete_queue_ends_with_its_consumer_but_survives_a_crash
 
 @pytest.mark.semantics(93, 125)
 def test_x_expires_restarts_when_the_broker_is_opened(
-    world: Restarts, clock: ManualClock, restart: End
+    world: Restarts, clock: ManualClock, restart: Restart
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments={"x-expires": 1000})
     clock.advance("900ms")
@@ -251,7 +253,7 @@ def test_x_expires_restarts_when_the_broker_is_opened(
 
 @pytest.mark.semantics(125)
 def test_virtual_hosts_limits_users_and_permissions_survive_a_restart(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     broker = world.broker
     broker.add_vhost("v")
@@ -265,7 +267,7 @@ def test_virtual_hosts_limits_users_and_permissions_survive_a_restart(
     broker.set_permissions("admin", "v", configure="^c", write="w$", read="", topics=topics)
     broker.add_user("nobody")
     broker.delete_vhost("gone")
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     assert set(world.broker.vhosts) == {"/", "v"}
     channel = world.channel("v", "admin")
     channel.declare_queue("c", durable=True)
@@ -279,7 +281,7 @@ def test_virtual_hosts_limits_users_and_permissions_survive_a_restart(
 
 @pytest.mark.semantics(125)
 def test_policies_and_operator_policies_survive_a_restart_and_apply(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -293,27 +295,27 @@ def test_policies_and_operator_policies_survive_a_restart_and_apply(
     broker.set_policy("gone", "^q", {"max-length": 4}, operator=True, priority=9)
     broker.delete_policy("gone")
     broker.delete_policy("gone", operator=True)
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     world.channel().publish("", "q", b"new", PERSISTENT)
     assert world.count("q") == 2
 
 
 @pytest.mark.semantics(125)
 def test_a_policy_restores_the_alternate_of_a_predeclared_exchange(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     channel.bind_queue("q", "amq.fanout")
     world.broker.set_policy("p", "^amq[.]direct$", {"alternate-exchange": "amq.fanout"})
-    unchanged(world, restart)
+    assert_survives_restart(world, restart)
     world.channel().publish("amq.direct", "nowhere", b"m")
     assert world.drained("q") == ["m"]
 
 
 @pytest.mark.semantics(125)
 def test_each_virtual_host_has_its_own_queues_of_the_same_name(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     world.broker.add_vhost("v")
     for vhost in ("/", "v"):

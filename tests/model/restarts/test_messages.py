@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from minibroker.wire.fields import FieldValue
 
 if TYPE_CHECKING:
-    End = Callable[[], Broker]
+    Restart = Callable[[], Broker]
 KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
@@ -64,7 +64,7 @@ def confirms(channel: Channel) -> list[tuple[int, bool]]:
 
 @pytest.mark.semantics(125)
 def test_only_persistent_messages_survive_in_a_durable_classic_queue(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = declared(world)
     for mode in (2, 1, None, 2):
@@ -75,7 +75,7 @@ def test_only_persistent_messages_survive_in_a_durable_classic_queue(
 
 @pytest.mark.semantics(125)
 def test_quorum_queues_and_streams_keep_transient_messages_too(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = declared(world, "quorum")
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -88,7 +88,7 @@ def test_quorum_queues_and_streams_keep_transient_messages_too(
 @KINDS
 @pytest.mark.semantics(72, 125)
 def test_unacked_messages_come_first_as_redelivered_and_the_rest_in_order(
-    world: Restarts, restart: End, kind: str
+    world: Restarts, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     publish(channel, *"abcd")
@@ -99,7 +99,7 @@ def test_unacked_messages_come_first_as_redelivered_and_the_rest_in_order(
 
 
 @pytest.mark.semantics(72, 125)
-def test_a_requeued_message_stays_redelivered(world: Restarts, restart: End) -> None:
+def test_a_requeued_message_stays_redelivered(world: Restarts, restart: Restart) -> None:
     channel = declared(world)
     publish(channel, *"ab")
     answer = channel.get("q")
@@ -113,7 +113,7 @@ def test_a_requeued_message_stays_redelivered(world: Restarts, restart: End) -> 
 @KINDS
 @pytest.mark.semantics(125)
 def test_acked_fetched_purged_and_dropped_messages_are_not_restored(
-    world: Restarts, restart: End, kind: str
+    world: Restarts, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     publish(channel, *"abc")
@@ -132,7 +132,7 @@ def test_acked_fetched_purged_and_dropped_messages_are_not_restored(
 
 @pytest.mark.semantics(125)
 def test_a_message_in_several_queues_is_kept_where_it_was_not_acked(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = world.channel()
     for queue in ("a", "b", "c"):
@@ -149,7 +149,7 @@ def test_a_message_in_several_queues_is_kept_where_it_was_not_acked(
 
 @pytest.mark.semantics(125)
 def test_messages_of_a_queue_that_was_deleted_and_declared_again_are_gone(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     publish(declared(world), "old")
     channel = world.channel()
@@ -160,7 +160,7 @@ def test_messages_of_a_queue_that_was_deleted_and_declared_again_are_gone(
 
 
 @pytest.mark.semantics(125)
-def test_the_order_is_kept_over_many_restarts(world: Restarts, restart: End) -> None:
+def test_the_order_is_kept_over_many_restarts(world: Restarts, restart: Restart) -> None:
     declared(world)
     for number in range(6):
         publish(world.channel(), *(f"{number}.{part}" for part in range(40)))
@@ -207,7 +207,7 @@ EVERY_TYPE = {
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
 @pytest.mark.semantics(125)
 def test_every_property_and_every_type_of_header_is_delivered_as_it_was_published(
-    world: Restarts, restart: End, kind: str
+    world: Restarts, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     properties = persistent(
@@ -246,7 +246,7 @@ def test_every_property_and_every_type_of_header_is_delivered_as_it_was_publishe
 
 @pytest.mark.semantics(125)
 def test_committed_transactions_survive_and_uncommitted_ones_do_not(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = declared(world)
     publish(channel, *"abc")
@@ -361,14 +361,14 @@ def make(make_broker: Callable[..., Broker], tmp_path: Path) -> Callable[..., Qu
     """Return a factory for an empty durable queue."""
     broker = make_broker(data=tmp_path)
 
-    def made(**arguments: FieldValue) -> Queue:
+    def make_queue(**arguments: FieldValue) -> Queue:
         named = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
         broker.connect().channel().declare_queue("q", durable=True, arguments=named)
         queue = broker.vhosts["/"].queues["q"]
         assert isinstance(queue, Queue)
         return queue
 
-    return made
+    return make_queue
 
 
 def entry(queue: Queue, seq: int, priority: int | None = None) -> Entry:

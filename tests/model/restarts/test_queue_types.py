@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 if TYPE_CHECKING:
-    End = Callable[[], Broker]
+    Restart = Callable[[], Broker]
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
@@ -49,7 +49,7 @@ def taken(channel: Channel, queue: str = "q") -> Entry:
 
 
 @pytest.mark.semantics(73, 125)
-def test_a_quorum_queue_continues_counting_deliveries(world: Restarts, restart: End) -> None:
+def test_a_quorum_queue_continues_counting_deliveries(world: Restarts, restart: Restart) -> None:
     publish(declared(world, queue_type="quorum", delivery_limit=5), *"ab")
     for count in range(3):
         entry = taken(world.channel())
@@ -64,7 +64,7 @@ def test_a_quorum_queue_continues_counting_deliveries(world: Restarts, restart: 
 
 @pytest.mark.semantics(74, 125)
 def test_a_message_that_every_crash_finds_unacked_is_dead_lettered_at_the_delivery_limit(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     publish(declared(world, queue_type="quorum", delivery_limit=2), *"ab")
     for _ in range(3):
@@ -79,7 +79,7 @@ def test_a_message_that_every_crash_finds_unacked_is_dead_lettered_at_the_delive
 
 @pytest.mark.semantics(71, 125)
 def test_requeued_quorum_messages_still_precede_never_delivered_ones(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = declared(world, queue_type="quorum")
     publish(channel, *"abc")
@@ -94,7 +94,7 @@ def test_requeued_quorum_messages_still_precede_never_delivered_ones(
 
 @pytest.mark.parametrize("taken_again", [False, True])
 def test_an_unseen_requeued_quorum_message_stays_first_and_is_settled_durably(
-    world: Restarts, restart: End, taken_again: bool
+    world: Restarts, restart: Restart, taken_again: bool
 ) -> None:
     channel = declared(world, queue_type="quorum")
     for body in "abc":
@@ -112,7 +112,7 @@ def test_an_unseen_requeued_quorum_message_stays_first_and_is_settled_durably(
 
 
 def test_an_unseen_requeued_message_without_a_checkpoint_row_is_not_lost(
-    world: Restarts, restart: End
+    world: Restarts, restart: Restart
 ) -> None:
     channel = declared(world, queue_type="quorum")
     for body in "abc":
@@ -185,7 +185,7 @@ def test_a_delayed_retry_is_kept_with_its_time(clock: ManualClock) -> None:
 
 
 @pytest.mark.semantics(112, 125)
-def test_priorities_and_the_order_within_them_are_kept(world: Restarts, restart: End) -> None:
+def test_priorities_and_the_order_within_them_are_kept(world: Restarts, restart: Restart) -> None:
     channel = declared(world, max_priority=3)
     for number in range(16):
         publish(channel, str(number), priority=(None, 1, 3, 9)[number % 4])
@@ -198,7 +198,7 @@ def test_priorities_and_the_order_within_them_are_kept(world: Restarts, restart:
 @pytest.mark.semantics(97, 125)
 @pytest.mark.parametrize("limit", [{"max_length": 2}, {"max_length_bytes": 8}])
 def test_a_length_limit_holds_after_a_restart(
-    world: Restarts, restart: End, limit: dict[str, int]
+    world: Restarts, restart: Restart, limit: dict[str, int]
 ) -> None:
     publish(declared(world, **limit), "1...", "2...", "3...")
     restart()
@@ -209,7 +209,7 @@ def test_a_length_limit_holds_after_a_restart(
 
 
 @pytest.mark.semantics(100, 125)
-def test_a_full_queue_still_rejects_after_a_restart(world: Restarts, restart: End) -> None:
+def test_a_full_queue_still_rejects_after_a_restart(world: Restarts, restart: Restart) -> None:
     publish(declared(world, max_length=1, overflow="reject-publish"), *"ab")
     restart()
     publish(world.channel(), "c")
@@ -234,7 +234,7 @@ def offsets(world: Restarts, offset: Any) -> list[int]:
 
 @pytest.mark.semantics(125)
 def test_stream_offsets_continue_and_every_offset_form_works(
-    world: Restarts, clock: ManualClock, restart: End
+    world: Restarts, clock: ManualClock, restart: Restart
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments={"x-queue-type": "stream"})
     for number in range(6):
@@ -251,7 +251,7 @@ def test_stream_offsets_continue_and_every_offset_form_works(
 
 @pytest.mark.semantics(125)
 def test_entries_removed_by_retention_are_not_restored(
-    world: Restarts, clock: ManualClock, restart: End
+    world: Restarts, clock: ManualClock, restart: Restart
 ) -> None:
     arguments: dict[str, Any] = {
         "x-queue-type": "stream",
@@ -290,7 +290,7 @@ def later(world: Restarts) -> Channel:
 
 @pytest.mark.semantics("113b", 125)
 def test_a_delayed_exchange_holds_persistent_messages_through_a_restart_until_they_are_due(
-    world: Restarts, later: Channel, clock: ManualClock, restart: End
+    world: Restarts, later: Channel, clock: ManualClock, restart: Restart
 ) -> None:
     for body, delay in {"b": 2000, "a": 1000, "c": 2000}.items():
         later.publish("later", "k", body.encode(), persistent(headers={"x-delay": delay}))
@@ -320,7 +320,7 @@ def test_messages_that_fell_due_during_downtime_are_released_on_open(
 
 @pytest.mark.semantics("113b", 125)
 def test_messages_of_a_deleted_delayed_exchange_are_not_restored(
-    world: Restarts, later: Channel, clock: ManualClock, restart: End
+    world: Restarts, later: Channel, clock: ManualClock, restart: Restart
 ) -> None:
     later.publish("later", "k", b"m", persistent(headers={"x-delay": 1000}))
     world.checkpoint()

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
     from minibroker.storage.commit.committer import Committer
 
-LONG = 60
+TIMEOUT = 60
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def files() -> FaultyFiles:
 @pytest.fixture
 def threaded(files: FaultyFiles) -> Iterator[Broker]:
     """Yield a broker with the system clock and a commit thread."""
-    broker = Broker(data=files, blocked_timeout=LONG)
+    broker = Broker(data=files, blocked_timeout=TIMEOUT)
     broker.connect().channel().declare_queue("q", durable=True)
     broker.sync()
     yield broker
@@ -58,15 +58,15 @@ def committer_of(broker: Broker) -> Committer:
     return broker._durability.committer
 
 
-def until(broker: Broker, condition: Callable[[], bool]) -> None:
+def wait_for_commit(broker: Broker, condition: Callable[[], bool]) -> None:
     """Wait on the committer's condition variable until a commit makes `condition` true."""
     committer = committer_of(broker)
     with committer.lock:
-        assert committer.changed.wait_for(condition, LONG)
+        assert committer.changed.wait_for(condition, TIMEOUT)
 
 
-def next_of(connection: LocalConnection) -> object:
-    return connection.drain(LONG)
+def next_event(connection: LocalConnection) -> object:
+    return connection.drain(TIMEOUT)
 
 
 # -- with a thread
@@ -76,7 +76,7 @@ def test_changes_are_committed_without_a_waiter(threaded: Broker) -> None:
     committer = committer_of(threaded)
     before = committer.writer.progress.syncs
     threaded.connect().channel().publish("", "q", b"m", PERSISTENT)
-    until(threaded, lambda: committer.writer.progress.syncs > before)
+    wait_for_commit(threaded, lambda: committer.writer.progress.syncs > before)
     assert committer.log.unsynced == 0
 
 
@@ -85,7 +85,7 @@ def test_confirms_arrive_without_a_draining_thread(threaded: Broker) -> None:
     channel = connection.channel()
     channel.confirm_select()
     channel.publish("", "q", b"m", PERSISTENT)
-    until(threaded, lambda: bool(connection.delivery_queue))
+    wait_for_commit(threaded, lambda: bool(connection.delivery_queue))
     assert list(connection.delivery_queue) == [Confirmed(channel, 1, True, True)]
 
 
@@ -98,7 +98,7 @@ def test_many_waiting_threads_all_receive_confirms(threaded: Broker) -> None:
         channel.confirm_select()
         for number in range(30):
             channel.publish("", "q", b"m", PERSISTENT)
-            event = next_of(connection)
+            event = next_event(connection)
             assert isinstance(event, Confirmed)
             assert event.ok
             assert event.tag == number + 1
@@ -108,7 +108,7 @@ def test_many_waiting_threads_all_receive_confirms(threaded: Broker) -> None:
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(LONG)
+        thread.join(TIMEOUT)
     assert tags == [30] * 4
 
 
@@ -134,11 +134,11 @@ def test_worker_retries_after_a_failure(threaded: Broker, files: FaultyFiles) ->
     channel.confirm_select()
     files.fail(kinds={"sync"}, code=errno.EIO)
     channel.publish("", "q", b"m", PERSISTENT)
-    assert next_of(connection) == Confirmed(channel, 1, True, False)
-    assert next_of(connection) == Blocked("low on disk")
-    assert next_of(connection) == Unblocked()
+    assert next_event(connection) == Confirmed(channel, 1, True, False)
+    assert next_event(connection) == Blocked("low on disk")
+    assert next_event(connection) == Unblocked()
     channel.publish("", "q", b"m", PERSISTENT)
-    assert next_of(connection) == Confirmed(channel, 2, True, True)
+    assert next_event(connection) == Confirmed(channel, 2, True, True)
 
 
 def test_publishers_are_blocked_while_writes_fail_and_then_resume(
@@ -148,7 +148,7 @@ def test_publishers_are_blocked_while_writes_fail_and_then_resume(
     channel = connection.channel()
     files.fail(kinds={"sync"}, code=errno.EIO, times=None)
     channel.publish("", "q", b"m", PERSISTENT)
-    assert next_of(connection) == Blocked("low on disk")
+    assert next_event(connection) == Blocked("low on disk")
     with pytest.raises(PublisherBlocked, match="the data directory cannot be written"):
         channel.publish("", "q", b"m", PERSISTENT, timeout=0)
     with pytest.raises(InternalError, match="the data directory cannot be written"):
@@ -221,12 +221,12 @@ def test_publisher_is_rejected_only_while_the_disk_error_persists(
     for _ in range(2):
         files.fail(kinds={"write", "create"}, code=errno.EROFS, times=None)
         channel.publish("", "q", b"m", PERSISTENT)
-        assert next_of(connection) == Blocked("low on disk")
+        assert next_event(connection) == Blocked("low on disk")
         with pytest.raises(PublisherRefused, match="Errno 30"):
             channel.publish("", "q", b"m", PERSISTENT)
         files.heal()
         channel.publish("", "q", b"m", PERSISTENT)
-        assert next_of(connection) == Unblocked()
+        assert next_event(connection) == Unblocked()
 
 
 @pytest.mark.parametrize("fsync", ["always", "interval:1h", "never"])
@@ -237,7 +237,7 @@ def test_memory_alarm_triggers_a_sync_that_frees_memory(files, fsync, mode, cloc
         channel = broker.connect().channel()
         channel.declare_queue("q", durable=True)
         for _ in range(2000):
-            channel.publish("", "q", b"", Properties(delivery_mode=mode), timeout=LONG)
+            channel.publish("", "q", b"", Properties(delivery_mode=mode), timeout=TIMEOUT)
 
 
 def test_worker_wakes_to_sync_when_another_queue_fills_the_memory(files, monkeypatch):
@@ -249,9 +249,11 @@ def test_worker_wakes_to_sync_when_another_queue_fills_the_memory(files, monkeyp
         for _ in range(20):
             channel.publish("", "q", bytes(100_000), PERSISTENT)
         committer = committer_of(broker)
-        until(broker, lambda: not committer.journal.has_work and not committer.writer.busy)
+        wait_for_commit(
+            broker, lambda: not committer.journal.has_work and not committer.writer.busy
+        )
         for _ in range(2):
-            channel.publish("", "transient", bytes(100_000), timeout=LONG)
+            channel.publish("", "transient", bytes(100_000), timeout=TIMEOUT)
 
 
 def test_sync_interval_applies_without_a_waiter(files: FaultyFiles) -> None:
@@ -260,7 +262,9 @@ def test_sync_interval_applies_without_a_waiter(files: FaultyFiles) -> None:
         channel.declare_queue("q", durable=True)
         channel.publish("", "q", b"m", PERSISTENT)
         committer = committer_of(broker)
-        until(broker, lambda: not committer.journal.has_work and not committer.log.unsynced)
+        wait_for_commit(
+            broker, lambda: not committer.journal.has_work and not committer.log.unsynced
+        )
 
 
 def test_worker_runs_checkpoints_and_compaction(files: FaultyFiles) -> None:
@@ -272,7 +276,7 @@ def test_worker_runs_checkpoints_and_compaction(files: FaultyFiles) -> None:
                 channel.publish("", "q", bytes(100), PERSISTENT)
             channel.purge_queue("q")
             broker.sync()
-        until(broker, lambda: len(committer_of(broker).log.segments) < 5)
+        wait_for_commit(broker, lambda: len(committer_of(broker).log.segments) < 5)
 
 
 def test_closing_the_broker_stops_the_worker(files: FaultyFiles) -> None:
@@ -291,10 +295,10 @@ def idle(world: Restarts) -> Iterator[tuple[CommitWorker, list[float]]]:
     world.channel().declare_queue("q", durable=True)
     world.broker.sync()
     now = [1000.0]
-    worker = CommitWorker(world.writer, world.upkeep, lambda: now[0])
+    worker = CommitWorker(world.writer, world.compactor, lambda: now[0])
     worker.stop()
-    world.upkeep.now = world.writer.now = lambda: now[0]
-    world.upkeep._syncs_seen = world.writer.progress.syncs
+    world.compactor.now = world.writer.now = lambda: now[0]
+    world.compactor._syncs_seen = world.writer.progress.syncs
     world.committer.worker = worker  # so that it is notified of work
     yield worker, now
     world.committer.worker = None
@@ -390,7 +394,7 @@ def test_worker_wakes_for_a_sync_and_for_compaction(
     now[0] += 2
     worker._last_work_at, worker._log_end = 0, world.writer.log.end
     assert worker._delay() == pytest.approx(8)
-    world.upkeep._checkpoint_due = 0
+    world.compactor._checkpoint_due = 0
     assert worker._delay() == 0
 
 

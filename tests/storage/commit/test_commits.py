@@ -15,7 +15,7 @@ from minibroker.events import Confirmed
 from minibroker.storage.commit import committer as module
 from minibroker.storage.commit.options import SyncPolicy
 
-from ...broker.described import accounted
+from ...broker.described import assert_usage_counts
 from ...broker.restarts import PERSISTENT, Restarts
 from .confirming import confirming, events, publish
 
@@ -234,7 +234,7 @@ def test_unsynced_messages_are_neither_accounted_nor_paged_out(
     assert not any(segment.live_entries for segment in world.committer.log.segments)
     with world.writer.exclusive_commit():
         world.writer.write(sync=True)
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     assert world.drained("q") == list(map(str, range(2000)))
 
 
@@ -254,23 +254,23 @@ def test_publisher_commits_when_the_batch_is_full(clock: ManualClock) -> None:
     world.close()
 
 
-class Hurried:
+class RecordingWorker:
     """A stub commit worker that records requests for an immediate commit."""
 
-    def __init__(self, told: list[str]) -> None:
-        self.told = told
+    def __init__(self, requests: list[str]) -> None:
+        self.requests = requests
 
     def notify_work(self) -> None:
         pass
 
     def commit_now(self) -> None:
-        self.told.append("now")
+        self.requests.append("now")
 
 
 def test_full_batch_makes_the_worker_commit_immediately(world: Restarts, channel: Channel) -> None:
     hurried: list[str] = []
     committer = world.committer
-    committer.worker = cast("CommitWorker", Hurried(hurried))
+    committer.worker = cast("CommitWorker", RecordingWorker(hurried))
     committer.journal.max_bytes = committer.journal.bytes_left = 500
     publish(channel, "x" * 600)
     assert hurried == ["now"]

@@ -12,7 +12,7 @@ from minibroker.storage.commit import compaction as module
 from minibroker.storage.journal import checkpoint as checkpoints
 from minibroker.storage.segments.filesystem import TEMP_SUFFIX
 
-from ...broker.described import accounted, described
+from ...broker.described import assert_usage_counts, durable_state
 from ...broker.restarts import PERSISTENT, Restarts
 
 if TYPE_CHECKING:
@@ -56,15 +56,15 @@ def take(world: Restarts, keep: int = 0) -> None:
     write(world)
 
 
-def survives(world: Restarts) -> None:
+def assert_survives_crash(world: Restarts) -> None:
     """Commit, and assert that the durable state survives a power cut."""
     write(world)
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     for connection in list(world.broker.vhosts["/"].connections):
         connection.close()
-    before = described(world.broker)
+    before = durable_state(world.broker)
     world.crash(power=7)
-    assert described(world.broker) == before
+    assert durable_state(world.broker) == before
 
 
 # -- checkpoints
@@ -77,14 +77,14 @@ def test_checkpoint_is_due_after_one_segment_or_twice_the_last_checkpoint_size(
     world.committer.commit()
     assert checkpoints.find(world.files) == []
     publish(world, 100)
-    assert world.upkeep.due_in == 0
+    assert world.compactor.due_in == 0
     world.committer.commit()
     (first,) = checkpoints.find(world.files)
     size = len(world.files.contents()[first])
     assert size > 4096 / 2
-    world.upkeep._checkpoint_size = 100_000
-    world.upkeep._schedule_checkpoint()
-    assert world.upkeep._checkpoint_due == world.upkeep.checkpoint + 200_000
+    world.compactor._checkpoint_size = 100_000
+    world.compactor._schedule_checkpoint()
+    assert world.compactor._checkpoint_due == world.compactor.checkpoint + 200_000
 
 
 def test_a_large_batch_before_a_checkpoint_is_encoded_without_the_lock(
@@ -104,8 +104,8 @@ def test_a_large_batch_before_a_checkpoint_is_encoded_without_the_lock(
         channel.publish("", "q", b"", PERSISTENT)
     world.checkpoint()
     assert under_the_lock == []
-    assert world.upkeep.checkpoint == world.committer.log.end
-    survives(world)
+    assert world.compactor.checkpoint == world.committer.log.end
+    assert_survives_crash(world)
 
 
 def test_old_checkpoint_is_deleted_once_the_new_one_is_written(
@@ -115,10 +115,10 @@ def test_old_checkpoint_is_deleted_once_the_new_one_is_written(
         publish(world, 1)
         world.checkpoint()
         assert len(checkpoints.find(world.files)) == 1
-        assert world.upkeep.checkpoint == world.committer.log.end
+        assert world.compactor.checkpoint == world.committer.log.end
         creates = [each for each in world.files.history if ".checkpoint" in each]
         assert creates[-1].startswith("delete") == (number > 0)
-    survives(world)
+    assert_survives_crash(world)
 
 
 def test_checkpoint_includes_uncommitted_changes(world: Restarts, channel: Channel) -> None:
@@ -140,11 +140,11 @@ def test_failed_checkpoint_is_not_an_error_and_is_retried(
     assert "cannot write a checkpoint" in caplog.text
     assert not world.committer.failed
     assert checkpoints.find(world.files) == []
-    assert world.upkeep._checkpoint_due == world.committer.log.end + 1024
+    assert world.compactor._checkpoint_due == world.committer.log.end + 1024
     publish(world, 50)
     world.committer.commit()
     assert len(checkpoints.find(world.files)) == 1
-    survives(world)
+    assert_survives_crash(world)
 
 
 def test_no_checkpoint_is_written_while_writes_fail(world: Restarts, channel: Channel) -> None:
@@ -153,14 +153,14 @@ def test_no_checkpoint_is_written_while_writes_fail(world: Restarts, channel: Ch
     world.files.fail(kinds={"sync"}, code=errno.EIO, times=None)
     world.checkpoint()
     assert world.committer.failed
-    assert world.upkeep.due_in is None
+    assert world.compactor.due_in is None
     world.checkpoint()
     world.committer.commit()
     assert checkpoints.find(world.files) == []
     world.files.heal()
     world.checkpoint()
     assert len(checkpoints.find(world.files)) == 1
-    survives(world)
+    assert_survives_crash(world)
 
 
 @pytest.mark.parametrize("listing", [None, 0, 1, 2, 3])
@@ -177,7 +177,7 @@ def test_compaction_failure_does_not_abort_the_log(
         raise ValueError("one odd value")
 
     publish(world, 400)
-    before = world.upkeep.checkpoint
+    before = world.compactor.checkpoint
     if listing is None:
         monkeypatch.setattr(module, "capture", fail)
     else:
@@ -188,8 +188,8 @@ def test_compaction_failure_does_not_abort_the_log(
     monkeypatch.undo()
     publish(world, 400)
     world.committer.commit()
-    assert world.upkeep.checkpoint > before
-    survives(world)
+    assert world.compactor.checkpoint > before
+    assert_survives_crash(world)
 
 
 # -- unused segments
@@ -201,14 +201,14 @@ def test_unused_segments_are_deleted_only_after_a_checkpoint(
     publish(world, 500)
     take(world)
     before = len(world.committer.log.segments)
-    world.tidy()
+    world.compact()
     assert len(world.committer.log.segments) == before > 5
     world.checkpoint()
-    world.tidy()
+    world.compact()
     assert len(world.committer.log.segments) <= 2
     names = [name for name in world.files.list() if name.endswith(".segment")]
     assert names == [segment.name for segment in world.committer.log.segments]
-    survives(world)
+    assert_survives_crash(world)
 
 
 def test_a_file_that_cannot_be_deleted_is_deleted_later(
@@ -219,10 +219,10 @@ def test_a_file_that_cannot_be_deleted_is_deleted_later(
     world.checkpoint()
     world.files.fail(kinds={"delete"}, code=errno.EIO, times=3)
     with caplog.at_level(logging.WARNING):
-        world.tidy()
+        world.compact()
     assert "cannot delete" in caplog.text
-    world.upkeep._next_step = 0
-    world.tidy()
+    world.compactor._next_step = 0
+    world.compact()
     names = [name for name in world.files.list() if name.endswith(".segment")]
     assert names == [segment.name for segment in world.committer.log.segments]
 
@@ -235,7 +235,7 @@ def test_repeated_delete_failures_are_logged_once(
     world.checkpoint()
     world.files.fail(kinds={"delete"}, code=errno.EIO, times=1000)
     for _ in range(3):
-        world.tidy()
+        world.compact()
     assert 0 < len(caplog.messages) == len(set(caplog.messages))
 
 
@@ -249,12 +249,12 @@ def test_mostly_unused_segments_are_rewritten_with_their_live_records(
     world.checkpoint()
     before = world.committer.log.size
     take(world, keep=3)
-    world.tidy()
+    world.compact()
     assert world.committer.log.size < before / 4
     assert any(segment.index is not None for segment in world.committer.log.segments)
     assert not any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
     world.broker._check()
-    survives(world)
+    assert_survives_crash(world)
     assert len(world.drained("q")) == 200
 
 
@@ -266,8 +266,8 @@ def test_rewrite_may_omit_entries_settled_after_the_checkpoint(
     world.checkpoint()
     for keep in (3, 0):
         take(world, keep=keep)
-        world.tidy()
-        survives(world)
+        world.compact()
+        assert_survives_crash(world)
     assert world.count("q") == 0
 
 
@@ -279,11 +279,11 @@ def test_rewrite_runs_in_slices_and_tolerates_changes_in_between(
     publish(world, 1000)
     world.checkpoint()
     take(world, keep=3)
-    upkeep = world.upkeep
+    compactor = world.compactor
     steps = 0
     with world.writer.exclusive_commit():
-        while steps == 0 or upkeep._rewrite is not None:
-            assert upkeep._rewrite_step()
+        while steps == 0 or compactor._rewrite is not None:
+            assert compactor._rewrite_step()
             steps += 1
             if steps % 3 == 0:
                 answer = channel.get("q", no_ack=True)
@@ -291,7 +291,7 @@ def test_rewrite_runs_in_slices_and_tolerates_changes_in_between(
                 channel.publish("", "q", b"new", PERSISTENT)
                 world.writer.write()
     assert steps > 10
-    survives(world)
+    assert_survives_crash(world)
 
 
 def test_unfinished_rewrite_is_ignored_after_a_crash(
@@ -304,9 +304,9 @@ def test_unfinished_rewrite_is_ignored_after_a_crash(
     take(world, keep=3)
     with world.writer.exclusive_commit():
         for _ in range(4):
-            world.upkeep._rewrite_step()
+            world.compactor._rewrite_step()
     assert any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
-    survives(world)
+    assert_survives_crash(world)
     assert not any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
 
 
@@ -318,22 +318,22 @@ def test_failed_rewrite_is_aborted_and_retried(
     publish(world, 1000)
     world.checkpoint()
     take(world, keep=3)
-    world.upkeep.now = lambda: now[0]
-    world.upkeep._checkpoint_due = 1 << 62
+    world.compactor.now = lambda: now[0]
+    world.compactor._checkpoint_due = 1 << 62
     before = world.committer.log.size
     world.files.fail(kinds={kind}, code=errno.EIO)
     with caplog.at_level(logging.WARNING), world.writer.exclusive_commit():
-        world.upkeep.compact()
+        world.compactor.compact()
     assert "cannot rewrite segments" in caplog.text
     assert not any(name.endswith(TEMP_SUFFIX) for name in world.files.list())
     assert world.committer.log.size == before
-    assert world.upkeep._rewrite is None
+    assert world.compactor._rewrite is None
     assert (
-        world.upkeep._next_step == module.RETRY_DELAY
+        world.compactor._next_step == module.RETRY_DELAY
     )  # otherwise the commit thread would retry in a busy loop
-    survives(world)
-    world.tidy()
-    survives(world)
+    assert_survives_crash(world)
+    world.compact()
+    assert_survives_crash(world)
 
 
 def test_no_rewrite_starts_while_writes_fail(world: Restarts, channel: Channel) -> None:
@@ -343,10 +343,10 @@ def test_no_rewrite_starts_while_writes_fail(world: Restarts, channel: Channel) 
     channel.publish("", "q", b"m", PERSISTENT)
     world.files.fail(kinds={"sync"}, code=errno.EIO)
     with world.writer.exclusive_commit():
-        assert world.upkeep._rewrite_step() == 0
+        assert world.compactor._rewrite_step() == 0
         assert world.committer.failed
         assert world.writer.retry_failed_write()
-    survives(world)
+    assert_survives_crash(world)
 
 
 def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
@@ -356,42 +356,42 @@ def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
     monkeypatch.setattr("minibroker.storage.segments.rewrite.SLICE_BYTES", 200)
     monkeypatch.setattr("minibroker.storage.segments.rewrite.RECORDS_PER_READ", 8)
     now = [10.0]
-    upkeep = world.upkeep
-    upkeep.now, upkeep._next_step = lambda: now[0], 0.0
+    compactor = world.compactor
+    compactor.now, compactor._next_step = lambda: now[0], 0.0
     publish(world, 200)
     world.checkpoint()
     take(world, keep=3)
     world.committer.log.segment_size = 1 << 20  # makes the log relatively small
     with world.writer.exclusive_commit():
-        upkeep.compact()
-        pause = upkeep._next_step - now[0]
+        compactor.compact()
+        pause = compactor._next_step - now[0]
         assert 0.2 <= pause <= 1
         done = copied(world)
         assert done > 0
-        upkeep.compact()
+        compactor.compact()
         assert copied(world) == done
-        assert upkeep.due_in == pytest.approx(pause)
+        assert compactor.due_in == pytest.approx(pause)
         now[0] += pause
-        assert upkeep.due_in == 0
-        upkeep.compact()
+        assert compactor.due_in == 0
+        compactor.compact()
         assert copied(world) != done
 
 
 def copied(world: Restarts) -> int:
     """Return the bytes written by the current rewrite, or -1 if none is running."""
-    rewriting = world.upkeep._rewrite
+    rewriting = world.compactor._rewrite
     return -1 if rewriting is None else rewriting.new.size
 
 
 def test_idle_compaction_runs_only_once_per_commit(world: Restarts, channel: Channel) -> None:
     publish(world, 20)
-    assert world.upkeep.due_in is not None
-    world.upkeep._next_step = 0
+    assert world.compactor.due_in is not None
+    world.compactor._next_step = 0
     with world.writer.exclusive_commit():
-        world.upkeep.compact()
-    assert world.upkeep.due_in is None
+        world.compactor.compact()
+    assert world.compactor.due_in is None
     publish(world, 1)
-    assert world.upkeep.due_in is not None
+    assert world.compactor.due_in is not None
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
@@ -411,7 +411,7 @@ def test_directory_size_stays_bounded_under_sustained_traffic(
             channel.publish("", "q", bytes(100), PERSISTENT)
             if kind != "stream" and number > 2:
                 assert channel.get("q", no_ack=True) is not None
-        world.upkeep._next_step = 0
+        world.compactor._next_step = 0
         world.broker.sync()
         largest = max(largest, sum(map(len, world.files.contents().values())))
     reserve = world.writer.reserve.size
@@ -428,16 +428,16 @@ def test_full_disk_triggers_periodic_checkpoints_to_free_space(
     now = [100.0]
     publish(world, 500)
     take(world)
-    world.upkeep._checkpoint_due = 1 << 62
-    world.upkeep.now = lambda: now[0]
+    world.compactor._checkpoint_due = 1 << 62
+    world.compactor.now = lambda: now[0]
     world.writer.reserve.allocated = False
-    assert world.upkeep._should_checkpoint_for_space()
-    assert not world.upkeep._should_checkpoint_for_space()
+    assert world.compactor._should_checkpoint_for_space()
+    assert not world.compactor._should_checkpoint_for_space()
     now[0] += module.RETRY_DELAY
     with world.writer.exclusive_commit():
-        world.upkeep.commit()
+        world.compactor.commit()
     assert len(checkpoints.find(world.files)) == 1
     assert len(world.committer.log.segments) <= 2
     now[0] += module.RETRY_DELAY
     world.writer.reserve.allocated = False
-    assert not world.upkeep._should_checkpoint_for_space()  # no writes since the checkpoint
+    assert not world.compactor._should_checkpoint_for_space()  # no writes since the checkpoint

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 
-def to(queue: str, **arguments: Any) -> dict[str, Any]:
+def dead_letter_to(queue: str, **arguments: Any) -> dict[str, Any]:
     """Return the arguments for a queue that dead-letters to `queue`."""
     named = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue, **named}
@@ -45,7 +45,7 @@ def channel(world: Restarts) -> Channel:
 def test_overdue_messages_have_expired_after_opening(
     world: Restarts, channel: Channel, clock: ManualClock, kind: str, ends: str
 ) -> None:
-    arguments = {"x-queue-type": kind, **to("dead", message_ttl=60_000)}
+    arguments = {"x-queue-type": kind, **dead_letter_to("dead", message_ttl=60_000)}
     channel.declare_queue("q", durable=True, arguments=arguments)
     channel.declare_queue("plain", durable=True, arguments={"x-queue-type": kind})
     channel.publish("", "q", b"of the queue", PERSISTENT)
@@ -66,7 +66,7 @@ def test_overdue_messages_have_expired_after_opening(
 def test_message_not_yet_due_expires_at_its_original_time(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
-    channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=60_000))
+    channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=60_000))
     channel.publish("", "q", b"m", PERSISTENT)
     world.close()
     clock.advance("59s")
@@ -92,10 +92,10 @@ def test_overdue_delayed_messages_arrive_in_due_order(
 def test_message_follows_a_dead_letter_chain_until_it_must_wait(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
-    channel.declare_queue("1", durable=True, arguments=to("2", message_ttl=60_000))
-    channel.declare_queue("2", durable=True, arguments=to("3", message_ttl=0))
-    channel.declare_queue("3", durable=True, arguments=to("4", max_length=0))
-    channel.declare_queue("4", durable=True, arguments=to("dead", message_ttl=5_000))
+    channel.declare_queue("1", durable=True, arguments=dead_letter_to("2", message_ttl=60_000))
+    channel.declare_queue("2", durable=True, arguments=dead_letter_to("3", message_ttl=0))
+    channel.declare_queue("3", durable=True, arguments=dead_letter_to("4", max_length=0))
+    channel.declare_queue("4", durable=True, arguments=dead_letter_to("dead", message_ttl=5_000))
     channel.publish("", "1", b"m", PERSISTENT)
     world.close()
     clock.advance("1h")
@@ -107,7 +107,7 @@ def test_message_follows_a_dead_letter_chain_until_it_must_wait(
 def test_unacked_message_over_the_delivery_limit_is_dead_lettered_after_a_crash(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
-    arguments = {"x-queue-type": "quorum", **to("dead", delivery_limit=0)}
+    arguments = {"x-queue-type": "quorum", **dead_letter_to("dead", delivery_limit=0)}
     channel.declare_queue("q", durable=True, arguments=arguments)
     channel.publish("", "q", b"m", PERSISTENT)
     assert channel.get("q") is not None
@@ -119,7 +119,7 @@ def test_unacked_message_over_the_delivery_limit_is_dead_lettered_after_a_crash(
 def test_expired_backlog_is_committed_incrementally(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
-    channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=1_000))
+    channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=1_000))
     body, count = bytes(8 << 10), EXPIRY_BATCH + 100
     for _ in range(count):
         channel.publish("", "q", body, PERSISTENT)
@@ -155,7 +155,7 @@ def test_dropped_backlog_is_never_fully_in_memory(clock, tmp_path, monkeypatch, 
         tracemalloc.stop()
 
 
-class LateTicker:
+class StallingClock:
     """A non-manual clock that stalls the timer thread, as an overloaded machine would."""
 
     def __init__(self, time: int) -> None:
@@ -171,10 +171,10 @@ class LateTicker:
 def test_overdue_timers_run_without_the_timer_thread(
     world: Restarts, channel: Channel, clock: ManualClock
 ) -> None:
-    channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=1_000))
+    channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=1_000))
     channel.publish("", "q", b"m", PERSISTENT)
     world.close()
-    late = LateTicker(clock.now() + 1_000)
+    late = StallingClock(clock.now() + 1_000)
     with Broker(data=world.files, clock=late) as broker:
         try:
             assert broker.vhosts["/"].queues["dead"].message_count == 1
@@ -185,7 +185,7 @@ def test_overdue_timers_run_without_the_timer_thread(
 def test_timer_failure_while_opening_does_not_prevent_opening(
     world: Restarts, channel: Channel, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    channel.declare_queue("q", durable=True, arguments=to("dead", message_ttl=60_000))
+    channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=60_000))
     channel.publish("", "q", b"m", PERSISTENT)
     world.close()
     clock.advance("1m")

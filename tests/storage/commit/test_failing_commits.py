@@ -12,7 +12,7 @@ from minibroker.errors import InternalError, LogError, PublisherBlocked, Publish
 from minibroker.events import Blocked, Confirmed, Unblocked
 from minibroker.storage.commit.options import SyncPolicy
 
-from ...broker.described import accounted, described
+from ...broker.described import assert_usage_counts, durable_state
 from ...broker.restarts import Restarts
 from .confirming import confirming, events, fail, publish
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
 
 
-LONG = 60
+TIMEOUT = 60
 
 
 @pytest.fixture
@@ -90,10 +90,10 @@ def test_nacked_messages_are_written_after_the_disk_recovers(
         world.committer.commit()
     assert not world.committer.failed
     world.broker.sync()
-    accounted(world.broker)
-    before = described(world.broker)
+    assert_usage_counts(world.broker)
+    before = durable_state(world.broker)
     world.crash(power=1)
-    assert described(world.broker) == before
+    assert durable_state(world.broker) == before
 
 
 def test_sync_and_tx_commit_raise_when_the_write_fails(world: Restarts, channel: Channel) -> None:
@@ -184,8 +184,8 @@ def test_abort_nacks_an_interrupted_batch_and_later_publishes(
             world.committer.commit()
     publish(channel, "b")
     world.writer.abort(RuntimeError("a bug"))
-    told = [event for event in events(channel) if isinstance(event, Confirmed)]
-    assert told == [Confirmed(channel, 1, True, False), Confirmed(channel, 2, True, False)]
+    confirms = [event for event in events(channel) if isinstance(event, Confirmed)]
+    assert confirms == [Confirmed(channel, 1, True, False), Confirmed(channel, 2, True, False)]
     with pytest.raises(LogError, match="RuntimeError: a bug"):
         world.close()
 
@@ -209,7 +209,7 @@ def test_aborted_log_rejects_publishers_immediately_but_serves_consumers(
     assert Confirmed(channel, 1001, True, False) in events(channel)
     for _ in range(3):
         with pytest.raises(PublisherRefused, match="is restarted: ZeroDivisionError: a bug"):
-            publish(channel, "refused", timeout=LONG)
+            publish(channel, "refused", timeout=TIMEOUT)
     assert "ZeroDivisionError: a bug" in str(world.broker.blocked)
     [line] = [each for each in caplog.records if each.levelno == logging.ERROR]
     assert line.exc_info is not None
@@ -234,7 +234,7 @@ def test_permanent_disk_error_rejects_publishers_without_blocking(
     publish(channel, "a")
     world.committer.commit()
     with pytest.raises(PublisherRefused, match=f"Errno {code}"):
-        publish(channel, "b", timeout=LONG)
+        publish(channel, "b", timeout=TIMEOUT)
     world.files.heal()
     publish(channel, "b")
     world.broker.sync()

@@ -34,7 +34,7 @@ def interrupted_at(
     """
     left = moment
 
-    def look(frame: Any, *_: object) -> None:
+    def hook(frame: Any, *_: object) -> None:
         nonlocal left
         module = frame.f_globals.get("__name__", "")
         if module.startswith("minibroker.storage."):
@@ -48,7 +48,7 @@ def interrupted_at(
 
     handler = signal.signal(signal.SIGTERM, handle)
     try:
-        run_profiled(look, work)
+        run_profiled(hook, work)
     except raised:
         return True
     finally:

@@ -261,8 +261,8 @@ def test_directory_path_may_be_bytes(tmp_path: Path, clock: ManualClock) -> None
     with Broker(data=log, clock=clock) as broker:  # type: ignore[arg-type]  # see the log's types
         broker.connect().channel().declare_queue("q", durable=True)
         broker.snapshot(copy)  # type: ignore[arg-type]  # as above
-    for place in (tmp_path / "log", tmp_path / "copy"):
-        with Broker(data=place, clock=clock) as again:
+    for directory in (tmp_path / "log", tmp_path / "copy"):
+        with Broker(data=directory, clock=clock) as again:
             assert "q" in again.vhosts["/"].queues
 
 

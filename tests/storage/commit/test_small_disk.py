@@ -45,7 +45,9 @@ def test_publishing_can_always_resume_after_messages_are_consumed(
         consumed = int(there * share)
         for _ in range(consumed):
             assert channel.get("q", no_ack=True) is not None
-        world.upkeep._next_full_disk_checkpoint = world.upkeep._next_step = 0.0  # as after a second
+        world.compactor._next_full_disk_checkpoint = world.compactor._next_step = (
+            0.0  # as after a second
+        )
         for _ in range(3):
             world.committer.commit()
         again = publish_until_full(world, channel)

@@ -12,7 +12,7 @@ from minibroker import Broker
 from minibroker.errors import LogError
 from minibroker.storage.journal.checkpoint import is_checkpoint
 
-from ...broker.described import described
+from ...broker.described import durable_state
 from ...broker.restarts import PERSISTENT, Restarts
 from ...support.platforms import requires
 
@@ -40,11 +40,11 @@ def test_broker_opened_from_a_snapshot_has_the_state_of_that_moment(
     world: Restarts, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.snapshot(tmp_path / "copy")
-    before = described(world.broker)
+    before = durable_state(world.broker)
     channel.purge_queue("c")
     with Broker(data=tmp_path / "copy", clock=world.clock) as copy:
         copy._check()
-        assert described(copy) == before
+        assert durable_state(copy) == before
     assert world.count("c") == 0
 
 
@@ -72,10 +72,10 @@ def test_snapshot_does_not_affect_the_running_broker(
     for number in range(300):
         channel.publish("", "c", b"%d" % number, PERSISTENT)
     world.broker.sync()
-    before = described(world.broker)
+    before = durable_state(world.broker)
     opened = len(world.files.opened)
     world.crash()
-    assert described(world.broker) == before
+    assert durable_state(world.broker) == before
     assert opened <= 2 + len(world.committer.log.segments)
 
 
@@ -115,7 +115,7 @@ def test_snapshot_after_a_failed_write_is_complete(
         world.broker.snapshot(tmp_path / "none")
     world.broker.snapshot(tmp_path / "copy")
     with Broker(data=tmp_path / "copy", clock=world.clock) as copy:
-        assert described(copy) == described(world.broker)
+        assert durable_state(copy) == durable_state(world.broker)
 
 
 def test_unfinished_snapshot_is_not_mistaken_for_a_complete_one(

@@ -20,12 +20,12 @@ from minibroker.storage.commit import writer as writer_module
 from minibroker.storage.commit.options import SyncPolicy
 from minibroker_client import Connection, Consumer, Queue
 
-from ...broker.described import accounted
+from ...broker.described import assert_usage_counts
 from ...broker.restarts import PERSISTENT, Restarts
 from .confirming import confirming, events, publish
 from .test_interrupted import interrupted_at
 
-LONG = 60
+TIMEOUT = 60
 WAITS_FOR_DISK = {"sync", "create", "rename", "delete"}
 
 
@@ -56,7 +56,7 @@ def channel(world):
 def commit(world):
     """Run one iteration of the commit thread."""
     with world.writer.exclusive_commit():
-        world.upkeep.commit()
+        world.compactor.commit()
 
 
 def put(world, channel, body):
@@ -112,7 +112,7 @@ def test_data_written_during_an_fsync_survives_a_kill_and_awaits_the_next_fsync(
     assert world.writer.commit_deferred
     commit(world)
     assert not world.writer.commit_deferred
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     stop_hooking(world)
 
 
@@ -152,7 +152,7 @@ def test_writes_during_a_failing_fsync_are_written_again(world, channel):
     confirms = [(each.tag, each.ok) for each in events(channel) if isinstance(each, Confirmed)]
     assert confirms == [(1, False), (2, True)]
     assert recovered(world, world.files.after_power_cut(how="nothing")) == ["a", "b"]
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_successful_fsync_does_not_hide_a_write_that_failed_meanwhile(world, channel):
@@ -201,14 +201,14 @@ def test_writes_continue_through_new_segments_checkpoints_and_rewrites(world, ch
         channel.publish("", "pinned", b"", PERSISTENT)
         for _ in range(8):
             step()
-        world.upkeep._next_step = 0
+        world.compactor._next_step = 0
         commit(world)
     stop_hooking(world)
     assert not caplog.records  # Compaction logs any exception, including a failed assertion.
-    assert world.upkeep.checkpoint
+    assert world.compactor.checkpoint
     assert any(each.index is not None for each in world.committer.log.segments)
     commit(world)
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_publisher_that_commits_starts_new_segments_without_the_commit_thread(world, channel):
@@ -235,7 +235,7 @@ def test_failure_while_starting_a_segment_loses_nothing(world, channel, at, done
     put(world, channel, "c")
     commit(world)
     assert recovered(world, world.files.after_power_cut(how="nothing")) == ["a", "b", "c"]
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_rewrite_keeps_a_message_whose_ack_is_written_but_not_synced(world, channel):
@@ -247,9 +247,9 @@ def test_rewrite_keeps_a_message_whose_ack_is_written_but_not_synced(world, chan
     put(world, channel, "last")
     while_waiting_for_disk(world, once(lambda: take(world, channel)))
     with world.writer.exclusive_commit():
-        assert world.upkeep._begin_rewrite()
+        assert world.compactor._begin_rewrite()
         stop_hooking(world)
-        assert len(world.upkeep._rewrite._positions) == 2
+        assert len(world.compactor._rewrite._positions) == 2
 
 
 def test_snapshot_excludes_changes_written_after_its_checkpoint(world, channel, tmp_path):
@@ -263,7 +263,7 @@ def test_snapshot_excludes_changes_written_after_its_checkpoint(world, channel, 
 @pytest.mark.parametrize("confirms", [False, True])
 def test_fsync_never_does_not_sync_many_small_writes(world, channel, confirms):
     world.writer.policy = SyncPolicy.parse("never")
-    world.committer.log.segment_size = world.upkeep._checkpoint_due = 1 << 20
+    world.committer.log.segment_size = world.compactor._checkpoint_due = 1 << 20
     if confirms:
         channel.confirm_select()
     before = len(world.files.history)
@@ -273,7 +273,7 @@ def test_fsync_never_does_not_sync_many_small_writes(world, channel, confirms):
     assert not any(each.startswith("sync") for each in world.files.history[before:])
     assert len(world.writer._unsynced) <= 1
     world.checkpoint()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_publishers_are_blocked_while_the_disk_lags_far_behind(world, channel, monkeypatch):
@@ -311,7 +311,7 @@ def test_interrupt_at_any_call_of_write_out_loses_and_duplicates_nothing(world, 
         world.broker.write_out()
         assert recovered(world, world.files.after_kill()) == queued
         commit(world)
-        accounted(world.broker)
+        assert_usage_counts(world.broker)
         if not was_interrupted:
             break
 
@@ -321,7 +321,7 @@ def test_publish_from_a_signal_handler_during_a_write_is_not_lost(world, channel
     put(world, channel, "a")
     commit(world)
     assert recovered(world, world.files.after_kill()) == ["a", "from the handler"]
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 # -- with a commit thread
@@ -334,14 +334,14 @@ def test_write_out_returns_while_the_commit_thread_is_in_fsync():
     def stall(kind, *args, **kwargs):
         if kind == "sync":
             syncing.set()
-            assert resume.wait(LONG)
+            assert resume.wait(TIMEOUT)
         return operate(kind, *args, **kwargs)
 
     with Broker(data=files) as broker:
         channel = broker.connect().channel()
         files._operate = stall
         channel.declare_queue("q", durable=True)
-        assert syncing.wait(LONG)
+        assert syncing.wait(TIMEOUT)
         publish(channel, "a")
         broker.write_out()
         left = files.after_kill()
@@ -364,5 +364,5 @@ def test_no_ack_message_is_removed_before_the_application_receives_it(tmp_path, 
         else:
             callbacks = [lambda *_: pending.append(committer.journal.has_work)]
             with Consumer(connection, queue, no_ack=True, callbacks=callbacks):
-                connection.drain_events(timeout=LONG)
+                connection.drain_events(timeout=TIMEOUT)
     assert pending == [False]

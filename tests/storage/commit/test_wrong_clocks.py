@@ -25,14 +25,14 @@ class Machine(ManualClock):
 
     def __init__(self, wall: int) -> None:
         super().__init__(wall)
-        self.off = 0
+        self.skew = 0
 
     def wall(self) -> int:
-        return self.now() + self.off
+        return self.now() + self.skew
 
     def set(self, wall: int) -> None:
         """Set the wall clock, and advance by the second that the broker needs to detect it."""
-        self.off = wall - self.now()
+        self.skew = wall - self.now()
         self.advance("1s")
 
 
@@ -45,7 +45,7 @@ def world() -> Iterator[Restarts]:
     world.close()
 
 
-def switch_on(world: Restarts, wall: int, *, crashed: bool = False) -> Machine:
+def reboot(world: Restarts, wall: int, *, crashed: bool = False) -> Machine:
     """Stop the broker, and reopen it on a machine that boots with the time `wall`."""
     if crashed:
         world.broker.sync()
@@ -72,7 +72,7 @@ def test_message_expires_on_time_although_the_clock_went_back(
 ) -> None:
     waiting_queue(world.channel(), "q", 2 * SECOND)
     world.channel().publish("", "q", b"m", PERSISTENT)
-    machine = switch_on(world, wall, crashed=crashed)
+    machine = reboot(world, wall, crashed=crashed)
     machine.advance("1999ms")
     assert world.count("q") == 1
     machine.advance("1ms")
@@ -90,7 +90,7 @@ def test_only_overdue_messages_expire_when_the_clock_is_corrected(
     for _ in range(count):
         channel.publish("", "hour", b"m", PERSISTENT)
         channel.publish("", "day", b"m", PERSISTENT)
-    machine = switch_on(world, 0)  # three hours later
+    machine = reboot(world, 0)  # three hours later
     machine.advance("1m")
     waiting_queue(world.channel(), "new", HOUR, kind)
     world.channel().publish("", "new", b"m", PERSISTENT)
@@ -115,7 +115,7 @@ def test_correction_applies_to_delayed_unacked_and_stream_messages(world: Restar
     channel.publish("", "stream", b"m", PERSISTENT)
     waiting_queue(channel, "q", HOUR)
     channel.publish("", "q", b"m", PERSISTENT)
-    machine = switch_on(world, 0)
+    machine = reboot(world, 0)
     channel = world.channel()
     assert channel.get("q") is not None
     assert (world.count("dead"), world.count("stream")) == (0, 1)
@@ -132,14 +132,14 @@ def test_message_published_under_a_wrong_clock_does_not_expire_early(
 ) -> None:
     waiting_queue(world.channel(), "old", DAY)
     world.channel().publish("", "old", b"m", PERSISTENT)
-    machine = switch_on(world, 30 * SECOND)
+    machine = reboot(world, 30 * SECOND)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
     machine.advance("10m")
     if got_the_time:
         machine.set(NOON + 12 * HOUR)
         world.channel().publish("", "q", b"m", PERSISTENT)
-    machine = switch_on(world, NOON + 12 * HOUR + MINUTE, crashed=crashed)
+    machine = reboot(world, NOON + 12 * HOUR + MINUTE, crashed=crashed)
     assert (world.count("q"), world.count("old")) == (1 + got_the_time, 1)
     machine.advance("1h")
     assert world.count("q") == 0
@@ -153,7 +153,7 @@ def test_time_keeps_advancing_if_the_clock_is_never_corrected(
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
     for _ in range(3):
-        machine = switch_on(world, 0)
+        machine = reboot(world, 0)
         machine.advance("19m")
         assert world.count("q") == 1
     machine.advance("3m")
@@ -165,10 +165,10 @@ def test_log_created_in_1970_measures_time_correctly() -> None:
     world.channel().declare_queue("dead", durable=True)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
-    machine = switch_on(world, NOON)
+    machine = reboot(world, NOON)
     assert world.count("q") == 1
     machine.advance("30m")
-    switch_on(world, NOON + HOUR)
+    reboot(world, NOON + HOUR)
     assert world.count("q") == 0
     world.close()
 
@@ -186,26 +186,28 @@ def test_changing_the_clock_of_a_running_broker_has_no_effect(world: Restarts) -
     assert world.count("q") == 0
 
 
-@pytest.mark.parametrize("off", [-3 * HOUR, DAY])
-def test_changing_the_clock_has_no_effect_after_a_restart_either(world: Restarts, off: int) -> None:
+@pytest.mark.parametrize("skew", [-3 * HOUR, DAY])
+def test_changing_the_clock_has_no_effect_after_a_restart_either(
+    world: Restarts, skew: int
+) -> None:
     assert isinstance(world.clock, Machine)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
-    world.clock.set(NOON + off)
-    machine = switch_on(world, NOON + off + 30 * MINUTE)
+    world.clock.set(NOON + skew)
+    machine = reboot(world, NOON + skew + 30 * MINUTE)
     assert world.count("q") == 1
     machine.advance("30m")
     assert world.count("q") == 0
 
 
 def test_log_from_the_future_resumes_its_time_when_opened(world: Restarts) -> None:
-    switch_on(world, NOON + 10_000 * DAY)
+    reboot(world, NOON + 10_000 * DAY)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
-    machine = switch_on(world, NOON + DAY)
+    machine = reboot(world, NOON + DAY)
     machine.advance("20m")
     assert world.count("q") == 1
-    machine = switch_on(world, NOON + DAY + 50 * MINUTE)  # elapsed time counts from here
+    machine = reboot(world, NOON + DAY + 50 * MINUTE)  # elapsed time counts from here
     machine.advance("9m")
     assert world.count("q") == 1
     machine.advance("1m")
@@ -213,7 +215,7 @@ def test_log_from_the_future_resumes_its_time_when_opened(world: Restarts) -> No
 
 
 def test_x_death_timestamps_use_the_wall_clock(world: Restarts) -> None:
-    machine = switch_on(world, 0)
+    machine = reboot(world, 0)
     waiting_queue(world.channel(), "q", SECOND)
     machine.set(NOON)
     world.channel().publish("", "q", b"m", PERSISTENT)

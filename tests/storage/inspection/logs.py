@@ -95,12 +95,12 @@ def fill(path: Path, **settings: Any) -> None:
 def make_checkpoint(broker: Broker) -> None:
     """Write a checkpoint, and run compaction to completion."""
     assert broker._durability is not None
-    upkeep = broker._durability.committer.compactor
-    upkeep.make_checkpoint()
+    compactor = broker._durability.committer.compactor
+    compactor.make_checkpoint()
     for _ in range(20):
-        upkeep._next_step = 0.0
-        upkeep.compact()
-    upkeep._next_step = math.inf  # no further compaction, however long the test takes
+        compactor._next_step = 0.0
+        compactor.compact()
+    compactor._next_step = math.inf  # no further compaction, however long the test takes
 
 
 def contents_of(path: Path) -> dict[str, bytes]:

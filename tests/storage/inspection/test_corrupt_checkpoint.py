@@ -68,8 +68,8 @@ def test_corrupt_declaration_does_not_recover_messages(kind: int) -> None:
 
 def test_missing_declaration_is_recovered_from_the_log() -> None:
     now, older = State(), LogBeforeCheckpoint(state("jobs", seqs=(1, 2)))
-    told = journal_records.loose(1, 0, [(2, 200, 2)])
-    older.undeclared = {1: [Record("1.checkpoint", 9, 0, *told)]}
+    records = journal_records.loose(1, 0, [(2, 200, 2)])
+    older.undeclared = {1: [Record("1.checkpoint", 9, 0, *records)]}
     older.holes = [hole(kinds.QUEUE_ADDED)]
     assert older.complete(now) == [
         "queue 'jobs' in vhost '/': recovered from the log before the checkpoint"

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 Contents = dict[str, bytes]
 
 
-def shown(contents: Contents, kind: str | None = None, **options: Any) -> list[dict[str, Any]]:
+def dumped(contents: Contents, kind: str | None = None, **options: Any) -> list[dict[str, Any]]:
     """Return the dumped records after a JSON round trip, optionally of one kind only."""
     found = [json.loads(json.dumps(each)) for each in dump(FaultyFiles(contents), **options)]
     return [each for each in found if kind in {None, each.get("kind")}]
@@ -28,7 +28,7 @@ def test_newest_checkpoint_is_followed_by_the_later_records(
     running: Contents,
 ) -> None:
     name = checkpoint_of(running)
-    files = [each["file"] for each in shown(running)]
+    files = [each["file"] for each in dumped(running)]
     assert files[0] == name
     assert {each for each in files if each != name} == {
         each for each in segments_of(running) if each[:20] >= name[:20]
@@ -37,48 +37,48 @@ def test_newest_checkpoint_is_followed_by_the_later_records(
 
 
 def test_everything_option_dumps_the_whole_log(running: Contents) -> None:
-    assert {each["file"] for each in shown(running, everything=True)} == running.keys()
+    assert {each["file"] for each in dumped(running, everything=True)} == running.keys()
 
 
 def test_declarations_are_dumped_with_field_names(whole: Contents) -> None:
-    queues = {each["name"]: each for each in shown(whole, "queue_added")}
+    queues = {each["name"]: each for each in dumped(whole, "queue_added")}
     assert queues["events"]["arguments"] == {"x-queue-type": "stream"}
     assert queues["votes"]["type"] == "quorum"
-    bound = {(each["source"], each["destination"]) for each in shown(whole, "bound")}
+    bound = {(each["source"], each["destination"]) for each in dumped(whole, "bound")}
     assert bound == {("later", "jobs"), ("logs", "jobs"), ("logs", "votes")}
-    assert {each["vhost"] for each in shown(whole, "limits_set")} == {None, "/", "other"}
-    assert shown(whole, "loose")[0]["seqs"]
+    assert {each["vhost"] for each in dumped(whole, "limits_set")} == {None, "/", "other"}
+    assert dumped(whole, "loose")[0]["seqs"]
 
 
 def test_message_is_dumped_with_its_properties_and_store_references(running: Contents) -> None:
-    message = shown(running, "message")[0]
+    message = dumped(running, "message")[0]
     assert message["exchange"] == ""
     assert message["routing_key"] == "new"
     assert message["properties"] == {"delivery_mode": 2}
-    (new,) = (each for each in shown(running, "queue_added") if each["name"] == "new")
-    ((place, seq, time),) = (each.values() for each in message["places"])
-    assert (place, time) == (new["place"], None)
+    (new,) = (each for each in dumped(running, "queue_added") if each["name"] == "new")
+    ((store_id, seq, time),) = (each.values() for each in message["places"])
+    assert (store_id, time) == (new["place"], None)
     assert base64.b64decode(message["body"]) == (b"%06d" % (seq - 1)).ljust(64, b".")
     assert message["size"] == 100
 
 
 def test_body_is_truncated_to_the_requested_length(running: Contents) -> None:
-    message = shown(running, "message", body_bytes=3)[0]
+    message = dumped(running, "message", body_bytes=3)[0]
     assert base64.b64decode(message["body"]) == b"000"
     assert message["size"] == 100
 
 
 def test_record_position_is_its_log_position(running: Contents) -> None:
-    for each in shown(running, "message", everything=True):
+    for each in dumped(running, "message", everything=True):
         found = record.parse(running[each["file"]], each["offset"])
         assert found is not None
         assert each["position"] >= int(each["file"][:20])
 
 
 def test_corruption_is_reported_and_later_records_are_dumped(running: Contents) -> None:
-    last = shown(running, "message")[-1]
-    broken = shown(running, "message")[2]
-    found = shown(damaged(running, broken["file"], broken["offset"] + 60))
+    last = dumped(running, "message")[-1]
+    broken = dumped(running, "message")[2]
+    found = dumped(damaged(running, broken["file"], broken["offset"] + 60))
     (hole,) = (each for each in found if "damaged" in each)
     assert (hole["file"], hole["offset"]) == (broken["file"], broken["offset"])
     assert hole["skipped"] > 100
@@ -92,5 +92,5 @@ def test_compressed_body_is_dumped_decompressed(tmp_path: Path) -> None:
         channel.declare_queue("jobs", durable=True)
         channel.publish("", "jobs", b"z" * 3000, PERSISTENT)
     contents = contents_of(tmp_path)
-    (message,) = shown(contents, "message", everything=True, body_bytes=5000)
+    (message,) = dumped(contents, "message", everything=True, body_bytes=5000)
     assert base64.b64decode(message["body"]) == b"z" * 3000

@@ -45,11 +45,11 @@ def test_new_log_restores_the_same_broker(running: Contents) -> None:
     state = open_storage(new, bytes(16)).state
     for what in ("vhosts", "exchanges", "queues", "bindings", "users", "permissions", "policies"):
         assert getattr(state, what) == getattr(found.state, what), what
-    for number, place in found.state.stores.items():
+    for number, store in found.state.stores.items():
         other = state.stores[number]
-        assert (other.last_seq, other.expiring) == (place.last_seq, place.expiring)
-        assert other.requeued.keys() == place.requeued.keys()
-        assert (other.first, other.size) == (place.first, place.size)
+        assert (other.last_seq, other.expiring) == (store.last_seq, store.expiring)
+        assert other.requeued.keys() == store.requeued.keys()
+        assert (other.first, other.size) == (store.first, store.size)
 
 
 def test_only_live_messages_are_copied(running: Contents) -> None:

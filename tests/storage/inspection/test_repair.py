@@ -223,7 +223,9 @@ def test_removed_files_are_archived_with_a_report(whole: Contents) -> None:
 
 
 @pytest.fixture(scope="module", params=["closed", "killed"])
-def came_back(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Contents:
+def requeued_log(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Contents:
     """Return a log with requeued messages whose requeue records were compacted away."""
     path = tmp_path_factory.mktemp("came back") / "log"
     with opened(path) as broker:
@@ -232,30 +234,32 @@ def came_back(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathF
         channel.declare_queue("jobs", durable=True)
         publish(channel, "votes", 12, 300)
         for _ in range(5):
-            give_back(channel)
+            requeue_head(channel)
         for _ in range(2):
             publish(channel, "jobs", 30, 300)
             settle(channel, "jobs", 30)
             make_checkpoint(broker)
         publish(channel, "jobs", 3)
         if request.param == "killed":
-            give_back(channel)
-            give_back(channel)
+            requeue_head(channel)
+            requeue_head(channel)
             broker.sync()
             return contents_of(path)
     return contents_of(path)
 
 
-def give_back(channel: Channel) -> None:
+def requeue_head(channel: Channel) -> None:
     got = channel.get("votes")
     assert got is not None
     channel.nack(got.entry.tag)
 
 
-def test_checkpoint_corruption_never_duplicates_a_message(came_back: Contents, every: int) -> None:
-    name = checkpoint_of(came_back)
-    for offset in range(3, len(came_back[name]), 11 * every):
-        _, files = repaired(damaged(came_back, name, offset))
+def test_checkpoint_corruption_never_duplicates_a_message(
+    requeued_log: Contents, every: int
+) -> None:
+    name = checkpoint_of(requeued_log)
+    for offset in range(3, len(requeued_log[name]), 11 * every):
+        _, files = repaired(damaged(requeued_log, name, offset))
         with Broker(data=files, clock=ManualClock()) as broker:
             channel = broker.connect().channel()
             for queue in broker.vhosts["/"].queues:

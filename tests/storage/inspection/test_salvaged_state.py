@@ -23,11 +23,11 @@ def test_intact_log_salvages_to_the_same_state_as_opening(running: Contents) -> 
     assert found.state.queues == opened.state.queues
     assert found.state.bindings == opened.state.bindings
     assert found.state.users == opened.state.users
-    for number, place in opened.state.stores.items():
+    for number, store in opened.state.stores.items():
         other = found.state.stores[number]
-        assert (other.last_seq, other.settled) == (place.last_seq, place.settled)
+        assert (other.last_seq, other.settled) == (store.last_seq, store.settled)
         assert {key: level.seqs for key, level in other.levels.items()} == {
-            key: level.seqs for key, level in place.levels.items()
+            key: level.seqs for key, level in store.levels.items()
         }
 
 
@@ -51,8 +51,8 @@ def test_checkpoint_truncated_at_any_offset_is_reported_as_incomplete(
 
 def test_corrupt_message_is_attributed_to_its_queue(running: Contents) -> None:
     name = segments_of(running)[-1]
-    place = running[name].index(b"000039")
-    found = salvage(FaultyFiles(damaged(running, name, place + 10)), checkpoint_of(running))
+    store = running[name].index(b"000039")
+    found = salvage(FaultyFiles(damaged(running, name, store + 10)), checkpoint_of(running))
     (new,) = (number for number, queue in found.state.queues.items() if queue.name == "new")
     assert found.corrupt_entries == [(new, 40)]
     assert found.corrupt_after_checkpoint

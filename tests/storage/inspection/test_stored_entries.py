@@ -32,10 +32,10 @@ def number_of(found: SalvagedLog, name: str) -> int:
 def test_every_entry_of_an_intact_log_is_found_in_its_store(whole: Contents) -> None:
     found = salvaged(whole)
     log = found.scanner.log()
-    for number, place in found.state.stores.items():
+    for number, store in found.state.stores.items():
         entries = list(stored_entries(found.state, number, log))
         assert [entry.problem for entry in entries] == [None] * len(entries)
-        assert not any(entry.seq in place.settled for entry in entries)
+        assert not any(entry.seq in store.settled for entry in entries)
         assert all(entry.share > entry.size > 0 for entry in entries)
     log.close()
 
@@ -55,11 +55,11 @@ def test_only_the_entry_with_a_corrupt_record_is_reported(whole: Contents) -> No
 def test_entry_with_the_wrong_store_or_sequence_number_is_reported(whole: Contents) -> None:
     found = salvaged(whole)
     number = number_of(found, "jobs")
-    place = found.state.stores[number]
+    store = found.state.stores[number]
     log = found.scanner.log()
-    found.state.stores[99] = place
+    found.state.stores[99] = store
     assert all(each.problem for each in stored_entries(found.state, 99, log))
-    for level in place.levels.values():
+    for level in store.levels.values():
         level.pages.clear()
         level.seqs = array("Q", [seq + 1000 for seq in level.seqs])
     whats = {

@@ -14,7 +14,7 @@ __all__ = ["item"]
 
 
 def item(
-    place: int,
+    store_id: int,
     seq: int,
     body: bytes = b"",
     *,
@@ -25,5 +25,5 @@ def item(
     """Return a store's entry for `message`, or for a new message with the given contents."""
     if message is None:
         message = Message("exchange", "key", persistent(**properties), body)
-    queue: Any = SimpleNamespace(store=SimpleNamespace(store_id=place))
+    queue: Any = SimpleNamespace(store=SimpleNamespace(store_id=store_id))
     return ExtendedEntry(queue, message, seq, expires)

@@ -196,37 +196,39 @@ def test_encoding_a_batch_assigns_the_record_positions(world: Restarts, channel:
 def test_committer_is_notified_of_work_once_per_batch(
     world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told: list[str] = []
-    monkeypatch.setattr(world.committer, "notify_work", lambda: told.append("work"))
+    notifications: list[str] = []
+    monkeypatch.setattr(world.committer, "notify_work", lambda: notifications.append("work"))
     for _ in range(3):
         channel.publish("", "a", b"m", PERSISTENT)
         channel.bind_queue("a", "amq.direct", "k")
-    assert told == ["work"]
+    assert notifications == ["work"]
     world.broker.sync()
     channel.unbind_queue("a", "amq.direct", "k")
-    assert told == ["work"] * 2
+    assert notifications == ["work"] * 2
     channel.confirm_select()
     channel.publish("", "a", b"m", PERSISTENT)
     channel.publish("", "a", b"m", PERSISTENT)
-    assert told == ["work"] * 3  # a waiting publisher adds a notification
+    assert notifications == ["work"] * 3  # a waiting publisher adds a notification
 
 
 def test_full_journal_is_signaled_once_per_batch(
     world: Restarts, channel: Channel, journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    told: list[int] = []
-    monkeypatch.setattr(world.committer, "on_journal_full", lambda: told.append(journal.size))
+    notifications: list[int] = []
+    monkeypatch.setattr(
+        world.committer, "on_journal_full", lambda: notifications.append(journal.size)
+    )
     journal.max_bytes = journal.bytes_left = 5000
     for _ in range(10):
         channel.publish("", "a", bytes(1000), PERSISTENT)
-    assert len(told) == 1
-    assert 5000 < told[0] < 6000
+    assert len(notifications) == 1
+    assert 5000 < notifications[0] < 6000
     assert 10000 < journal.size < 12000
     world.broker.sync()
     assert journal.size == 0
     for _ in range(5):
         channel.publish("", "a", bytes(1000), PERSISTENT)
-    assert len(told) == 2
+    assert len(notifications) == 2
 
 
 # -- data that cannot be stored

@@ -11,7 +11,7 @@ from minibroker.storage.journal.capture import capture, live_positions
 from minibroker.storage.journal.state import State, apply
 from minibroker.wire.properties import Properties
 
-from ...broker.described import described
+from ...broker.described import durable_state
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def captured(world: Restarts) -> State:
     return state
 
 
-def place_of(world: Restarts, queue: str) -> StoreState:
+def store_of(world: Restarts, queue: str) -> StoreState:
     state = captured(world)
     (number,) = [each.store_id for each in state.queues.values() if each.name == queue]
     return state.stores[number]
@@ -96,12 +96,12 @@ def test_checkpoint_contains_users_policies_limits_and_vhosts(world: Restarts) -
 
 def test_in_memory_entries_are_listed_singly_and_the_rest_as_pages(world: Restarts) -> None:
     publish(declared(world), 2000)
-    place = place_of(world, "q")
-    level = place.levels[0]
+    store = store_of(world, "q")
+    level = store.levels[0]
     assert len(level.pages) > 5
     numbers = [*level.seqs, *(seq for page in level.pages for seq in page.seqs)]
     assert sorted(numbers) == list(range(1, 2001))
-    assert (place.last_seq, place.expiring) == (2000, False)
+    assert (store.last_seq, store.expiring) == (2000, False)
 
 
 def test_pages_may_have_gaps_and_span_several_records(
@@ -114,11 +114,11 @@ def test_pages_may_have_gaps_and_span_several_records(
         channel.publish("", "q", b"fleeting", Properties(delivery_mode=1))
     for _ in range(2):
         world.broker.sync()
-    told = capture(world.broker.model)
-    assert sum(kind == kinds.PAGES for kind, _ in told) > 2
-    before = described(world.broker)
+    records = capture(world.broker.model)
+    assert sum(kind == kinds.PAGES for kind, _ in records) > 2
+    before = durable_state(world.broker)
     world.restart()
-    assert described(world.broker) == before
+    assert durable_state(world.broker) == before
 
 
 def test_entries_are_separated_by_priority(world: Restarts) -> None:
@@ -126,13 +126,13 @@ def test_entries_are_separated_by_priority(world: Restarts) -> None:
     for priority in (None, 1, 3, 200):
         publish(channel, priority=priority)
     taken(channel)  # the highest-priority message
-    place = place_of(world, "q")
-    assert {level: list(found.seqs) for level, found in place.levels.items()} == {
+    store = store_of(world, "q")
+    assert {level: list(found.seqs) for level, found in store.levels.items()} == {
         0: [1],
         1: [2],
         3: [3, 4],
     }
-    assert place.delivered == {3}
+    assert store.delivered == {3}
 
 
 def test_unacked_and_requeued_entries_are_marked_as_delivered(world: Restarts) -> None:
@@ -141,9 +141,9 @@ def test_unacked_and_requeued_entries_are_marked_as_delivered(world: Restarts) -
     tags = [taken(channel) for _ in range(3)]
     channel.nack(tags[1])
     channel.ack(tags[2])
-    place = place_of(world, "q")
-    assert list(place.levels[0].seqs) == [1, 2, 4, 5]
-    assert place.delivered == {1, 2}
+    store = store_of(world, "q")
+    assert list(store.levels[0].seqs) == [1, 2, 4, 5]
+    assert store.delivered == {1, 2}
 
 
 def test_uncommitted_transactional_ack_counts_as_unacked(world: Restarts) -> None:
@@ -152,9 +152,9 @@ def test_uncommitted_transactional_ack_counts_as_unacked(world: Restarts) -> Non
     channel.tx_select()
     channel.ack(taken(channel))
     publish(channel)
-    place = place_of(world, "q")
-    assert list(place.levels[0].seqs) == [1, 2]
-    assert place.delivered == {1}
+    store = store_of(world, "q")
+    assert list(store.levels[0].seqs) == [1, 2]
+    assert store.delivered == {1}
 
 
 def test_requeued_quorum_entry_keeps_its_counts(world: Restarts) -> None:
@@ -163,12 +163,12 @@ def test_requeued_quorum_entry_keeps_its_counts(world: Restarts) -> None:
     for tag in [taken(channel) for _ in range(3)]:
         channel.reject(tag)
     taken(channel)
-    place = place_of(world, "q")
+    store = store_of(world, "q")
     assert {
-        seq: (row.deliveries, row.acquired) for seq, row in place.requeued.items()
+        seq: (row.deliveries, row.acquired) for seq, row in store.requeued.items()
     } == dict.fromkeys((4, 5, 6), (1, 1))
-    assert place.delivered == {4}
-    assert not any(len(level.seqs) for level in place.levels.values())
+    assert store.delivered == {4}
+    assert not any(len(level.seqs) for level in store.levels.values())
 
 
 def test_delayed_retry_keeps_its_due_time(clock: ManualClock) -> None:
@@ -177,8 +177,8 @@ def test_delayed_retry_keeps_its_due_time(clock: ManualClock) -> None:
     channel = declared(world, "quorum", **retry)
     publish(channel)
     channel.reject(taken(channel))
-    place = place_of(world, "q")
-    assert [row.due for row in place.requeued.values()] == [clock.now() + 1000]
+    store = store_of(world, "q")
+    assert [row.due for row in store.requeued.values()] == [clock.now() + 1000]
     assert len(positions(world)) == 1
     channel.purge_queue("q")
     world.broker.sync()
@@ -193,18 +193,18 @@ def test_quorum_entry_requeued_to_the_tail_is_marked_as_such(
     channel = declared(world, "quorum")
     publish(channel, 2)
     channel.nack(taken(channel))
-    place = place_of(world, "q")
-    assert [(seq, row.to_the_tail) for seq, row in place.requeued.items()] == [(3, True)]
+    store = store_of(world, "q")
+    assert [(seq, row.to_the_tail) for seq, row in store.requeued.items()] == [(3, True)]
     world.close()
 
 
 def test_stream_is_captured_with_its_offsets_and_size(world: Restarts) -> None:
     channel = declared(world, "stream", max_length_bytes=1000)
-    assert (place_of(world, "q").last_seq, place_of(world, "q").first) == (-1, 0)
+    assert (store_of(world, "q").last_seq, store_of(world, "q").first) == (-1, 0)
     for _ in range(300):
         channel.publish("", "q", b"12345")
-    place = place_of(world, "q")
-    assert (place.first, place.last_seq, place.size) == (100, 299, 1000)
+    store = store_of(world, "q")
+    assert (store.first, store.last_seq, store.size) == (100, 299, 1000)
 
 
 def test_delayed_exchange_messages_are_captured(world: Restarts) -> None:
@@ -212,13 +212,13 @@ def test_delayed_exchange_messages_are_captured(world: Restarts) -> None:
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
     empty = captured(world)
-    assert [place.levels for place in empty.stores.values()] == [{}]
+    assert [store.levels for store in empty.stores.values()] == [{}]
     for mode, delay in ((2, 3000), (1, 2000), (2, 1000)):
         headers = {"x-delay": delay}
         channel.publish("d", "k", b"m", Properties(delivery_mode=mode, headers=headers))
-    (place,) = captured(world).stores.values()
-    assert list(place.levels[0].seqs) == [1, 3]
-    assert place.last_seq == 3
+    (store,) = captured(world).stores.values()
+    assert list(store.levels[0].seqs) == [1, 3]
+    assert store.last_seq == 3
     assert len(positions(world)) == 2
 
 

@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 
 IDENTITY = bytes(range(16))
 NAME = checkpoint_name(77)
-FACTS: list[JournalRecord] = [(16, b"one"), (17, b""), (18, bytes(500))]
+RECORDS: list[JournalRecord] = [(16, b"one"), (17, b""), (18, bytes(500))]
 
 
 @pytest.fixture
 def files() -> FaultyFiles:
     """Return a disk with a checkpoint of `RECORDS` at position 77."""
     files = FaultyFiles()
-    write(files, 77, IDENTITY, FACTS)
+    write(files, 77, IDENTITY, RECORDS)
     return files
 
 
@@ -37,7 +37,7 @@ def test_checkpoint_round_trips(files: FaultyFiles) -> None:
     found = read(files, NAME)
     assert (found.position, found.identity) == (77, IDENTITY)
     assert found.data == files.contents()[NAME]
-    assert contents(files) == FACTS
+    assert contents(files) == RECORDS
     assert not files.opened
 
 
@@ -45,10 +45,10 @@ def test_checkpoint_round_trips(files: FaultyFiles) -> None:
 def test_large_checkpoint_is_written_in_chunks(monkeypatch: pytest.MonkeyPatch, piece: int) -> None:
     monkeypatch.setattr(module, "CHUNK_SIZE", piece)
     files = FaultyFiles()
-    size = write(files, 77, IDENTITY, FACTS)
+    size = write(files, 77, IDENTITY, RECORDS)
     assert size == len(files.contents()[NAME])
     assert sum(each.startswith("write") for each in files.history) > 1
-    assert contents(files) == FACTS
+    assert contents(files) == RECORDS
 
 
 def test_empty_checkpoint_is_valid() -> None:
@@ -63,7 +63,7 @@ def test_checkpoint_is_atomic_across_a_power_cut() -> None:
         files.stop_at(stop)
         written = False
         try:
-            write(files, 77, IDENTITY, FACTS)
+            write(files, 77, IDENTITY, RECORDS)
             written = True
         except BaseException as error:  # noqa: BLE001 -- the power cut
             assert type(error).__name__ == "PowerCut"
@@ -72,7 +72,7 @@ def test_checkpoint_is_atomic_across_a_power_cut() -> None:
             names = find(left)
             assert names in ([[NAME]] if written else [[NAME], []])
             for name in names:
-                assert contents(left, name) == FACTS
+                assert contents(left, name) == RECORDS
 
 
 @pytest.mark.parametrize("kind", ["create", "write", "sync", "rename"])
@@ -80,7 +80,7 @@ def test_failed_write_leaves_no_checkpoint(kind: str) -> None:
     files = FaultyFiles()
     files.fail(kinds={kind})
     with pytest.raises(OSError):  # noqa: PT011 -- any
-        write(files, 77, IDENTITY, FACTS)
+        write(files, 77, IDENTITY, RECORDS)
     assert find(files) == []
     assert not files.opened
 

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 ARGUMENTS: dict[str, Any] = {"x-own": [1, None, {"a": "b"}], "x-max-priority": 3}
 
 
-def applied(*told: JournalRecord, state: State | None = None) -> State:
+def applied(*records: JournalRecord, state: State | None = None) -> State:
     """Apply journal records to a state, and return the state."""
     state = State() if state is None else state
-    for kind, payload in told:
+    for kind, payload in records:
         apply(state, kind, payload)
     return state
 
@@ -66,19 +66,19 @@ def test_numbers_are_little_endian_on_every_machine(
 
 def test_entries_are_settled_and_delivered(state: State) -> None:
     applied(journal_records.settled(7, [1, 3]), journal_records.delivered(7, [2]), state=state)
-    place = state.stores[7]
-    assert (place.settled, place.delivered) == ({1, 3}, {2})
+    store = state.stores[7]
+    assert (store.settled, store.delivered) == ({1, 3}, {2})
 
 
 def test_requeued_entries_keep_their_counts(state: State) -> None:
     rows: list[list[object]] = [[3, 9, 100, 20, 1, 2, None, True], [4, 10, 200, 30, 2, 2, 5, False]]
     applied(journal_records.make_record(kinds.RETURNED, 7, rows), state=state)
-    place = state.stores[7]
-    assert place.requeued == {
+    store = state.stores[7]
+    assert store.requeued == {
         9: RequeuedEntry(100, 20, 1, 2, None, True),
         10: RequeuedEntry(200, 30, 2, 2, 5, False),
     }
-    assert (place.settled, place.last_seq) == ({3, 4}, 10)
+    assert (store.settled, store.last_seq) == ({3, 4}, 10)
 
 
 def test_stream_record_advances_the_first_offset(state: State) -> None:
@@ -95,10 +95,10 @@ def test_store_record_restores_the_store_state(state: State) -> None:
         journal_records.loose(7, 2, [(4, 40, 7)]),
         state=state,
     )
-    place = state.stores[7]
-    assert (place.last_seq, place.expiring) == (55, True)
-    assert place.requeued == {9: RequeuedEntry(100, 20, 1, 2, None, True)}
-    level = place.levels[2]
+    store = state.stores[7]
+    assert (store.last_seq, store.expiring) == (55, True)
+    assert store.requeued == {9: RequeuedEntry(100, 20, 1, 2, None, True)}
+    level = store.levels[2]
     assert list(level.seqs) == [1, 3, 4]
     assert list(level.positions) == [10, 30, 40]
     assert list(level.shares) == [5, 6, 7]
@@ -167,7 +167,7 @@ def test_queue_is_restored_with_its_full_declaration(broker: Broker) -> None:
         ("quorum", False),
         ("classic", True),
     ]
-    assert [place.by_priority for place in state.stores.values()] == [True, True, False]
+    assert [store.by_priority for store in state.stores.values()] == [True, True, False]
     assert state.next_store_id == 6
     applied(journal_records.make_record(kinds.QUEUE_REMOVED, 3), state=state)
     assert list(state.queues) == list(state.stores) == [4, 5]
@@ -181,8 +181,8 @@ def test_exchange_is_restored_with_its_store_if_it_has_one(channel: Channel) -> 
         journal_records.exchange_added("/", exchanges["d"], 6),
         journal_records.exchange_added("/", exchanges["amq.rabbitmq.trace"], 0),
     )
-    _, name, kind, auto_delete, internal, arguments, place = state.exchanges["/", "d"]
-    assert (name, kind, auto_delete, internal, place) == ("d", "x-delayed-message", False, False, 6)
+    _, name, kind, auto_delete, internal, arguments, store = state.exchanges["/", "d"]
+    assert (name, kind, auto_delete, internal, store) == ("d", "x-delayed-message", False, False, 6)
     assert decode_table(arguments)[0] == delayed
     assert state.exchanges["/", "amq.rabbitmq.trace"][4] is True
     assert state.stores == {6: StoreState()}
@@ -196,8 +196,8 @@ def test_bindings_to_queues_and_exchanges_are_added_and_removed(channel: Channel
     source = channel.vhost.exchanges["amq.headers"]
     ends: list[Destination] = [channel.vhost.queues["q"], channel.vhost.exchanges["amq.fanout"]]
     bindings = [Binding(source, end, "k", {"a": 1}) for end in ends]
-    told = [journal_records.bound(kinds.BOUND, "/", each) for each in bindings]
-    state = applied(*told, *told)
+    records = [journal_records.bound(kinds.BOUND, "/", each) for each in bindings]
+    state = applied(*records, *records)
     table = encode_table({"a": 1})
     assert list(state.bindings) == [
         ("/", "amq.headers", True, "q", "k", table),
@@ -238,5 +238,8 @@ def test_store_ids_continue_from_the_recorded_value() -> None:
 
 
 def test_decoded_values_encode_to_the_same_record() -> None:
-    fact = journal_records.limits_set("v", Limits(1, 2, 3))
-    assert journal_records.make_record(fact[0], *decode_values(*fact)) == fact
+    journal_record = journal_records.limits_set("v", Limits(1, 2, 3))
+    assert (
+        journal_records.make_record(journal_record[0], *decode_values(*journal_record))
+        == journal_record
+    )

@@ -46,11 +46,11 @@ MARKED = st.builds(
     st.lists(SHORT, max_size=2).map(tuple),
     st.lists(DEATHS, max_size=2).map(tuple),
 )
-PLACES = st.lists(
+STORE_REFS = st.lists(
     st.tuples(st.integers(1, 2**32 - 1), st.integers(0, 2**63), st.none() | st.integers(1, 2**50)),
     min_size=1,
     max_size=4,
-    unique_by=lambda place: place[0],
+    unique_by=lambda ref: ref[0],
 )
 
 
@@ -60,10 +60,12 @@ def records(*items: Item, position: int = 100, threshold: int | None = None) -> 
     data = b"".join(parts)
     scanned = list(record.scan(data))
     assert sum(record.HEADER_SIZE + len(payload) for _, _, payload in scanned) == len(data)
-    told = [item for item in items if type(item) is not tuple]
-    places = [len(each.entries) if isinstance(each, SharedMessage) else 1 for each in told]
-    assert entries == sum(places)
-    shares = [each.message.stored_size * count for each, count in zip(told, places, strict=True)]
+    message_items = [item for item in items if type(item) is not tuple]
+    refs = [len(each.entries) if isinstance(each, SharedMessage) else 1 for each in message_items]
+    assert entries == sum(refs)
+    shares = [
+        each.message.stored_size * count for each, count in zip(message_items, refs, strict=True)
+    ]
     assert weight == sum(shares)
     return [payload for _, _, payload in scanned]
 
@@ -86,16 +88,16 @@ def vars_of(death: Death) -> list[Any]:
     return [getattr(death, name) for name in Death.__slots__]
 
 
-@given(message=PLAIN | MARKED, places=PLACES, threshold=st.none() | st.integers(0, 30))
+@given(message=PLAIN | MARKED, refs=STORE_REFS, threshold=st.none() | st.integers(0, 30))
 def test_any_message_round_trips_for_each_of_its_stores(
-    message: Message, places: list[tuple[int, int, int | None]], threshold: int | None
+    message: Message, refs: list[tuple[int, int, int | None]], threshold: int | None
 ) -> None:
-    entries = [item(place, seq, message=message, expires=time) for place, seq, time in places]
-    told: Any = entries[0] if len(entries) == 1 else SharedMessage(message, list(entries))
-    (payload,) = records(told, threshold=threshold)
+    entries = [item(ref, seq, message=message, expires=time) for ref, seq, time in refs]
+    message_items: Any = entries[0] if len(entries) == 1 else SharedMessage(message, list(entries))
+    (payload,) = records(message_items, threshold=threshold)
     assert message.position == 100
-    for place, seq, time in places:
-        read = decode(payload, 100, place)
+    for ref, seq, time in refs:
+        read = decode(payload, 100, ref)
         assert same(read.message, message)
         assert type(read.message) is type(message)
         assert (read.seq, read.time) == (seq, time or 0)
@@ -152,7 +154,7 @@ def test_large_bodies_are_compressed_if_that_makes_them_smaller() -> None:
 
 def test_shares_of_a_message_add_up_to_its_record_size() -> None:
     message = Message("", "q", PERSISTENT, bytes(1000))
-    entries = [item(place, 1, message=message) for place in (1, 2, 3)]
+    entries = [item(ref, 1, message=message) for ref in (1, 2, 3)]
     (payload,) = records(SharedMessage(message, list(entries)))
     assert message.stored_size == (record.HEADER_SIZE + len(payload)) // 3
 

@@ -43,13 +43,13 @@ def publish(channel: Channel, count: int) -> None:
         channel.publish("", "q", b"%d" % number, PERSISTENT)
 
 
-def log_of(*told: JournalRecord) -> FaultyFiles:
+def log_of(*records: JournalRecord) -> FaultyFiles:
     """Return a disk whose log contains the given records."""
     files = FaultyFiles()
     recovery = Recovery(files)
     list(recovery.frames())
     log = recovery.finish(IDENTITY)
-    log.append([record.encode(*fact) for fact in told])
+    log.append([record.encode(*journal_record) for journal_record in records])
     log.sync()
     log.close()
     return files.after_power_cut()
@@ -68,8 +68,8 @@ def test_all_records_are_replayed_without_a_checkpoint(world: Restarts, channel:
     world.broker.sync()
     storage = opened(world.files.after_kill())
     assert (storage.checkpoint, storage.records) == (0, 6)
-    (place,) = storage.state.stores.values()
-    assert list(place.levels[0].seqs) == [1, 2, 3, 4, 5]
+    (store,) = storage.state.stores.values()
+    assert list(store.levels[0].seqs) == [1, 2, 3, 4, 5]
 
 
 def test_only_records_after_the_checkpoint_are_replayed(world: Restarts, channel: Channel) -> None:
@@ -78,10 +78,10 @@ def test_only_records_after_the_checkpoint_are_replayed(world: Restarts, channel
     publish(channel, 2)
     world.broker.sync()
     storage = opened(world.files.after_kill())
-    assert storage.checkpoint == world.upkeep.checkpoint > 0
+    assert storage.checkpoint == world.compactor.checkpoint > 0
     assert (storage.checkpoint_size > 0, storage.records) == (True, 2)
-    (place,) = storage.state.stores.values()
-    assert list(place.levels[0].seqs) == [1, 2, 3, 4, 5, 6, 7]
+    (store,) = storage.state.stores.values()
+    assert list(store.levels[0].seqs) == [1, 2, 3, 4, 5, 6, 7]
 
 
 def test_newest_checkpoint_is_used_and_older_ones_are_deleted(
@@ -104,7 +104,7 @@ def test_a_checkpoint_without_its_log_is_not_enough(world: Restarts, channel: Ch
     name = checkpoints.find(world.files)[0]
     other = FaultyFiles({name: world.files.contents()[name]})
     if opened(other).log.end:  # the log continues after the checkpoint
-        assert opened(other).log.end == world.upkeep.checkpoint
+        assert opened(other).log.end == world.compactor.checkpoint
 
 
 def test_log_of_another_broker_is_rejected(world: Restarts, channel: Channel) -> None:
@@ -112,7 +112,7 @@ def test_log_of_another_broker_is_rejected(world: Restarts, channel: Channel) ->
     world.checkpoint()
     name = checkpoints.find(world.files)[0]
     foreign = FaultyFiles()
-    position = world.upkeep.checkpoint
+    position = world.compactor.checkpoint
     checkpoints.write(foreign, position, bytes(16), [])
     content = foreign.contents()[checkpoints.checkpoint_name(position)]
     files = FaultyFiles({**world.files.after_kill().contents(), name: content})
@@ -145,7 +145,7 @@ def test_invalid_record_is_reported_as_corruption_with_its_location() -> None:
 
 
 @pytest.mark.parametrize(
-    "fact",
+    "journal_record",
     [
         (99, b""),
         (kinds.QUEUE_ADDED, journal_records.make_record(kinds.VHOST_ADDED, "v")[1]),
@@ -157,11 +157,11 @@ def test_invalid_record_is_reported_as_corruption_with_its_location() -> None:
     ],
 )
 def test_invalid_checkpoint_is_reported_as_corruption_with_its_location(
-    fact: JournalRecord,
+    journal_record: JournalRecord,
 ) -> None:
     files = FaultyFiles()
     checkpoints.write(
-        files, 0, IDENTITY, [journal_records.make_record(kinds.VHOST_ADDED, "v"), fact]
+        files, 0, IDENTITY, [journal_records.make_record(kinds.VHOST_ADDED, "v"), journal_record]
     )
     name = checkpoints.checkpoint_name(0)
     with pytest.raises(LogCorrupt, match=f"{name}, offset [0-9]+: a record is invalid"):

@@ -16,7 +16,7 @@ from minibroker.storage.journal.messages import decode
 from minibroker.storage.segments import record
 from minibroker.storage.segments.record import from_bytes
 
-from ...broker.described import accounted
+from ...broker.described import assert_usage_counts
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ def test_message_consumed_before_the_commit_is_written_and_settled(
     channel.publish("", "c", b"m", PERSISTENT)
     channel.ack(taken(channel, "c"))
     assert [kind for kind, _ in batch(world)] == [kinds.MESSAGE, kinds.SETTLED]
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_classic_queue_does_not_record_transient_messages(
@@ -115,12 +115,12 @@ def test_classic_queue_does_not_persist_a_transient_message_that_another_queue_s
     for _ in range(400):  # not so many that the classic queue spills them
         channel.publish("amq.fanout", "", b"m", TRANSIENT)
     world.broker.sync()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     channel.ack(taken(channel, "c"))
     while channel.get("c", no_ack=True) is not None:
         pass
     assert batch(world) == []
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     channel.publish("amq.fanout", "", b"m", TRANSIENT)
     world.restart()
     assert (world.count("c"), world.count(queue)) == (0, 401)
@@ -146,12 +146,12 @@ def test_quorum_requeue_is_recorded_with_its_counts(world: Restarts, channel: Ch
     tag = taken(channel, "q")
     assert batch(world) == [(kinds.DELIVERED, [1])]
     channel.reject(tag)
-    ((kind, (place, ((old, new, _, share, *counts),))),) = batch(world)
+    ((kind, (store, ((old, new, _, share, *counts),))),) = batch(world)
     assert (kind, old, new, counts) == (kinds.RETURNED, 1, 2, [1, 1, None, False])
     assert share > 0
     channel.ack(taken(channel, "q"))
     assert batch(world) == [(kinds.SETTLED, [2])]
-    assert place == world.broker.vhosts["/"].queues["q"].store.store_id  # type: ignore[union-attr]  # any queue type
+    assert store == world.broker.vhosts["/"].queues["q"].store.store_id  # type: ignore[union-attr]  # any queue type
 
 
 def test_message_delivered_before_the_commit_is_written_as_published(
@@ -161,14 +161,14 @@ def test_message_delivered_before_the_commit_is_written_as_published(
     channel.reject(taken(channel, "q"))
     taken(channel, "q")
     (kind, payload), *rest = batch(world)
-    place = world.broker.vhosts["/"].queues["q"].store
-    message = decode(payload, 1, place.store_id).message  # type: ignore[union-attr]  # any queue type
+    store = world.broker.vhosts["/"].queues["q"].store
+    message = decode(payload, 1, store.store_id).message  # type: ignore[union-attr]  # any queue type
     assert (kind, message.headers) == (kinds.MESSAGE, {})
     assert [kind for kind, _ in rest] == [kinds.RETURNED, kinds.DELIVERED]
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     channel.ack(2)
     world.broker.sync()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_quorum_queue_persists_a_message_shared_with_another_queue(
@@ -179,7 +179,7 @@ def test_quorum_queue_persists_a_message_shared_with_another_queue(
     channel.ack(taken(channel, "q"))
     channel.ack(taken(channel, "c"))
     assert sorted(batch(world)) == [(kinds.SETTLED, [1]), (kinds.SETTLED, [1])]
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 # -- streams
@@ -192,7 +192,7 @@ def test_stream_records_its_first_offset_after_retention(world: Restarts, channe
     world.broker.set_policy("p", "s", {"max-length-bytes": 6})
     ((policy, _), (kind, (_, first, size))) = batch(world)
     assert (policy, kind, first, size) == (kinds.POLICY_SET, kinds.STREAM, 1, 5)
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 def test_reading_a_stream_is_not_recorded(world: Restarts, channel: Channel) -> None:
@@ -210,7 +210,7 @@ def test_deleted_stream_releases_its_pages(world: Restarts, channel: Channel) ->
     world.broker.sync()
     channel.delete_queue("s")
     world.broker.sync()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     assert not any(segment.live_entries for segment in world.committer.log.segments)
 
 
@@ -227,10 +227,10 @@ def test_delayed_exchange_records_held_and_released_messages(
     for mode in (2, 1, 2):
         channel.publish("d", "", b"m", properties.replace(delivery_mode=mode))
     assert [kind for kind, _ in batch(world)] == [kinds.MESSAGE] * 2
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     world.clock.advance(1)
     assert batch(world) == [(kinds.SETTLED, [1, 3])]
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 # -- pages
@@ -250,8 +250,8 @@ def test_loaded_page_restores_its_entries_completely(
     for number in range(1000):
         channel.publish("", queue, b"%d" % number, persistent(expiration="5000"))
     world.broker.sync()
-    place, page = page_of(world, queue)
-    entries = place.load(page)
+    store, page = page_of(world, queue)
+    entries = store.load(page)
     assert [entry.seq for entry in entries] == list(page.seqs)
     first = int(entries[0].message.body)
     assert [int(entry.message.body) for entry in entries] == list(range(first, first + len(page)))
@@ -266,7 +266,7 @@ def test_corrupt_record_error_names_the_queue_file_and_offset(
     for _ in range(1000):
         channel.publish("", "c", bytes(10), PERSISTENT)
     world.broker.sync()
-    place, page = page_of(world)
+    store, page = page_of(world)
     segment = world.committer.log.find(page.positions[0])
     offset = segment.offset(page.positions[0])
     assert offset is not None
@@ -274,9 +274,9 @@ def test_corrupt_record_error_names_the_queue_file_and_offset(
     whole = file.read(offset + 30, 2)
     file.write(offset + 30, b"\xff\xff")
     with pytest.raises(InternalError, match=rf"'c'.*{segment.name}, offset {offset}: the record"):
-        place.load(page)
+        store.load(page)
     file.write(offset + 30, whole)
-    assert len(place.load(page)) == len(page)
+    assert len(store.load(page)) == len(page)
     file.close()
 
 

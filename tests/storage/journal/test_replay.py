@@ -34,8 +34,8 @@ def written(*items: Item, position: int = 1000, threshold: int | None = None) ->
     return b"".join(Encoder(threshold).encode(list(items), position)[0])
 
 
-def columns(state: State, place: int, level: int = 0) -> tuple[list[int], list[int], list[int]]:
-    found = state.stores[place].levels[level]
+def columns(state: State, store_id: int, level: int = 0) -> tuple[list[int], list[int], list[int]]:
+    found = state.stores[store_id].levels[level]
     return list(found.seqs), list(found.positions), list(found.shares)
 
 
@@ -59,7 +59,7 @@ def test_priorities_are_separated_only_in_priority_queues(state: State) -> None:
 
 def test_shared_message_is_added_to_each_remaining_store(state: State) -> None:
     message = item(1, 0, b"x").message
-    entries = [item(place, 10 + place, message=message) for place in (1, 9, 2)]
+    entries = [item(store_id, 10 + store_id, message=message) for store_id in (1, 9, 2)]
     assert replay(state, 50, written(SharedMessage(message, entries), position=50)) == 1
     assert columns(state, 1) == ([11], [50], [message.stored_size])
     assert columns(state, 2, -1) == ([12], [50], [message.stored_size])

@@ -41,24 +41,24 @@ def test_settled_entries_and_their_numbers_are_pruned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "PRUNE_THRESHOLD", 3)
-    place = StoreState()
-    place.levels[0] = filled([1, 2, 3, 4, 5])
-    place.delivered = {2, 5}
-    place.settle(array("Q", [1, 2, 3]))
-    assert place.settled == {1, 2, 3}
-    place.settle(array("Q", [4]))
-    assert (list(place.levels[0].seqs), place.settled, place.delivered) == ([5], set(), {5})
+    store = StoreState()
+    store.levels[0] = filled([1, 2, 3, 4, 5])
+    store.delivered = {2, 5}
+    store.settle(array("Q", [1, 2, 3]))
+    assert store.settled == {1, 2, 3}
+    store.settle(array("Q", [4]))
+    assert (list(store.levels[0].seqs), store.settled, store.delivered) == ([5], set(), {5})
 
 
 def test_settled_numbers_are_kept_while_a_page_may_contain_them(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "PRUNE_THRESHOLD", 1)
-    place = StoreState()
-    place.levels[0] = filled([4, 5])
-    place.levels[0].pages.append(Page(range(1, 4), array("Q", [1, 2, 3]), 3))
-    place.settle(array("Q", [2, 4]))
-    assert (list(place.levels[0].seqs), place.settled) == ([5], {2, 4})
+    store = StoreState()
+    store.levels[0] = filled([4, 5])
+    store.levels[0].pages.append(Page(range(1, 4), array("Q", [1, 2, 3]), 3))
+    store.settle(array("Q", [2, 4]))
+    assert (list(store.levels[0].seqs), store.settled) == ([5], {2, 4})
 
 
 def test_pruning_does_not_run_for_each_settlement_when_there_are_pages(
@@ -67,23 +67,23 @@ def test_pruning_does_not_run_for_each_settlement_when_there_are_pages(
     monkeypatch.setattr(module, "PRUNE_THRESHOLD", 100)
     fills: list[object] = []
     monkeypatch.setattr(Level, "fill", lambda _, rows: fills.append(rows))
-    place = StoreState()
-    place.levels[0] = filled([1001, 1002])
-    place.levels[0].pages.append(Page(range(1, 1001), array("Q", range(1, 1001)), 1000))
+    store = StoreState()
+    store.levels[0] = filled([1001, 1002])
+    store.levels[0].pages.append(Page(range(1, 1001), array("Q", range(1, 1001)), 1000))
     for seq in range(1, 1001):
-        place.settle(array("Q", [seq]))
+        store.settle(array("Q", [seq]))
     assert len(fills) <= 10
 
 
 def test_requeued_entry_is_not_duplicated_when_settled_or_requeued_again() -> None:
-    place = StoreState()
-    place.add_requeued([[1, 5, 100, 10, 1, 1, None, False]])
-    place.add_requeued([[5, 6, 100, 10, 2, 2, None, False]])
-    place.add_requeued([[2, 7, 200, 10, 1, 1, None, False]])
-    assert list(place.requeued) == [6, 7]
-    place.settle(array("Q", [6]))
-    assert list(place.requeued) == [7]
-    assert place.settled == {1, 2, 5, 6}
+    store = StoreState()
+    store.add_requeued([[1, 5, 100, 10, 1, 1, None, False]])
+    store.add_requeued([[5, 6, 100, 10, 2, 2, None, False]])
+    store.add_requeued([[2, 7, 200, 10, 1, 1, None, False]])
+    assert list(store.requeued) == [6, 7]
+    store.settle(array("Q", [6]))
+    assert list(store.requeued) == [7]
+    assert store.settled == {1, 2, 5, 6}
 
 
 def test_bindings_between_predeclared_exchanges_are_removed_with_their_vhost() -> None:

@@ -15,7 +15,7 @@ from minibroker.model.profile import PROFILES
 from minibroker.model.queues import Queue, QuorumQueue
 from minibroker.model.queues.paged import Page
 
-from ...broker.described import accounted, described
+from ...broker.described import assert_usage_counts, durable_state
 from ...broker.restarts import PERSISTENT, Restarts, persistent
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ def queue(world: Restarts) -> Queue:
 
 def test_a_new_directory_is_a_new_broker(world: Restarts) -> None:
     fresh = Broker(clock=world.clock)
-    assert described(world.broker) == described(fresh)
+    assert durable_state(world.broker) == durable_state(fresh)
     fresh.close()
 
 
@@ -70,9 +70,9 @@ def test_all_durable_state_is_restored(world: Restarts, restart: Callable[[], Br
     channel.publish("d", "k", b"held", persistent(headers={"x-delay": 1000, "a": 1}))
     channel.publish("", "q", b"ready", persistent(priority=4))
     world.broker.sync()
-    before = described(world.broker)
+    before = durable_state(world.broker)
     restart()
-    assert described(world.broker) == before
+    assert durable_state(world.broker) == before
     world.clock.advance(1)
     assert world.broker.vhosts["v"].queues["q"].message_count == 2
 
@@ -117,7 +117,7 @@ def test_segments_count_their_live_entries_after_a_restart(
             channel.nack(tag)
     restart()
     world.broker.sync()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
 
 
 @KINDS
@@ -131,10 +131,10 @@ def test_a_restart_changes_nothing_wherever_the_checkpoint_was(world: Restarts, 
         if number % 7 == 0:
             world.checkpoint()
         if number % 10 == 9:
-            world.tidy()
-            before = described(world.broker)
+            world.compact()
+            before = durable_state(world.broker)
             world.crash()
-            assert described(world.broker) == before
+            assert durable_state(world.broker) == before
             channel = world.channel()
 
 
@@ -165,7 +165,7 @@ def test_quorum_queue_survives_a_profile_change(
     world.close()
     world.options["profile"] = after
     world.broker._check()
-    accounted(world.broker)
+    assert_usage_counts(world.broker)
     assert world.count("q") == 800
     found = sorted(map(int, world.drained("q")))
     assert found == list(range(800))

@@ -13,14 +13,14 @@ SLACK = SECOND
 
 
 @dataclass
-class Written:
+class StoredMessage:
     """A stored message with its true publish time."""
 
     position: int
     due: int
     ttl: int
-    born: int
-    ran: int = 0
+    published_at: int
+    uptime: int = 0
     """The broker's total uptime since the publish, in milliseconds."""
 
 
@@ -29,27 +29,27 @@ class Log:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        self.truth = EARLIEST_VALID_TIME + 100 * HOUR
+        self.true_time = EARLIEST_VALID_TIME + 100 * HOUR
         self.behind = 0
         """The wall clock's lag in milliseconds."""
         self.known: list[Any] | None = None
         self.end = 0
-        self.entries: list[Written] = []
+        self.entries: list[StoredMessage] = []
 
     def run(self) -> None:
         """Simulate a broker that opens the log, runs for some hours, and stops."""
         self.behind = 0
         if self.random.random() < 0.5:
-            self.behind = self.truth - self.random.randrange(HOUR)
+            self.behind = self.true_time - self.random.randrange(HOUR)
         times = LogTime.for_log(self.known, self.wall, self.end)
         time = times.open(self.wall, 0, self.end)
         self.check(times, time)
         for _ in range(self.random.randrange(1, 5)):
             passed = self.random.randrange(3 * HOUR)
             time += passed
-            self.truth += passed
+            self.true_time += passed
             for entry in self.entries:
-                entry.ran += passed
+                entry.uptime += passed
             if self.random.random() < 0.3:
                 self.behind = 0  # the wall clock is corrected
             if times.unresolved:
@@ -57,20 +57,22 @@ class Log:
             self.check(times, time)
             self.end += 100
             ttl = self.random.choice((10 * SECOND, HOUR, 12 * HOUR, 48 * HOUR))
-            self.entries.append(Written(self.end - 50, time + ttl, ttl, self.truth))
+            self.entries.append(StoredMessage(self.end - 50, time + ttl, ttl, self.true_time))
             self.known = times.record(time, self.wall)
-        self.truth += self.random.choice((SECOND, HOUR, 10 * HOUR, 100 * HOUR))
+        self.true_time += self.random.choice((SECOND, HOUR, 10 * HOUR, 100 * HOUR))
 
     @property
     def wall(self) -> int:
-        return self.truth - self.behind
+        return self.true_time - self.behind
 
     def check(self, times: LogTime, time: int) -> None:
         """Assert that no entry expires early, and that each expires within its TTL of uptime."""
         for entry in self.entries:
             is_due = times.corrected(entry.position, entry.due) <= time
-            assert not is_due or self.truth - entry.born >= entry.ttl - SLACK, f"early: {entry}"
-            assert is_due or entry.ran < entry.ttl + SLACK, f"overdue: {entry}"
+            assert not is_due or self.true_time - entry.published_at >= entry.ttl - SLACK, (
+                f"early: {entry}"
+            )
+            assert is_due or entry.uptime < entry.ttl + SLACK, f"overdue: {entry}"
 
 
 def test_messages_never_expire_early_and_always_expire_eventually() -> None:

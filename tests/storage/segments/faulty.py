@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-__all__ = ["CHANGING", "Fault", "FaultyFile", "FaultyFiles", "PowerCut"]
+__all__ = ["MODIFYING", "Fault", "FaultyFile", "FaultyFiles", "PowerCut"]
 
-CHANGING = frozenset({"create", "delete", "rename", "resize", "sync", "write"})
+MODIFYING = frozenset({"create", "delete", "rename", "resize", "sync", "write"})
 """The counted operations. `list`, `open` and `read` fail only if a fault names them."""
 
 
@@ -112,21 +112,21 @@ class Inode:
         if how == "prefix":
             self._apply_some(left, random)
         elif how != "nothing":
-            whole = bytearray(self.synced)
+            complete = bytearray(self.synced)
             for change in self.unsynced:
-                change.apply(whole)
+                change.apply(complete)
             if how == "all":
-                left = whole
+                left = complete
             else:
-                _mix(left, whole, 512 if how == "sectors" else 4096, random)
+                _mix(left, complete, 512 if how == "sectors" else 4096, random)
         return Inode(left, bytearray(left))
 
     def _apply_some(self, left: bytearray, random: Random) -> None:
         """Apply a random prefix of the unsynced changes, which may end within a write."""
         count = random.randrange(len(self.unsynced) + 1)
-        rooms = random.random() < 0.5
+        keeps_growth = random.random() < 0.5
         for change in self.unsynced[:count]:
-            if change.data is not None or rooms or change.offset < len(left):
+            if change.data is not None or keeps_growth or change.offset < len(left):
                 change.apply(left)
         if count < len(self.unsynced):
             offset, data = self.unsynced[count].offset, self.unsynced[count].data
@@ -134,20 +134,20 @@ class Inode:
                 Change(offset, data[: random.randrange(len(data) + 1)]).apply(left)
 
 
-HOW = ("nothing", "all", "prefix", "prefix", "sectors", "pages")
+SURVIVAL_MODES = ("nothing", "all", "prefix", "prefix", "sectors", "pages")
 """The unsynced changes that survive a power cut: none, all, a prefix, or random sectors or pages. A
 missing part has its previous contents, or zeros."""
 
 
-def _mix(left: bytearray, whole: bytearray, piece: int, random: Random) -> None:
+def _mix(left: bytearray, complete: bytearray, piece: int, random: Random) -> None:
     """Copy random blocks of `complete` into `left`.
 
     The result either has the size of `complete`, or grows only up to the last copied block.
     """
-    size = len(whole) if random.random() < 0.5 else min(len(left), len(whole))
+    size = len(complete) if random.random() < 0.5 else min(len(left), len(complete))
     share = random.choice((0.1, 0.5, 0.9))
-    for start in range(0, len(whole), piece):
-        new = whole[start : start + piece]
+    for start in range(0, len(complete), piece):
+        new = complete[start : start + piece]
         if random.random() < share and left[start : start + piece] != new:
             Change(start, bytes(new)).apply(left)
             size = max(size, start + len(new))
@@ -285,7 +285,7 @@ class FaultyFiles:
     def fail(
         self,
         at: int = 0,
-        kinds: Iterable[str] = CHANGING,
+        kinds: Iterable[str] = MODIFYING,
         times: int | None = 1,
         code: int = errno.ENOSPC,
         *,
@@ -330,7 +330,7 @@ class FaultyFiles:
         files = FaultyFiles(capacity=self.capacity)
         names = self._names if how == "all" or random.random() < 0.5 else self._durable
         for name, inode in names.items():
-            files._names[name] = inode.after_power_cut(random, how or random.choice(HOW))
+            files._names[name] = inode.after_power_cut(random, how or random.choice(SURVIVAL_MODES))
         files._durable = dict(files._names)
         return files
 
@@ -360,13 +360,13 @@ class FaultyFiles:
         self, kind: str, change: Callable[[], object] = lambda: None, name: str = ""
     ) -> Fault | None:
         """Count an operation and return its fault, if any. A power cut still applies `change`."""
-        if self.quiet and kind not in CHANGING:
+        if self.quiet and kind not in MODIFYING:
             return None
         if self.before is not None:
             self.before()
         if self._off:
             raise PowerCut
-        if kind in CHANGING:
+        if kind in MODIFYING:
             if self.count == self._stop:
                 change()
                 self._off = True
@@ -375,7 +375,7 @@ class FaultyFiles:
             self.history.append(f"{kind} {name}".rstrip())
         for fault in self._faults:
             if fault.hits(kind):
-                if kind in CHANGING:
+                if kind in MODIFYING:
                     return fault
                 raise fault.error
         return None

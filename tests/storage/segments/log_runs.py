@@ -27,7 +27,7 @@ class Run:
         """The number of records passed to the log."""
         self.written = first
         """The number of records accepted without an error."""
-        self.promised = first
+        self.synced = first
         """The number of records known to be synced."""
         self.log: Log | None = None
 
@@ -43,11 +43,11 @@ class Run:
             self.log.roll()
         else:
             self.log.sync()
-            self.promised = self.appended
+            self.synced = self.appended
         self.written = self.appended
         self.log._check()
 
-    def all_of(self, steps: str) -> None:
+    def run_steps(self, steps: str) -> None:
         for step in steps.replace(" ", ""):
             self.step(step)
 
@@ -55,7 +55,7 @@ class Run:
         """Open the log and run the steps. Return False if the power was cut."""
         try:
             self.open()
-            self.all_of(steps)
+            self.run_steps(steps)
         except PowerCut:
             return False
         return True

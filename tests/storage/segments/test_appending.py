@@ -176,7 +176,7 @@ def test_size_and_live_bytes_are_summed_over_all_segments() -> None:
     log._check()
 
 
-def three(entries: int = 0) -> tuple[FaultyFiles, Log]:
+def three_segments(entries: int = 0) -> tuple[FaultyFiles, Log]:
     """Create a log with three segments that each have `entries` live entries."""
     files, log = create(segment_size=300)
     for position in fill(log, 100, 100, 100):
@@ -186,7 +186,7 @@ def three(entries: int = 0) -> tuple[FaultyFiles, Log]:
 
 
 def test_unused_segments_below_a_position_are_removed_except_the_last() -> None:
-    _, log = three()
+    _, log = three_segments()
     first, second, third = log.segments
     log.read([FRAME_HEADER])
     assert log.remove_unused(0, []) == []
@@ -194,13 +194,13 @@ def test_unused_segments_below_a_position_are_removed_except_the_last() -> None:
     assert log.remove_unused(first.end, []) == [first]
     assert log.remove_unused(log.end, []) == []
     assert log.segments == [third]
-    _, log = three(entries=1)
+    _, log = three_segments(entries=1)
     assert log.remove_unused(log.end, []) == []
     assert Log(FaultyFiles(), bytes(16), [], 0).remove_unused(9, []) == []
 
 
 def test_last_synced_segment_is_never_removed() -> None:
-    files, log = three()
+    files, log = three_segments()
     log.roll()
     since = log.end
     fill(log, 10)
@@ -216,7 +216,7 @@ def test_last_synced_segment_is_never_removed() -> None:
 
 
 def test_log_checks_its_invariants() -> None:
-    _, log = three()
+    _, log = three_segments()
     log._check()
     for segments, end, synced in (
         ([Segment(0, 10, 70), Segment(5, 20, 75)], 20, 20),
@@ -237,7 +237,7 @@ def sparse_for(log: Log, old: list[Segment]) -> tuple[Segment, str]:
 
 
 def test_replacement_segment_is_readable_and_inherits_the_live_counts() -> None:
-    _, log = three(entries=4)
+    _, log = three_segments(entries=4)
     positions = [segment.base + FRAME_HEADER for segment in log.segments]
     before = read_all(log, positions)
     old = log.segments[:2]
@@ -251,7 +251,7 @@ def test_replacement_segment_is_readable_and_inherits_the_live_counts() -> None:
 
 
 def test_failed_replacement_changes_nothing() -> None:
-    files, log = three()
+    files, log = three_segments()
     old = log.segments[:]
     new, file_name = sparse_for(log, old[:2])
     files.fail(kinds={"rename"})
@@ -261,7 +261,7 @@ def test_failed_replacement_changes_nothing() -> None:
 
 
 def test_replacement_is_used_if_the_rename_happened_but_was_not_synced() -> None:
-    files, log = three()
+    files, log = three_segments()
     positions = [segment.base + FRAME_HEADER for segment in log.segments]
     before = read_all(log, positions)
     old = log.segments[:2]

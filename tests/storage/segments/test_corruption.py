@@ -80,8 +80,8 @@ def sparse() -> Sample:
 
 def outcomes(sample: Sample, name: str, every: int) -> Iterator[tuple[int, int, Found]]:
     """Flip single bits, and yield the data read whenever no corruption is reported."""
-    for place in range(0, 8 * len(sample.contents[name]), every):
-        offset, bit = divmod(place, 8)
+    for bit_index in range(0, 8 * len(sample.contents[name]), every):
+        offset, bit = divmod(bit_index, 8)
         try:
             yield offset, bit, sample.changed(name, offset, 1 << bit)
         except LogCorrupt as error:

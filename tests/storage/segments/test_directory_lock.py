@@ -62,8 +62,8 @@ def test_second_lock_in_this_process_is_rejected_with_its_process_id(tmp_path: P
 
 def test_another_process_is_rejected_with_the_owners_process_id(tmp_path: Path) -> None:
     with DirectoryLock(tmp_path), start(TAKER, tmp_path) as taker:
-        said, _ = taker.communicate()
-    assert said == f"{tmp_path} is open in process {os.getpid()}\n"
+        output, _ = taker.communicate()
+    assert output == f"{tmp_path} is open in process {os.getpid()}\n"
     with start(TAKER, tmp_path) as taker:
         assert taker.communicate()[0] == ""
 

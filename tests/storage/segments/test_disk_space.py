@@ -46,13 +46,13 @@ def test_failure_to_query_free_space_is_tolerated() -> None:
 
 
 def test_file_system_need_not_report_free_space() -> None:
-    class Silent:
+    class MinimalFileSystem:
         """A file system with only the required methods."""
 
         def list(self) -> dict[str, int]:
             return {}
 
-    assert capacity_of(Silent()) is None  # type: ignore[arg-type]  # nothing else is called
+    assert capacity_of(MinimalFileSystem()) is None  # type: ignore[arg-type]  # nothing else is called
 
 
 # -- the reserve

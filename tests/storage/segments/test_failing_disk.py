@@ -45,14 +45,14 @@ def failed_run(fault: dict[str, Any], number: int) -> Run:
     run = Run(files)
     run.open()
     files.fail(at=number, **fault)
-    for place, step in enumerate(STEPS.replace(" ", "")):
+    for index, step in enumerate(STEPS.replace(" ", "")):
         try:
             run.step(step)
         except OSError:
             assert run.log is not None
             run.log._check()
             assert run.log.broken
-        check(files.after_power_cut(place), run.promised, run.appended)
+        check(files.after_power_cut(index), run.synced, run.appended)
     return run
 
 
@@ -64,10 +64,10 @@ def test_synced_data_survives_any_failure_and_a_later_sync_writes_the_rest(
         run = failed_run(FAULTS[name], number)
         (left,) = run.files._faults
         failed = left.hit
-        check(run.files.after_kill(), run.promised, run.appended)
+        check(run.files.after_kill(), run.synced, run.appended)
         run.files.heal()
         run.step("s")
-        assert run.promised == run.appended
+        assert run.synced == run.appended
         check(run.files.after_power_cut(number, "nothing"), run.appended, run.appended)
         check(run.files.after_kill(), run.appended, run.appended)
         if not failed:
@@ -123,7 +123,7 @@ def test_failure_to_truncate_or_close_a_file_is_tolerated() -> None:
     assert open_log(files.after_kill()).payloads == [body(0, 10), body(0, 20)]
 
 
-def given_up(size: int) -> tuple[FaultyFiles, Log, list[int]]:
+def log_with_failed_write(size: int) -> tuple[FaultyFiles, Log, list[int]]:
     """Return a log whose first segment ends with a failed, untruncated write of `size` bytes."""
     files, log = create()
     kept = fill(log, 10)
@@ -141,7 +141,7 @@ def given_up(size: int) -> tuple[FaultyFiles, Log, list[int]]:
 
 @pytest.mark.parametrize("size", [20, 300, 700])
 def test_untruncated_data_is_ignored_after_the_next_segment_is_deleted(size: int) -> None:
-    files, log, kept = given_up(size)
+    files, log, kept = log_with_failed_write(size)
     log.roll()
     since = log.end
     fill(log, 30)
@@ -155,7 +155,7 @@ def test_untruncated_data_is_ignored_after_the_next_segment_is_deleted(size: int
 
 
 def test_failed_truncation_is_retried_when_the_log_is_opened() -> None:
-    files, log, kept = given_up(20)
+    files, log, kept = log_with_failed_write(20)
     log.close()
     opened = open_log(files)
     assert opened.payloads == [body(0, 10), body(0, 20)]

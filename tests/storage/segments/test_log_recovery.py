@@ -34,7 +34,7 @@ def filled(count: int, segment_size: int = 300) -> tuple[FaultyFiles, list[int]]
     return files, positions
 
 
-def check_damaged(files: FaultyFiles, file: str, what: str, since: int = 0) -> None:
+def assert_corrupt(files: FaultyFiles, file: str, what: str, since: int = 0) -> None:
     before = files.contents()
     with pytest.raises(LogCorrupt, match=what) as caught:
         open_log(files, since)
@@ -85,7 +85,7 @@ def test_all_segments_carry_the_same_identity() -> None:
     contents = files.contents()
     first, second = sorted(contents)
     contents[first] = other + contents[first][HEADER_SIZE:]
-    check_damaged(FaultyFiles(contents), second, "belongs to another broker's log")
+    assert_corrupt(FaultyFiles(contents), second, "belongs to another broker's log")
     recovery = Recovery(files, 0, IDENTITY)
     assert recovery.identity == IDENTITY
     with pytest.raises(LogCorrupt):
@@ -110,7 +110,7 @@ def test_missing_middle_segment_is_named_in_the_error() -> None:
     for name in names[:2]:
         contents = files.contents()
         del contents[name]
-        check_damaged(FaultyFiles(contents), name, "a segment is missing")
+        assert_corrupt(FaultyFiles(contents), name, "a segment is missing")
     contents = files.contents()
     del contents[names[0]]
     assert len(open_log(FaultyFiles(contents), since=positions[2] - 32).found) == 4
@@ -123,10 +123,10 @@ def test_truncated_segment_is_corrupt_unless_it_is_the_last() -> None:
     contents = files.contents()
     contents[first] = contents[first][:-1]
     gap = segment_name(positions[2] - 32 - 1)
-    check_damaged(FaultyFiles(contents), gap, "a segment is missing")
+    assert_corrupt(FaultyFiles(contents), gap, "a segment is missing")
     contents = files.contents()
     contents[last] = contents[last][: HEADER_SIZE + 10]
-    check_damaged(FaultyFiles(contents), last, "the segment is truncated", since=positions[5] - 32)
+    assert_corrupt(FaultyFiles(contents), last, "the segment is truncated", since=positions[5] - 32)
     assert len(open_log(FaultyFiles(contents)).found) == 4
 
 
@@ -151,7 +151,7 @@ def test_corrupt_header_of_a_last_segment_with_frames_is_corruption() -> None:
     changed = b"\x88" + contents[last][1:HEADER_SIZE]
     for head in (bytes(HEADER_SIZE), b"?" * HEADER_SIZE, changed):
         wrong = FaultyFiles({**contents, last: head + contents[last][HEADER_SIZE:]})
-        check_damaged(wrong, last, "the segment header is corrupt")
+        assert_corrupt(wrong, last, "the segment header is corrupt")
 
 
 def test_last_segment_is_not_discarded_if_a_frame_shows_it_was_synced() -> None:
@@ -161,7 +161,7 @@ def test_last_segment_is_not_discarded_if_a_frame_shows_it_was_synced() -> None:
         log.sync()
     ((name, content),) = files.contents().items()
     torn = FaultyFiles({name: bytes(512) + content[512:]})
-    check_damaged(torn, name, "the segment header is corrupt")
+    assert_corrupt(torn, name, "the segment header is corrupt")
 
 
 def test_abandoned_segment_ends_where_the_next_one_begins() -> None:
@@ -206,8 +206,8 @@ def test_segments_that_were_merged_into_another_one_are_deleted() -> None:
 
 def test_frames_cannot_be_replayed_from_a_sparse_segment() -> None:
     files, positions, _ = rewritten()
-    check_damaged(files, segment_name(0), "the segment was compacted")
-    check_damaged(files, segment_name(0), "the segment was compacted", positions[1] - 32)
+    assert_corrupt(files, segment_name(0), "the segment was compacted")
+    assert_corrupt(files, segment_name(0), "the segment was compacted", positions[1] - 32)
 
 
 def test_a_sparse_segment_may_be_the_last_one() -> None:
@@ -228,7 +228,7 @@ def test_corrupt_index_is_detected_on_opening() -> None:
     name = segment_name(0)
     for size in (HEADER_SIZE, HEADER_SIZE + 5, HEADER_SIZE + 16, len(contents[name]) - 1):
         cut = FaultyFiles({**contents, name: contents[name][:size]})
-        check_damaged(cut, name, "the index is corrupt", since)
+        assert_corrupt(cut, name, "the index is corrupt", since)
 
 
 def test_verify_detects_corruption_before_the_start_position() -> None:
@@ -250,7 +250,7 @@ def test_zeroed_sparse_segment_is_corrupt() -> None:
     index = Index(array("Q", [9]), array("I", [HEADER_SIZE]))
     sparse = Segment(0, 500, HEADER_SIZE, index)
     content = encode_header(sparse, IDENTITY) + bytes(50) + index.encode()
-    check_damaged(FaultyFiles({sparse.name: content}), sparse.name, "the record is corrupt", 500)
+    assert_corrupt(FaultyFiles({sparse.name: content}), sparse.name, "the record is corrupt", 500)
 
 
 # -- finishing

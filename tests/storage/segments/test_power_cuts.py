@@ -29,8 +29,8 @@ def test_power_cut_at_any_operation_keeps_synced_data(every: int) -> None:
     assert len(runs) > 60
     for run in runs[::-every]:
         for seed in range(12):
-            check(run.files.after_power_cut(seed), run.promised, run.appended)
-        check(run.files.after_power_cut(how="nothing"), run.promised, run.appended)
+            check(run.files.after_power_cut(seed), run.synced, run.appended)
+        check(run.files.after_power_cut(how="nothing"), run.synced, run.appended)
         check(run.files.after_power_cut(how="all"), run.written, run.appended)
 
 
@@ -47,22 +47,22 @@ def test_opening_may_be_interrupted_by_another_power_cut(every: int) -> None:
                 again = left.after_kill()
                 again.stop_at(number)
                 try:
-                    check(again, run.promised, run.appended)
+                    check(again, run.synced, run.appended)
                     break
                 except PowerCut:
                     pass
-                check(again.after_power_cut(seed), run.promised, run.appended)
+                check(again.after_power_cut(seed), run.synced, run.appended)
 
 
 def test_data_recovered_after_a_power_cut_survives_the_next_one(every: int) -> None:
     for run in stopped_runs()[:: -max(every, 2)]:
         for seed in range(6):
             left = run.files.after_power_cut(seed)
-            found = check(left, run.promised, run.appended)
+            found = check(left, run.synced, run.appended)
             assert check(left.after_power_cut(how="nothing"), found, found) == found
             second = Run(left, found)
             second.all("aasaaa")
-            check(left.after_power_cut(seed), second.promised, second.appended)
+            check(left.after_power_cut(seed), second.synced, second.appended)
 
 
 @pytest.mark.parametrize("steps", ["a", "aa", "aasaa", "aaaaaas", "asa"])
@@ -75,9 +75,9 @@ def test_data_recovered_after_a_kill_is_synced_even_if_an_earlier_sync_dropped_i
     files.fail(kinds={"sync"}, times=None, code=errno.EIO, drops=True)
     for _ in range(3):
         with pytest.raises(OSError, match="Input/output"):
-            run.all_of("as")
+            run.run_steps("as")
         restarted = files.after_kill()
-        found = check(restarted, run.promised, run.appended)
+        found = check(restarted, run.synced, run.appended)
         again = Run(restarted, found)
         again.all("as")
         check(restarted.after_power_cut(how="nothing"), found + 1, found + 1)

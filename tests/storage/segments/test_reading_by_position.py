@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from minibroker.storage.segments.filesystem import File
 
 
-class Watched:
+class RecordingFile:
     """A file wrapper that records each read."""
 
     def __init__(self, file: File) -> None:
@@ -42,7 +42,7 @@ class Watched:
         self.file.close()
 
 
-def made(*sizes: int) -> tuple[Watched, Segment, list[int], list[tuple[int, bytes]]]:
+def build_segment(*sizes: int) -> tuple[RecordingFile, Segment, list[int], list[tuple[int, bytes]]]:
     """Build a dense segment. Return its file, the segment, the positions and the records."""
     content = bytearray(HEADER_SIZE)
     positions: list[int] = []
@@ -53,29 +53,29 @@ def made(*sizes: int) -> tuple[Watched, Segment, list[int], list[tuple[int, byte
         content += record.encode(*records[-1])
     segment = Segment(1000, 1000 + len(content) - HEADER_SIZE, len(content))
     files = FaultyFiles({segment.name: bytes(content)})
-    return Watched(files.open(segment.name)), segment, positions, records
+    return RecordingFile(files.open(segment.name)), segment, positions, records
 
 
 def test_nearby_records_are_fetched_with_one_read() -> None:
-    file, segment, positions, records = made(*[100] * 50)
+    file, segment, positions, records = build_segment(*[100] * 50)
     assert log.read_records(file, segment, positions) == records
     assert len(file.reads) == 1
 
 
 def test_single_record_needs_little_read_ahead() -> None:
-    file, segment, positions, records = made(*[100] * 5000)
+    file, segment, positions, records = build_segment(*[100] * 5000)
     assert log.read_records(file, segment, positions[70:71]) == records[70:71]
     assert [size for _, size in file.reads] == [log.MIN_READ_SIZE]
 
 
 def test_distant_records_are_read_separately() -> None:
-    file, segment, positions, records = made(*[100] * 2000)
+    file, segment, positions, records = build_segment(*[100] * 2000)
     assert log.read_records(file, segment, positions[::500]) == records[::500]
     assert [size for _, size in file.reads] == [log.MIN_READ_SIZE] * 4
 
 
 def test_many_records_are_read_in_chunks() -> None:
-    file, segment, positions, records = made(*[1000] * 2000)
+    file, segment, positions, records = build_segment(*[1000] * 2000)
     assert log.read_records(file, segment, positions) == records
     assert 5 < len(file.reads) < 20
     assert max(size for _, size in file.reads) == log.MAX_READ_SIZE
@@ -83,19 +83,19 @@ def test_many_records_are_read_in_chunks() -> None:
 
 @pytest.mark.parametrize("size", [0, 1, 4086, 4087, 4088, 20_000, 300_000, 2_000_000])
 def test_record_of_any_size_is_read_completely(size: int) -> None:
-    file, segment, positions, records = made(10, size, 20, size, 0)
+    file, segment, positions, records = build_segment(10, size, 20, size, 0)
     for some in (slice(None), slice(1, 2), slice(3, None), slice(None, None, 2)):
         assert log.read_records(file, segment, positions[some]) == records[some]
 
 
 def test_positions_can_be_read_in_any_order() -> None:
-    file, segment, positions, records = made(*[100] * 3)
+    file, segment, positions, records = build_segment(*[100] * 3)
     found = log.read_records(file, segment, positions[::-1])
     assert found == records[::-1]
 
 
 def test_position_missing_from_a_sparse_segment_is_corruption() -> None:
-    file, segment, positions, records = made(5, 6)
+    file, segment, positions, records = build_segment(5, 6)
     segment.index = Index(
         array("Q", [7, positions[0]]), array("I", [HEADER_SIZE + 14, HEADER_SIZE])
     )
@@ -104,7 +104,7 @@ def test_position_missing_from_a_sparse_segment_is_corruption() -> None:
         log.read_records(file, segment, [positions[1]])
 
 
-def check_damaged(file: Watched, segment: Segment, positions: Sequence[int]) -> None:
+def assert_corrupt(file: RecordingFile, segment: Segment, positions: Sequence[int]) -> None:
     with pytest.raises(LogCorrupt, match="the record is corrupt") as caught:
         log.read_records(file, segment, positions)
     assert caught.value.file == segment.name
@@ -112,13 +112,13 @@ def check_damaged(file: Watched, segment: Segment, positions: Sequence[int]) -> 
 
 
 def test_invalid_record_is_corruption_and_causes_no_large_read() -> None:
-    file, segment, positions, _ = made(50, 50, 50)
-    check_damaged(file, segment, [positions[0], positions[1] + 1])
-    check_damaged(file, segment, [segment.end - 5])
-    check_damaged(file, segment, [segment.end + 100])
+    file, segment, positions, _ = build_segment(50, 50, 50)
+    assert_corrupt(file, segment, [positions[0], positions[1] + 1])
+    assert_corrupt(file, segment, [segment.end - 5])
+    assert_corrupt(file, segment, [segment.end + 100])
     assert max(size for _, size in file.reads) < 2 * log.MIN_READ_SIZE
     zeros = FaultyFiles({segment.name: bytes(500)})
-    check_damaged(Watched(zeros.open(segment.name)), segment, positions[:1])
+    assert_corrupt(RecordingFile(zeros.open(segment.name)), segment, positions[:1])
 
 
 def some_segments(count: int) -> tuple[FaultyFiles, list[Segment]]:

@@ -15,7 +15,7 @@ from small_logs import IDENTITY
 BASE = 5000
 
 
-def made(*synced: int, size: int = 50) -> tuple[bytes, list[tuple[int, bytes]]]:
+def build_segment(*synced: int, size: int = 50) -> tuple[bytes, list[tuple[int, bytes]]]:
     """Build a segment file, and return its bytes and the expected frames.
 
     Each argument adds a frame, and is the number of frames that were synced before it.
@@ -38,7 +38,7 @@ def frames_of(content: bytes, start: int = BASE, limit: int | None = None) -> fr
 
 
 def test_frames_come_in_order_with_the_positions_of_their_first_records() -> None:
-    content, expected = made(0, 0, 1)
+    content, expected = build_segment(0, 0, 1)
     frames = frames_of(content)
     assert list(frames) == expected
     assert frames.end == BASE + len(content) - HEADER_SIZE
@@ -47,7 +47,7 @@ def test_frames_come_in_order_with_the_positions_of_their_first_records() -> Non
 
 
 def test_reading_may_begin_at_any_frame() -> None:
-    content, expected = made(0, 0, 0)
+    content, expected = build_segment(0, 0, 0)
     start = expected[1][0] - frame.HEADER_SIZE
     assert list(frames_of(content, start)) == expected[1:]
     end = BASE + len(content) - HEADER_SIZE
@@ -57,7 +57,7 @@ def test_reading_may_begin_at_any_frame() -> None:
 
 
 def test_reading_stops_where_the_next_segment_begins() -> None:
-    content, expected = made(0, 0, 0)
+    content, expected = build_segment(0, 0, 0)
     limit = expected[2][0] - frame.HEADER_SIZE
     frames = frames_of(content[:-20] + b"x" * 20, limit=limit)
     assert list(frames) == expected[:2]
@@ -65,7 +65,7 @@ def test_reading_stops_where_the_next_segment_begins() -> None:
 
 
 def test_frames_missing_before_the_next_segment_are_corruption() -> None:
-    content, _ = made(0, 0)
+    content, _ = build_segment(0, 0)
     end = BASE + len(content) - HEADER_SIZE
     for wrong in (content, content[:-40], content + bytes(100)):
         frames = frames_of(wrong, limit=end + 50)
@@ -74,13 +74,13 @@ def test_frames_missing_before_the_next_segment_are_corruption() -> None:
 
 
 def test_next_segment_that_begins_inside_a_frame_is_corruption() -> None:
-    content, expected = made(0, 0)
+    content, expected = build_segment(0, 0)
     with pytest.raises(LogCorrupt, match="frames are missing"):
         list(frames_of(content, limit=expected[1][0]))
 
 
 def test_trailing_zeros_are_not_torn_but_other_trailing_data_is() -> None:
-    content, expected = made(0, 0)
+    content, expected = build_segment(0, 0)
     for rest, torn in ((bytes(500), False), (bytes(499) + b"x", True), (b"x" * 50, True)):
         frames = frames_of(content + rest)
         assert list(frames) == expected
@@ -88,21 +88,21 @@ def test_trailing_zeros_are_not_torn_but_other_trailing_data_is() -> None:
 
 
 def test_frame_with_the_wrong_position_is_corruption() -> None:
-    content, _ = made(0, 0)
+    content, _ = build_segment(0, 0)
     for other in (BASE, 7):
         with pytest.raises(LogCorrupt, match="frame header"):
             list(frames_of(content + frame.encode(other, other, b"")))
 
 
 def test_changed_header_is_corruption() -> None:
-    content, _ = made(0, 0)
-    place = content.rindex(frame.MAGIC)
-    for offset in range(place, place + frame.HEADER_SIZE):
+    content, _ = build_segment(0, 0)
+    frame_offset = content.rindex(frame.MAGIC)
+    for offset in range(frame_offset, frame_offset + frame.HEADER_SIZE):
         wrong = bytearray(content)
         wrong[offset] ^= 8
         with pytest.raises(LogCorrupt, match="frame header") as caught:
             list(frames_of(bytes(wrong)))
-        assert caught.value.offset == place
+        assert caught.value.offset == frame_offset
 
 
 def test_header_whose_checksum_ends_in_zero_is_corrupt_if_data_follows() -> None:
@@ -121,7 +121,7 @@ def test_header_whose_checksum_ends_in_zero_is_corrupt_if_data_follows() -> None
 
 
 def test_changed_records_are_corruption_and_torn_records_end_the_log() -> None:
-    content, expected = made(0, 0, size=600)
+    content, expected = build_segment(0, 0, size=600)
     changed = bytearray(content)
     changed[-100] ^= 1
     with pytest.raises(LogCorrupt, match="frame's records"):
@@ -133,7 +133,7 @@ def test_changed_records_are_corruption_and_torn_records_end_the_log() -> None:
 
 
 def test_torn_frame_is_corruption_if_a_later_frame_shows_it_was_synced() -> None:
-    content, expected = made(0, 0, 2, 2)
+    content, expected = build_segment(0, 0, 2, 2)
     second = expected[1][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
     third = expected[2][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
     for start, what in ((second, "a frame is missing"), (second + 32, "the frame's records")):
@@ -148,7 +148,7 @@ def test_torn_frame_is_corruption_if_a_later_frame_shows_it_was_synced() -> None
 
 
 def test_a_length_that_is_beyond_the_file_is_not_read() -> None:
-    content, expected = made(0)
+    content, expected = build_segment(0)
     position = BASE + len(content) - HEADER_SIZE
     head = bytearray(frame.encode(position, BASE, b"")[: frame.HEADER_SIZE - 4])
     head[20:24] = b"\xff\xff\xff\xff"
@@ -162,7 +162,7 @@ def test_a_length_that_is_beyond_the_file_is_not_read() -> None:
 def test_last_frame_is_found_across_read_boundaries(
     room: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    content, expected = made(0, 0, 0, 3, 3)
+    content, expected = build_segment(0, 0, 0, 3, 3)
     last = frame.parse(content, content.rindex(frame.MAGIC))
     second = expected[1][0] - frame.HEADER_SIZE - BASE + HEADER_SIZE
     for piece in range(1, 140, 3):

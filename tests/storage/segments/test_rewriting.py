@@ -24,7 +24,7 @@ SIZE = 1 << 16
 END = 1 << 40
 
 
-class Needed:
+class TrackedLog:
     """A log in which each live record has one reference."""
 
     def __init__(self, number: int, segment_size: int = 300, size: int = 50) -> None:
@@ -36,10 +36,10 @@ class Needed:
 
     def append(self, number: int) -> None:
         for _ in range(number):
-            position, made = self.log.end + 32, body(len(self.bodies), self.size)
-            self.log.append([record.encode(1, made)])
-            self.bodies[position] = made
-            self.weights[position] = len(made) + record.HEADER_SIZE
+            position, payload = self.log.end + 32, body(len(self.bodies), self.size)
+            self.log.append([record.encode(1, payload)])
+            self.bodies[position] = payload
+            self.weights[position] = len(payload) + record.HEADER_SIZE
             self.log.add_usage(position, 1, self.weights[position])
         self.log.sync()
 
@@ -85,10 +85,10 @@ def chosen(*segments: Segment, before: int = END) -> list[int]:
     last = dense(END - SIZE, 0)
     log = Log(FaultyFiles(), IDENTITY, [*segments, last], END, SIZE)
     found = select_for_rewrite(log, before)
-    places = [log.segments.index(each) for each in found]
-    assert places == list(range(places[0], places[0] + len(places))) if places else True
-    assert len(segments) not in places
-    return places
+    indexes = [log.segments.index(each) for each in found]
+    assert indexes == list(range(indexes[0], indexes[0] + len(indexes))) if indexes else True
+    assert len(segments) not in indexes
+    return indexes
 
 
 def test_half_live_segment_is_not_rewritten() -> None:
@@ -147,7 +147,7 @@ def test_merged_size_is_limited_by_the_index_offsets() -> None:
 
 
 def test_rewrite_keeps_live_records_and_drops_the_rest() -> None:
-    needed = Needed(9)
+    needed = TrackedLog(9)
     positions = list(needed.bodies)
     old = needed.log.segments[:3]
     needed.keep({0, 3, 4, 7, 8})
@@ -163,7 +163,7 @@ def test_rewrite_keeps_live_records_and_drops_the_rest() -> None:
 
 
 def test_a_sparse_segment_can_be_rewritten_again() -> None:
-    needed = Needed(20)
+    needed = TrackedLog(20)
     needed.keep(set(range(0, 20, 2)))
     needed.rewrite(needed.log.segments[:3])
     needed.keep(set(range(0, 10, 3)))
@@ -174,7 +174,7 @@ def test_a_sparse_segment_can_be_rewritten_again() -> None:
 
 
 def test_rewrite_without_live_records_gives_an_empty_segment() -> None:
-    needed = Needed(6)
+    needed = TrackedLog(6)
     needed.keep({5})
     new = needed.rewrite(needed.log.segments[:2])
     assert (new.live_entries, new.live_bytes, new.initial_live_bytes) == (0, 0, 0)
@@ -183,7 +183,7 @@ def test_rewrite_without_live_records_gives_an_empty_segment() -> None:
 
 def test_large_rewrite_is_copied_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rewrite, "SLICE_BYTES", 2000)
-    needed = Needed(150, 1 << 20, 100)
+    needed = TrackedLog(150, 1 << 20, 100)
     needed.log.roll()
     needed.append(1)
     old = needed.log.segments[:1]
@@ -196,7 +196,7 @@ def test_large_rewrite_is_copied_in_slices(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_rewrite_stops_at_corruption() -> None:
-    needed = Needed(6)
+    needed = TrackedLog(6)
     file = needed.files.open(needed.log.segments[0].name)
     file.write(needed.log.segments[0].size - 30, b"\xff" * 3)
     file.close()
@@ -205,7 +205,7 @@ def test_rewrite_stops_at_corruption() -> None:
 
 
 def test_rewrite_can_be_abandoned_at_any_point() -> None:
-    needed = Needed(6)
+    needed = TrackedLog(6)
     needed.log.close()
     rewriting = needed.begin(needed.log.segments[:2])
     steps = iter(rewriting)
@@ -219,7 +219,7 @@ def test_rewrite_can_be_abandoned_at_any_point() -> None:
 
 def test_failed_rewrite_leaves_the_log_unchanged() -> None:
     for number in count():
-        needed = Needed(9)
+        needed = TrackedLog(9)
         needed.keep({0, 3, 8})
         needed.log.close()
         segments = list(needed.log.segments)
@@ -239,7 +239,7 @@ def test_failed_rewrite_leaves_the_log_unchanged() -> None:
 
 
 def test_renamed_file_is_used_even_if_the_rename_was_not_synced() -> None:
-    needed = Needed(9)
+    needed = TrackedLog(9)
     old = needed.log.segments[:3]
     needed.keep({0, 1, 3, 4, 5, 8})
     rewriting = needed.begin(old)
@@ -257,7 +257,7 @@ def test_renamed_file_is_used_even_if_the_rename_was_not_synced() -> None:
 
 def test_rewrite_survives_a_power_cut_at_any_operation() -> None:
     for number in count():
-        needed = Needed(12)
+        needed = TrackedLog(12)
         needed.keep({0, 3, 4, 7, 9, 10, 11})
         needed.rewrite(needed.log.segments[:2])
         since = needed.log.segments[3].base
@@ -283,7 +283,7 @@ def test_compacted_log_is_at_most_twice_the_live_data_plus_the_last_segment(
     seed: int,
 ) -> None:
     random = Random(seed)
-    needed = Needed(0, segment_size=20_000, size=1000)
+    needed = TrackedLog(0, segment_size=20_000, size=1000)
     for _ in range(40):
         needed.append(random.randrange(1, 30))
         share = random.choice((0.02, 0.1, 0.4))

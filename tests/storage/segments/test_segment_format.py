@@ -28,10 +28,10 @@ def index(**offsets: int) -> Index:
 def test_dense_segment_end_is_derived_from_the_file_size(
     base: int, length: int, basis: int
 ) -> None:
-    made = Segment(base, base, HEADER_SIZE, initial_live_bytes=basis)
-    head = segment.encode_header(made, IDENTITY)
+    original = Segment(base, base, HEADER_SIZE, initial_live_bytes=basis)
+    head = segment.encode_header(original, IDENTITY)
     assert len(head) == HEADER_SIZE
-    found, identity = segment.parse_header(head, made.name, HEADER_SIZE + length)
+    found, identity = segment.parse_header(head, original.name, HEADER_SIZE + length)
     assert (found.base, found.end, found.initial_live_bytes) == (base, base + length, basis)
     assert found.size == HEADER_SIZE + length
     assert found.index is None
@@ -39,24 +39,24 @@ def test_dense_segment_end_is_derived_from_the_file_size(
 
 
 def test_sparse_segment_header_contains_its_end() -> None:
-    made = Segment(100, 900, 300, index(p100=60), initial_live_bytes=40)
-    head = segment.encode_header(made, IDENTITY)
-    found, _ = segment.parse_header(head, made.name, 300)
+    original = Segment(100, 900, 300, index(p100=60), initial_live_bytes=40)
+    head = segment.encode_header(original, IDENTITY)
+    found, _ = segment.parse_header(head, original.name, 300)
     assert (found.base, found.end, found.size, found.initial_live_bytes) == (100, 900, 300, 40)
     assert found.index is not None
     assert len(found.index.positions) == 0
 
 
 def test_header_with_a_flipped_bit_is_corrupt_and_not_torn() -> None:
-    made = Segment(100, 100, HEADER_SIZE)
-    whole = segment.encode_header(made, IDENTITY)
+    original = Segment(100, 100, HEADER_SIZE)
+    whole = segment.encode_header(original, IDENTITY)
     for bit in range(8 * HEADER_SIZE):
         head = bytearray(whole)
         head[bit // 8] ^= 1 << bit % 8
         with pytest.raises(LogCorrupt, match="offset 0: the segment header") as caught:
-            segment.parse_header(bytes(head), made.name, 500)
-        assert caught.value.file == made.name
-        assert segment.was_header(bytes(head), made.name)
+            segment.parse_header(bytes(head), original.name, 500)
+        assert caught.value.file == original.name
+        assert segment.was_header(bytes(head), original.name)
 
 
 def test_header_under_the_wrong_file_name_is_corrupt() -> None:
@@ -66,23 +66,23 @@ def test_header_under_the_wrong_file_name_is_corrupt() -> None:
 
 
 def test_incomplete_header_counts_as_never_written() -> None:
-    made = Segment(100, 100, HEADER_SIZE)
-    head = segment.encode_header(made, IDENTITY)
+    original = Segment(100, 100, HEADER_SIZE)
+    head = segment.encode_header(original, IDENTITY)
     for part in (b"", head[:-1], head[:-4] + bytes(4), bytes(HEADER_SIZE)):
-        assert not segment.was_header(part, made.name)
+        assert not segment.was_header(part, original.name)
         with pytest.raises(LogCorrupt):
-            segment.parse_header(part, made.name, len(part))
-    assert not segment.was_header(b"?" * HEADER_SIZE, made.name)
+            segment.parse_header(part, original.name, len(part))
+    assert not segment.was_header(b"?" * HEADER_SIZE, original.name)
 
 
 def test_newer_format_version_is_named_in_the_error() -> None:
-    made = Segment(100, 100, HEADER_SIZE)
-    fields = bytearray(segment.encode_header(made, IDENTITY)[:-4])
+    original = Segment(100, 100, HEADER_SIZE)
+    fields = bytearray(segment.encode_header(original, IDENTITY)[:-4])
     fields[8] = segment.VERSION + 1
     head = bytes(fields) + crc32(fields).to_bytes(4, "little")
     versions = f"format version {segment.VERSION + 1}, .* up to {segment.VERSION}"
-    with pytest.raises(LogVersionUnknown, match=f"{made.name} has {versions}"):
-        segment.parse_header(head, made.name, 500)
+    with pytest.raises(LogVersionUnknown, match=f"{original.name} has {versions}"):
+        segment.parse_header(head, original.name, 500)
 
 
 def test_file_names_sort_by_position() -> None:
@@ -101,22 +101,22 @@ def test_other_file_names_are_not_segments(name: str) -> None:
 
 
 def test_dense_segment_computes_the_offset_from_the_position() -> None:
-    made = Segment(100, 200, HEADER_SIZE + 100)
-    assert made.offset(100) == HEADER_SIZE
-    assert made.offset(150) == HEADER_SIZE + 50
+    original = Segment(100, 200, HEADER_SIZE + 100)
+    assert original.offset(100) == HEADER_SIZE
+    assert original.offset(150) == HEADER_SIZE + 50
 
 
 def test_in_a_sparse_segment_a_position_is_looked_up() -> None:
-    made = Segment(100, 200, 500, index(p100=60, p150=70, p199=90))
-    assert [made.offset(position) for position in (100, 150, 199)] == [60, 70, 90]
-    assert [made.offset(position) for position in (99, 101, 151, 200)] == [None] * 4
+    original = Segment(100, 200, 500, index(p100=60, p150=70, p199=90))
+    assert [original.offset(position) for position in (100, 150, 199)] == [60, 70, 90]
+    assert [original.offset(position) for position in (99, 101, 151, 200)] == [None] * 4
 
 
 @given(st.lists(st.tuples(NUMBERS, st.integers(0, 2**32 - 1)), max_size=20))
 def test_an_index_is_read_back(rows: list[tuple[int, int]]) -> None:
-    made = Index(array("Q", [row[0] for row in rows]), array("I", [row[1] for row in rows]))
-    found = Index.parse(made.encode(), "a file", 7)
-    assert (found.positions, found.offsets) == (made.positions, made.offsets)
+    original = Index(array("Q", [row[0] for row in rows]), array("I", [row[1] for row in rows]))
+    found = Index.parse(original.encode(), "a file", 7)
+    assert (found.positions, found.offsets) == (original.positions, original.offsets)
 
 
 def test_an_index_is_the_same_bytes_on_a_machine_of_the_other_endianness(

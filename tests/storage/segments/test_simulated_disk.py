@@ -6,7 +6,7 @@ import errno
 
 import pytest
 
-from faulty import HOW, FaultyFiles, PowerCut
+from faulty import SURVIVAL_MODES, FaultyFiles, PowerCut
 
 
 def outcomes(files: FaultyFiles, how: str | None = None) -> set[bytes | None]:
@@ -55,7 +55,7 @@ def test_create_rename_and_delete_are_durable() -> None:
     files.rename("b", "a")
     files.delete("none")
     assert outcomes(files) == {b"b"}
-    assert all(set(files.after_power_cut(0, how).list()) == {"a", "c"} for how in HOW)
+    assert all(set(files.after_power_cut(0, how).list()) == {"a", "c"} for how in SURVIVAL_MODES)
 
 
 def test_directory_change_whose_sync_failed_may_be_lost() -> None:

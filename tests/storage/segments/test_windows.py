@@ -22,12 +22,12 @@ PERSISTENT = Properties(delivery_mode=2)
 
 
 @pytest.fixture
-def system(monkeypatch: pytest.MonkeyPatch) -> WindowsOs:
+def windows_os(monkeypatch: pytest.MonkeyPatch) -> WindowsOs:
     return as_on_windows(monkeypatch)
 
 
 @pytest.fixture
-def files(tmp_path: Path, system: WindowsOs) -> WindowsFileSystem:
+def files(tmp_path: Path, windows_os: WindowsOs) -> WindowsFileSystem:
     return WindowsFileSystem(tmp_path)
 
 
@@ -49,9 +49,9 @@ def test_written_data_is_read_back_from_any_offset(files: WindowsFileSystem) -> 
 
 @pytest.mark.parametrize("links", [True, False])
 def test_open_file_stays_readable_after_it_is_replaced_or_deleted(
-    files: WindowsFileSystem, system: WindowsOs, links: bool
+    files: WindowsFileSystem, windows_os: WindowsOs, links: bool
 ) -> None:
-    system.links = links
+    windows_os.links = links
     old = files.create("a")
     old.write(0, b"old")
     new = files.create("a.tmp")
@@ -66,22 +66,22 @@ def test_open_file_stays_readable_after_it_is_replaced_or_deleted(
     for each in (old, new, again):
         each.close()
     assert list(files.directory.iterdir()) == []
-    assert not system.refused
+    assert not windows_os.refused
 
 
 def test_operation_is_retried_while_another_program_has_the_file_open(
-    files: WindowsFileSystem, system: WindowsOs, monkeypatch: pytest.MonkeyPatch
+    files: WindowsFileSystem, windows_os: WindowsOs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.segments.windows.RETRY_TIMEOUT", 60)
     files.create("a").close()
     files.create("b").close()
-    scanner = system.open(str(files.directory / "b"), 0)
+    scanner = windows_os.open(str(files.directory / "b"), 0)
     gone = threading.Event()
 
     def leave(_: float) -> None:
         if not gone.is_set():
             gone.set()
-            system.close(scanner)
+            windows_os.close(scanner)
 
     monkeypatch.setattr("minibroker.storage.segments.windows.time.sleep", leave)
     files.rename("a", "b")
@@ -89,22 +89,22 @@ def test_operation_is_retried_while_another_program_has_the_file_open(
     assert files.list() == {"b": 0}
 
 
-def test_failed_rename_changes_nothing(files: WindowsFileSystem, system: WindowsOs) -> None:
+def test_failed_rename_changes_nothing(files: WindowsFileSystem, windows_os: WindowsOs) -> None:
     old, new = files.create("a"), files.create("b")
     old.write(0, b"old")
     new.write(0, b"new")
-    scanner = system.open(str(files.directory / "a"), 0)
+    scanner = windows_os.open(str(files.directory / "a"), 0)
     with pytest.raises(PermissionError):
         files.rename("b", "a")
     with pytest.raises(PermissionError):
         files.delete("a")
-    system.close(scanner)
+    windows_os.close(scanner)
     assert (old.read(0, 9), new.read(0, 9)) == (b"old", b"new")
     assert {name for name in files.list() if not name.endswith(TEMP_SUFFIX)} == {"a", "b"}
 
 
 def test_write_does_not_wait_for_a_sync(
-    files: WindowsFileSystem, system: WindowsOs, monkeypatch: pytest.MonkeyPatch
+    files: WindowsFileSystem, windows_os: WindowsOs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     file = files.create("a")
     with ThreadPoolExecutor(1) as other_thread:
@@ -113,26 +113,26 @@ def test_write_does_not_wait_for_a_sync(
             other_thread.submit(file.write, 0, b"abc").result(timeout=30)
             assert os.lseek(descriptor, 0, os.SEEK_CUR) == 0, "calls on one descriptor are serial"
 
-        monkeypatch.setattr(system, "fsync", fsync)
+        monkeypatch.setattr(windows_os, "fsync", fsync)
         file.sync()
     file.close()
-    assert not system.opened
+    assert not windows_os.opened
 
 
 def test_synced_file_can_be_renamed_and_synced_again(
-    files: WindowsFileSystem, system: WindowsOs
+    files: WindowsFileSystem, windows_os: WindowsOs
 ) -> None:
     file = files.create("a")
     file.sync()
     files.rename("a", "b")
     file.sync()
     file.close()
-    assert not system.refused
-    assert not system.opened
+    assert not windows_os.refused
+    assert not windows_os.opened
 
 
 def test_broker_data_survives_rewrites_of_segments_that_are_being_read(
-    tmp_path: Path, system: WindowsOs
+    tmp_path: Path, windows_os: WindowsOs
 ) -> None:
     """Rolled segments, checkpoints, a backlog on the disk, rewriting, a snapshot, a restart."""
     data, copy = tmp_path / "data", tmp_path / "copy"
@@ -152,11 +152,11 @@ def test_broker_data_survives_rewrites_of_segments_that_are_being_read(
         broker.snapshot(copy)
         broker.sync()
     kept = [b"%04d" % number * 250 for number in range(0, 400, 40)]
-    for place in (data, copy):
-        with Broker(data=place) as broker:
+    for location in (data, copy):
+        with Broker(data=location) as broker:
             channel = broker.connect().channel()
             taken = [channel.get("keep") for _ in kept]
             assert [each.entry.message.body for each in taken if each is not None] == kept
             assert channel.get("keep") is None
-    assert not system.refused
-    assert not system.opened
+    assert not windows_os.refused
+    assert not windows_os.opened

@@ -63,25 +63,25 @@ class WindowsOs:
         os.link(source, target)
 
     def _refuse_open(self, path: str) -> None:
-        place = Path(path)
+        location = Path(path)
         for other in self.opened.copy().values():  # the commit thread changes the dict concurrently
-            if _is_same(place, other):
+            if _is_same(location, other):
                 self.refused += 1
                 raise PermissionError(errno.EACCES, "it is being used by another process", path)
 
 
-def _is_same(place: Path, other: str) -> bool:
+def _is_same(location: Path, other: str) -> bool:
     try:
-        return place.samefile(other)
+        return location.samefile(other)
     except FileNotFoundError:
         return False
 
 
 def as_on_windows(patch: pytest.MonkeyPatch) -> WindowsOs:
     """Patch storage to open data directories as on Windows, and return the `os` double."""
-    system = WindowsOs()
-    patch.setattr(windows, "os", system)
+    windows_os = WindowsOs()
+    patch.setattr(windows, "os", windows_os)
     patch.setattr(windows, "RETRY_TIMEOUT", 0.05)
     for module in (durability, directory):
         patch.setattr(module, "disk_file_system", WindowsFileSystem)
-    return system
+    return windows_os

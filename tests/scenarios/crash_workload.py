@@ -1,7 +1,7 @@
 """A scripted workload for a broker with a data directory, which tracks the guarantees that it gets.
 
 A test stops the workload at any file system operation, reopens the data on disk, and compares it
-with the guarantees using `Promises.check`. Messages are numbered, and each body is its number.
+with the guarantees using `Guarantees.check`. Messages are numbered, and each body is its number.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from minibroker.model.channel import Channel
     from minibroker.wire.fields import Table
 
-__all__ = ["SEGMENT", "Promises", "tell"]
+__all__ = ["SEGMENT", "Guarantees", "run_workload"]
 
 SEGMENT = 4096
 PERSISTENT = Properties(delivery_mode=2)
@@ -33,7 +33,7 @@ QUEUES: dict[str, Table] = {
 }
 
 
-class Promises:
+class Guarantees:
     """The operations that are guaranteed to be durable, and the ones that may be."""
 
     def __init__(self) -> None:
@@ -54,28 +54,28 @@ class Promises:
     def check(self, broker: Broker) -> None:
         """Assert that a reopened broker meets the guarantees."""
         broker._check()
-        there = {name: contents(broker, name) for name in QUEUES}
+        stored = {name: contents(broker, name) for name in QUEUES}
         for name in self.declared:
-            assert there[name] is not None, f"queue {name} is gone"
-        for name, numbers in there.items():
+            assert stored[name] is not None, f"queue {name} is gone"
+        for name, numbers in stored.items():
             if numbers is not None:
-                self._check_queue(name, numbers, there)
-        together = {number for number in self.transaction if self._is_somewhere(number, there)}
+                self._check_queue(name, numbers, stored)
+        together = {number for number in self.transaction if self._is_somewhere(number, stored)}
         settled = {number for number in self.transaction if ("plain", number) in self.settling}
         assert together | settled in (set(), set(self.transaction)), f"partial tx: {together}"
 
     def _check_queue(
-        self, name: str, numbers: list[int], there: dict[str, list[int] | None]
+        self, name: str, numbers: list[int], stored: dict[str, list[int] | None]
     ) -> None:
         assert len(numbers) == len(set(numbers)), f"{name}: duplicates in {numbers}"
         known = self.published["timed" if name == "dead" else name]
-        made_up = set(numbers) - set(known)
-        assert not made_up, f"{name}: never published: {made_up}"
+        unknown = set(numbers) - set(known)
+        assert not unknown, f"{name}: never published: {unknown}"
         back = {number for number in numbers if (name, number) in self.settled}
         assert not back, f"{name}: settled messages reappeared: {back}"
         if name == "dead":
             return
-        other = set(there["dead"] or ()) if name == "timed" else set()
+        other = set(stored["dead"] or ()) if name == "timed" else set()
         away = {number for where, number in self.settling if where in {name, "dead"}}
         lost = {
             number
@@ -87,8 +87,8 @@ class Promises:
         if name != "levels":
             assert numbers == sorted(numbers), f"{name}: out of order: {numbers}"
 
-    def _is_somewhere(self, number: int, there: dict[str, list[int] | None]) -> bool:
-        return any(number in (numbers or ()) for numbers in there.values())
+    def _is_somewhere(self, number: int, stored: dict[str, list[int] | None]) -> bool:
+        return any(number in (numbers or ()) for numbers in stored.values())
 
 
 def contents(broker: Broker, name: str) -> list[int] | None:
@@ -120,11 +120,11 @@ def number_of(entry: Entry) -> int:
     return int(number)
 
 
-class Teller:
+class Workload:
     """Performs the workload's steps and records their guarantees."""
 
-    def __init__(self, files: FaultyFiles, promises: Promises) -> None:
-        self.promises = promises
+    def __init__(self, files: FaultyFiles, guarantees: Guarantees) -> None:
+        self.guarantees = guarantees
         self.clock = ManualClock()
         self.broker = Broker(data=files, clock=self.clock, segment_size=SEGMENT)
         self.connection: LocalConnection = self.broker.connect()
@@ -141,12 +141,12 @@ class Teller:
             self.channel.bind_queue(name, "both")
         self.channel.confirm_select()
         self.sync()
-        self.promises.declared.update(QUEUES)
+        self.guarantees.declared.update(QUEUES)
 
     def publish(self, exchange: str, key: str, properties: Properties = PERSISTENT) -> int:
         self.number += 1
         for name in ("plain", "copies") if exchange else (key,):
-            self.promises.published[name].append(self.number)
+            self.guarantees.published[name].append(self.number)
         body = b"%d " % self.number + b"x" * (self.number * 7 % 400)
         self.channel.publish(exchange, key, body, properties)
         self.waiting.append(self.number)
@@ -159,13 +159,13 @@ class Teller:
             event = self.connection.drain(0)
             if isinstance(event, Confirmed) and event.tag == published:
                 assert event.ok
-                self.promises.confirmed.update(self.waiting)
+                self.guarantees.confirmed.update(self.waiting)
                 self.waiting.clear()
-                self.promises.committed()
+                self.guarantees.committed()
 
     def sync(self) -> None:
         self.broker.sync()
-        self.promises.committed()
+        self.guarantees.committed()
 
     def take(self, name: str, count: int, requeue: bool = False) -> None:
         """Get `count` messages, and ack or requeue them."""
@@ -175,7 +175,7 @@ class Teller:
             if requeue:
                 self.channel.nack(got.entry.tag, requeue=True)
             else:
-                self.promises.settling.add((name, number_of(got.entry)))
+                self.guarantees.settling.add((name, number_of(got.entry)))
                 self.channel.ack(got.entry.tag)
 
     def transact(self) -> None:
@@ -186,15 +186,15 @@ class Teller:
         for _ in range(3):
             self.number += 1
             for name in ("plain", "copies"):
-                self.promises.published[name].append(self.number)
+                self.guarantees.published[name].append(self.number)
             body = b"%d " % self.number + b"x" * (self.number * 7 % 400)
             channel.publish("both", "", body, PERSISTENT)
-        self.promises.transaction = list(range(first, self.number + 1))
+        self.guarantees.transaction = list(range(first, self.number + 1))
         channel.tx_commit()
-        self.promises.confirmed.update(self.promises.transaction)
-        self.promises.committed()
+        self.guarantees.confirmed.update(self.guarantees.transaction)
+        self.guarantees.committed()
 
-    def upkeep(self, checkpoint: bool) -> None:
+    def compact(self, checkpoint: bool) -> None:
         """Run a compaction step as the commit thread would, optionally after a checkpoint."""
         durability = self.broker._durability
         assert durability is not None
@@ -206,40 +206,40 @@ class Teller:
         assert not durability.committer.failed
 
 
-def tell(files: FaultyFiles, promises: Promises) -> None:
+def run_workload(files: FaultyFiles, guarantees: Guarantees) -> None:
     """Run the workload, from an empty data directory to a closed broker."""
-    story = Teller(files, promises)
-    story.declare()
+    workload = Workload(files, guarantees)
+    workload.declare()
     for _ in range(8):
-        story.publish("", "plain")
-        story.publish("", "timed", Properties(delivery_mode=2, expiration="1000"))
-    story.confirm()
-    story.take("plain", 3)
+        workload.publish("", "plain")
+        workload.publish("", "timed", Properties(delivery_mode=2, expiration="1000"))
+    workload.confirm()
+    workload.take("plain", 3)
     for number in range(6):
-        story.publish("", "quorum")
-        story.publish("", "stream")
-        story.publish("", "levels", Properties(delivery_mode=2, priority=number % 3))
-    story.confirm()
-    story.take("quorum", 2, requeue=True)
-    story.take("quorum", 1)
-    story.clock.advance("2s")  # dead-letters the messages in "timed"
-    story.take("dead", 2)
-    story.sync()
-    story.upkeep(checkpoint=True)
+        workload.publish("", "quorum")
+        workload.publish("", "stream")
+        workload.publish("", "levels", Properties(delivery_mode=2, priority=number % 3))
+    workload.confirm()
+    workload.take("quorum", 2, requeue=True)
+    workload.take("quorum", 1)
+    workload.clock.advance("2s")  # dead-letters the messages in "timed"
+    workload.take("dead", 2)
+    workload.sync()
+    workload.compact(checkpoint=True)
     for _ in range(10):
-        story.publish("both", "")
-    story.confirm()
-    story.transact()
-    story.take("copies", 9)
-    story.take("plain", 12)
-    story.take("levels", 3)
-    story.sync()
-    story.upkeep(checkpoint=True)
-    story.upkeep(checkpoint=False)
+        workload.publish("both", "")
+    workload.confirm()
+    workload.transact()
+    workload.take("copies", 9)
+    workload.take("plain", 12)
+    workload.take("levels", 3)
+    workload.sync()
+    workload.compact(checkpoint=True)
+    workload.compact(checkpoint=False)
     for _ in range(4):
-        story.publish("", "stream")
-        story.publish("", "plain")
-    story.channel.get("plain")  # stays unacked
-    story.confirm()
-    story.broker.close()
-    promises.committed()
+        workload.publish("", "stream")
+        workload.publish("", "plain")
+    workload.channel.get("plain")  # stays unacked
+    workload.confirm()
+    workload.broker.close()
+    guarantees.committed()
