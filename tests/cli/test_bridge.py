@@ -21,8 +21,8 @@ from minibroker_client import Connection
 from minibroker_client.bridge import Health
 from minibroker_client.exceptions import NotFound
 
-from ..client.bridge.conftest import until
-from .served import TIMEOUT, environment
+from ..support.servers.serve import environment
+from ..support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -228,7 +228,7 @@ def test_one_command_sets_up_a_new_data_directory(tmp_path: Path, served: str, b
         "--to", served, "--exchange", "readings", "--declare", "--name", "up",
     )  # fmt: skip
     with Connection(served) as there:
-        until(lambda: is_there(there, "readings"))  # the target is opened last
+        wait_until(lambda: is_there(there, "readings"))  # the target is opened last
         there.channel().raw.call(ExchangeDeclare("readings", "topic", durable=True))
     process.terminate()
     process.communicate(timeout=TIMEOUT)

@@ -18,7 +18,8 @@ from minibroker.management import serve
 from minibroker.server.settings import OptionError
 from minibroker.wire.amqp import spec
 
-from .served import Client, Served
+from ..support.raw_client import RawClient
+from ..support.servers.serve import ServeProcess
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -100,8 +101,8 @@ def test_serve_imports_definitions_at_startup(tmp_path: Path) -> None:
         }"""
     )
     with (
-        Served("--definitions", str(file)) as served,
-        Client(served.port, user="ann", password="secret") as client,
+        ServeProcess("--definitions", str(file)) as served,
+        RawClient.login(served.port, user="ann", password="secret") as client,
     ):
         answer = client.call(spec.QueueDeclare("jobs", passive=True))
         assert isinstance(answer, spec.QueueDeclareOk)

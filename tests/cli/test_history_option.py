@@ -5,7 +5,7 @@ import pytest
 from minibroker.cli.options import collect
 from minibroker.cli.serve import BrokerProcess
 
-from .served import refused
+from .failed_start import startup_error
 
 
 @pytest.mark.parametrize(
@@ -30,4 +30,4 @@ def test_history_is_on_by_default_with_the_web_ui(given, limit):
 
 
 def test_negative_history_is_rejected():
-    assert "--history" in refused("--history=-1")
+    assert "--history" in startup_error("--history=-1")

@@ -17,7 +17,10 @@ from minibroker.cli.options import OptionError, collect
 from minibroker.wire.amqp import spec
 
 from ..support.platforms import requires
-from .served import Client, Served, code_of, refused
+from ..support.raw_client import RawClient, close_code
+from ..support.servers.serve import ServeProcess
+from ..support.waiting import TIMEOUT
+from .failed_start import startup_error
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -63,14 +66,13 @@ def test_an_invalid_listen_table_is_rejected(table: dict[str, Any], said: str) -
         places(listen=[table])
 
 
-@requires("Unix sockets")
-def test_an_unusable_address_is_a_one_line_error(tmp_path: Path) -> None:
-    assert "a..b:0: invalid host name" in refused("--port", "0", "--host", "a..b")
-    missing = str(tmp_path / "nowhere" / "s")
-    assert f"{missing}: No such file" in refused("--port", "0", "--unix", missing)
-    path = str(tmp_path / "s")
-    with Served("--unix", path):
-        said = refused("--port", "0", "--unix", path)
+def test_an_unusable_address_is_a_one_line_error(short_tmp_path: Path) -> None:
+    assert "a..b:0: invalid host name" in startup_error("--port", "0", "--host", "a..b")
+    missing = str(short_tmp_path / "nowhere" / "s")
+    assert f"{missing}: No such file" in startup_error("--port", "0", "--unix", missing)
+    path = str(short_tmp_path / "s")
+    with ServeProcess("--unix", path):
+        said = startup_error("--port", "0", "--unix", path)
     assert said == (
         f"minibroker: cannot listen on {path}: Address already in use (another program is "
         "listening there; choose another path)\n"
@@ -98,25 +100,31 @@ def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
     first, second = authority.issue_cert("localhost"), authority.issue_cert("localhost")
     first.private_key_and_cert_chain_pem.write_to_path(pem)
     users.write_text("[[users]]\nname = 'ann'\npassword = 'a'")
-    with Served("--tls-cert", str(pem), "--config", str(users)) as served:
+    with ServeProcess("--tls-cert", str(pem), "--config", str(users)) as served:
         assert served.url == f"amqps://127.0.0.1:{served.port}"
-        with Client(served.port, user="ann", password="a", tls=trusting(authority)) as before:
+        with RawClient.login(
+            served.port, user="ann", password="a", tls=trusting(authority)
+        ) as before:
             serial = serial_of(before)
             second.private_key_and_cert_chain_pem.write_to_path(pem)
             users.write_text("[[users]]\nname = 'bob'\npassword = 'b'")
-            served.process.send_signal(signal.SIGHUP)
-            served.line("reloaded users")
-            assert code_of(before.next()) == 320  # ann was deleted
-        with Client(served.port, user="bob", password="b", tls=trusting(authority)) as after:
+            served.send_signal(signal.SIGHUP)
+            served.wait_for_log("reloaded users")
+            assert close_code(before.read_method()) == 320  # ann was deleted
+        with RawClient.login(
+            served.port, user="bob", password="b", tls=trusting(authority)
+        ) as after:
             assert serial_of(after) != serial
             assert isinstance(after.call(spec.QueueDeclare("q")), spec.QueueDeclareOk)
         pem.write_text("broken")
         users.write_text("users = 5")
-        served.process.send_signal(signal.SIGHUP)
-        assert "keeping the previous certificate" in served.line("previous certificate")
-        assert "could not reload users" in served.line("could not reload")
-        with Client(served.port, user="bob", password="b", tls=trusting(authority)) as still:
-            assert isinstance(still.opened, spec.ConnectionOpenOk)
+        served.send_signal(signal.SIGHUP)
+        assert "keeping the previous certificate" in served.wait_for_log("previous certificate")
+        assert "could not reload users" in served.wait_for_log("could not reload")
+        with RawClient.login(
+            served.port, user="bob", password="b", tls=trusting(authority)
+        ) as still:
+            assert isinstance(still.handshake_reply, spec.ConnectionOpenOk)
 
 
 def encrypted_key(certificate, password):
@@ -129,7 +137,7 @@ def encrypted_key(certificate, password):
 
 def served_serial(url, authority):
     with (
-        socket.create_connection(("127.0.0.1", urlsplit(url).port), timeout=100) as plain,
+        socket.create_connection(("127.0.0.1", urlsplit(url).port), timeout=TIMEOUT) as plain,
         trusting(authority).wrap_socket(plain, server_hostname="localhost") as secure,
     ):
         return secure.getpeercert()["serialNumber"]
@@ -145,7 +153,7 @@ def write_certificate(authority, folder):
 def test_a_missing_or_wrong_key_password_is_an_error(authority, tmp_path, password):
     write_certificate(authority, tmp_path)
     files = "--tls-cert", str(tmp_path / "cert.pem"), "--tls-key", str(tmp_path / "key.pem")
-    said = refused(*files, *password)
+    said = startup_error(*files, *password)
     assert "password" in said.rpartition("key.pem")[2]
     assert "hunter2" not in said
 
@@ -162,18 +170,18 @@ def test_a_rabbitmq_configuration_opens_and_reloads_each_listener(authority, tmp
         {rabbitmq_management, [{listener, [{ip, "127.0.0.1"}, {port, 0}, {ssl, true}]}]}].""",
         encoding="utf-8",
     )
-    with Served("--config", str(tmp_path), "--ready-file", str(tmp_path / "ready")) as served:
+    with ServeProcess("--config", str(tmp_path), "--ready-file", str(tmp_path / "ready")) as served:
         ready = json.loads((tmp_path / "ready").read_text())
         assert [urlsplit(url).scheme for url in ready["mqtt_urls"]] == ["mqtt", "mqtt", "mqtts"]
         urls = ready["url"], ready["mqtt_urls"][2], ready["management"]
         (before,) = {served_serial(url, authority) for url in urls}
         write_certificate(authority, tmp_path)
-        served.process.send_signal(signal.SIGHUP)
-        served.line("reloaded users")
+        served.send_signal(signal.SIGHUP)
+        served.wait_for_log("reloaded users")
         assert before not in {served_serial(url, authority) for url in urls}
 
 
-def serial_of(client: Client) -> str:
+def serial_of(client: RawClient) -> str:
     assert isinstance(client.socket, ssl.SSLSocket)
     certificate = client.socket.getpeercert()
     assert certificate is not None
@@ -185,18 +193,22 @@ def test_a_client_logs_in_with_its_certificate(authority: trustme.CA, tmp_path: 
     authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(pem)
     authority.cert_pem.write_to_path(ca)
     arguments = ["--tls-cert", str(pem), "--tls-ca", str(ca), "--user", "ann:a"]
-    with Served(*arguments) as served:
-        with Client(served.port, mechanism="EXTERNAL", tls=trusting(authority, "ann")) as ann:
-            assert isinstance(ann.opened, spec.ConnectionOpenOk)
-        with Client(served.port, mechanism="EXTERNAL", tls=trusting(authority, "eve")) as eve:
-            assert code_of(eve.opened) == 403
+    with ServeProcess(*arguments) as served:
+        with RawClient.login(
+            served.port, mechanism="EXTERNAL", tls=trusting(authority, "ann")
+        ) as ann:
+            assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
+        with RawClient.login(
+            served.port, mechanism="EXTERNAL", tls=trusting(authority, "eve")
+        ) as eve:
+            assert close_code(eve.handshake_reply) == 403
         with pytest.raises((OSError, EOFError)):
-            Client(served.port, user="ann", password="a", tls=trusting(authority))
+            RawClient.login(served.port, user="ann", password="a", tls=trusting(authority))
     with (
-        Served(*arguments, "--tls-verify", "optional") as served,
-        Client(served.port, user="ann", password="a", tls=trusting(authority)) as ann,
+        ServeProcess(*arguments, "--tls-verify", "optional") as served,
+        RawClient.login(served.port, user="ann", password="a", tls=trusting(authority)) as ann,
     ):
-        assert isinstance(ann.opened, spec.ConnectionOpenOk)
+        assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
 
 
 def test_plaintext_on_a_tls_port_does_not_affect_the_server(
@@ -204,14 +216,14 @@ def test_plaintext_on_a_tls_port_does_not_affect_the_server(
 ) -> None:
     pem = tmp_path / "server.pem"
     authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(pem)
-    with Served("--tls-cert", str(pem)) as served:
-        with socket.create_connection(("127.0.0.1", served.port), timeout=100) as plain:
+    with ServeProcess("--tls-cert", str(pem)) as served:
+        with socket.create_connection(("127.0.0.1", served.port), timeout=TIMEOUT) as plain:
             plain.sendall(b"AMQP\x00\x00\x09\x01")
             with suppress(ConnectionError):
                 plain.recv(100)
-        with Client(served.port, tls=trusting(authority)) as client:
-            assert isinstance(client.opened, spec.ConnectionOpenOk)
-        _, log = served.end()
+        with RawClient.login(served.port, tls=trusting(authority)) as client:
+            assert isinstance(client.handshake_reply, spec.ConnectionOpenOk)
+        _, log = served.shut_down()
         assert "TLS handshake failed reason=" in log
         assert "Traceback" not in log
 
@@ -226,18 +238,18 @@ def test_a_removed_ca_is_no_longer_trusted_after_a_reload(
     authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(pem)
     authority.cert_pem.write_to_path(ca)
     arguments = ["--tls-cert", str(pem), "--tls-ca", str(ca), "--user", "ann:a", "--loop", loop]
-    with Served(*arguments) as served:
+    with ServeProcess(*arguments) as served:
         before = trusting(authority, "ann")
-        with Client(served.port, mechanism="EXTERNAL", tls=before) as ann:
-            assert isinstance(ann.opened, spec.ConnectionOpenOk)
+        with RawClient.login(served.port, mechanism="EXTERNAL", tls=before) as ann:
+            assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
             other.cert_pem.write_to_path(ca)
-            served.process.send_signal(signal.SIGHUP)
-            served.line("reloaded")
+            served.send_signal(signal.SIGHUP)
+            served.wait_for_log("reloaded")
             assert isinstance(ann.call(spec.QueueDeclare("q")), spec.QueueDeclareOk)
         with pytest.raises((OSError, EOFError)):
-            Client(served.port, mechanism="EXTERNAL", tls=before)
-        assert "certificate verify failed" in served.line("TLS handshake failed")
+            RawClient.login(served.port, mechanism="EXTERNAL", tls=before)
+        assert "certificate verify failed" in served.wait_for_log("TLS handshake failed")
         after = trusting(authority)
         other.issue_cert("c@localhost", common_name="ann").configure_cert(after)
-        with Client(served.port, mechanism="EXTERNAL", tls=after) as ann:
-            assert isinstance(ann.opened, spec.ConnectionOpenOk)
+        with RawClient.login(served.port, mechanism="EXTERNAL", tls=after) as ann:
+            assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)

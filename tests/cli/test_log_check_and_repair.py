@@ -16,6 +16,7 @@ from minibroker.cli import main
 from minibroker.storage.journal import checkpoint
 
 from ..storage.inspection.logs import contents_of, counted, damaged, opened, sparse_of
+from ..support.waiting import TIMEOUT
 
 PACKAGES = [Path(minibroker.__file__).parents[1], Path(minibroker.__file__).parents[1] / "client"]
 Contents = dict[str, bytes]
@@ -178,7 +179,7 @@ def test_it_runs_as_a_process(whole: Contents, make_log: MakeLog) -> None:
         capture_output=True,
         text=True,
         check=False,
-        timeout=100,
+        timeout=TIMEOUT,
         env={**os.environ, "PYTHONPATH": path},
     )
     assert (done.returncode, done.stderr) == (0, "")

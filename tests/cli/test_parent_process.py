@@ -16,7 +16,9 @@ from minibroker.cli.options import OptionError, collect
 from minibroker.cli.processes import Parent
 
 from ..support.platforms import requires
-from .served import TIMEOUT, Served, environment, refused
+from ..support.servers.serve import ServeProcess, environment
+from ..support.waiting import TIMEOUT
+from .failed_start import startup_error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -63,22 +65,22 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
         assert parent.stdout.read() == ""
     assert f"process {parent.pid} has exited: stopping" in log
     assert not (tmp_path / "ready.json").exists()
-    with Served("--data", data) as served:  # the data directory is no longer locked
-        assert served.end()[0] == 0
+    with ServeProcess("--data", data) as served:  # the data directory is no longer locked
+        assert served.shut_down()[0] == 0
 
 
 @pytest.mark.parametrize("loop", ["auto", "asyncio"])
 def test_any_process_can_be_watched(loop: str) -> None:
-    with waiting() as other, Served("--parent-pid", str(other.pid), "--loop", loop) as served:
+    with waiting() as other, ServeProcess("--parent-pid", str(other.pid), "--loop", loop) as served:
         other.kill()
-        assert f"process {other.pid} has exited: stopping" in served.ended()
+        assert f"process {other.pid} has exited: stopping" in served.wait_for_exit()
         assert served.process.returncode == 0
 
 
 def test_an_exited_process_is_rejected() -> None:
     with waiting() as other:
         pass
-    assert refused("--port", "0", "--parent-pid", str(other.pid)) == (
+    assert startup_error("--port", "0", "--parent-pid", str(other.pid)) == (
         f"minibroker: --parent-pid {other.pid}: the process does not exist or has exited\n"
     )
 

@@ -17,16 +17,18 @@ from minibroker.cli.processes import ReadyFile
 from minibroker_client import Connection
 
 from ..support.platforms import requires
-from .served import Served, refused
+from ..support.servers.serve import ServeProcess
+from ..support.waiting import TIMEOUT
+from .failed_start import startup_error
 
 PAGE = Path(__file__).parents[2] / "docs" / "serve.md"
 
 
 def test_the_file_has_the_servers_addresses_once_it_is_ready(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
-    with Served("--ready-file", str(path)) as served:
+    with ServeProcess("--ready-file", str(path)) as served:
         said = json.loads(path.read_text())
-        assert said["pid"] == served.process.pid
+        assert said["pid"] == served.pid
         assert said["url"] == said["urls"][0] == served.url
         assert (
             said["native_url"] == said["native_urls"][0] == f"minibroker://127.0.0.1:{served.port}"
@@ -37,7 +39,7 @@ def test_the_file_has_the_servers_addresses_once_it_is_ready(tmp_path: Path) -> 
         with urllib.request.urlopen(f"{said['metrics']}/metrics") as answer:
             assert b"rabbitmq_queues 0\n" in answer.read()
         assert [each.name for each in tmp_path.iterdir()] == ["ready.json"]
-        assert served.end()[0] == 0
+        assert served.shut_down()[0] == 0
     assert not path.exists()
 
 
@@ -53,14 +55,14 @@ def test_the_file_reports_why_publishers_are_blocked(tmp_path: Path) -> None:
             look_again.wait(0.01)
         raise AssertionError(f"it still says {said!r}")
 
-    with Served("--ready-file", str(path), "--memory-limit", "1000") as served:
+    with ServeProcess("--ready-file", str(path), "--memory-limit", "1000") as served:
         assert json.loads(path.read_text())["blocked"] is None
         with Connection(served.url) as connection, connection.SimpleQueue("q") as queue:
             queue.put("x" * 2000)
             reason = says(blocked=True)
             assert reason is not None
             assert reason.startswith("low on memory: ")
-            queue.get(timeout=100).ack()
+            queue.get(timeout=TIMEOUT).ack()
             assert says(blocked=False) is None
 
 
@@ -68,19 +70,19 @@ def test_a_stale_file_is_removed_before_startup(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     path.write_text("{}")
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        refused("--port", str(taken.getsockname()[1]), "--ready-file", str(path))
+        startup_error("--port", str(taken.getsockname()[1]), "--ready-file", str(path))
     assert not path.exists()
 
 
 def test_the_file_may_be_named_in_the_environment(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
-    with Served(MINIBROKER_READY_FILE=str(path)) as served:
+    with ServeProcess(MINIBROKER_READY_FILE=str(path)) as served:
         assert json.loads(path.read_text())["url"] == served.url
 
 
 def test_an_unusable_path_is_reported(tmp_path: Path) -> None:
     nowhere = tmp_path / "no" / "ready.json"
-    assert refused("--ready-file", str(nowhere)) == (
+    assert startup_error("--ready-file", str(nowhere)) == (
         f"minibroker: --ready-file {nowhere}: directory {tmp_path / 'no'} does not exist\n"
     )
     with pytest.raises(OptionError, match="this is a directory, not a file"):

@@ -18,6 +18,7 @@ from minibroker.recording import Event, read_trace
 from minibroker.recording.events import Closed, Opened, Published
 
 from ..support.installed import require_module
+from ..support.platforms import requires
 from ..support.servers.base import AmqpServer
 from .recorder import RecordProcess
 
@@ -56,9 +57,9 @@ def connected(url: str) -> Any:
 def test_it_records_until_a_signal_comes(upstream: str, out: Path, number: signal.Signals) -> None:
     with RecordProcess(upstream, out) as record:
         assert record.ready.startswith("ready amqp://127.0.0.1:")
-        with connected(record.login) as connection:
+        with connected(record.guest_url) as connection:
             connection.channel().basic_publish("amq.fanout", "k", b"hello")
-        status, log = record.end(number)
+        status, log = record.shut_down(number)
     assert status == 0
     assert re.search(r"recorded \d+ events", log)
     assert "Traceback" not in log
@@ -68,16 +69,18 @@ def test_it_records_until_a_signal_comes(upstream: str, out: Path, number: signa
     assert stat.S_IMODE(out.stat().st_mode) == 0o600
 
 
-def test_credentials_for_a_real_broker_are_not_recorded(amqp_server: AmqpServer, out: Path) -> None:
+def test_credentials_for_a_real_broker_are_not_recorded(
+    amqp_server: AmqpServer, out: Path, name
+) -> None:
     wrong = pika.PlainCredentials("guest", "dontwritethis")
     with RecordProcess(amqp_server.url, out) as record:
-        parameters = pika.URLParameters(record.login)
+        parameters = pika.URLParameters(record.guest_url)
         parameters.credentials = wrong
         with pytest.raises(pika.exceptions.ProbableAuthenticationError):
             pika.BlockingConnection(parameters)
-        with connected(record.login) as connection:
-            connection.channel().basic_publish("amq.fanout", "k", b"seen")
-        assert record.end()[0] == 0
+        with connected(record.guest_url) as connection:
+            connection.channel().basic_publish("", name("unroutable"), b"seen")
+        assert record.shut_down()[0] == 0
         log = record.ready
     content = out.read_bytes()
     for secret in (b"dontwritethis", b"\\u0000guest", b"guest:guest", b'"guest"'):
@@ -90,7 +93,7 @@ def test_credentials_for_a_real_broker_are_not_recorded(amqp_server: AmqpServer,
 
 def test_the_trace_is_readable_during_recording_and_after_a_kill(upstream: str, out: Path) -> None:
     with RecordProcess(upstream, out) as record:
-        connection = connected(record.login)
+        connection = connected(record.guest_url)
         channel = connection.channel()
         channel.confirm_delivery()
         for number in range(10):
@@ -106,11 +109,11 @@ def test_the_trace_is_readable_during_recording_and_after_a_kill(upstream: str, 
 def test_bodies_and_headers_can_be_left_out(upstream: str, out: Path) -> None:
     options = ("--no-bodies", "--redact", "token", "--redact", "Key")
     with RecordProcess(upstream, out, *options) as record:
-        with connected(record.login) as connection:
+        with connected(record.guest_url) as connection:
             headers = {"Token": "secret1", "KEY": "secret2", "n": 1}
             properties = pika.BasicProperties(headers=headers)
             connection.channel().basic_publish("amq.fanout", "k", b"secret3", properties)
-        assert record.end()[0] == 0
+        assert record.shut_down()[0] == 0
     assert b"secret" not in out.read_bytes()
     (message,) = published(out)
     assert (message.body, message.size) == (None, 7)
@@ -121,8 +124,8 @@ def test_open_connections_are_closed_at_shutdown_and_the_trace_records_it(
     upstream: str, out: Path
 ) -> None:
     with RecordProcess(upstream, out) as record:
-        connection = connected(record.login)
-        assert record.end()[0] == 0
+        connection = connected(record.guest_url)
+        assert record.shut_down()[0] == 0
         with pytest.raises(pika.exceptions.AMQPError):
             connection.channel()
     events: list[Event] = list(read_trace(out))
@@ -132,26 +135,30 @@ def test_open_connections_are_closed_at_shutdown_and_the_trace_records_it(
 
 
 def test_a_second_signal_exits_immediately(upstream: str, out: Path) -> None:
-    with RecordProcess(upstream, out, first=WAITING_END) as record:
-        record.process.send_signal(signal.SIGTERM)
-        record.line("closing")
-        assert record.end()[0] == 1
+    with RecordProcess(upstream, out, prelude=WAITING_END) as record:
+        record.send_signal(signal.SIGTERM)
+        record.wait_for_log("closing")
+        assert record.shut_down()[0] == 1
 
 
+@requires("resource limits")
 def test_a_full_disk_ends_the_recording_and_not_the_proxy(upstream: str, out: Path) -> None:
-    with RecordProcess(upstream, out, file_size=3000) as record:
-        with connected(record.login) as connection:
+    limit = "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (3000, 3000))"
+    with RecordProcess(upstream, out, prelude=limit) as record:
+        with connected(record.guest_url) as connection:
             channel = connection.channel()
             channel.confirm_delivery()
             channel.queue_declare("q")
             channel.basic_publish("", "q", b"x")
             channel.basic_publish("", "q", bytes(5000))
-            assert f"{out} cannot be written: File too large" in record.line("cannot be written")
+            assert f"{out} cannot be written: File too large" in record.wait_for_log(
+                "cannot be written"
+            )
             channel.basic_publish("", "q", b"x")
             assert channel.queue_declare("q", passive=True).method.message_count == 3
-        with connected(record.login) as connection:
+        with connected(record.guest_url) as connection:
             connection.channel()
-        status, log = record.end()
+        status, log = record.shut_down()
     assert status == 1
     assert "Traceback" not in log
     trace = read_trace(out)
@@ -165,9 +172,9 @@ def test_clients_are_disconnected_while_the_broker_is_unreachable(out: Path) -> 
         with RecordProcess(server.url, out) as record:
             server.close()
             with pytest.raises(pika.exceptions.AMQPConnectionError):
-                connected(record.login)
-            assert f"{server.url} cannot be reached" in record.line("connection ")
-            status, log = record.end()
+                connected(record.guest_url)
+            assert f"{server.url} cannot be reached" in record.wait_for_log("connection ")
+            status, log = record.shut_down()
     assert status == 0
     assert "Traceback" not in log
 
@@ -220,7 +227,7 @@ def test_an_existing_trace_is_replaced_only_with_overwrite(upstream: str, out: P
     out.write_text("old")
     with RecordProcess(upstream, out, "--overwrite", "--listen", "[::1]:0") as record:
         assert record.ready.startswith("ready amqp://[::1]:")
-        assert record.end()[0] == 0
+        assert record.shut_down()[0] == 0
     assert list(read_trace(out)) == []
 
 

@@ -24,8 +24,9 @@ from minibroker.wire.properties import Properties
 
 from ..support.installed import require_module
 from ..support.servers.base import AmqpServer
+from ..support.servers.serve import environment
+from ..support.waiting import TIMEOUT
 from .recorder import RecordProcess
-from .served import TIMEOUT, environment
 from .traces import bound, exchange, published, queue, write
 
 pika = require_module("pika")
@@ -327,8 +328,8 @@ def test_a_recorded_and_replayed_session_gives_the_same_messages(
     out = tmp_path / "trace"
     with Broker() as source, source.listen(port=0) as server:
         with RecordProcess(server.url, out) as record:
-            fill(record.login)
-            assert record.end()[0] == 0
+            fill(record.guest_url)
+            assert record.shut_down()[0] == 0
         expected = contents(source)
     assert main(["replay", str(out), "--to", url, "--speed", "max"]) == 0
     assert sorted(expected) == ["amq.gen", "rt.jobs", "rt.log"]
@@ -344,8 +345,8 @@ def test_a_trace_from_another_broker_gives_the_same_result(
 ) -> None:
     out = tmp_path / "trace"
     with RecordProcess(amqp_server.url, out) as record:
-        fill(record.login)
-        assert record.end()[0] == 0
+        fill(record.guest_url)
+        assert record.shut_down()[0] == 0
     expected: list[tuple[bytes, Any]] = []
     with pika.BlockingConnection(pika.URLParameters(amqp_server.url)) as connection:
         channel = connection.channel()

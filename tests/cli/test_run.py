@@ -20,13 +20,13 @@ from minibroker.cli import main
 from minibroker.cli.server_process import ServerProcess
 
 from ..support.platforms import WINDOWS
-from .served import environment
+from ..support.servers.serve import environment
+from ..support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.integration
 posix = pytest.mark.skipif(WINDOWS, reason="uses POSIX signals and terminals")
 linux = pytest.mark.skipif(sys.platform != "linux", reason="uses Linux's process control")
 
-TIMEOUT = 100
 RUN = [sys.executable, "-m", "minibroker", "run", "--port=0"]
 PRINT_ENVIRONMENT = "import json, os; print(json.dumps(dict(os.environ)), flush=True)\n"
 CONNECT = """

@@ -15,7 +15,9 @@ from minibroker import Broker
 from minibroker.wire.amqp import spec
 
 from ..support.platforms import WINDOWS, address_in_use, requires
-from .served import Client, Served, code_of, refused
+from ..support.raw_client import RawClient, close_code
+from ..support.servers.serve import ServeProcess
+from .failed_start import startup_error
 
 WAITING_START = """
 import minibroker.cli.serve, sys
@@ -53,17 +55,20 @@ def loop(request: pytest.FixtureRequest) -> str:
 
 def test_it_prints_the_ready_line_serves_and_exits_with_0_on_a_signal() -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
-        with Served() as served:
+        with ServeProcess() as served:
             assert served.ready == f"ready amqp://127.0.0.1:{served.port}\n"
-            with Client(served.port) as client, Client(served.port, host="::1"):
+            with (
+                RawClient.login(served.port) as client,
+                RawClient.login(f"amqp://[::1]:{served.port}"),
+            ):
                 made = client.call(spec.QueueDeclare("jobs"))
                 assert made == spec.QueueDeclareOk("jobs", 0, 0)
                 served.send_signal(number)
-                told = client.next()
-                client.send(0, spec.ConnectionCloseOk())
-            log = served.ended()
+                told = client.read_method()
+                client.send_method(0, spec.ConnectionCloseOk())
+            log = served.wait_for_exit()
             status = served.process.returncode
-            assert code_of(told) == 320
+            assert close_code(told) == 320
             assert isinstance(told, spec.ConnectionClose)
             assert "CONNECTION_FORCED - broker forced connection closure" in told.reply_text
             assert status == 0
@@ -72,61 +77,64 @@ def test_it_prints_the_ready_line_serves_and_exits_with_0_on_a_signal() -> None:
 
 
 def test_stdout_has_the_ready_line_and_one_per_requested_address() -> None:
-    with Served() as served:
-        assert "management http://127.0.0.1:" in served.line("management")
+    with ServeProcess() as served:
+        assert "management http://127.0.0.1:" in served.wait_for_log("management")
         served.process.terminate()
-        assert served.process.stdout.read() == ""
-    with Served("--mqtt", "0", "--management", "0") as served:
-        lines = [served.process.stdout.readline().partition(":")[0] for _ in range(2)]
+        assert served.stdout.read() == ""
+    with ServeProcess("--mqtt", "0", "--management", "0") as served:
+        lines = [served.stdout.readline().partition(":")[0] for _ in range(2)]
         assert lines == ["mqtt mqtt", "management http"]
 
 
 def test_each_event_loop_serves_and_a_second_signal_exits_immediately(loop: str) -> None:
-    with Served("--loop", loop) as served, Client(served.port) as client:
-        assert isinstance(client.opened, spec.ConnectionOpenOk)
+    with ServeProcess("--loop", loop) as served, RawClient.login(served.port) as client:
+        assert isinstance(client.handshake_reply, spec.ConnectionOpenOk)
         served.send_signal(signal.SIGTERM)
-        served.line("stopping")
-        status, _ = served.end(signal.SIGINT)  # the client does not answer
+        served.wait_for_log("stopping")
+        status, _ = served.shut_down(signal.SIGINT)  # the client does not answer
         assert status == 1
 
 
 def test_a_second_signal_exits_even_during_the_final_flush(loop: str) -> None:
-    with Served("--loop", loop, first=WAITING_END) as served:
+    with ServeProcess("--loop", loop, prelude=WAITING_END) as served:
         served.send_signal(signal.SIGTERM)
-        served.line("committing")
-        assert served.end() == (1, "")
+        served.wait_for_log("committing")
+        assert served.shut_down() == (1, "")
 
 
 def test_unresponsive_clients_do_not_block_shutdown() -> None:
     impatient = "import minibroker.cli.serve; minibroker.cli.serve.CLOSE_TIMEOUT = 0.05"
-    with Served(first=impatient) as served, Client(served.port), Client(served.port):
-        assert served.end()[0] == 0
+    with (
+        ServeProcess(prelude=impatient) as served,
+        RawClient.login(served.port),
+        RawClient.login(served.port),
+    ):
+        assert served.shut_down()[0] == 0
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_during_startup_exits(number: signal.Signals) -> None:
-    with Served(first=WAITING_START) as served:
+    with ServeProcess(prelude=WAITING_START) as served:
         assert served.ready == "opening\n"
-        assert served.end(number) == (0, "")
+        assert served.shut_down(number) == (0, "")
 
 
 @requires("SIGHUP")
 def test_a_reload_requested_during_startup_runs_once_ready(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"
     config.write_text("")
-    with Served("--config", str(config), first=WAITING_START) as served:
+    with ServeProcess("--config", str(config), prelude=WAITING_START) as served:
         config.write_text("[[users]]\nname = 'ann'\npassword = 'a'")
-        served.process.send_signal(signal.SIGHUP)
-        served.go_on()
-        assert served.process.stdout is not None
-        port = int(served.process.stdout.readline().rpartition(":")[2].strip("/\n"))
-        with Client(port, user="ann", password="a") as ann:
-            assert isinstance(ann.opened, spec.ConnectionOpenOk)
+        served.send_signal(signal.SIGHUP)
+        served.send_input("x")
+        served.read_ready_line()
+        with RawClient.login(served.port, user="ann", password="a") as ann:
+            assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
 
 
 def test_a_failed_final_flush_is_logged_and_exits_with_1() -> None:
-    with Served(first=FAILING_END) as served:
-        status, log = served.end()
+    with ServeProcess(prelude=FAILING_END) as served:
+        status, log = served.shut_down()
     assert status == 1
     assert "could not write durable data: the disk is full" in log
     assert "Traceback" not in log
@@ -134,18 +142,17 @@ def test_a_failed_final_flush_is_logged_and_exits_with_1() -> None:
 
 def test_durable_data_survives_a_shutdown(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
-    with Served("--data", data, "--fsync", "never") as served:
-        with Client(served.port) as client:
+    with ServeProcess("--data", data, "--fsync", "never") as served:
+        with RawClient.login(served.port) as client:
             client.call(spec.QueueDeclare("jobs", durable=True))
-        assert served.end()[0] == 0
+        assert served.shut_down()[0] == 0
     with Broker(data=data) as broker:
         assert "jobs" in broker.vhosts["/"].queues
 
 
-@requires("Unix sockets")
-def test_options_come_from_the_environment_and_a_file(tmp_path: Path) -> None:
-    config = tmp_path / "broker.toml"
-    path = str(tmp_path / "broker.sock")
+def test_options_come_from_the_environment_and_a_file(short_tmp_path: Path) -> None:
+    config = short_tmp_path / "broker.toml"
+    path = str(short_tmp_path / "broker.sock")
     config.write_text(
         f"""
         profile = "rabbitmq-3.10"
@@ -159,38 +166,40 @@ def test_options_come_from_the_environment_and_a_file(tmp_path: Path) -> None:
         "test" = {{ read = ".*" }}
         """
     )
-    with Served(MINIBROKER_CONFIG=str(config), MINIBROKER_CHANNEL_MAX="1") as served:
-        with Client(served.port, user="guest") as guest:
-            assert code_of(guest.opened) == 403
-        with Client(served.port, user="ann", password="secret") as ann:
-            assert code_of(ann.opened) == 530
-        with Client(0, user="ann", password="secret", vhost="test", path=path) as ann:
+    with ServeProcess(MINIBROKER_CONFIG=str(config), MINIBROKER_CHANNEL_MAX="1") as served:
+        with RawClient.login(served.port, user="guest") as guest:
+            assert close_code(guest.handshake_reply) == 403
+        with RawClient.login(served.port, user="ann", password="secret") as ann:
+            assert close_code(ann.handshake_reply) == 530
+        with RawClient.login(
+            f"amqp+unix://{path}", user="ann", password="secret", vhost="test"
+        ) as ann:
             closed = ann.call(spec.QueueDeclare("x"))
             assert isinstance(closed, spec.ChannelClose)
             assert closed.reply_text == (
                 "ACCESS_REFUSED - access to queue 'x' in vhost 'test' refused for user 'ann'"
             )
-            ann.send(2, spec.ChannelOpen())
-            assert code_of(ann.next()) == 530
-        assert "login refused" in served.line("login refused")
-        served.end()
+            ann.send_method(2, spec.ChannelOpen())
+            assert close_code(ann.read_method()) == 530
+        assert "login refused" in served.wait_for_log("login refused")
+        served.shut_down()
     assert not Path(path).exists()
 
 
 def test_command_line_users_have_full_access() -> None:
-    with Served("--user", "ann:a", "--user", "bob:b", "--vhost", "mine") as served:
+    with ServeProcess("--user", "ann:a", "--user", "bob:b", "--vhost", "mine") as served:
         for name in ("ann", "bob"):
-            with Client(served.port, user=name, password=name[0], vhost="mine") as client:
+            with RawClient.login(served.port, user=name, password=name[0], vhost="mine") as client:
                 assert isinstance(client.call(spec.QueueDeclare("q")), spec.QueueDeclareOk)
-        with Client(served.port) as guest:
-            assert code_of(guest.opened) == 403
+        with RawClient.login(served.port) as guest:
+            assert close_code(guest.handshake_reply) == 403
 
 
 def test_the_log_format_can_be_json() -> None:
-    with Served("--log-format", "json") as served:
-        with Client(served.port, user="nobody"):
+    with ServeProcess("--log-format", "json") as served:
+        with RawClient.login(served.port, user="nobody"):
             pass
-        told = json.loads(served.line("login refused"))
+        told = json.loads(served.wait_for_log("login refused"))
         assert (told["event"], told["user"]) == ("login refused", "nobody")
         assert told["reason"] == "no such user"
         assert told["peer"].startswith("127.0.0.1:")
@@ -199,11 +208,11 @@ def test_the_log_format_can_be_json() -> None:
 
 def test_limits_are_enforced() -> None:
     with (
-        Served("--max-connections", "1", "--max-queues", "1") as served,
-        Client(served.port) as client,
-        Client(served.port) as other,
+        ServeProcess("--max-connections", "1", "--max-queues", "1") as served,
+        RawClient.login(served.port) as client,
+        RawClient.login(served.port) as other,
     ):
-        assert code_of(other.opened) == 530
+        assert close_code(other.handshake_reply) == 530
         assert isinstance(client.call(spec.QueueDeclare("a")), spec.QueueDeclareOk)
         assert isinstance(client.call(spec.QueueDeclare("b")), spec.ChannelClose)
 
@@ -211,49 +220,49 @@ def test_limits_are_enforced() -> None:
 def test_limits_of_the_previous_run_are_cleared(tmp_path: Path) -> None:
     data = str(tmp_path)
     for limit, answer in (["--max-queues", "1"], spec.ChannelClose), ([], spec.QueueDeclareOk):
-        with Served("--data", data, *limit) as served:
-            with Client(served.port) as client:
+        with ServeProcess("--data", data, *limit) as served:
+            with RawClient.login(served.port) as client:
                 client.call(spec.QueueDeclare("a", durable=True))
                 assert isinstance(client.call(spec.QueueDeclare("b")), answer)
-            assert served.end()[0] == 0
+            assert served.shut_down()[0] == 0
 
 
 def test_users_of_the_previous_run_are_logged(tmp_path: Path) -> None:
     data = str(tmp_path)
-    with Served("--data", data, "--user", "ann:a") as served:
-        assert "earlier run" not in served.end()[1]
+    with ServeProcess("--data", data, "--user", "ann:a") as served:
+        assert "earlier run" not in served.shut_down()[1]
     for arguments, level in (["--user", "bob:b"], "WARNING"), ([], "INFO"):
-        with Served("--data", data, *arguments) as served:
-            line = served.line("can still log in: 'ann'")
+        with ServeProcess("--data", data, *arguments) as served:
+            line = served.wait_for_log("can still log in: 'ann'")
             assert level in line
-            with Client(served.port, user="ann", password="a") as ann:
-                assert isinstance(ann.opened, spec.ConnectionOpenOk)
-            served.end()
+            with RawClient.login(served.port, user="ann", password="a") as ann:
+                assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
+            served.shut_down()
 
 
 @requires("SIGHUP")
 def test_a_reload_changes_all_users_or_none(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"
     config.write_text("[[users]]\nname = 'ann'\npassword = 'old'")
-    with Served("--config", str(config)) as served:
+    with ServeProcess("--config", str(config)) as served:
         changed = "[[users]]\nname = 'ann'\npassword = 'new'\n[[users]]\nname = 'bob'\n"
         for wrong in ("permissions = {'/' = {read = '('}}", f"[[users]]\nname = '{'n' * 256}'"):
             config.write_text(changed + wrong)
-            served.process.send_signal(signal.SIGHUP)
-            served.line("could not reload users")
-            with Client(served.port, user="ann", password="old") as ann:
-                assert isinstance(ann.opened, spec.ConnectionOpenOk)
+            served.send_signal(signal.SIGHUP)
+            served.wait_for_log("could not reload users")
+            with RawClient.login(served.port, user="ann", password="old") as ann:
+                assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
         config.write_text(changed)
-        served.process.send_signal(signal.SIGHUP)
-        served.line("reloaded users")
-        with Client(served.port, user="ann", password="old") as ann:
-            assert code_of(ann.opened) == 403
+        served.send_signal(signal.SIGHUP)
+        served.wait_for_log("reloaded users")
+        with RawClient.login(served.port, user="ann", password="old") as ann:
+            assert close_code(ann.handshake_reply) == 403
 
 
 def test_a_port_in_use_is_a_one_line_error_with_advice() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
-        said = refused("--port", port)
+        said = startup_error("--port", port)
     assert said == (
         f"minibroker: cannot listen on localhost:{port}: {address_in_use()} (another program "
         "is listening there; choose another --port, or 0 for any free port)\n"
@@ -263,11 +272,11 @@ def test_a_port_in_use_is_a_one_line_error_with_advice() -> None:
 def test_an_unusable_data_directory_is_a_one_line_error(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     with Broker(data=data):
-        said = refused("--data", data)
+        said = startup_error("--data", data)
     assert "is open in this process" in said
     assert said.endswith("; stop the other broker first, or use a different --data directory\n")
     (tmp_path / "file").write_text("x")
-    assert "file cannot be used: " in refused("--data", str(tmp_path / "file"))
+    assert "file cannot be used: " in startup_error("--data", str(tmp_path / "file"))
 
 
 def test_a_corrupt_log_is_a_one_line_error_that_suggests_log_check(tmp_path: Path) -> None:
@@ -281,17 +290,17 @@ def test_a_corrupt_log_is_a_one_line_error_that_suggests_log_check(tmp_path: Pat
         content = bytearray(each.read_bytes())
         content[100] ^= 1
         each.write_bytes(content)
-    said = refused("--data", str(tmp_path), "--port", "0")
+    said = startup_error("--data", str(tmp_path), "--port", "0")
     assert said.startswith(f"minibroker: {tmp_path} is corrupt: ")
     assert f"`minibroker log check {tmp_path}` for details" in said
 
 
 def test_invalid_options_are_a_one_line_error() -> None:
-    assert "--port: 'x'" in refused("--port", "x")
-    assert "MINIBROKER_PORT: 'x'" in refused(MINIBROKER_PORT="x")
-    assert "--tls-key requires --tls-cert" in refused("--tls-key", "x")
-    assert "tls-cert: 'nowhere' cannot be read" in refused("--tls-cert", "nowhere")
-    assert "cannot be read" in refused("--config", "nowhere.toml")
+    assert "--port: 'x'" in startup_error("--port", "x")
+    assert "MINIBROKER_PORT: 'x'" in startup_error(MINIBROKER_PORT="x")
+    assert "--tls-key requires --tls-cert" in startup_error("--tls-key", "x")
+    assert "tls-cert: 'nowhere' cannot be read" in startup_error("--tls-cert", "nowhere")
+    assert "cannot be read" in startup_error("--config", "nowhere.toml")
 
 
 @pytest.mark.skipif(WINDOWS, reason="pip installs no Windows commands from Linux")

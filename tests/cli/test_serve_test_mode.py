@@ -17,8 +17,11 @@ from minibroker.cli.options import OptionError
 from minibroker.wire.amqp import spec
 
 from ..support.platforms import address_in_use, requires
+from ..support.raw_client import RawClient
+from ..support.servers.serve import ServeProcess, environment
+from ..support.waiting import TIMEOUT
 from ..testing.control.http_client import Caller
-from .served import Client, Served, environment, refused
+from .failed_start import startup_error
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,7 +34,7 @@ LADDER = {
 }
 
 
-class Trialled(Served):
+class Trialled(ServeProcess):
     """`minibroker serve --test`, with a client for its control API."""
 
     def __init__(self, directory: Path, *arguments: str) -> None:
@@ -65,7 +68,7 @@ def test_another_process_can_advance_the_clock_for_a_client(tmp_path: Path) -> N
         )
         where = urlsplit(served.said["control"]).netloc
         command = [sys.executable, "-c", program, where]
-        assert subprocess.check_output(command, text=True, timeout=100) == "200\n"
+        assert subprocess.check_output(command, text=True, timeout=TIMEOUT) == "200\n"
         client.process_data_events(0)  # the delivery preceded the control API's reply
         assert got == [b"late"]
         assert served.ask.post("/settle")["settled"]
@@ -91,14 +94,14 @@ def test_shutdown_is_clean_and_quick_and_closes_the_control_endpoint(tmp_path: P
     with Trialled(tmp_path) as served:
         parts = urlsplit(served.said["control"])
         with served.client() as client:
-            status, log = served.end()
+            status, log = served.shut_down()
             assert status == 0
             assert "Traceback" not in log
             with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
                 client.process_data_events(20)
     assert not (tmp_path / "ready.json").exists()
     with pytest.raises(OSError, match="refused"):
-        socket.create_connection((str(parts.hostname), parts.port), timeout=100)
+        socket.create_connection((str(parts.hostname), parts.port), timeout=TIMEOUT)
 
 
 def test_shutdown_does_not_wait_for_pending_control_requests(tmp_path: Path) -> None:
@@ -112,7 +115,7 @@ def test_shutdown_does_not_wait_for_pending_control_requests(tmp_path: Path) -> 
         served.ask.connection.request("POST", "/settle", fields, said)
         with Caller(served.said["control"]) as other:
             assert other.get("/queues/q")["unacked"] == 1
-        status, log = served.end()
+        status, log = served.shut_down()
         assert status == 0
         assert "Traceback" not in log
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker):
@@ -129,7 +132,7 @@ def test_a_configured_user_can_use_every_virtual_host_that_a_test_creates(tmp_pa
     with Trialled(tmp_path, "--user", "ann:secret", "--vhost", "shop") as served:
         served.ask.post("/reset")
         for name in ("shop", served.ask.post("/vhosts")["name"]):
-            with Client(served.port, user="ann", password="secret", vhost=name) as client:
+            with RawClient.login(served.port, user="ann", password="secret", vhost=name) as client:
                 assert isinstance(client.call(spec.QueueDeclare("q")), spec.QueueDeclareOk)
             said = served.ask.post("/publish", vhost=name, routing_key="q", body="x")
             assert said["queues"] == ["q"]
@@ -145,7 +148,7 @@ def test_durable_data_and_the_clock_survive_a_restart(tmp_path: Path) -> None:
         channel.basic_publish("", "orders", b"late", pika.BasicProperties(delivery_mode=2))
         served.ask.post("/clock/advance", by="29m")
         served.process.kill()
-        served.ended()
+        served.wait_for_exit()
         with pytest.raises(pika.exceptions.AMQPError):
             client.process_data_events(20)
     with Trialled(tmp_path, *data) as served:
@@ -156,9 +159,9 @@ def test_durable_data_and_the_clock_survive_a_restart(tmp_path: Path) -> None:
 
 
 def test_a_data_directory_created_without_test_mode_is_rejected(tmp_path: Path) -> None:
-    with Served("--data", str(tmp_path)) as served:
-        served.end()
-    said = refused("--test", "--port", "0", "--data", str(tmp_path))
+    with ServeProcess("--data", str(tmp_path)) as served:
+        served.shut_down()
+    said = startup_error("--test", "--port", "0", "--data", str(tmp_path))
     assert said.startswith(
         f"minibroker: --data {tmp_path}: the directory contains data that was not created"
     )
@@ -167,7 +170,7 @@ def test_a_data_directory_created_without_test_mode_is_rejected(tmp_path: Path) 
 def test_the_system_clock_can_be_selected(tmp_path: Path) -> None:
     with Trialled(tmp_path, "--clock", "system") as served:
         assert served.ask.get("/clock")["now"] > 1_767_225_600_000
-        assert "--clock manual" in served.ask.refused("POST", "/clock/advance", 409, by="1m")
+        assert "--clock manual" in served.ask.startup_error("POST", "/clock/advance", 409, by="1m")
 
 
 def test_the_endpoint_may_have_a_port_and_an_address(tmp_path: Path) -> None:
@@ -178,22 +181,22 @@ def test_the_endpoint_may_have_a_port_and_an_address(tmp_path: Path) -> None:
 
 def test_control_and_clock_options_require_test_mode() -> None:
     for option, value in ("--control", "0"), ("--clock", "manual"):
-        said = refused("--port", "0", option, value)
+        said = startup_error("--port", "0", option, value)
         assert said.startswith(f"minibroker: {option} requires --test")
         assert said.endswith("has full control over it\n")
-    assert "requires --test" in refused("--port", "0", MINIBROKER_CONTROL="1234")
+    assert "requires --test" in startup_error("--port", "0", MINIBROKER_CONTROL="1234")
 
 
 @pytest.mark.parametrize("where", ["0.0.0.0:0", "*:0", "[::]:0", "example.org:80", ":0"])
 def test_a_non_loopback_control_address_is_rejected(where: str) -> None:
-    said = refused("--test", "--port", "0", "--control", where)
+    said = startup_error("--test", "--port", "0", "--control", where)
     assert f"--control: {where!r}: expected [HOST:]PORT, where HOST is 127.0.0.1, [::1] or" in said
 
 
 def test_a_control_port_in_use_is_a_one_line_error() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
-        said = refused("--test", "--port", "0", "--control", port)
+        said = startup_error("--test", "--port", "0", "--control", port)
     assert said == (
         f"minibroker: --control: cannot listen on 127.0.0.1:{port}: {address_in_use()}\n"
     )
@@ -205,7 +208,7 @@ def test_a_normal_server_does_not_import_the_test_kit() -> None:
         "print([each for each in sys.modules if each.startswith(('minibroker.testing', 'http'))])"
     )
     command = [sys.executable, "-c", program]
-    said = subprocess.check_output(command, text=True, timeout=100, env=environment())
+    said = subprocess.check_output(command, text=True, timeout=TIMEOUT, env=environment())
     assert said == "[]\n"
 
 

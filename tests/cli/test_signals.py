@@ -12,7 +12,7 @@ import pytest
 from minibroker.cli.processes import StopFlag, on_signal, remove_signal_handler
 
 from ..support.tracing import run_traced
-from .served import TIMEOUT
+from ..support.waiting import TIMEOUT
 
 
 class WindowsLoop(asyncio.SelectorEventLoop):

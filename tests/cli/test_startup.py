@@ -14,7 +14,8 @@ from minibroker.cli.startup import prepare
 from minibroker.management.definitions import import_definitions
 from minibroker.wire.amqp import spec
 
-from .served import Client, Served
+from ..support.raw_client import RawClient
+from ..support.servers.serve import ServeProcess
 
 APP = "default_user = app\ndefault_pass = first\n"
 RESTRICTED = {
@@ -243,10 +244,10 @@ def test_errors_in_a_toml_file_show_no_password(start, tmp_path, text):
 def test_a_reload_keeps_the_default_user_and_names_changes_that_need_a_restart(tmp_path):
     file = tmp_path / "rabbitmq.conf"
     file.write_text(APP)
-    with Served("--config", str(file)) as served:
+    with ServeProcess("--config", str(file)) as served:
         file.write_text("default_user = ann\ndefault_pass = x\nmqtt.allow_anonymous = false")
-        served.process.send_signal(signal.SIGHUP)
-        assert "mqtt-anonymous-user, default-user" in served.line("need a restart")
-        served.line("reloaded users")
-        with Client(served.port, user="app", password="first") as client:
-            assert isinstance(client.opened, spec.ConnectionOpenOk)
+        served.send_signal(signal.SIGHUP)
+        assert "mqtt-anonymous-user, default-user" in served.wait_for_log("need a restart")
+        served.wait_for_log("reloaded users")
+        with RawClient.login(served.port, user="app", password="first") as client:
+            assert isinstance(client.handshake_reply, spec.ConnectionOpenOk)

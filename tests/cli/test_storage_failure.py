@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 from typing import TYPE_CHECKING
 
 import pytest
@@ -11,7 +10,8 @@ import pytest
 from minibroker_client import Connection
 from minibroker_client.exceptions import PreconditionFailed
 
-from .served import Served
+from ..support.servers.serve import ServeProcess
+from ..support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -31,12 +31,7 @@ REASON = "ZeroDivisionError: on purpose"
 
 def blocked(ready: Path) -> str:
     """Wait until the ready file reports that publishers are blocked, and return the reason."""
-    look_again = threading.Event()
-    for _ in range(2000):
-        if said := json.loads(ready.read_text())["blocked"]:
-            return str(said)
-        look_again.wait(0.01)
-    raise AssertionError("it says nothing")
+    return wait_until(lambda: json.loads(ready.read_text())["blocked"], "a resource alarm")
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
@@ -45,23 +40,25 @@ def test_publishers_get_the_reason_immediately_and_consumers_continue(
 ) -> None:
     ready = tmp_path / "ready.json"
     options = "--data", str(tmp_path / "data"), "--ready-file", str(ready)
-    with Served(*options, first=BREAKS) as served:
+    with ServeProcess(*options, prelude=BREAKS) as served:
         url = json.loads(ready.read_text())["url" if scheme == "amqp" else "native_url"]
         with Connection(url) as connection, connection.SimpleQueue("q") as queue:
             for number in range(3):
                 queue.put(number)
-            assert queue.get(timeout=100).payload == 0
+            assert queue.get(timeout=TIMEOUT).payload == 0
             queue.put(3)  # this message is in memory when storage fails
-            assert "has failed permanently" in served.line("storage")
+            assert "has failed permanently" in served.wait_for_log("storage")
             with Connection(url) as other:
                 channel = other.channel()
                 channel.confirm_select()
                 producer = other.Producer(channel)
                 with pytest.raises(PreconditionFailed, match=REASON):
-                    producer.publish("refused", routing_key="q", timeout=100, confirm_timeout=100)
+                    producer.publish(
+                        "refused", routing_key="q", timeout=TIMEOUT, confirm_timeout=TIMEOUT
+                    )
             assert REASON in blocked(ready)
             for number in range(1, 4):
-                message = queue.get(timeout=100)
+                message = queue.get(timeout=TIMEOUT)
                 assert message.payload == number
                 message.ack()
-        assert served.end()[0] == 1  # not everything could be written
+        assert served.shut_down()[0] == 1  # not everything could be written

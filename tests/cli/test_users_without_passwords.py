@@ -13,7 +13,9 @@ from minibroker.wire.amqp import spec
 from minibroker_client import Connection
 from minibroker_client.exceptions import AccessRefused
 
-from .served import Client, Served
+from ..support.raw_client import RawClient
+from ..support.servers.serve import ServeProcess
+from ..support.waiting import TIMEOUT
 
 SEGMENT = (
     "iU1CTE9HDQoBAAEAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAiOmtGMR/VfvnzMG15ZWYy1cGS/xTUJmAAAAAAAA"
@@ -42,20 +44,20 @@ def data(tmp_path: Path) -> str:
 def test_serve_lists_users_without_a_password_and_how_to_set_one(
     data: str,
 ) -> None:
-    with Served("--data", data) as served:
-        line = served.line("have no password")
+    with ServeProcess("--data", data) as served:
+        line = served.wait_for_log("have no password")
         assert "WARNING" in line
         assert "'ann', 'bob'; set a password with --user ann:PASSWORD" in line
-        with Client(served.port, user="ann", password="x") as ann:
-            assert not isinstance(ann.opened, spec.ConnectionOpenOk)
-        assert "--user ann:PASSWORD" in served.line("login refused")
-        assert "can still log in" not in served.end()[1]
-    with Served("--data", data, "--user", "ann:x") as served:
-        assert "set a password with" in served.line(
+        with RawClient.login(served.port, user="ann", password="x") as ann:
+            assert not isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
+        assert "--user ann:PASSWORD" in served.wait_for_log("login refused")
+        assert "can still log in" not in served.shut_down()[1]
+    with ServeProcess("--data", data, "--user", "ann:x") as served:
+        assert "set a password with" in served.wait_for_log(
             "password, so they cannot log in with one: 'bob'"
         )
-        with Client(served.port, user="ann", password="x") as ann:
-            assert isinstance(ann.opened, spec.ConnectionOpenOk)
+        with RawClient.login(served.port, user="ann", password="x") as ann:
+            assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
 
 
 def test_listen_warns_if_no_user_can_log_in(data: str, caplog: pytest.LogCaptureFixture) -> None:
@@ -72,4 +74,4 @@ def test_listen_warns_if_no_user_can_log_in(data: str, caplog: pytest.LogCapture
             assert "the user has no password" in caplog.text
             broker.change_password("ann", "x")
             with Connection(url) as connection:
-                assert connection.SimpleQueue("jobs").get(timeout=100).body == b"kept"
+                assert connection.SimpleQueue("jobs").get(timeout=TIMEOUT).body == b"kept"

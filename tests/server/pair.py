@@ -7,23 +7,22 @@ size.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from minibroker.server import ServerSettings
 from minibroker.server.amqp import AMQPConnection
 from minibroker.server.sasl import Peer
-from minibroker.wire.amqp import decode_method, encode_properties, spec
-from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT, METHOD, PROTOCOL_HEADER
+from minibroker.wire.amqp import encode_properties, spec
+from minibroker.wire.amqp.constants import METHOD, PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import content_frames, method_frame
+
+from ..support.raw_client import FRAME_MAX, FrameDecoder, Received
 
 if TYPE_CHECKING:
     from minibroker import Broker, Properties
     from minibroker.wire.amqp.spec import MethodRecord
     from minibroker.wire.fields import Table
 
-__all__ = ["PLAIN", "Client", "Frames", "Outlet", "Said", "frame", "publishing", "raw_method"]
-
-FRAME_MAX = 131_072
 PLAIN = b"\x00\x00"
 """The encoding of empty properties."""
 CAPABILITIES = (
@@ -34,17 +33,7 @@ CAPABILITIES = (
     "connection.blocked",
     "authentication_failure_close",
 )
-WITH_CONTENT = (spec.BasicDeliver, spec.BasicGetOk, spec.BasicReturn)
 Record = TypeVar("Record", bound="MethodRecord")
-
-
-class Said(NamedTuple):
-    """A method from the server, with its content if it has any."""
-
-    channel: int
-    method: MethodRecord
-    header: bytes = b""
-    body: bytes = b""
 
 
 class Outlet:
@@ -59,63 +48,6 @@ class Outlet:
 
     def log(self, event: str, **fields: object) -> None:
         self.events.append((event, fields))
-
-
-class Frames:
-    """Decodes a server's output, and asserts that the frames are valid."""
-
-    def __init__(self) -> None:
-        self.frame_max = 4096
-        self.heartbeats = 0
-        self.largest = 0
-        """The size of the largest frame so far, in bytes."""
-        self._open: dict[int, tuple[MethodRecord, bytes | None, bytes, int]] = {}
-
-    def read(self, data: bytes) -> list[Said]:
-        """Decode data that ends at a frame boundary."""
-        said: list[Said] = []
-        at = 0
-        while at < len(data):
-            kind, channel, size = struct.unpack_from(">BHI", data, at)
-            stop = at + 7 + size
-            assert data[stop] == 0xCE, "missing frame end marker"
-            self.largest = max(self.largest, size + 8)
-            assert not self.frame_max or size + 8 <= self.frame_max, "a frame is too large"
-            self._frame(kind, channel, data[at + 7 : stop], said)
-            at = stop + 1
-        return said
-
-    def _frame(self, kind: int, channel: int, payload: bytes, said: list[Said]) -> None:
-        if kind == HEARTBEAT:
-            assert (channel, payload) == (0, b"")
-            self.heartbeats += 1
-        elif kind == METHOD:
-            assert channel not in self._open, "a method frame interrupts a message's content"
-            method = decode_method(payload)
-            if isinstance(method, WITH_CONTENT):
-                self._open[channel] = (method, None, b"", 0)
-            else:
-                said.append(Said(channel, method))
-        else:
-            self._content(kind, channel, payload, said)
-
-    def _content(self, kind: int, channel: int, payload: bytes, said: list[Said]) -> None:
-        method, header, body, size = self._open.pop(channel)
-        if kind == HEADER:
-            assert header is None
-            class_id, weight, size = struct.unpack_from(">HHQ", payload)
-            assert (class_id, weight) == (60, 0)
-            header = payload[12:]
-        else:
-            assert kind == BODY
-            assert payload
-            body += payload
-        assert len(body) <= size
-        if len(body) == size:
-            assert header is not None
-            said.append(Said(channel, method, header, body))
-        else:
-            self._open[channel] = (method, header, body, size)
 
 
 class Client:
@@ -134,17 +66,17 @@ class Client:
         self.server = AMQPConnection(
             broker, self.settings, peer or Peer(loopback=True), self.outlet
         )
-        self.frames = Frames()
+        self.frames = FrameDecoder()
         self.capabilities = capabilities
 
     # -- Bytes
 
-    def feed(self, data: bytes) -> list[Said]:
+    def feed(self, data: bytes) -> list[Received]:
         """Send bytes and return the replies."""
         self.server.receive(data)
         return self.said()
 
-    def said(self) -> list[Said]:
+    def said(self) -> list[Received]:
         """Return the server's pending output as methods."""
         return self.frames.read(self.raw())
 
@@ -154,7 +86,7 @@ class Client:
 
     # -- Methods
 
-    def send(self, channel: int, *methods: MethodRecord) -> list[Said]:
+    def send(self, channel: int, *methods: MethodRecord) -> list[Received]:
         """Send methods and return the replies."""
         return self.feed(b"".join(method_frame(channel, method) for method in methods))
 
@@ -166,7 +98,7 @@ class Client:
         assert isinstance(said[0].method, answer), said
         return said[0].method
 
-    def publish(self, channel: int, body: bytes, **fields: object) -> list[Said]:
+    def publish(self, channel: int, body: bytes, **fields: object) -> list[Received]:
         """Publish; see `publishing` for the fields."""
         return self.feed(publishing(channel, body, **fields))  # type: ignore[arg-type]  # passed on
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-import resource
 import socket
-from typing import TYPE_CHECKING
 
 import pytest
 
@@ -16,8 +14,7 @@ from minibroker.common.descriptors import TooManyFiles, ensure_spare_descriptors
 from minibroker.server import accepting
 from minibroker.server.accepting import Acceptor, new_accept_outage
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
+from ..support.waiting import async_wait_until
 
 ATTEMPTS = 20
 
@@ -44,13 +41,6 @@ def listening() -> Scarce:
     return made
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    """Let the loop run until something holds."""
-    async with asyncio.timeout(100):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
     listening: Scarce, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -65,8 +55,8 @@ def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
     async def run() -> None:
         acceptor = Acceptor(listening, connect, new_accept_outage(asyncio.get_running_loop().time))
         clients = [socket.create_connection(listening.getsockname()) for _ in range(3)]
-        await until(lambda: len(protocols) == len(clients))
-        await until(lambda: len(caplog.records) > 1)
+        await async_wait_until(lambda: len(protocols) == len(clients))
+        await async_wait_until(lambda: len(caplog.records) > 1)
         for client in clients:
             client.close()
         acceptor.close()
@@ -76,6 +66,7 @@ def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
 
     asyncio.run(run())
     begin, end = [record.getMessage() for record in caplog.records]
+    resource = pytest.importorskip("resource", reason="Windows has no resource limits")
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     assert f"the limit is {limit} (RLIMIT_NOFILE); raise it with `ulimit -n`" in begin
     assert "accepting connections again" in end
@@ -87,7 +78,7 @@ def test_accept_backs_off_between_attempts(listening: Scarce) -> None:
     async def run() -> None:
         acceptor = Acceptor(listening, asyncio.Protocol, new_accept_outage(lambda: 0.0))
         with socket.create_connection(listening.getsockname()):
-            await until(lambda: listening.asked > 0)
+            await async_wait_until(lambda: listening.asked > 0)
             for _ in range(100):
                 await asyncio.sleep(0)
         acceptor.close()
@@ -149,11 +140,11 @@ def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
     async def run() -> None:
         acceptor = Acceptor(listening, connect, new_accept_outage(lambda: 0.0), on_error=failed)
         with socket.create_connection(listening.getsockname()) as first:
-            await until(lambda: bool(told))
+            await async_wait_until(lambda: bool(told))
             first.settimeout(10)
             assert first.recv(1) == b""
         with socket.create_connection(listening.getsockname()):
-            await until(lambda: bool(protocols))
+            await async_wait_until(lambda: bool(protocols))
         acceptor.close()
         await asyncio.sleep(0.01)  # let the server close its socket
 
@@ -184,7 +175,7 @@ def test_a_failed_socket_registration_is_retried(
 
         monkeypatch.setattr(loop, "add_reader", add_reader)
         with socket.create_connection(listening.getsockname()):
-            await until(lambda: bool(protocols))
+            await async_wait_until(lambda: bool(protocols))
         assert failures == []
         acceptor.close()
         await asyncio.sleep(0.01)  # let the server close its socket

@@ -22,9 +22,11 @@ from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp1.frames import SASL_HEADER
 
 from ..fuzz.cost import cost_of
+from ..support.raw_client import RawClient
+from ..support.waiting import wait_until
 from .fuzz import native_sessions, sessions
 from .pair import Client, Outlet, frame, publishing
-from .socket_client import Caller, inside
+from .server_thread import call_in_server
 
 NOTIFIED = {"capabilities": {"authentication_failure_close": True}}
 WRONG = spec.ConnectionStartOk(NOTIFIED, "PLAIN", b"\0guest\0wrong")
@@ -131,31 +133,32 @@ def test_input_is_ignored_once_the_server_has_hung_up(broker):
 
 
 def wait_for_clients(server, count):
-    while inside(server, lambda inner: len(inner.connections)) != count:
-        pass
+    wait_until(lambda: call_in_server(server, lambda inner: len(inner.connections)) == count)
 
 
 def test_choosing_a_protocol_does_not_restart_the_handshake_timeout(stopped, clock, serve):
     server = serve(stopped)
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         wait_for_clients(server, 1)
         clock.advance(9)
         caller.send(native.MAGIC)
         assert caller.receive()
         clock.advance(1)
-        assert inside(server, lambda inner: all(c.protocol.aborted for c in inner.connections))
+        assert call_in_server(
+            server, lambda inner: all(c.protocol.aborted for c in inner.connections)
+        )
 
 
 def test_silent_clients_are_dropped_to_make_room_for_new_ones(stopped, serve, monkeypatch):
     monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 3)
     server = serve(stopped)
-    with Caller(server.url) as established:
+    with RawClient(server.url) as established:
         established.open(1)
-        silent = [Caller(server.url) for _ in range(3)]
+        silent = [RawClient(server.url) for _ in range(3)]
         wait_for_clients(server, 4)
-        with Caller(server.url) as newcomer:
+        with RawClient(server.url) as newcomer:
             established.ask(1, spec.BasicQos(), spec.BasicQosOk)
-            assert inside(server, lambda inner: len(inner.connections)) == 4
+            assert call_in_server(server, lambda inner: len(inner.connections)) == 4
             monkeypatch.setattr(accepting, "LOGIN_GRACE", 0)
             newcomer.open(1)
         for caller in silent:
@@ -170,11 +173,11 @@ def test_silent_clients_are_dropped_when_descriptors_run_out(stopped, serve, mon
             raise OSError("no descriptors left")
 
     server = serve(stopped)
-    with Caller(server.url) as silent:
+    with RawClient(server.url) as silent:
         wait_for_clients(server, 1)
-        inside(server, lambda _: monkeypatch.setattr(accepting, "LOGIN_GRACE", 0))
+        call_in_server(server, lambda _: monkeypatch.setattr(accepting, "LOGIN_GRACE", 0))
         monkeypatch.setattr(accepting, "ensure_spare_descriptors", check_descriptors)
-        with Caller(server.url):
+        with RawClient(server.url):
             assert silent.receive() == b""
 
 
@@ -212,14 +215,14 @@ def test_clients_in_the_tls_handshake_are_dropped_to_make_room(tls_server, monke
     server, _ = tls_server
     monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 1)
     monkeypatch.setattr(accepting, "LOGIN_GRACE", 0)
-    with Caller(server.url) as silent, Caller(server.url):
+    with RawClient(server.url) as silent, RawClient(server.url):
         assert silent.receive() == b""
 
 
 def test_a_tls_client_cannot_delay_its_disconnection(tls_server, clock):
     server, context = tls_server
     with (
-        Caller(server.url) as caller,
+        RawClient(server.url) as caller,
         context.wrap_socket(caller.socket, server_hostname="localhost") as secure,
     ):
         secure.sendall(b"GET / HTTP/1.1")

@@ -17,8 +17,9 @@ from minibroker.server.listener import _Socket
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
+from ..support.raw_client import RawClient
 from .pair import publishing
-from .socket_client import Caller, inside
+from .server_thread import call_in_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,14 +30,14 @@ if TYPE_CHECKING:
 def test_a_session_from_beginning_to_end(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    with Caller(serve(running).url) as caller:
+    with RawClient(serve(running).url) as caller:
         caller.open(1)
         caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
         caller.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
         caller.send(publishing(1, b"body", key="q"))
         (said,) = caller.read(1)
         assert (said.method, said.body) == (spec.BasicDeliver("t", 1, False, "", "q"), b"body")
-        caller.goodbye()
+        caller.close_gracefully()
     assert running.vhosts["/"].connections == set()
 
 
@@ -45,7 +46,7 @@ def test_a_burst_from_one_client_arrives_while_other_clients_are_served(
 ) -> None:
     url = serve(running).url
     count = 20_000
-    with Caller(url) as busy, Caller(url) as other:
+    with RawClient(url) as busy, RawClient(url) as other:
         busy.open(1)
         other.open(1)
         busy.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
@@ -70,7 +71,7 @@ def test_a_message_that_another_thread_publishes_wakes_the_server(
 ) -> None:
     channel = running.connect().channel()
     channel.declare_queue("q", durable=True)
-    with Caller(serve(running).url) as caller:
+    with RawClient(serve(running).url) as caller:
         caller.open(1)
         caller.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
         for number in range(100):
@@ -84,7 +85,7 @@ def test_confirms_with_a_data_directory_arrive_promptly(
 ) -> None:
     with Broker(data=str(tmp_path)) as running:
         server = serve(running)
-        with Caller(server.url) as caller:
+        with RawClient(server.url) as caller:
             caller.open(1)
             caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
             caller.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
@@ -94,7 +95,7 @@ def test_confirms_with_a_data_directory_arrive_promptly(
                 said = caller.read_at_least(1)[-1]
                 assert isinstance(said.method, spec.BasicAck)
                 confirmed = said.method.delivery_tag
-            caller.goodbye()
+            caller.close_gracefully()
 
 
 def test_pika_sees_nothing_unusual(running: Broker, serve: Callable[..., HostedServer]) -> None:
@@ -124,7 +125,7 @@ def test_an_internal_error_is_541_and_is_logged(
     def fail(*_: object) -> None:
         raise ZeroDivisionError("on purpose")
 
-    with Caller(serve(running).url) as caller:
+    with RawClient(serve(running).url) as caller:
         caller.open(1)
         (connection,) = running.vhosts["/"].connections
         monkeypatch.setattr(type(connection.channels[0]), "purge_queue", fail)
@@ -143,7 +144,7 @@ def test_a_write_error_closes_one_connection_and_the_iteration_continues(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     server = serve(running)
-    with Caller(server.url) as wrong, Caller(server.url) as right:
+    with RawClient(server.url) as wrong, RawClient(server.url) as right:
         wrong.open(1)
         right.open(1)
         for caller in (wrong, right):
@@ -163,7 +164,7 @@ def test_a_write_error_closes_one_connection_and_the_iteration_continues(
                 ):
                     monkeypatch.setattr(each.protocol, "take", None)
 
-        inside(server, break_first)
+        call_in_server(server, break_first)
         fan.publish("amq.fanout", "", b"m")
         assert right.read(1)[0].body == b"m"
         assert wrong.receive() == b""
@@ -177,7 +178,7 @@ def test_connections_and_errors_are_logged(
     running: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "minibroker.server")
-    with Caller(serve(running).url) as caller:
+    with RawClient(serve(running).url) as caller:
         caller.open(1)
         caller.ask(1, spec.BasicGet("nowhere"), spec.ChannelClose)
         caller.send(method_frame(1, spec.ChannelCloseOk()) + method_frame(0, spec.TxSelect()))
@@ -203,9 +204,9 @@ def test_nothing_is_logged_below_the_log_level(
     running: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR, "minibroker.server")
-    with Caller(serve(running).url) as caller:
+    with RawClient(serve(running).url) as caller:
         caller.open(1)
-        caller.goodbye()
+        caller.close_gracefully()
     assert caplog.records == []
 
 
@@ -216,7 +217,7 @@ def test_closing_notifies_all_clients_and_waits_for_their_replies(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
-    callers = [Caller(server.url).open(1) for _ in range(5)]
+    callers = [RawClient(server.url).open(1) for _ in range(5)]
     ending = threading.Thread(target=server.close, args=(20,))
     ending.start()
     text = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'"
@@ -240,7 +241,7 @@ def test_closing_does_not_wait_for_a_blocked_publisher(
         channel.declare_queue("q", durable=True)
         channel.publish("", "q", b"too much")
         server = serve(running)
-        with Caller(server.url) as caller:
+        with RawClient(server.url) as caller:
             caller.open(1)
             caller.send(publishing(1, b"m", key="q"))
             ending = threading.Thread(target=server.close, args=(20,))
@@ -260,10 +261,10 @@ def test_a_client_that_connects_during_shutdown_is_dropped(
     def closing(inner: Server, on: bool) -> None:
         inner._closing = on
 
-    inside(server, lambda inner: closing(inner, True))
-    with Caller(server.url) as caller:
+    call_in_server(server, lambda inner: closing(inner, True))
+    with RawClient(server.url) as caller:
         assert caller.receive() == b""
-    inside(server, lambda inner: closing(inner, False))
+    call_in_server(server, lambda inner: closing(inner, False))
 
 
 def test_waking_a_connection_after_the_loop_is_closed_is_harmless(running: Broker) -> None:
@@ -282,9 +283,9 @@ def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
-    with Caller(server.url) as first:
-        first.open().goodbye()
-    with Caller(server.url) as second:
+    with RawClient(server.url) as first:
+        first.open().close_gracefully()
+    with RawClient(server.url) as second:
         second.open()
         ending = threading.Thread(target=server.close, args=(20,))
         ending.start()

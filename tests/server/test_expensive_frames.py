@@ -16,9 +16,9 @@ from minibroker.wire.amqp.table import check_value_count
 from minibroker.wire.fields import MAX_VALUES
 
 from ..fuzz.cost import cost_of
+from ..support.raw_client import RawClient
 from .native.native_pair import NativeClient
 from .pair import Client, frame, publishing
-from .socket_client import Caller
 
 MANY = 900_000
 MAX_STEPS = 10 * MAX_VALUES
@@ -119,7 +119,7 @@ def test_a_large_batch_is_published_even_if_the_client_disconnects(running, serv
     running.connect().channel().declare_queue("q", durable=True)
     login = native.frame([native.LOGIN, 0, {"response": b"\0guest\0guest"}])
     route = ["", "q", native.pack_properties(Properties(headers={"a": "x" * 5000})), False]
-    with Caller(serve(running).url) as caller:
+    with RawClient(serve(running).url) as caller:
         caller.send(native.MAGIC + login + native.method_frame(1, spec.ChannelOpen()))
         caller.send(native.frame([native.PUBLISH, 1, [route, *[b""] * 500]]))
         caller.socket.shutdown(1)

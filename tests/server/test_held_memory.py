@@ -15,8 +15,9 @@ from minibroker.wire.amqp.constants import BODY
 from minibroker.wire.amqp.frames import body_frames, header_frame, method_frame
 
 from ..fuzz.cost import cost_of
+from ..support.raw_client import FRAME_MAX
 from .native.native_pair import NativeClient
-from .pair import FRAME_MAX, Client, frame, publishing
+from .pair import Client, frame, publishing
 
 MIB = 1 << 20
 PLAIN = Properties()

@@ -17,8 +17,8 @@ from minibroker.server.hosting import Address
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
+from ..support.raw_client import RawClient
 from .pair import publishing
-from .socket_client import Caller
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,15 +37,15 @@ def broker() -> Iterator[Broker]:
 
 def working(url: str) -> None:
     """Assert that a client can connect, declare a queue and disconnect."""
-    with Caller(url) as caller:
+    with RawClient(url) as caller:
         caller.open(1)
         caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-        caller.goodbye()
+        caller.close_gracefully()
 
 
 def refused(url: str) -> None:
     with pytest.raises((ConnectionRefusedError, FileNotFoundError)):
-        Caller(url)
+        RawClient(url)
 
 
 # -- In a dedicated thread
@@ -72,7 +72,7 @@ def test_a_server_may_be_closed_twice(broker: Broker) -> None:
 def test_a_broker_that_closes_ends_its_servers() -> None:
     broker = Broker()
     servers = [broker.listen(port=0), broker.listen(port=0)]
-    with Caller(servers[0].url) as caller:
+    with RawClient(servers[0].url) as caller:
         caller.open()
         thread = threading.Thread(target=broker.close)
         thread.start()
@@ -89,17 +89,17 @@ def test_a_broker_that_closes_ends_its_servers() -> None:
 
 def test_closing_disconnects_clients_that_do_not_reply(broker: Broker) -> None:
     server = broker.listen(port=0)
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         caller.open()
         server.close(timeout=0.05)
-        assert len(caller.rest()) == 1
+        assert len(caller.read_until_closed()) == 1
 
 
-def test_several_servers_share_one_broker(broker: Broker, tmp_path: Path) -> None:
-    path = str(tmp_path / "s")
+def test_several_servers_share_one_broker(broker: Broker, short_tmp_path: Path) -> None:
+    path = str(short_tmp_path / "s")
     with broker.listen(port=0) as one, broker.listen(port=0) as other, broker.listen(unix=path):
         assert one.url != other.url
-        with Caller(one.url) as publisher, Caller(f"amqp+unix://{path}") as consumer:
+        with RawClient(one.url) as publisher, RawClient(f"amqp+unix://{path}") as consumer:
             publisher.open(1)
             consumer.open(1)
             publisher.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
@@ -111,8 +111,10 @@ def test_several_servers_share_one_broker(broker: Broker, tmp_path: Path) -> Non
         working(other.url)
 
 
-def test_a_unix_socket_is_removed_when_the_server_closes(broker: Broker, tmp_path: Path) -> None:
-    path = tmp_path / "s"
+def test_a_unix_socket_is_removed_when_the_server_closes(
+    broker: Broker, short_tmp_path: Path
+) -> None:
+    path = short_tmp_path / "s"
     with broker.listen(unix=str(path)) as server:
         assert server.url == f"amqp+unix://{path}"
         working(server.url)
@@ -152,7 +154,7 @@ def test_both_event_loops_work(broker: Broker, uvloop: bool) -> None:
 
 def test_clients_are_offered_the_configured_settings(broker: Broker) -> None:
     settings = ServerSettings(channel_max=7)
-    with broker.listen(port=0, settings=settings) as server, Caller(server.url) as caller:
+    with broker.listen(port=0, settings=settings) as server, RawClient(server.url) as caller:
         caller.send(b"AMQP\x00\x00\x09\x01")
         caller.read(1)
         start_ok = spec.ConnectionStartOk({}, "PLAIN", b"\0guest\0guest")
@@ -192,7 +194,7 @@ def test_a_broker_that_closes_ends_the_servers_in_the_loop_too() -> None:
     async def application() -> str:
         broker = Broker()
         server = await broker.serve(port=0)
-        caller: Any = await asyncio.to_thread(lambda: Caller(server.url).open())
+        caller: Any = await asyncio.to_thread(lambda: RawClient(server.url).open())
         with caller:
             broker.close()
             (said,) = await asyncio.to_thread(caller.read, 1)
@@ -234,8 +236,8 @@ def test_a_server_in_a_loop_and_one_in_a_thread_share_the_broker(broker: Broker)
     asyncio.run(application())
 
 
-def test_a_socket_path_in_use_stays_with_its_owner(broker: Broker, tmp_path: Path) -> None:
-    here = tmp_path / "socket"
+def test_a_socket_path_in_use_stays_with_its_owner(broker: Broker, short_tmp_path: Path) -> None:
+    here = short_tmp_path / "socket"
     path = str(here)
 
     async def application() -> None:
@@ -258,13 +260,13 @@ def test_a_server_continues_after_a_callback_stops_its_loop(
         raise ZeroDivisionError("on purpose")
 
     with broker.listen(port=0) as server:
-        with Caller(server.url) as before:
+        with RawClient(server.url) as before:
             before.open(1)
             for _ in range(3):
                 server.call_soon(leave)
                 server.call_soon(fail)
             before.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-            before.goodbye()
+            before.close_gracefully()
         working(server.url)
     lines = [record.getMessage() for record in caplog.records]
     assert sum("SystemExit: a callback" in line for line in lines) == 1
@@ -278,7 +280,7 @@ def test_a_server_closes_even_if_closing_a_connection_fails(
     def fail(*_: object) -> None:
         raise ZeroDivisionError("on purpose")
 
-    with broker.listen(port=0) as server, Caller(server.url) as caller:
+    with broker.listen(port=0) as server, RawClient(server.url) as caller:
         caller.open(1)
         with monkeypatch.context() as patch:
             patch.setattr(AMQPConnection, "lost", fail)

@@ -16,8 +16,10 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 
+from ..support.raw_client import RawClient
+from ..support.waiting import wait_until
 from .pair import publishing, raw_method
-from .socket_client import Caller, inside
+from .server_thread import call_in_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,13 +43,13 @@ def test_a_slow_reader_of_a_large_backlog_holds_a_window_and_no_more(
     for _ in range(count):
         channel.publish("", "q", body)
     server = serve(running)
-    with Caller(server.url, receive_buffer=64 << 10) as slow, Caller(server.url) as other:
+    with RawClient(server.url, receive_buffer=64 << 10) as slow, RawClient(server.url) as other:
         slow.open(1)
         other.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
         for _ in range(30):  # each takes at least one event-loop iteration
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
-            assert inside(server, waiting) <= WRITE_BUFFER + 2 * DELIVERY_WINDOW + 2 * MIB
+            assert call_in_server(server, waiting) <= WRITE_BUFFER + 2 * DELIVERY_WINDOW + 2 * MIB
         passive = spec.QueueDeclare("q", passive=True)
         ready = other.ask(1, passive, spec.QueueDeclareOk).message_count
         assert ready >= count - 16  # some messages are in the kernel's buffers
@@ -79,13 +81,13 @@ def test_a_client_that_does_not_read_its_replies_is_not_read_either(
         method_frame(1, spec.BasicGet("q")) + method_frame(1, spec.BasicReject(tag, requeue=True))
         for tag in range(1, count + 1)
     )
-    with Caller(server.url, receive_buffer=64 << 10) as slow, Caller(server.url) as other:
+    with RawClient(server.url, receive_buffer=64 << 10) as slow, RawClient(server.url) as other:
         slow.open(1)
         other.open(1)
         slow.send(asked)
         for _ in range(30):
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
-            assert inside(server, waiting) <= WRITE_BUFFER + 3 * MIB
+            assert call_in_server(server, waiting) <= WRITE_BUFFER + 3 * MIB
         assert [len(each.body) for each in slow.read(count)] == [MIB] * count
 
 
@@ -99,18 +101,16 @@ def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
         channel.publish("", "q", bytes(MIB))
     server, model = serve(running), running.model
     message = publishing(1, bytes(50_000), key="nowhere")
-    with Caller(server.url, receive_buffer=64 << 10) as slow:
+    with RawClient(server.url, receive_buffer=64 << 10) as slow:
         slow.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
-        (served,) = inside(server, lambda inner: list(inner.connections))
-        while not inside(server, lambda _: served._writing_paused):
-            pass
+        (served,) = call_in_server(server, lambda inner: list(inner.connections))
+        wait_until(lambda: call_in_server(server, lambda _: served._writing_paused))
         if waited:
             with model.lock:
                 model.flow_control.block(LOG_BEHIND, str)
             slow.send(message)
-            while inside(server, lambda _: served.protocol.reading):
-                pass
+            wait_until(lambda: not call_in_server(server, lambda _: served.protocol.reading))
             with model.lock:
                 model.flow_control.unblock(LOG_BEHIND)
         slow.send(message * 1000)  # exceeds the kernel's buffers, so the server must read
@@ -124,7 +124,7 @@ def test_a_client_that_closes_without_reading_is_dropped_after_a_timeout(
     for _ in range(16):
         channel.publish("", "q", bytes(MIB))
     server = serve(running, ServerSettings(close_timeout=0.2))
-    with Caller(server.url, receive_buffer=64 << 10) as slow:
+    with RawClient(server.url, receive_buffer=64 << 10) as slow:
         slow.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
         assert isinstance(slow.read(1)[0].method, spec.BasicConsumeOk)
@@ -146,20 +146,20 @@ def test_slow_handshakes_are_dropped_without_affecting_other_clients(
     start_ok = method_frame(0, spec.ConnectionStartOk({}, "PLAIN", b"\0guest\0guest"))
     begun = [b"", b"AMQ", PROTOCOL_HEADER, PROTOCOL_HEADER + start_ok[:20]]
     begun += [PROTOCOL_HEADER + start_ok, PROTOCOL_HEADER + b"\x01\0\0\0\0\x10\0"]
-    slow = [Caller(server.url) for _ in range(10) for _ in begun]
+    slow = [RawClient(server.url) for _ in range(10) for _ in begun]
     for number, caller in enumerate(slow):
         caller.send(begun[number % len(begun)])
-    with Caller(server.url) as healthy:
+    with RawClient(server.url) as healthy:
         healthy.open(1)
-        assert inside(server, lambda inner: len(inner.connections)) == len(slow) + 1
+        assert call_in_server(server, lambda inner: len(inner.connections)) == len(slow) + 1
         clock.advance(9)
         healthy.ask(1, spec.BasicQos(), spec.BasicQosOk)
         clock.advance(1)
         for caller in slow:
-            caller.rest()
+            caller.read_until_closed()
             caller.socket.close()
         healthy.ask(1, spec.BasicQos(), spec.BasicQosOk)
-        assert inside(server, lambda inner: len(inner.connections)) == 1
+        assert call_in_server(server, lambda inner: len(inner.connections)) == 1
 
 
 def test_input_that_is_not_amqp_is_answered_with_the_amqp_header(
@@ -167,7 +167,7 @@ def test_input_that_is_not_amqp_is_answered_with_the_amqp_header(
 ) -> None:
     server = serve(running)
     for sent in (b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01" + bytes(200)):
-        with Caller(server.url) as caller:
+        with RawClient(server.url) as caller:
             caller.send(sent)
             assert caller.receive() == PROTOCOL_HEADER
             assert caller.receive() == b""
@@ -191,7 +191,7 @@ def test_a_hostile_client_gets_a_reply_code_and_other_clients_are_unaffected(
     running: Broker, serve: Callable[..., HostedServer], name: str
 ) -> None:
     server = serve(running)
-    with Caller(server.url) as hostile, Caller(server.url) as healthy:
+    with RawClient(server.url) as hostile, RawClient(server.url) as healthy:
         healthy.open(1)
         hostile.open(1)
         hostile.send(HOSTILE[name])
@@ -208,18 +208,18 @@ def test_half_a_frame_followed_by_silence_is_harmless(
     server = serve(running)
     whole = publishing(1, b"body", key="q")
     for cut in (1, 6, 7, 8, 20, len(whole) - 1):
-        with Caller(server.url) as half:
+        with RawClient(server.url) as half:
             half.open(1)
             half.send(whole[:cut])
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         caller.open(1)
-        caller.goodbye()
+        caller.close_gracefully()
 
 
 def test_a_client_that_half_closes_its_socket_is_disconnected(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    with Caller(serve(running).url) as caller:
+    with RawClient(serve(running).url) as caller:
         caller.open(1)
         caller.socket.shutdown(1)
         assert caller.receive() == b""

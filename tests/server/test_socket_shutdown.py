@@ -15,8 +15,9 @@ from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.native import LOGIN, MAGIC, frame
 from minibroker.wire.native import method_frame as native_frame
 
+from ..support.raw_client import RawClient
 from .pair import publishing
-from .socket_client import Caller, inside
+from .server_thread import call_in_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +34,7 @@ def test_input_after_a_close_is_discarded_and_the_client_closes_the_socket_first
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         caller.open(1)
         caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
         caller.send(publishing(1, b"before", key="q") + method_frame(0, spec.ConnectionClose()))
@@ -51,7 +52,7 @@ def test_a_native_client_also_closes_the_socket_first(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         login = frame([LOGIN, 0, {"response": b"\0guest\0guest"}])
         caller.send(MAGIC + login + native_frame(0, spec.ConnectionClose()) + bytes(16 * MIB))
         answer = native_frame(0, spec.ConnectionCloseOk())
@@ -67,7 +68,7 @@ def test_input_before_the_reply_to_the_brokers_close_is_discarded(
     running: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(running)
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         caller.open(1)
         caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
         caller.send(method_frame(1, spec.ChannelOpen()) + LATE)  # a second one is an error
@@ -82,7 +83,7 @@ def test_a_client_that_waits_after_close_ok_gets_the_end_of_the_output_without_a
     stopped: Broker, serve: Callable[..., HostedServer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listener, "HALF_CLOSE_DELAY", 0)
-    with Caller(serve(stopped).url) as caller:
+    with RawClient(serve(stopped).url) as caller:
         caller.open()
         caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
         assert caller.socket.recv(1) == b""
@@ -100,7 +101,7 @@ def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
 
 
 def test_a_tls_socket_is_closed_one_heartbeat_interval_after_close_ok(stopped, serve, contexts):
-    with Caller(serve(stopped, tls=contexts[0]).url) as caller:
+    with RawClient(serve(stopped, tls=contexts[0]).url) as caller:
         caller.socket = contexts[1].wrap_socket(caller.socket, server_hostname="localhost")
         caller.open(heartbeat=1)
         caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
@@ -109,7 +110,7 @@ def test_a_tls_socket_is_closed_one_heartbeat_interval_after_close_ok(stopped, s
 
 def test_close_ok_together_with_the_end_of_tls_logs_no_error(stopped, serve, contexts, caplog):
     server = serve(stopped, tls=contexts[0])
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         caller.socket = contexts[1].wrap_socket(caller.socket, server_hostname="localhost")
         caller.open()
         caller.ask(0, spec.ConnectionOpen(), spec.ConnectionClose)  # a second one is an error
@@ -133,10 +134,10 @@ def test_a_client_that_never_closes_its_socket_is_dropped_after_a_timeout(
 ) -> None:
     monkeypatch.setattr(listener, "HALF_CLOSE_DELAY", 3600)
     server = serve(stopped, ServerSettings(close_timeout=5))
-    with Caller(server.url) as caller:
+    with RawClient(server.url) as caller:
         caller.open()
         caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
         clock.advance("4s")
-        assert inside(server, lambda inner: len(inner.connections)) == 1
+        assert call_in_server(server, lambda inner: len(inner.connections)) == 1
         clock.advance("1s")
         assert caller.receive() == b""

@@ -123,8 +123,8 @@ def test_an_unavailable_address_family_is_skipped(monkeypatch: pytest.MonkeyPatc
 # -- Unix sockets
 
 
-def test_a_unix_socket_listens_at_its_path(tmp_path: Path) -> None:
-    path = tmp_path / "s"
+def test_a_unix_socket_listens_at_its_path(short_tmp_path: Path) -> None:
+    path = short_tmp_path / "s"
     with (
         closing(listen_on_unix_socket(str(path))) as made,
         closing(socket.socket(socket.AF_UNIX)) as peer,
@@ -133,23 +133,23 @@ def test_a_unix_socket_listens_at_its_path(tmp_path: Path) -> None:
         assert url_of(made, tls=False) == f"amqp+unix://{path}"
 
 
-def test_a_socket_path_in_use_is_an_error(tmp_path: Path) -> None:
-    path = str(tmp_path / "s")
+def test_a_socket_path_in_use_is_an_error(short_tmp_path: Path) -> None:
+    path = str(short_tmp_path / "s")
     with closing(listen_on_unix_socket(path)):
         with pytest.raises(OSError, match=".") as caught:
             listen_on_unix_socket(path)
         assert caught.value.errno == errno.EADDRINUSE
 
 
-def test_a_stale_socket_path_is_taken_over(tmp_path: Path) -> None:
-    path = str(tmp_path / "s")
+def test_a_stale_socket_path_is_taken_over(short_tmp_path: Path) -> None:
+    path = str(short_tmp_path / "s")
     listen_on_unix_socket(path).close()
     assert Path(path).is_socket()
     listen_on_unix_socket(path).close()
 
 
-def test_a_file_that_is_not_a_socket_is_left_alone(tmp_path: Path) -> None:
-    path = tmp_path / "s"
+def test_a_file_that_is_not_a_socket_is_left_alone(short_tmp_path: Path) -> None:
+    path = short_tmp_path / "s"
     path.write_text("mine")
     with pytest.raises(OSError, match="."):
         listen_on_unix_socket(str(path))
@@ -195,7 +195,7 @@ def test_without_unix_socket_support_tcp_works_and_unix_sockets_fail(
     """Simulate Windows, which has no `socket.AF_UNIX`."""
     monkeypatch.setattr(sockets, "AF_UNIX", None)
     monkeypatch.setattr("minibroker.common.unix_sockets.AF_UNIX", None)
-    monkeypatch.delattr(socket, "AF_UNIX")
+    monkeypatch.delattr(socket, "AF_UNIX", raising=False)
     [made] = listen_on_host("127.0.0.1", 0)
     with closing(made):
         assert sockets.Listener.of(made, "amqp").address == "127.0.0.1"

@@ -13,6 +13,8 @@ from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.native import MAGIC
 from minibroker_client import Connection
 
+from ..support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
@@ -23,7 +25,7 @@ if TYPE_CHECKING:
 def dialled(server: HostedServer) -> socket.socket:
     port = urlsplit(server.url).port
     assert port is not None
-    return socket.create_connection(("127.0.0.1", port), timeout=100)
+    return socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT)
 
 
 @pytest.mark.parametrize("pieces", [1, 2, 8])
@@ -64,8 +66,8 @@ def test_a_server_has_urls_for_both_protocols(
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "minibroker"])
-def test_both_protocols_work_over_a_unix_socket(tmp_path: Path, scheme: str) -> None:
-    path = str(tmp_path / "broker.sock")
+def test_both_protocols_work_over_a_unix_socket(short_tmp_path: Path, scheme: str) -> None:
+    path = str(short_tmp_path / "broker.sock")
     with Broker() as broker, broker.listen(unix=path) as server:
         url = server.native_url if scheme == "minibroker" else server.url
         assert url == f"{scheme}+unix://{path}"
@@ -89,5 +91,5 @@ def test_a_commit_returns_messages_that_have_become_unroutable(scheme: str) -> N
             connection.channel().delete_queue("q")
             channel.tx_commit()
             while not back:
-                connection.drain_events(timeout=100)
+                connection.drain_events(timeout=TIMEOUT)
             assert back == [312]

@@ -14,7 +14,7 @@ import pytest
 
 from minibroker.cli.rabbitmq_tools.main import main
 
-from ..served import Served
+from ...support.servers.serve import ServeProcess
 
 TOOLS = {"diagnostics": "rabbitmq-diagnostics", "plugins": "rabbitmq-plugins"}
 
@@ -32,10 +32,10 @@ class Tools:
         self.directory = directory
         self._stack = stack
 
-    def serve(self, *options: str, **variables: str) -> Served:
-        served = Served("--ctl-dir", str(self.directory), *options, **variables)
+    def serve(self, *options: str, **variables: str) -> ServeProcess:
+        served = ServeProcess("--ctl-dir", str(self.directory), *options, **variables)
         self._stack.enter_context(served)
-        assert served.port, served.ended()
+        assert served.port, served.wait_for_exit()
         return served
 
     def run(self, line: str) -> Result:

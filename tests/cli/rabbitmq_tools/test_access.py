@@ -12,13 +12,16 @@ import pytest
 from minibroker.shared import connecting, handshake
 
 from ...support.platforms import requires
-from ..served import Served, refused
+from ...support.servers.serve import ServeProcess
+from ..failed_start import startup_error
 
 
 @pytest.mark.parametrize("service", ["http", "broker"])
 @pytest.mark.parametrize("folder", ["ctl", "long" * 25], ids=["unix socket", "tcp"])
-def test_a_client_without_the_proof_of_access_is_rejected(tools, tmp_path, folder, service):
-    tools.directory = tmp_path / folder
+def test_a_client_without_the_proof_of_access_is_rejected(request, folder, service):
+    parent = request.getfixturevalue("short_tmp_path" if folder == "ctl" else "tmp_path")
+    tools = request.getfixturevalue("tools")  # stops the node before its directory is removed
+    tools.directory = parent / folder
     tools.serve()
     with (
         connecting._dial(tools.directory / "node-rabbit", 30) as sock,
@@ -42,13 +45,13 @@ def test_the_http_api_still_requires_a_login(tools):
     served = tools.serve("--management", "0")
     tools.ok("list_users")
     with pytest.raises(HTTPError, match="401") as caught:
-        urlopen(f"{served.process.stdout.readline().split()[1]}/api/users", timeout=30)
+        urlopen(f"{served.stdout.readline().split()[1]}/api/users", timeout=30)
     caught.value.close()
 
 
 def test_two_nodes_need_different_names(tools):
     tools.serve()
-    assert "RABBITMQ_NODENAME" in refused("--ctl-dir", str(tools.directory))
+    assert "RABBITMQ_NODENAME" in startup_error("--ctl-dir", str(tools.directory))
     tools.serve(RABBITMQ_NODENAME="second@elsewhere")
     tools.ok("-n second@elsewhere add_vhost second")
     assert tools.rows("list_vhosts") == ["/"]
@@ -56,7 +59,7 @@ def test_two_nodes_need_different_names(tools):
 
 def test_an_unusable_directory_stops_the_start(tmp_path):
     (tmp_path / "file").touch()
-    assert "--ctl-dir" in refused("--ctl-dir", str(tmp_path / "file" / "ctl"))
+    assert "--ctl-dir" in startup_error("--ctl-dir", str(tmp_path / "file" / "ctl"))
 
 
 @pytest.mark.parametrize(
@@ -64,7 +67,7 @@ def test_an_unusable_directory_stops_the_start(tmp_path):
     [((), True), (("--user", "app:x"), False), (("--user", "guest:x"), False)],
 )
 def test_the_log_shows_the_web_ui_and_only_the_default_login(options, is_shown):
-    with Served(*options) as served:
-        _, log = served.end()
+    with ServeProcess(*options) as served:
+        _, log = served.shut_down()
     assert "management http://127.0.0.1:" in log
     assert ("default login: guest/guest" in log) == is_shown

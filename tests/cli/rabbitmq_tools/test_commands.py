@@ -13,7 +13,9 @@ from minibroker.cli.rabbitmq_tools.commands import COMMANDS
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from ..served import Client, Served, code_of
+from ...support.raw_client import RawClient, close_code
+from ...support.servers.serve import ServeProcess
+from ...support.waiting import wait_until
 from .conftest import Tools
 
 PUBLISH = (
@@ -38,9 +40,9 @@ def node(shared):
     shared[0].ok("stop_app", "reset", "start_app")
 
 
-def opened(served: Served, **login: str) -> bool:
-    with Client(served.port, **login) as client:
-        return isinstance(client.opened, spec.ConnectionOpenOk)
+def opened(served: ServeProcess, **login: str) -> bool:
+    with RawClient.login(served.port, **login) as client:
+        return isinstance(client.handshake_reply, spec.ConnectionOpenOk)
 
 
 def test_a_typical_setup_script_gives_a_working_login(node):
@@ -167,7 +169,7 @@ def test_help_lists_every_command(tools):
 
 def test_every_column_has_a_value_in_some_row(node):
     tools, served = node
-    with Client(served.port) as client:
+    with RawClient.login(served.port) as client:
         client.call(
             spec.QueueDeclare(queue="q", durable=True, arguments={"x-queue-type": "quorum"})
         )
@@ -196,11 +198,11 @@ def test_every_column_has_a_value_in_some_row(node):
 )
 def test_connections_are_closed_with_the_reason(shared, line):
     tools, served = shared
-    with Client(served.port) as client:
+    with RawClient.login(served.port) as client:
         assert tools.rows("close_all_connections -p other why") == ["Closed 0 connections"]
         tools.ok(line.format(pid=tools.rows("list_connections pid")[-1]))
-        close = client.next()
-        assert code_of(close) == 320
+        close = client.read_method()
+        assert close_code(close) == 320
         assert close.reply_text.endswith("why")
 
 
@@ -217,7 +219,7 @@ def test_exported_definitions_can_be_imported(node, tmp_path, encoding):
 def test_status_reports_the_process_and_its_listeners(shared):
     tools, served = shared
     status = json.loads(tools.ok("status --formatter json"))
-    assert status["pid"] == served.process.pid
+    assert status["pid"] == served.pid
     assert served.port in [each["port"] for each in status["listeners"]]
     assert f"port: {served.port}, protocol: amqp" in tools.ok("status")
     (name,) = json.loads(tools.ok("cluster_status --formatter json"))["running_nodes"]
@@ -228,10 +230,11 @@ def test_status_reports_the_process_and_its_listeners(shared):
 def test_the_alarm_check_fails_while_publishers_are_blocked(tools):
     served = tools.serve("--memory-limit", "1kB")
     tools.ok("diagnostics check_local_alarms")
-    with Client(served.port) as client:
+    with RawClient.login(served.port) as client:
         client.call(spec.QueueDeclare(queue="q", durable=True))
-        client.socket.sendall(PUBLISH)
-        while not (result := tools.run("diagnostics check_local_alarms")).status:
-            pass  # until the broker has read the message
+        client.send(PUBLISH)
+        check = "diagnostics check_local_alarms"
+        wait_until(lambda: tools.run(check).status, "the broker to read the message")
+        result = tools.run(check)
     assert result.status == 69
     assert "Memory alarm" in result.err

@@ -17,7 +17,8 @@ from minibroker.cli.rabbitmq_tools.nodes import NodeDirectory
 
 from ...support.platforms import WINDOWS, requires
 from ...support.ports import reserving
-from ..served import Client
+from ...support.raw_client import RawClient
+from ...support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.integration
 BARE = {name: os.environ[name] for name in ("SYSTEMROOT",) if name in os.environ}
@@ -51,7 +52,7 @@ def path_of(tools, name):
 def launch(tools, name, *arguments, **variables):
     return subprocess.run(
         [path_of(tools, name), *arguments],
-        env=BARE | variables, capture_output=True, encoding="utf-8", check=False, timeout=100,
+        env=BARE | variables, capture_output=True, encoding="utf-8", check=False, timeout=TIMEOUT,
     )  # fmt: skip
 
 
@@ -83,13 +84,13 @@ def test_several_nodes_run_at_once_and_exit_with_the_parent(tools, parent, tmp_p
     assert int(pid_file.read_text()) == status(tools, "a")["pid"]
     with child(path_of(tools, "rabbitmq-server"), RABBITMQ_NODENAME="b", **common) as server:
         port = int(server.stdout.readline().rpartition(":")[2])
-        with Client(port):
+        with RawClient.login(port):
             listed = launch(tools, "rabbitmqctl", "-s", "list_connections", RABBITMQ_NODENAME="b")
         assert listed.stdout.startswith("guest\t")
         assert len(list((tmp_path / "mnesia").iterdir())) == 2
         parent.kill()
         parent.wait()
-        assert server.wait(100) == 0
+        assert server.wait(TIMEOUT) == 0
     with suppress(NodeDown):
         node = NodeClient(NodeDirectory(str(tools.directory), "a"), 100)
         node.perform("describe", until_exit=True)
@@ -103,11 +104,11 @@ def test_a_running_node_is_used_and_comes_back_with_its_options(tools, parent):
     assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
     with child(path_of(tools, "rabbitmq-server")) as server:
         assert server.stdout.readline() == "Server startup complete\n"
-        assert status(tools)["pid"] == served.process.pid
+        assert status(tools)["pid"] == served.pid
         tools.ok("stop_app")
         with reserving(*before.values()):
             tools.ok("shutdown")
-            assert server.wait(100) == 0
+            assert server.wait(TIMEOUT) == 0
             assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
     assert tools.ports() == before
     tools.ok("authenticate_user app secret", "stop")
@@ -119,8 +120,8 @@ def test_a_signal_to_the_server_command_stops_the_running_node(tools, parent):
     with child(path_of(tools, "rabbitmq-server")) as server:
         server.stdout.readline()
         server.terminate()
-        assert server.wait(100) == 0
-    assert served.process.wait(100) == 0
+        assert server.wait(TIMEOUT) == 0
+    assert served.process.wait(TIMEOUT) == 0
 
 
 def test_a_detached_start_reports_its_failure(tools, parent):

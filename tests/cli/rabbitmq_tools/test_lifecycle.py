@@ -12,7 +12,7 @@ import pytest
 from minibroker.server.port_reservations import CAN_LISTEN_ON_RESERVED_PORT
 
 from ...support.ports import reserving
-from ..served import Client, code_of
+from ...support.raw_client import RawClient, close_code
 
 STORAGE = {"memory": [], "data": ["--data"], "test": ["--test"], "test data": ["--test", "--data"]}
 
@@ -68,7 +68,7 @@ def test_a_restart_keeps_what_is_durable_and_a_reset_keeps_nothing(tools, option
     with reserving(*before.values()):
         tools.ok("start_app", "stop")
         assert all(is_free(port) for port in before.values())
-    log = served.ended()
+    log = served.wait_for_exit()
     assert served.process.returncode == 0
     assert "Traceback" not in log
     assert "ERROR" not in log
@@ -76,9 +76,9 @@ def test_a_restart_keeps_what_is_durable_and_a_reset_keeps_nothing(tools, option
 
 def test_clients_are_notified_of_stop_app(tools):
     served = tools.serve("--test")
-    with Client(served.port) as client:
+    with RawClient.login(served.port) as client:
         tools.ok("stop_app")
-        assert code_of(client.next()) == 320
+        assert close_code(client.read_method()) == 320
 
 
 def test_a_reset_applies_the_configuration_again_and_leaves_foreign_files(tools, tmp_path):
@@ -123,7 +123,7 @@ def test_automatic_ports_stay_reserved_while_the_application_is_stopped(tools, t
 def test_a_stopped_application_exits_on_a_signal(tools):
     served = tools.serve()
     tools.ok("stop_app")
-    status, log = served.end()
+    status, log = served.shut_down()
     assert (status, "Traceback" in log) == (0, False)
     assert tools.run("shutdown").status == 69
     tools.ok("stop --idempotent")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -12,7 +12,7 @@ from minibroker import Broker
 from minibroker.cli import main
 from minibroker.management import serve
 
-from ...support.servers.rabbitmq import RabbitMQServer
+from ...support.servers.shared import shared_server
 
 
 class Command:
@@ -40,24 +40,6 @@ class Command:
         return json.loads("\n".join(self(*words, "--json", status=status)))
 
 
-@pytest.fixture(scope="session")
-def _rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[], str]]:
-    """The URL of a RabbitMQ, which is started when somebody asks for it first."""
-    servers: list[RabbitMQServer] = []
-
-    def url() -> str:
-        if not servers:
-            directory = tmp_path_factory.mktemp("managed")
-            plugins = "rabbitmq_management", "rabbitmq_shovel"
-            servers.append(RabbitMQServer(directory, *plugins))
-            servers[0].start()
-        return servers[0].api
-
-    yield url
-    for server in servers:
-        server.close()
-
-
 @pytest.fixture
 def broker() -> Iterator[Broker]:
     with Broker() as broker:
@@ -76,4 +58,4 @@ def command(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) 
     if request.param == "minibroker":
         found: Command = request.getfixturevalue("ours")
         return found
-    return Command(request.getfixturevalue("_rabbitmq")(), capsys)
+    return Command(shared_server("rabbitmq-with-plugins").api, capsys)

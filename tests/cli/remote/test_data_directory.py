@@ -16,14 +16,19 @@ from minibroker.cli import main
 from minibroker.shared import connecting
 from minibroker_client import Connection
 
-from ..served import Served, environment, refused
+from ...support.servers.serve import ServeProcess, environment
+from ..failed_start import startup_error
 from .conftest import Command
 
 
 @pytest.fixture
-def directory(tmp_path_factory):
+def directory(request, tmp_path_factory):
     """Yield a closed data directory with one message in `jobs`."""
-    path = tmp_path_factory.mktemp("d") / "a b#c"
+    if hasattr(socket, "AF_UNIX"):
+        parent = request.getfixturevalue("short_tmp_path")
+    else:
+        parent = tmp_path_factory.mktemp("d")
+    path = parent / "a b#c"
     with Connection(f"file://{path}") as connection:
         connection.SimpleQueue("jobs").put("hello")
     yield path
@@ -179,12 +184,14 @@ def test_a_snapshot_is_a_data_directory(sharing, tmp_path, capsys):
 @pytest.mark.integration
 def test_serve_takes_over_from_a_broker_process_with_clients(run, directory):
     with shared.connect(directory, "http", timeout=20) as client:
-        with Served("--data", str(directory), "--user", "ann:pw", "--no-management") as served:
+        with ServeProcess(
+            "--data", str(directory), "--user", "ann:pw", "--no-management"
+        ) as served:
             assert client.recv(1) == b""
             assert f"listener     amqp on 127.0.0.1:{served.port}" in run("status")
             run("publish", "jobs", "served")
-            assert f"is open in process {served.process.pid}" in refused("--data", str(directory))
-            assert served.end()[0] == 0
+            assert f"is open in process {served.pid}" in startup_error("--data", str(directory))
+            assert served.shut_down()[0] == 0
         assert not (directory / "shared.sock").exists()
         assert bodies(run) == ["hello", "served"]
 
@@ -192,9 +199,9 @@ def test_serve_takes_over_from_a_broker_process_with_clients(run, directory):
 @pytest.mark.integration
 def test_serve_only_warns_if_it_cannot_share(directory):
     (directory / "shared.lock").mkdir()
-    with Served("--data", str(directory), "--no-management") as served:
+    with ServeProcess("--data", str(directory), "--no-management") as served:
         assert served.port
-        assert "WARNING" in served.line("cannot share")
+        assert "WARNING" in served.wait_for_log("cannot share")
 
 
 @pytest.mark.integration

@@ -10,8 +10,8 @@ from minibroker.broker.contents import peek
 from minibroker.management.body_codec import MAX_DECODED
 
 
-def test_a_compressed_task_is_shown_for_any_broker(command, monkeypatch):
-    queue, eta = "tasks-to-peek-at", "2031-05-04T03:02:01+00:00"
+def test_a_compressed_task_is_shown_for_any_broker(command, monkeypatch, name):
+    queue, eta = name("tasks"), "2031-05-04T03:02:01+00:00"
     body = json.dumps([[1541815603606036481], {"to": "ann"}, {"chain": list(range(2000))}])
     monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(zlib.compress(body.encode()))))
     headers = ["task=shop.mail", "id=a", "retries=2", f"eta={eta}", "compression=zlib"]

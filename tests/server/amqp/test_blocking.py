@@ -12,15 +12,16 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import method_frame
 
-from ..pair import PLAIN, Client, Said, publishing
+from ...support.raw_client import Received
+from ..pair import PLAIN, Client, publishing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker import Broker, ManualClock
 
-BLOCKED = Said(0, spec.ConnectionBlocked("low on memory"))
-UNBLOCKED = Said(0, spec.ConnectionUnblocked())
+BLOCKED = Received(0, spec.ConnectionBlocked("low on memory"))
+UNBLOCKED = Received(0, spec.ConnectionUnblocked())
 LIMIT = 1000
 
 
@@ -121,7 +122,7 @@ def test_the_blocked_reason_matches_rabbitmq(
     for reason in reasons:
         shut(broker, reason)
     said = client.publish(1, b"m", key="q")
-    assert said == [Said(0, spec.ConnectionBlocked(f"low on {words}"))]
+    assert said == [Received(0, spec.ConnectionBlocked(f"low on {words}"))]
     for reason in reasons:
         assert client.said() == []
         opened(broker, reason)
@@ -135,15 +136,17 @@ def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_conti
     client.declare(1, "q")
     assert client.publish(1, b"m", key="q") == []
     shut(broker, DISK)
-    assert client.publish(1, b"held", key="q") == [Said(0, spec.ConnectionBlocked("low on disk"))]
+    assert client.publish(1, b"held", key="q") == [
+        Received(0, spec.ConnectionBlocked("low on disk"))
+    ]
     with broker.model.lock:
         broker.model.flow_control.block(DISK, lambda: "the log has ended", permanent=True)
     unblocked, closed = client.said()
     assert unblocked == UNBLOCKED
     reason = "PRECONDITION_FAILED - low on disk: the log has ended"
-    assert closed == Said(1, spec.ChannelClose(406, reason, 60, 40))
+    assert closed == Received(1, spec.ChannelClose(406, reason, 60, 40))
     assert client.send(2, spec.BasicGet("q"))[0].body == b"m"
-    assert client.publish(2, b"m", key="q") == [Said(2, spec.ChannelClose(406, reason, 60, 40))]
+    assert client.publish(2, b"m", key="q") == [Received(2, spec.ChannelClose(406, reason, 60, 40))]
 
 
 def test_a_storage_backlog_blocks_publishers_without_notification(broker: Broker) -> None:
@@ -174,7 +177,7 @@ def test_input_after_a_blocked_publish_is_not_read(short: Broker) -> None:
         "small", "^q$", {"max-length": 0}
     )  # drops ready messages, but not unacked ones
     opened(short, MEMORY)
-    assert client.said() == [UNBLOCKED, Said(0, spec.ConnectionCloseOk())]
+    assert client.said() == [UNBLOCKED, Received(0, spec.ConnectionCloseOk())]
     assert client.server.discarding
 
 
@@ -311,7 +314,7 @@ def test_a_close_queued_behind_a_blocked_publish_completes_the_brokers_close(sho
     client.server.fail(ConnectionForced("shutdown"))
     close, answer = client.said()
     assert isinstance(close.method, spec.ConnectionClose)
-    assert answer == Said(0, spec.ConnectionCloseOk())
+    assert answer == Received(0, spec.ConnectionCloseOk())
     assert client.server.discarding
     assert ready(short) == 1
 

@@ -15,7 +15,8 @@ from minibroker.wire.amqp.constants import BODY, HEADER
 from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
-from ..pair import PLAIN, Client, Said, frame, publishing, raw_method
+from ...support.raw_client import Received
+from ..pair import PLAIN, Client, frame, publishing, raw_method
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,9 +25,9 @@ if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
 
 
-def closed(said: list[Said], code: int, text: str, class_id: int, method_id: int) -> None:
+def closed(said: list[Received], code: int, text: str, class_id: int, method_id: int) -> None:
     """Assert that the only reply is `connection.close` with these fields."""
-    assert said == [Said(0, spec.ConnectionClose(code, text, class_id, method_id))]
+    assert said == [Received(0, spec.ConnectionClose(code, text, class_id, method_id))]
 
 
 # -- Closing
@@ -39,7 +40,7 @@ def test_close_ok_is_sent_after_exclusive_queues_are_deleted(
     client.declare(1, "mine", exclusive=True, durable=False)
     client.server.receive(method_frame(0, spec.ConnectionClose(200, "bye")))
     assert "mine" not in broker.vhosts["/"].queues
-    assert client.said() == [Said(0, spec.ConnectionCloseOk())]
+    assert client.said() == [Received(0, spec.ConnectionCloseOk())]
     assert client.server.discarding
     assert client.server.state is CLOSED
     assert broker.vhosts["/"].connections == set()
@@ -78,10 +79,10 @@ def test_connection_close_withdraws_unsent_channel_close_oks(broker: Broker) -> 
         (0, spec.ConnectionClose()),
     ]  # fmt: skip
     assert client.feed(b"".join(method_frame(*each) for each in methods)) == [
-        Said(2, spec.BasicQosOk()),
-        Said(3, spec.ChannelCloseOk()),  # without it, the next reply would make no sense
-        Said(3, spec.ChannelOpenOk()),
-        Said(0, spec.ConnectionCloseOk()),
+        Received(2, spec.BasicQosOk()),
+        Received(3, spec.ChannelCloseOk()),  # without it, the next reply would make no sense
+        Received(3, spec.ChannelOpenOk()),
+        Received(0, spec.ConnectionCloseOk()),
     ]
 
 
@@ -102,7 +103,7 @@ def test_an_unopened_channel_accepts_only_channel_open(
 ) -> None:
     said = client.feed(method_frame(2, record()))
     if record is spec.ChannelOpen:
-        assert said == [Said(2, spec.ChannelOpenOk())]
+        assert said == [Received(2, spec.ChannelOpenOk())]
         return
     class_id, method_id, _ = LAYOUTS[record]
     closed(said, 504, "CHANNEL_ERROR - expected 'channel.open'", class_id, method_id)
@@ -210,8 +211,9 @@ def test_update_secret_rechecks_permissions(make_broker: Callable[..., Broker]) 
     broker.set_permissions("guest", "/", read="open")
     said = client.send(0, spec.ConnectionUpdateSecret(b"new", "because"))
     assert sorted(said, key=lambda each: each.channel) == [
-        Said(0, spec.ConnectionUpdateSecretOk()), Said(1, spec.BasicCancel("A", nowait=True))
-    ]  # fmt: skip
+        Received(0, spec.ConnectionUpdateSecretOk()),
+        Received(1, spec.BasicCancel("A", nowait=True)),
+    ]
     said = client.send(1, spec.BasicGet("q"))
     assert isinstance(said[0].method, spec.ChannelClose)
     assert said[0].method.reply_code == 403
@@ -260,7 +262,7 @@ def test_replies_to_one_read_are_bounded_and_all_arrive(client: Client) -> None:
     )
     client.server.receive(piece + method_frame(1, spec.BasicQos()))
     assert not client.server.reading
-    said: list[Said] = []
+    said: list[Received] = []
     woken = -1
     while client.outlet.woken_times > woken:
         woken = client.outlet.woken_times
@@ -268,7 +270,7 @@ def test_replies_to_one_read_are_bounded_and_all_arrive(client: Client) -> None:
         assert sum(len(each.body) for each in answers) <= MAX_REPLY_BACKLOG + 2 * size
         said += answers
     assert len(said) == count + 1
-    assert said[-1] == Said(1, spec.BasicQosOk())
+    assert said[-1] == Received(1, spec.BasicQosOk())
     assert client.server.reading
 
 
@@ -354,7 +356,7 @@ def test_input_on_a_connection_that_the_broker_just_closed_is_ignored(broker: Br
         broker.delete_vhost("v")
         (said,) = client.send(1, method)
         text = "CONNECTION_FORCED - vhost 'v' is deleted"
-        assert said == Said(0, spec.ConnectionClose(320, text, 0, 0))
+        assert said == Received(0, spec.ConnectionClose(320, text, 0, 0))
 
 
 def test_a_client_that_does_not_answer_close_is_disconnected(

@@ -12,13 +12,14 @@ from minibroker.server.protocol import CLOSED, CLOSING, OPEN
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from ..pair import Client, Said, publishing
+from ...support.raw_client import Received
+from ..pair import Client, publishing
 
 if TYPE_CHECKING:
     from minibroker import Broker, ManualClock
 
 SHUTDOWN = ConnectionForced("shutdown")
-CLOSE = Said(0, spec.ConnectionClose(320, "CONNECTION_FORCED - shutdown", 0, 0))
+CLOSE = Received(0, spec.ConnectionClose(320, "CONNECTION_FORCED - shutdown", 0, 0))
 
 
 def reasons(client: Client) -> list[object]:
@@ -100,7 +101,7 @@ def test_a_closed_model_is_noticed_without_taking_the_output(
     assert client.server.state is CLOSING
     (said,) = client.said()
     text = "CONNECTION_FORCED - by an operator"
-    assert said == Said(0, spec.ConnectionClose(320, text, 0, 0))
+    assert said == Received(0, spec.ConnectionClose(320, text, 0, 0))
 
 
 def test_an_aborted_client_is_sent_nothing_more(broker: Broker, client: Client) -> None:

@@ -16,7 +16,8 @@ from minibroker.wire.amqp.constants import BODY, HEADER
 from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
-from ..pair import PLAIN, Client, Said, frame, publishing
+from ...support.raw_client import Received
+from ..pair import PLAIN, Client, frame, publishing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,14 +29,14 @@ METHOD = method_frame(1, spec.BasicPublish("", "q"))
 GET = spec.BasicGet("q", no_ack=True)
 
 
-def ended(said: list[Said]) -> spec.ConnectionClose:
+def ended(said: list[Received]) -> spec.ConnectionClose:
     """Return the only reply, which must be `connection.close`."""
     (one,) = said
     assert isinstance(one.method, spec.ConnectionClose)
     return one.method
 
 
-def opened(said: list[Said]) -> spec.ChannelClose:
+def opened(said: list[Received]) -> spec.ChannelClose:
     """Return the only reply, which must be `channel.close`."""
     (one,) = said
     assert isinstance(one.method, spec.ChannelClose)
@@ -74,7 +75,7 @@ def test_bodies_may_come_in_frames_of_any_size_even_empty_ones(client: Client) -
 def test_an_empty_body_is_published_with_its_header(client: Client) -> None:
     client.declare(1, "q")
     assert client.feed(METHOD + header_frame(1, 0, PLAIN)) == []
-    assert client.send(1, GET) == [Said(1, spec.BasicGetOk(1, False, "", "q", 0), PLAIN, b"")]
+    assert client.send(1, GET) == [Received(1, spec.BasicGetOk(1, False, "", "q", 0), PLAIN, b"")]
 
 
 PUBLISH = publishing(1, b"0123456789", key="q", properties=Properties(priority=3), frame_max=14)
@@ -261,9 +262,9 @@ def test_a_channel_number_is_free_after_close_ok(client: Client) -> None:
 @pytest.mark.semantics(22)
 def test_both_sides_may_close_a_channel_at_the_same_time(client: Client) -> None:
     opened(client.send(1, spec.BasicGet("nowhere")))
-    assert client.send(1, spec.ChannelClose()) == [Said(1, spec.ChannelCloseOk())]
+    assert client.send(1, spec.ChannelClose()) == [Received(1, spec.ChannelCloseOk())]
     assert client.send(1, spec.ChannelCloseOk(), spec.ChannelOpen()) == [
-        Said(1, spec.ChannelOpenOk())
+        Received(1, spec.ChannelOpenOk())
     ]
 
 
@@ -335,7 +336,7 @@ def test_frames_for_a_channel_that_the_broker_just_closed_are_ignored(
     clock.advance("2h")
     opened(client.feed(data))
     assert client.send(1, spec.ChannelCloseOk(), spec.ChannelOpen()) == [
-        Said(1, spec.ChannelOpenOk())
+        Received(1, spec.ChannelOpenOk())
     ]
     assert client.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 1
 
@@ -350,9 +351,9 @@ def test_a_channel_may_be_closed_while_the_broker_closes_it(
     clock.advance("2h")
     close, ok = client.send(1, spec.ChannelClose())
     assert isinstance(close.method, spec.ChannelClose)
-    assert ok == Said(1, spec.ChannelCloseOk())
+    assert ok == Received(1, spec.ChannelCloseOk())
     assert client.send(1, spec.ChannelCloseOk(), spec.ChannelOpen()) == [
-        Said(1, spec.ChannelOpenOk())
+        Received(1, spec.ChannelOpenOk())
     ]
 
 

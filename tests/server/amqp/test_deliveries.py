@@ -14,7 +14,8 @@ from minibroker.server.amqp.deliveries import CACHE_SIZE, DeliveryEncoder
 from minibroker.wire.amqp import encode_properties, encode_properties_cached, spec
 from minibroker.wire.amqp.frames import content_frames
 
-from ..pair import Client, Frames, Said, publishing
+from ...support.raw_client import FrameDecoder, Received
+from ..pair import Client, publishing
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.frames import Piece
@@ -71,7 +72,7 @@ def test_bodies_are_split_at_the_negotiated_frame_size(
     out: list[Piece] = []
     (entry,) = entries(broker)
     DeliveryEncoder(frame_max, unshortened).deliver(entry, out)
-    frames = Frames()
+    frames = FrameDecoder()
     frames.frame_max = frame_max
     (said,) = frames.read(b"".join(out))
     assert said.method == spec.BasicDeliver("t", 1, False, "", "q")
@@ -131,5 +132,5 @@ def test_a_message_is_delivered_with_the_properties_it_was_published_with(
     client.declare(1, "q")
     client.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
     assert client.publish(1, b"m", key="q", header=header) == [
-        Said(1, spec.BasicDeliver("t", 1, False, "", "q"), header, b"m")
+        Received(1, spec.BasicDeliver("t", 1, False, "", "q"), header, b"m")
     ]

@@ -15,10 +15,11 @@ from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME, METHOD
 from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.reading import describe_frame
 
-from ..pair import PLAIN, Client, Said, frame, publishing, raw_method
+from ...support.raw_client import Received
+from ..pair import PLAIN, Client, frame, publishing, raw_method
 
 
-def close_of(said: list[Said]) -> spec.ConnectionClose:
+def close_of(said: list[Received]) -> spec.ConnectionClose:
     """Return the only reply, which must be `connection.close`."""
     (one,) = said
     assert one.channel == 0
@@ -46,7 +47,7 @@ SESSION = b"".join(
 """A session with a variety of frames, which ends in an error."""
 
 
-def run(broker: Broker, *pieces: bytes) -> list[Said]:
+def run(broker: Broker, *pieces: bytes) -> list[Received]:
     """Send a session in pieces and return the replies. Only the position of deliveries may vary."""
     client = Client(broker).open(1)
     said = [each for piece in pieces for each in client.feed(piece)]

@@ -14,7 +14,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 
-from ..pair import Client, Said, frame, raw_method
+from ...support.raw_client import Received
+from ..pair import Client, frame, raw_method
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -96,7 +97,7 @@ def test_profiles_up_to_3_13_also_support_amqp_0_8(
     assert client.raw() == b"\x01\0\x01\0\0\0\x04\0\x14\0\x0b\xce"  # without an argument
     client.declare(1, "q")
     consume = b"\0\0\x01q\x01t\x02"  # queue, tag, no_ack; no arguments
-    assert client.feed(raw_method(1, 60, 20, consume)) == [Said(1, spec.BasicConsumeOk("t"))]
+    assert client.feed(raw_method(1, 60, 20, consume)) == [Received(1, spec.BasicConsumeOk("t"))]
     client.server.receive(raw_method(0, 10, 60, b"\0\xc8\x03bye\0\0\0\0"))
     assert client.raw() == b"\x01\0\0\0\0\0\x04\0\x0a\0\x3d\xce"
 

@@ -15,7 +15,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
-from ..pair import Client, Said, publishing, raw_method
+from ...support.raw_client import Received
+from ..pair import Client, publishing, raw_method
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,11 +30,11 @@ STREAM: Table = {"x-queue-type": "stream"}
 
 @pytest.fixture
 def newer(make_broker: Callable[..., Broker]) -> Client:
-    """Return a client with channel 1 open. The RabbitMQ 4.2 profile supports every argument here."""
+    """Return a client with channel 1 open. The RabbitMQ 4.2 profile supports these arguments."""
     return Client(make_broker(profile="rabbitmq-4.2")).open(1)
 
 
-def bodies(said: list[Said]) -> list[bytes]:
+def bodies(said: list[Received]) -> list[bytes]:
     """Return the bodies of the deliveries."""
     return [each.body for each in said if isinstance(each.method, spec.BasicDeliver)]
 
@@ -53,7 +54,7 @@ def test_obsolete_fields_of_connection_open_are_ignored(broker: Broker) -> None:
     client.send(0, spec.ConnectionTuneOk(2047, 131_072, 0))
     capabilities, insist = b"\x04none", b"\x01"
     said = client.feed(raw_method(0, 10, 40, b"\x01/" + capabilities + insist))
-    assert said == [Said(0, spec.ConnectionOpenOk())]
+    assert said == [Received(0, spec.ConnectionOpenOk())]
 
 
 def test_a_client_may_use_capabilities_it_did_not_announce(broker: Broker) -> None:
@@ -66,8 +67,9 @@ def test_a_client_may_use_capabilities_it_did_not_announce(broker: Broker) -> No
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     said = client.feed(publishing(1, b"m", key="nowhere") + publishing(1, b"m", key="q"))
     assert said == [
-        Said(1, spec.BasicAck(1)), Said(1, spec.BasicNack(2, multiple=False, requeue=False)),
-    ]  # fmt: skip
+        Received(1, spec.BasicAck(1)),
+        Received(1, spec.BasicNack(2, multiple=False, requeue=False)),
+    ]
 
 
 # -- Arguments
@@ -158,7 +160,7 @@ def test_no_local_has_no_effect(client: Client) -> None:
 def test_errors_are_reported_despite_nowait(client: Client) -> None:
     said = client.send(1, spec.QueueBind("nowhere", "amq.fanout", nowait=True))
     text = "NOT_FOUND - no queue 'nowhere' in vhost '/'"
-    assert said == [Said(1, spec.ChannelClose(404, text, *LAYOUTS[spec.QueueBind][:2]))]
+    assert said == [Received(1, spec.ChannelClose(404, text, *LAYOUTS[spec.QueueBind][:2]))]
 
 
 # -- Unsupported methods
@@ -194,7 +196,7 @@ OF_CLIENTS = {*METHODS, *HANDLERS, *SETTLING, spec.BasicPublish, spec.ChannelOpe
 def test_server_replies_are_invalid_commands(client: Client, record: type[MethodRecord]) -> None:
     text = "COMMAND_INVALID - unimplemented method"
     said = client.feed(method_frame(1, record()))
-    assert said == [Said(0, spec.ConnectionClose(503, text, *LAYOUTS[record][:2]))]
+    assert said == [Received(0, spec.ConnectionClose(503, text, *LAYOUTS[record][:2]))]
 
 
 @pytest.mark.parametrize("name", ["x-random", "x-modulus-hash", "x-recent-history", "x-jms-topic"])
@@ -217,4 +219,4 @@ def test_the_trace_exchange_receives_nothing(client: Client) -> None:
     client.declare(1, "q")
     client.publish(1, b"m", key="q")
     client.send(1, spec.BasicGet("q", no_ack=True))
-    assert client.send(1, spec.BasicGet("seen")) == [Said(1, spec.BasicGetEmpty())]
+    assert client.send(1, spec.BasicGet("seen")) == [Received(1, spec.BasicGetEmpty())]

@@ -11,7 +11,8 @@ from minibroker.server.channels import HANDLERS
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import LAYOUTS
 
-from ..pair import Client, Said, publishing
+from ...support.raw_client import Received
+from ..pair import Client, publishing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,7 +79,7 @@ ANSWERED: list[tuple[MethodRecord, MethodRecord]] = [
 def test_each_method_gets_its_reply(
     prepared: Client, method: MethodRecord, answer: MethodRecord
 ) -> None:
-    assert prepared.send(1, method) == [Said(1, answer)]
+    assert prepared.send(1, method) == [Received(1, answer)]
 
 
 CAN_BE_SILENT = [method for method, _ in ANSWERED if hasattr(method, "nowait")]
@@ -89,7 +90,7 @@ CAN_BE_SILENT = [method for method, _ in ANSWERED if hasattr(method, "nowait")]
 def test_nowait_suppresses_the_reply(prepared: Client, method: MethodRecord) -> None:
     silent: MethodRecord = method._replace(nowait=True)  # type: ignore[attr-defined]  # a NamedTuple
     assert prepared.send(1, silent) == []
-    assert prepared.send(1, spec.BasicQos()) == [Said(1, spec.BasicQosOk())]
+    assert prepared.send(1, spec.BasicQos()) == [Received(1, spec.BasicQosOk())]
 
 
 def test_the_test_tables_cover_every_handled_method() -> None:
@@ -231,12 +232,12 @@ def test_an_error_names_its_reason_and_the_failed_method(
     (said,) = prepared.send(1, method)
     text = text[:255]
     if code < 500:
-        assert said == Said(1, spec.ChannelClose(code, text, *ids))
+        assert said == Received(1, spec.ChannelClose(code, text, *ids))
         assert prepared.send(1, spec.ChannelCloseOk(), spec.ChannelOpen()) == [
-            Said(1, spec.ChannelOpenOk())
+            Received(1, spec.ChannelOpenOk())
         ]
     else:
-        assert said == Said(0, spec.ConnectionClose(code, text, *ids))
+        assert said == Received(0, spec.ConnectionClose(code, text, *ids))
         before = {name: each for name, each in before.items() if name != "mine"}  # exclusive queue
     assert described(broker) == before
     owner.ask(1, spec.BasicQos(), spec.BasicQosOk)
@@ -314,7 +315,7 @@ def test_an_empty_queue_name_means_the_last_declared_queue_or_not_found(
     assert not isinstance(client.send(1, method)[0].method, spec.ChannelClose)
     (said,) = client.send(2, method)
     text = "NOT_FOUND - no previously declared queue"
-    assert said == Said(2, spec.ChannelClose(404, text, *LAYOUTS[type(method)][:2]))
+    assert said == Received(2, spec.ChannelClose(404, text, *LAYOUTS[type(method)][:2]))
 
 
 def test_the_general_ack_path_matches_the_fast_path(prepared: Client) -> None:
@@ -332,9 +333,9 @@ def test_the_general_ack_path_matches_the_fast_path(prepared: Client) -> None:
 def test_get_returns_the_message_and_the_remaining_count(prepared: Client) -> None:
     said = prepared.send(1, spec.BasicGet("q"), spec.BasicGet("q", no_ack=True), spec.BasicGet("q"))
     assert said == [
-        Said(1, spec.BasicGetOk(1, False, "", "q", 1), b"\0\0", b"1"),
-        Said(1, spec.BasicGetOk(2, False, "", "q", 0), b"\0\0", b"2"),
-        Said(1, spec.BasicGetEmpty()),
+        Received(1, spec.BasicGetOk(1, False, "", "q", 1), b"\0\0", b"1"),
+        Received(1, spec.BasicGetOk(2, False, "", "q", 0), b"\0\0", b"2"),
+        Received(1, spec.BasicGetEmpty()),
     ]
 
 
@@ -344,8 +345,8 @@ def test_rejected_messages_are_redelivered(prepared: Client) -> None:
     prepared.send(1, get, get)
     prepared.send(1, spec.BasicReject(1, requeue=True), spec.BasicNack(2, False, False))
     assert prepared.send(1, get, get) == [
-        Said(1, spec.BasicGetOk(3, True, "", "q", 0), b"\0\0", b"1"),
-        Said(1, spec.BasicGetEmpty()),
+        Received(1, spec.BasicGetOk(3, True, "", "q", 0), b"\0\0", b"1"),
+        Received(1, spec.BasicGetEmpty()),
     ]
     prepared.send(1, spec.BasicRecoverAsync(requeue=True))
     assert len(prepared.send(1, get)[0].body) == 1
@@ -358,7 +359,7 @@ def test_a_transaction_takes_effect_at_commit_and_returns_precede_commit_ok(
     prepared.ask(1, spec.TxSelect(), spec.TxSelectOk)
     prepared.publish(1, b"seen", key="mine")
     prepared.publish(1, b"back", key="nowhere", mandatory=True)
-    assert prepared.send(1, spec.BasicGet("mine")) == [Said(1, spec.BasicGetEmpty())]
+    assert prepared.send(1, spec.BasicGet("mine")) == [Received(1, spec.BasicGetEmpty())]
     said = prepared.send(1, spec.TxCommit(), spec.BasicGet("mine"))
     assert [type(each.method).__name__ for each in said] == [
         "BasicReturn", "TxCommitOk", "BasicGetOk",
@@ -367,7 +368,7 @@ def test_a_transaction_takes_effect_at_commit_and_returns_precede_commit_ok(
     prepared.publish(1, b"never", key="mine")
     prepared.ask(1, spec.TxRollback(), spec.TxRollbackOk)
     prepared.ask(1, spec.TxCommit(), spec.TxCommitOk)
-    assert prepared.send(1, spec.BasicGet("mine")) == [Said(1, spec.BasicGetEmpty())]
+    assert prepared.send(1, spec.BasicGet("mine")) == [Received(1, spec.BasicGetEmpty())]
 
 
 def test_a_cancelled_consumer_gets_its_last_messages_before_cancel_ok(prepared: Client) -> None:

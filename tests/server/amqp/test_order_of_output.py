@@ -13,7 +13,8 @@ from minibroker.server.protocol import DELIVERY_WINDOW
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from ..pair import Client, Said, publishing
+from ...support.raw_client import Received
+from ..pair import Client, publishing
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from minibroker import Broker
 
 
-def kinds(said: list[Said]) -> list[str]:
+def kinds(said: list[Received]) -> list[str]:
     return [type(each.method).__name__ for each in said]
 
 
@@ -34,8 +35,8 @@ def test_a_message_is_returned_before_it_is_confirmed(client: Client) -> None:
     properties = Properties(priority=5)
     said = client.publish(1, b"back", key="nowhere", mandatory=True, properties=properties)
     assert said == [
-        Said(1, spec.BasicReturn(312, "NO_ROUTE", "", "nowhere"), b"\x08\x00\x05", b"back"),
-        Said(1, spec.BasicAck(1)),
+        Received(1, spec.BasicReturn(312, "NO_ROUTE", "", "nowhere"), b"\x08\x00\x05", b"back"),
+        Received(1, spec.BasicAck(1)),
     ]
 
 
@@ -94,9 +95,9 @@ def test_a_full_queue_causes_a_nack(client: Client) -> None:
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     said = client.feed(publishing(1, b"m", key="q") * 4)
     assert said == [
-        Said(1, spec.BasicAck(2, multiple=True)),
-        Said(1, spec.BasicNack(3, multiple=False, requeue=False)),
-        Said(1, spec.BasicNack(4, multiple=False, requeue=False)),
+        Received(1, spec.BasicAck(2, multiple=True)),
+        Received(1, spec.BasicNack(3, multiple=False, requeue=False)),
+        Received(1, spec.BasicNack(4, multiple=False, requeue=False)),
     ]
 
 
@@ -108,7 +109,7 @@ def test_each_channel_has_its_own_confirms(broker: Broker) -> None:
         client.ask(channel, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     said = client.feed(b"".join(publishing(number, b"m", key="q") for number in (1, 2, 3, 1)))
     assert sorted(said, key=lambda each: each.channel) == [
-        Said(1, spec.BasicAck(2, multiple=True)), Said(2, spec.BasicAck(1)),
+        Received(1, spec.BasicAck(2, multiple=True)), Received(2, spec.BasicAck(1)),
     ]  # fmt: skip
 
 
@@ -137,11 +138,11 @@ def test_with_a_data_directory_a_confirm_waits_for_the_disk(
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     persistent = publishing(1, b"m", key="q", properties=Properties(delivery_mode=2))
     transient = publishing(1, b"m", key="q")
-    assert client.feed(persistent * 2 + transient + persistent) == [Said(1, spec.BasicAck(3))]
+    assert client.feed(persistent * 2 + transient + persistent) == [Received(1, spec.BasicAck(3))]
     woken = client.outlet.woken_times
     broker.sync()
     assert client.outlet.woken_times == woken + 1
-    assert client.said() == [Said(1, spec.BasicAck(4, multiple=True))]
+    assert client.said() == [Received(1, spec.BasicAck(4, multiple=True))]
 
 
 @pytest.mark.parametrize("again", [True, False])
@@ -226,9 +227,9 @@ def test_a_client_with_the_capability_is_notified_when_its_queue_is_deleted(
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
     Client(broker).open(1).ask(1, spec.QueueDelete("q"), spec.QueueDeleteOk)
-    expected = [Said(1, spec.BasicCancel("t", nowait=True))] if told else []
+    expected = [Received(1, spec.BasicCancel("t", nowait=True))] if told else []
     assert client.said() == expected
-    assert client.send(1, spec.BasicCancel("t")) == [Said(1, spec.BasicCancelOk("t"))]
+    assert client.send(1, spec.BasicCancel("t")) == [Received(1, spec.BasicCancelOk("t"))]
 
 
 # -- The delivery window
@@ -247,7 +248,7 @@ MANY = 4 * DELIVERY_WINDOW // SIZE
 """The number of messages that fill four delivery windows."""
 
 
-def taken(said: list[Said]) -> list[int]:
+def taken(said: list[Received]) -> list[int]:
     """Return the sequence numbers of the delivered messages."""
     return [int.from_bytes(each.body[:4], "big") for each in said if each.body]
 
@@ -292,9 +293,9 @@ def test_other_consumers_get_the_messages_when_one_does_not_read(broker: Broker)
     assert broker.vhosts["/"].queues["q"].message_count == 0
 
 
-def taken_all(client: Client) -> list[Said]:
+def taken_all(client: Client) -> list[Received]:
     """Read until the server has no more output, and return the deliveries."""
-    said: list[Said] = []
+    said: list[Received] = []
     while more := client.said():
         said += more
     return [each for each in said if isinstance(each.method, spec.BasicDeliver)]

@@ -13,7 +13,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import header_frame, method_frame
 
-from ..pair import PLAIN, Client, Said, frame, publishing, raw_method
+from ...support.raw_client import Received
+from ..pair import PLAIN, Client, frame, publishing, raw_method
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -22,7 +23,7 @@ GET = spec.BasicGet("q", no_ack=True)
 HEADERS = Properties(headers={"n": 1}, delivery_mode=2, content_type="text/plain")
 
 
-def slowly(client: Client, data: bytes) -> list[Said]:
+def slowly(client: Client, data: bytes) -> list[Received]:
     """Send the data one byte at a time, which bypasses the fast path."""
     return [said for at in range(len(data)) for said in client.feed(data[at : at + 1])]
 
@@ -88,7 +89,7 @@ def test_a_publish_in_one_read_equals_one_sent_byte_by_byte(broker: Broker, name
     assert seen[0] == seen[1]
 
 
-def answered(said: list[Said]) -> list[object]:
+def answered(said: list[Received]) -> list[object]:
     """Return the replies with confirms as a set of tags, because batching depends on read sizes."""
     tags: set[int] = set()
     rest: list[object] = []
@@ -112,7 +113,7 @@ def test_confirms_for_one_read_are_one_frame(client: Client) -> None:
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     client.declare(1, "q")
     said = client.feed(PUBLISHES["plain"] * 100)
-    assert said == [Said(1, spec.BasicAck(100, multiple=True))]
+    assert said == [Received(1, spec.BasicAck(100, multiple=True))]
 
 
 def test_a_rejected_message_is_consumed_and_later_frames_are_handled(client: Client) -> None:
@@ -127,8 +128,9 @@ def test_a_rejected_message_is_consumed_and_later_frames_are_handled(client: Cli
     )
     text = "NOT_FOUND - no exchange 'nowhere' in vhost '/'"
     assert said == [
-        Said(1, spec.ChannelClose(404, text, 60, 40)), Said(2, spec.QueueDeclareOk("q", 2, 0)),
-    ]  # fmt: skip
+        Received(1, spec.ChannelClose(404, text, 60, 40)),
+        Received(2, spec.QueueDeclareOk("q", 2, 0)),
+    ]
 
 
 @pytest.mark.semantics(6)
@@ -187,14 +189,16 @@ def test_the_caches_are_bounded(client: Client) -> None:
 def test_immediate_is_rejected_after_repeated_ordinary_publishes(client: Client) -> None:
     client.declare(1, "q")
     said = client.feed(PUBLISHES["plain"] * 2 + PUBLISHES["immediate"] + PUBLISHES["plain"])
-    assert said == [Said(0, spec.ConnectionClose(540, "NOT_IMPLEMENTED - immediate=true", 60, 40))]
+    assert said == [
+        Received(0, spec.ConnectionClose(540, "NOT_IMPLEMENTED - immediate=true", 60, 40))
+    ]
 
 
 def test_fast_path_publishes_are_part_of_a_transaction(client: Client) -> None:
     client.declare(1, "q")
     client.ask(1, spec.TxSelect(), spec.TxSelectOk)
     assert client.feed(PUBLISHES["plain"] * 3) == []
-    assert client.send(1, GET) == [Said(1, spec.BasicGetEmpty())]
+    assert client.send(1, GET) == [Received(1, spec.BasicGetEmpty())]
     client.ask(1, spec.TxCommit(), spec.TxCommitOk)
     assert client.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 3
 

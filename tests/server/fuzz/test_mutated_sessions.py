@@ -12,7 +12,8 @@ import pytest
 
 from minibroker.wire.amqp import spec
 
-from ..pair import Client, Said
+from ...support.raw_client import Received
+from ..pair import Client
 from .mutations import damaged_session, pieces
 from .sessions import HANDSHAKE, SESSIONS
 from .world import World
@@ -25,7 +26,7 @@ EACH = 250
 """The number of inputs before the broker is replaced."""
 
 
-def try_one(world: World, seed: int, number: int) -> list[Said]:
+def try_one(world: World, seed: int, number: int) -> list[Received]:
     """Send one mutated session on a new connection, and return the replies."""
     before, data = damaged_session(seed, number)
     client = world.newcomer()

@@ -15,7 +15,8 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
-from ..pair import Client, Said, publishing
+from ...support.raw_client import Received
+from ..pair import Client, publishing
 from .test_mutated_sessions import CLOSES, INPUTS, SEED
 from .wild import (
     ARGUMENTS,
@@ -64,7 +65,7 @@ EXCHANGES_MADE: dict[str, tuple[str, Table]] = {
 }
 
 
-def prepare(client: Client) -> list[Said]:
+def prepare(client: Client) -> list[Received]:
     """Declare queues and exchanges of every type."""
     methods: list[MethodRecord] = [
         spec.QueueDeclare(name, durable=True, arguments=arguments)
@@ -112,7 +113,7 @@ def next_frame(source: random.Random) -> tuple[int, bytes]:
     return channel, method_frame(channel, wild_method(source))
 
 
-def answer_closes(world: World, client: Client, said: list[Said]) -> bool:
+def answer_closes(world: World, client: Client, said: list[Received]) -> bool:
     """Confirm each close and reopen closed channels. Return whether the connection is open."""
     if client.server.state is not OPEN:
         world.feed(client, [method_frame(0, spec.ConnectionCloseOk())])

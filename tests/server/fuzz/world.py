@@ -13,7 +13,8 @@ from minibroker.server.amqp.publishing import CACHE_SIZE
 from minibroker.server.protocol import CLOSED, CLOSING, MAX_REPLY_BACKLOG, OPEN
 from minibroker.wire.amqp import spec
 
-from ..pair import Client, Said
+from ...support.raw_client import Received
+from ..pair import Client
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -54,9 +55,9 @@ class World:
         """Return a new client that has not started the handshake."""
         return Client(self.broker, SETTINGS)
 
-    def feed(self, client: Client, data: Iterable[bytes]) -> list[Said]:
+    def feed(self, client: Client, data: Iterable[bytes]) -> list[Received]:
         """Send bytes, and check that the replies are valid and bounded."""
-        said: list[Said] = []
+        said: list[Received] = []
         for piece in data:
             said += hear(client, piece)
             check_size(client, piece)
@@ -70,7 +71,7 @@ class World:
         client.server.lost()
         assert client.server.state is CLOSED
         witness = self.witness
-        assert witness.send(1, spec.BasicQos(0, 1)) == [Said(1, spec.BasicQosOk())]
+        assert witness.send(1, spec.BasicQos(0, 1)) == [Received(1, spec.BasicQosOk())]
         if self.inputs % 50 == 0:
             self.look()
 
@@ -101,7 +102,7 @@ class World:
                 again._check()
 
 
-def hear(client: Client, piece: bytes) -> list[Said]:
+def hear(client: Client, piece: bytes) -> list[Received]:
     """Send bytes and return the replies, or none if the server rejects the protocol header."""
     client.server.receive(piece)
     raw = client.raw()
@@ -129,7 +130,7 @@ def check_size(client: Client, piece: bytes) -> None:
         assert not server.model.closed or not server.channels
 
 
-def check_end(client: Client, said: list[Said]) -> None:
+def check_end(client: Client, said: list[Received]) -> None:
     """Assert that every close has a standard reply code that is not an internal error."""
     for each in said:
         if isinstance(each.method, spec.ConnectionClose | spec.ChannelClose):

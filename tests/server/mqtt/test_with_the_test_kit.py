@@ -9,6 +9,7 @@ import pytest
 from minibroker.testing import TestBroker
 from minibroker.wire import mqtt
 
+from ...support.waiting import TIMEOUT
 from .mqtt_pair import Device
 
 
@@ -16,7 +17,7 @@ def greeting(url: str | None) -> bytes:
     """Connect over MQTT and return the CONNACK packet."""
     assert url is not None
     with socket.create_connection(
-        ("127.0.0.1", int(url.rpartition(":")[2])), timeout=100
+        ("127.0.0.1", int(url.rpartition(":")[2])), timeout=TIMEOUT
     ) as client:
         client.sendall(b"\x10\x0d\0\4MQTT\4\2\0\0\0\1a")
         return client.recv(4)
@@ -51,7 +52,7 @@ def test_the_test_kit_treats_mqtt_clients_like_any_other() -> None:
         url = broker.listen(mqtt=0).mqtt_url
         assert url is not None
         address = ("127.0.0.1", int(url.rpartition(":")[2]))
-        with socket.create_connection(address, timeout=100) as client:
+        with socket.create_connection(address, timeout=TIMEOUT) as client:
             client.sendall(b"\x10\x0d\0\4MQTT\4\2\0\x3c\0\1a")  # keep-alive of 60 s
             assert client.recv(4) == b"\x20\2\0\0"
             client.sendall(mqtt.publish(b"doors/7", b"open", 1, b""))
