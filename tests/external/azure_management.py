@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from .azure_queues import Entry, LockLost, Namespace, Queue
 
-__all__ = ["Answer", "answer", "outgoing"]
+__all__ = ["Response", "handle_request", "outgoing"]
 
 # Imported dynamically, because python-qpid-proton is not installed for the static checks.
 proton: Any = importlib.import_module("proton")
@@ -21,14 +21,14 @@ proton: Any = importlib.import_module("proton")
 MESSAGE_LOCK_LOST = "com.microsoft:message-lock-lost"
 
 
-class Answer(NamedTuple):
+class Response(NamedTuple):
     """The application properties and the body of a response."""
 
     properties: dict[str, Any]
     body: Any
 
 
-def answer(namespace: Namespace, queue: Queue, operation: str, body: Any) -> Answer:
+def handle_request(namespace: Namespace, queue: Queue, operation: str, body: Any) -> Response:
     """Handle one management request."""
     try:
         handler = OPERATIONS[operation]
@@ -68,14 +68,14 @@ def _header(message: Any, deliveries: int) -> bytes:
     return b"\0Sp\xc0" + bytes([len(fields) + 1, 5]) + fields
 
 
-def _status(code: int, description: str, body: Any = None) -> Answer:
-    return Answer(
+def _status(code: int, description: str, body: Any = None) -> Response:
+    return Response(
         {"statusCode": proton.int32(code), "statusDescription": description},
         body,
     )
 
 
-def _done(**body: Any) -> Answer:
+def _done(**body: Any) -> Response:
     return _status(200, "OK", {name.replace("_", "-"): value for name, value in body.items()})
 
 
@@ -87,12 +87,12 @@ def _tokens(fields: Mapping[str, Any]) -> list[uuid.UUID]:
     return [uuid.UUID(str(token)) for token in fields["lock-tokens"]]
 
 
-def _renew_lock(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Answer:
+def _renew_lock(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Response:
     times = [proton.timestamp(namespace.renew(queue, token)) for token in _tokens(fields)]
     return _done(expirations=_array(proton.Data.TIMESTAMP, times))
 
 
-def _update_disposition(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Answer:
+def _update_disposition(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Response:
     outcome: Any = str(fields["disposition-status"])
     reason = fields.get("deadletter-reason"), fields.get("deadletter-description")
     for token in _tokens(fields):
@@ -100,7 +100,7 @@ def _update_disposition(namespace: Namespace, queue: Queue, fields: Mapping[str,
     return _done()
 
 
-def _schedule_message(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Answer:
+def _schedule_message(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Response:
     numbers = []
     for item in fields["messages"]:
         message = proton.Message()
@@ -109,13 +109,13 @@ def _schedule_message(namespace: Namespace, queue: Queue, fields: Mapping[str, A
     return _done(sequence_numbers=_array(proton.Data.LONG, numbers))
 
 
-def _cancel_scheduled(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Answer:
+def _cancel_scheduled(namespace: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Response:
     for number in fields["sequence-numbers"]:
         namespace.cancel(queue, int(number))
     return _done()
 
 
-def _peek_message(_: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Answer:
+def _peek_message(_: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Response:
     first, number = int(fields["from-sequence-number"]), int(fields["message-count"])
     entries = [entry for entry in queue.visible() if entry.seq >= first][:number]
     if not entries:
@@ -123,7 +123,7 @@ def _peek_message(_: Namespace, queue: Queue, fields: Mapping[str, Any]) -> Answ
     return _done(messages=[{"message": outgoing(entry)} for entry in entries])
 
 
-OPERATIONS: dict[str, Callable[[Namespace, Queue, Mapping[str, Any]], Answer]] = {
+OPERATIONS: dict[str, Callable[[Namespace, Queue, Mapping[str, Any]], Response]] = {
     "com.microsoft:renew-lock": _renew_lock,
     "com.microsoft:update-disposition": _update_disposition,
     "com.microsoft:schedule-message": _schedule_message,

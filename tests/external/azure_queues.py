@@ -100,9 +100,9 @@ class Queue:
 
     def visible(self) -> list[Entry]:
         """Return the entries that a peek shows, in order."""
-        places = (self.locked, self.scheduled, self.deferred)
+        groups = (self.locked, self.scheduled, self.deferred)
         entries = [entry for _, entry in self.ready]
-        entries += [entry for place in places for entry in place.values()]
+        entries += [entry for group in groups for entry in group.values()]
         return sorted(entries, key=lambda entry: entry.seq)
 
     def entry_of(self, token: uuid.UUID) -> Entry:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any
 
-from .azure_management import MESSAGE_LOCK_LOST, answer, outgoing
+from .azure_management import MESSAGE_LOCK_LOST, handle_request, outgoing
 from .azure_queues import Entry, Namespace, Queue, QueueNotFound
 from .azure_rest import RestRequest
 
@@ -119,7 +119,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
         self.namespace = namespace
         self.receivers: dict[Queue, list[Any]] = {}
         """Each queue's links to receiving clients, in round-robin order."""
-        self.answering: list[Any] = []
+        self.reply_links: list[Any] = []
         """The links on which `$cbs` and `$management` answer."""
         self.attached: list[tuple[Any, Queue | None]] = []
         """Every open link, with its queue."""
@@ -191,7 +191,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
         link.rcv_settle_mode = link.remote_rcv_settle_mode
         link.snd_settle_mode = link.remote_snd_settle_mode
         if queue is None or _address(link).endswith(MANAGEMENT):
-            self.answering.append(link)
+            self.reply_links.append(link)
         else:
             self.receivers.setdefault(queue, []).append(link)
 
@@ -246,17 +246,17 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
             return
         for message in messages_in(raw):
             if queue is None:
-                self._reply(delivery.link, message, self._judge(message), None)
+                self._reply(delivery.link, message, self._authorize(message), None)
             elif address.endswith(MANAGEMENT):
                 operation = str((message.properties or {}).get("operation"))
-                found = answer(self.namespace, queue, operation, message.body)
+                found = handle_request(self.namespace, queue, operation, message.body)
                 self._reply(delivery.link, message, found.properties, found.body)
             else:
                 self.namespace.enqueue(queue, message)
         if queue is not None:
             self.pump(queue)
 
-    def _judge(self, request: Any) -> dict[str, Any]:
+    def _authorize(self, request: Any) -> dict[str, Any]:
         """Return the `$cbs` response. Any token is accepted, but the queue must exist."""
         try:
             self.namespace.find(str((request.properties or {}).get("name")))
@@ -264,12 +264,12 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
             return {"status-code": proton.int32(404), "status-description": str(error)}
         return {"status-code": proton.int32(202), "status-description": "Accepted"}
 
-    def _reply(self, asked_on: Any, request: Any, properties: Any, body: Any) -> None:
-        node = _address(asked_on)
+    def _reply(self, request_link: Any, request: Any, properties: Any, body: Any) -> None:
+        node = _address(request_link)
         links = [
             link
-            for link in self.answering
-            if link.connection == asked_on.connection and _address(link) == node
+            for link in self.reply_links
+            if link.connection == request_link.connection and _address(link) == node
         ]
         named = [link for link in links if link.remote_target.address == request.reply_to]
         for link in (named or links)[-1:]:
@@ -346,7 +346,7 @@ class ServiceBus(handlers.MessagingHandler):  # type: ignore[misc]  # imported d
         self._forget([link for link, _ in self.attached if link.connection == connection])
 
     def _forget(self, gone: list[Any]) -> None:
-        for links in (self.answering, *self.receivers.values()):
+        for links in (self.reply_links, *self.receivers.values()):
             links[:] = [link for link in links if link not in gone]
         self.attached = [each for each in self.attached if each[0] not in gone]
         self.delivered = {

@@ -38,7 +38,7 @@ def test_a_server_is_killed_and_started_again_on_its_port(server: BackendServer)
     assert set(listening(first)) == {("127.0.0.1", server.port)}
     with connected(server) as client:
         server.kill()
-        assert is_over(client)
+        assert is_closed_by_peer(client)
         with pytest.raises(ConnectionRefusedError):
             connected(server)
         server.start()
@@ -48,9 +48,9 @@ def test_a_server_is_killed_and_started_again_on_its_port(server: BackendServer)
 
 
 def test_stored_data_survives_a_kill(redis: BackendServer) -> None:
-    assert asked(redis, "SET color green") == "+OK"
+    assert send_command(redis, "SET color green") == "+OK"
     redis.restart()
-    assert asked(redis, "GET color") == "$5"
+    assert send_command(redis, "GET color") == "$5"
 
 
 def test_paused_server_responds_after_it_is_resumed(redis: BackendServer) -> None:
@@ -99,7 +99,7 @@ def connected(server: BackendServer) -> socket.socket:
     return socket.create_connection(("127.0.0.1", server.port), 10)
 
 
-def asked(redis: BackendServer, command: str) -> str:
+def send_command(redis: BackendServer, command: str) -> str:
     """Send a command, and return the first line of the reply."""
     with connected(redis) as client, client.makefile("rw", newline="\r\n") as file:
         file.write(f"{command}\r\n")
@@ -107,7 +107,7 @@ def asked(redis: BackendServer, command: str) -> str:
         return file.readline().rstrip("\r\n")
 
 
-def is_over(client: socket.socket) -> bool:
+def is_closed_by_peer(client: socket.socket) -> bool:
     """Discard received data until the peer closes or resets the connection, then return True."""
     try:
         while client.recv(4096):

@@ -19,8 +19,8 @@ from .run import OUTAGES, Counts, Plan, run
 from .targets import KINDS
 
 COLUMNS = (
-    "sent", "lost", "stuck", "doubled", "unlike", "disordered", "back", "stopping", "memory",
-    "idle",
+    "sent", "lost", "stuck", "duplicates", "changed_ids", "reordered", "recovery", "stopping",
+    "memory", "idle",
 )  # fmt: skip
 
 
@@ -59,7 +59,7 @@ def main() -> int:
         with ThreadPoolExecutor(options.at_once) as pool:
             found = [each for each in pool.map(one, options.pair or KINDS) if each is not None]
     print(table(found))
-    return int(any(each.lost or each.stuck or each.unlike for each in found))
+    return int(any(each.lost or each.stuck or each.changed_ids for each in found))
 
 
 def _text(cell: object) -> str:

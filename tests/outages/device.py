@@ -35,16 +35,16 @@ def number_in(body: bytes) -> int:
     return int(bytes(body).split()[0])
 
 
-def tell(said: dict[str, Any]) -> None:
+def report(status: dict[str, Any]) -> None:
     """Print one JSON line and flush it."""
-    sys.stdout.write(f"{json.dumps(said)}\n")
+    sys.stdout.write(f"{json.dumps(status)}\n")
     sys.stdout.flush()
 
 
 def main() -> None:
     """Publish and forward readings until two lines have arrived on standard input."""
-    told = json.loads(sys.argv[1])
-    link = BridgeLink(**told["link"])
+    settings = json.loads(sys.argv[1])
+    link = BridgeLink(**settings["link"])
     quiet, ended = threading.Event(), threading.Event()
 
     def listen() -> None:
@@ -54,22 +54,22 @@ def main() -> None:
         ended.set()
 
     threading.Thread(target=listen, daemon=True).start()
-    first = number = told["first"]
+    first = number = settings["first"]
     options = {"confirm_publish": True, "confirm_window": 1000}
     with Connection(link.source, transport_options=options) as own, Bridge(link) as bridge:
         Queue(link.queue, durable=True)(own.channel()).declare()  # may precede the bridge's declare
         publish = own.Producer().publish
         while not ended.wait(STEP):
             if not (is_quiet := quiet.is_set()):
-                for _ in range(max(1, int(told["rate"] * STEP))):
+                for _ in range(max(1, int(settings["rate"] * STEP))):
                     publish(body_of(number), routing_key=link.queue, delivery_mode=2)
                     number += 1
                 own.wait_for_confirms()
             health = bridge.health()[link.name].as_dict()
-            tell({"from": first, "to": number, "health": health, "quiet": is_quiet})
+            report({"from": first, "to": number, "health": health, "quiet": is_quiet})
         began = time.monotonic()
         bridge.stop()
-        tell({"stopping": time.monotonic() - began})
+        report({"stopping": time.monotonic() - began})
 
 
 if __name__ == "__main__":

@@ -12,24 +12,24 @@ __all__ = ["Network"]
 
 BUFFER = 16 * 1024
 """The receive buffer size in bytes. It is small so that a slow network blocks the sender."""
-PART = 1024
+CHUNK_SIZE = 1024
 """The number of bytes that a slow network forwards at once."""
 
 
-class Way:
+class Tunnel:
     """A client's connection and the corresponding connection to the server."""
 
     def __init__(self, client: socket.socket, server: socket.socket) -> None:
-        self.ends = client, server
-        self.forgotten = False
+        self.sockets = client, server
+        self.is_blackholed = False
 
     def reset(self) -> None:
         """Reset both connections, as a router does. Data in transit is lost."""
-        for end in self.ends:
+        for sock in self.sockets:
             with suppress(OSError):
-                end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
 
 
 class Network:
@@ -37,17 +37,17 @@ class Network:
 
     def __init__(self, port: int) -> None:
         self.target = port
-        self.passed = 0
+        self.forwarded = 0
         """The number of bytes forwarded, in both directions."""
-        self.away = False
+        self.refuses_connections = False
         """Whether new connections are refused."""
         self.speed: float | None = None
         """The bandwidth limit in each direction, in bytes per second."""
-        self._speaks = threading.Event()
-        self._speaks.set()
+        self._flowing = threading.Event()
+        self._flowing.set()
         self._ended = threading.Event()
         self._lock = threading.Lock()
-        self._ways: set[Way] = set()
+        self._tunnels: set[Tunnel] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER)
         self.port: int = self._listener.getsockname()[1]
@@ -55,25 +55,25 @@ class Network:
 
     def cut(self) -> None:
         """Reset all connections."""
-        for way in self._all():
-            way.reset()
+        for tunnel in self._all():
+            tunnel.reset()
 
-    def forget(self) -> None:
+    def blackhole(self) -> None:
         """Silently discard all further data on the existing connections."""
-        for way in self._all():
-            way.forgotten = True
+        for tunnel in self._all():
+            tunnel.is_blackholed = True
 
     def silence(self, silent: bool) -> None:
         """Pause forwarding, or resume it without losing data."""
         if silent:
-            self._speaks.clear()
+            self._flowing.clear()
         else:
-            self._speaks.set()
+            self._flowing.set()
 
     def close(self) -> None:
         """Stop listening and reset all connections."""
         self._ended.set()
-        self._speaks.set()
+        self._flowing.set()
         with suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
@@ -85,9 +85,9 @@ class Network:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _all(self) -> list[Way]:
+    def _all(self) -> list[Tunnel]:
         with self._lock:
-            return list(self._ways)
+            return list(self._tunnels)
 
     def _accept(self) -> None:
         while True:
@@ -97,36 +97,40 @@ class Network:
                 return
             server = None
             with suppress(OSError):
-                server = None if self.away else socket.create_connection(("127.0.0.1", self.target))
+                server = (
+                    None
+                    if self.refuses_connections
+                    else socket.create_connection(("127.0.0.1", self.target))
+                )
             if server is None:
                 client.close()
                 continue
-            way = Way(client, server)
+            tunnel = Tunnel(client, server)
             with self._lock:
-                self._ways.add(way)
-            threading.Thread(target=self._serve, args=(way,), daemon=True).start()
+                self._tunnels.add(tunnel)
+            threading.Thread(target=self._serve, args=(tunnel,), daemon=True).start()
 
-    def _serve(self, way: Way) -> None:
-        client, server = way.ends
-        back = threading.Thread(target=self._pass_on, args=(way, server, client), daemon=True)
+    def _serve(self, tunnel: Tunnel) -> None:
+        client, server = tunnel.sockets
+        back = threading.Thread(target=self._forward, args=(tunnel, server, client), daemon=True)
         back.start()
-        self._pass_on(way, client, server)
+        self._forward(tunnel, client, server)
         back.join()
         with self._lock:
-            self._ways.discard(way)
+            self._tunnels.discard(tunnel)
         client.close()
         server.close()
 
-    def _pass_on(self, way: Way, source: socket.socket, sink: socket.socket) -> None:
+    def _forward(self, tunnel: Tunnel, source: socket.socket, sink: socket.socket) -> None:
         with suppress(OSError):
-            while data := source.recv(PART if self.speed else 1 << 16):
-                self._speaks.wait()
-                if way.forgotten:
+            while data := source.recv(CHUNK_SIZE if self.speed else 1 << 16):
+                self._flowing.wait()
+                if tunnel.is_blackholed:
                     continue
                 if self.speed:
                     self._ended.wait(len(data) / self.speed)
                 sink.sendall(data)
-                self.passed += len(data)
-        for end in way.ends:
+                self.forwarded += len(data)
+        for sock in tunnel.sockets:
             with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)

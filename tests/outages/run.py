@@ -20,7 +20,7 @@ from ..cli.served import environment
 from ..support.waiting import wait_until
 from .device import number_in
 from .network import Network
-from .targets import place_at
+from .targets import open_target
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -31,7 +31,7 @@ SLOW = 10 * 1024
 """The bandwidth of a slow network, in bytes per second."""
 OUTAGES = ("cut", "away", "silent", "forgotten", "slow", "killed", "stopped")
 """The kinds of network and device failure."""
-LIFE = 10_000_000
+NUMBERS_PER_START = 10_000_000
 """The size of the range of reading numbers that a device uses. Each restart begins a new range."""
 TIMEOUT = 120.0
 """Seconds without a new reading after which the run stops waiting."""
@@ -66,13 +66,13 @@ class Counts:
     """Sent readings that are neither in the data directory nor at the target."""
     stuck: int = 0
     """Sent readings that are still only in the data directory after the timeout."""
-    doubled: int = 0
+    duplicates: int = 0
     """Duplicates with the same message ID."""
-    unlike: int = 0
+    changed_ids: int = 0
     """Duplicates with a different message ID, which a consumer cannot detect."""
-    disordered: int = 0
+    reordered: int = 0
     """Readings that first arrived after a later reading."""
-    back: tuple[float, str] = (0, "")
+    recovery: tuple[float, str] = (0, "")
     """The longest time from an outage's end to a new reading, in seconds, and the outage kind."""
     memory: int = 0
     """The bridge process's peak memory, in MB."""
@@ -81,52 +81,52 @@ class Counts:
     stopping: float = 0
     """The duration of the bridge's slowest graceful shutdown, in seconds."""
 
-    def judge(self, kept: set[int], arrived: list[tuple[int, str]], left: set[int]) -> None:
+    def compare(self, confirmed: set[int], arrived: list[tuple[int, str]], left: set[int]) -> None:
         """Compare the confirmed readings with the ones that arrived or are still stored."""
         ids: dict[int, str] = {}
         latest = -1
         for number, message_id in arrived:
             if number in ids:
                 same = ids[number] == message_id
-                self.doubled += same
-                self.unlike += not same
+                self.duplicates += same
+                self.changed_ids += not same
                 continue
             ids[number] = message_id
-            self.disordered += number < latest
+            self.reordered += number < latest
             latest = max(latest, number)
-        self.sent = len(kept)
-        self.stuck = len(kept & left - ids.keys())
-        self.lost = len(kept - left - ids.keys())
+        self.sent = len(confirmed)
+        self.stuck = len(confirmed & left - ids.keys())
+        self.lost = len(confirmed - left - ids.keys())
 
 
 class Device:
     """The process that publishes and runs the bridge. It can be killed and restarted."""
 
     def __init__(self, directory: Path, link: dict[str, Any], rate: float) -> None:
-        self.told = {"link": {**link, "source": f"file://{directory}/spool"}, "rate": rate}
+        self.settings = {"link": {**link, "source": f"file://{directory}/spool"}, "rate": rate}
         self.directory = directory
-        self.kept: set[int] = set()
+        self.confirmed: set[int] = set()
         self.health: dict[str, Any] = {}
         self.is_quiet = False
         self.memory = 0
         self.slowest = 0.0
-        self._lives = 0
-        self._speaks = threading.Event()
+        self._starts = 0
+        self._reported = threading.Event()
         self.start()
 
     def start(self) -> None:
         """Start the process with a new range of numbers, and wait for its first report."""
-        self.begin()
-        self._speaks.wait(TIMEOUT)
+        self.launch()
+        self._reported.wait(TIMEOUT)
 
-    def begin(self) -> None:
+    def launch(self) -> None:
         """Start the process without waiting for it."""
-        self._speaks.clear()
-        told = {**self.told, "first": self._lives * LIFE}
-        self._lives += 1
+        self._reported.clear()
+        settings = {**self.settings, "first": self._starts * NUMBERS_PER_START}
+        self._starts += 1
         with (self.directory / "device.log").open("ab") as log:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", "tests.outages.device", json.dumps(told)],
+                [sys.executable, "-m", "tests.outages.device", json.dumps(settings)],
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, text=True,
                 env=environment(),
             )  # fmt: skip
@@ -137,42 +137,42 @@ class Device:
         assert process.stdout is not None
         for line in process.stdout:
             with suppress(ValueError):  # a kill truncated the line
-                said = json.loads(line)
-                if "stopping" in said:
-                    self.slowest = max(self.slowest, said["stopping"])
+                status = json.loads(line)
+                if "stopping" in status:
+                    self.slowest = max(self.slowest, status["stopping"])
                     break
-                self.kept.update(range(said["from"], said["to"]))
-                self.health, self.is_quiet = said["health"], said["quiet"]
-                self._speaks.set()
-                self._weigh(process.pid)
+                self.confirmed.update(range(status["from"], status["to"]))
+                self.health, self.is_quiet = status["health"], status["quiet"]
+                self._reported.set()
+                self._measure_memory(process.pid)
 
-    def _weigh(self, pid: int) -> None:
+    def _measure_memory(self, pid: int) -> None:
         with suppress(OSError):
             for line in Path(f"/proc/{pid}/status").read_text().splitlines():
                 if line.startswith("VmHWM:"):
                     self.memory = max(self.memory, int(line.split()[1]) // 1024)
 
-    def say(self) -> None:
+    def send_line(self) -> None:
         """Send a line to the process. The first stops publishing; the second stops the bridge."""
         assert self._process.stdin is not None
         with suppress(BrokenPipeError):
             self._process.stdin.write("\n")
             self._process.stdin.flush()
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Shut the process down gracefully."""
-        self.say()
-        self.say()
+        self.send_line()
+        self.send_line()
         self._process.wait()
-        self._gone()
+        self._clean_up()
 
     def kill(self) -> None:
         """Kill the process, as in a crash."""
         self._process.kill()
         self._process.wait()
-        self._gone()
+        self._clean_up()
 
-    def _gone(self) -> None:
+    def _clean_up(self) -> None:
         self._reader.join()
         for pipe in (self._process.stdin, self._process.stdout):
             assert pipe is not None
@@ -187,7 +187,7 @@ class Outages:
         self._next: list[str] = []
         self.done: Counter[str] = Counter()
 
-    def one(self) -> str:
+    def run_next(self) -> str:
         """Cause the next outage, wait until it ends, and return its kind."""
         if not self._next:
             self._next = self._random.sample(self._plan.only, len(self._plan.only))
@@ -205,13 +205,13 @@ class Outages:
         self._network.cut()
 
     def _forgotten(self, _: float) -> None:
-        self._network.forget()
+        self._network.blackhole()
 
     def _away(self, seconds: float) -> None:
-        self._network.away = True
+        self._network.refuses_connections = True
         self._network.cut()
         time.sleep(seconds)
-        self._network.away = False
+        self._network.refuses_connections = False
 
     def _silent(self, seconds: float) -> None:
         self._network.silence(True)
@@ -227,14 +227,14 @@ class Outages:
         self._device.kill()
         time.sleep(seconds / 4)
         if self._random.random() < 0.3:  # kill it again during startup
-            self._device.begin()
+            self._device.launch()
             time.sleep(self._random.random())
             self._device.kill()
         self._device.start()
 
     def _stopped(self, _: float) -> None:
         self._network.speed = SLOW if self._random.random() < 0.5 else None
-        self._device.end()
+        self._device.stop()
         self._network.speed = None
         self._device.start()
 
@@ -243,11 +243,11 @@ def run(kind: str, seed: int, directory: Path, plan: Plan, server: Any = None) -
     """Cause outages, wait for all readings, and measure idle traffic. Start a server if needed."""
     counts = Counts(kind, seed)
     with ExitStack() as stack:
-        place = stack.enter_context(place_at(kind, directory / "server", server))
-        network = stack.enter_context(Network(place.port))
+        target = stack.enter_context(open_target(kind, directory / "server", server))
+        network = stack.enter_context(Network(target.port))
         link = {
             "name": "up", "queue": "out", "queue_arguments": {}, "exchange": "",
-            "target": place.url(network.port), "routing_key": place.queue, "interval_max": 5,
+            "target": target.url(network.port), "routing_key": target.queue, "interval_max": 5,
         }  # fmt: skip
         device = Device(directory, link, plan.rate)
         stack.callback(device.kill)
@@ -256,38 +256,42 @@ def run(kind: str, seed: int, directory: Path, plan: Plan, server: Any = None) -
         end = time.monotonic() + plan.seconds
         while time.monotonic() < end or outages.done.total() < len(plan.only):
             outages.pause()
-            name = outages.one()
+            name = outages.run_next()
             if random.random() < 0.5:
-                latest = max(device.kept, default=-1)
-                took = _until(lambda latest=latest: any(n > latest for n, _ in place.arrived[-1:]))
-                counts.back = max(counts.back, (took, name))
+                latest = max(device.confirmed, default=-1)
+                took = _time_until(
+                    lambda latest=latest: any(n > latest for n, _ in target.arrived[-1:])
+                )
+                counts.recovery = max(counts.recovery, (took, name))
         counts.outages = outages.done
-        device.say()
-        _until(lambda: device.is_quiet)
-        _until(lambda: device.kept <= place.numbers(), lambda: len(place.arrived))
+        device.send_line()
+        _time_until(lambda: device.is_quiet)
+        _time_until(lambda: device.confirmed <= target.numbers(), lambda: len(target.arrived))
         if plan.idle:
-            before = network.passed
+            before = network.forwarded
             time.sleep(plan.idle)
-            counts.idle = round((network.passed - before) * 60 / plan.idle)
-        device.end()
+            counts.idle = round((network.forwarded - before) * 60 / plan.idle)
+        device.stop()
         counts.memory, counts.stopping = device.memory, device.slowest
-        left = _left(f"file://{directory}/spool")
-        _until(lambda: device.kept - left <= place.numbers(), lambda: len(place.arrived))
-        counts.judge(device.kept, place.arrived, left)
+        left = _remaining(f"file://{directory}/spool")
+        _time_until(
+            lambda: device.confirmed - left <= target.numbers(), lambda: len(target.arrived)
+        )
+        counts.compare(device.confirmed, target.arrived, left)
     return counts
 
 
-def _until(condition: Callable[[], bool], grows: Callable[[], int] = lambda: 0) -> float:
+def _time_until(condition: Callable[[], bool], progress: Callable[[], int] = lambda: 0) -> float:
     """Wait for a condition while `progress` keeps changing, and return the elapsed seconds."""
     began = time.monotonic()
     with suppress(AssertionError):  # the counts report the missing readings
         while not condition():
-            before = grows()
-            wait_until(lambda before=before: condition() or grows() != before, timeout=TIMEOUT)
+            before = progress()
+            wait_until(lambda before=before: condition() or progress() != before, timeout=TIMEOUT)
     return time.monotonic() - began
 
 
-def _left(url: str) -> set[int]:
+def _remaining(url: str) -> set[int]:
     """Remove the remaining readings from a data directory, and return their numbers."""
     left = set()
     with Connection(url) as connection:

@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["KINDS", "Place", "place_at"]
+__all__ = ["KINDS", "Target", "open_target"]
 
 KINDS = ["amqp", "minibroker", *THIRD_PARTY]
 """The target kinds. The first two are MiniBroker, over AMQP and over its native protocol."""
 
 
-class Place:
+class Target:
     """A queue on a server. `arrived` has the number and message ID of each received reading."""
 
     def __init__(self, server: Any) -> None:
@@ -55,9 +55,9 @@ class Place:
         self._connection = Connection(self.url(self.port))
         channel = self._connection.channel()
         channel.declare_queue(self.queue, durable=True)
-        channel.consume(self.queue, self._came, no_ack=True)
+        channel.consume(self.queue, self._on_delivery, no_ack=True)
 
-    def _came(self, delivery: Any) -> None:
+    def _on_delivery(self, delivery: Any) -> None:
         message = delivery.message
         self.arrived.append((number_in(message.body), message.properties.message_id))
 
@@ -79,34 +79,34 @@ class Place:
             self._connection.close()
 
 
-class NativePlace(Place):
+class NativeTarget(Target):
     """MiniBroker over its native protocol."""
 
     def url(self, port: int) -> str:
         return super().url(port).replace("amqp:", "minibroker:")
 
 
-class ForeignPlace(Place):
+class BackendTarget(Target):
     """A backend such as Redis or SQS."""
 
     def url(self, port: int) -> str:
         return url_of(self._server).replace(f":{self.port}", f":{port}")
 
 
-class MqttPlace(Place):
+class MqttTarget(Target):
     """An MQTT server. The reader must subscribe before the first publish."""
 
     def _read(self) -> None:
-        self._stranger = Stranger(self._server)
-        self._stranger.client.on_message = self._heard
-        self._stranger.subscribe(self.queue)
+        self._subscriber = Stranger(self._server)
+        self._subscriber.client.on_message = self._on_message
+        self._subscriber.subscribe(self.queue)
 
-    def _heard(self, _client: Any, _data: Any, message: Any) -> None:
+    def _on_message(self, _client: Any, _data: Any, message: Any) -> None:
         own = dict(message.properties.UserProperty)
         self.arrived.append((number_in(message.payload), own["amqp-message-id"]))
 
     def close(self) -> None:
-        self._stranger.close()
+        self._subscriber.close()
 
 
 def _create_server(kind: str, directory: Path) -> Any:
@@ -116,10 +116,15 @@ def _create_server(kind: str, directory: Path) -> Any:
 
 
 @contextmanager
-def place_at(kind: str, directory: Path, server: Any = None) -> Iterator[Place]:
+def open_target(kind: str, directory: Path, server: Any = None) -> Iterator[Target]:
     """Yield a target on `server`, or on a new server. Skip if the server is not installed."""
     directory.mkdir(parents=True)
-    made = {"amqp": Place, "rabbitmq": Place, "minibroker": NativePlace, "mosquitto": MqttPlace}
+    classes = {
+        "amqp": Target,
+        "rabbitmq": Target,
+        "minibroker": NativeTarget,
+        "mosquitto": MqttTarget,
+    }
     with ExitStack() as stack:
         server = server or stack.enter_context(_create_server(kind, directory))
-        yield stack.enter_context(closing(made.get(kind, ForeignPlace)(server)))
+        yield stack.enter_context(closing(classes.get(kind, BackendTarget)(server)))

@@ -13,25 +13,25 @@ from ..support.servers.shared import shared_server
 from .run import OUTAGES, Counts, Plan, run
 
 pytestmark = pytest.mark.integration
-SYSTEMS = {server.backend: server.kind for server in reversed(SERVERS)}
+BACKENDS = {server.backend: server.kind for server in reversed(SERVERS)}
 """One server kind for each backend."""
 SHORT = [name for name in OUTAGES if name != "forgotten"]
 """The outages with a quick recovery. Detecting a silently dropped connection takes too long."""
 
 
-@pytest.mark.parametrize("kind", ["amqp", "minibroker", "rabbitmq", *SYSTEMS.values()])
+@pytest.mark.parametrize("kind", ["amqp", "minibroker", "rabbitmq", *BACKENDS.values()])
 def test_every_message_arrives_after_the_outages(kind, tmp_path):
     may_take_long()  # each wait has its own timeout
     # RabbitMQ is slow to start.
     shared = shared_server(kind) if kind == "rabbitmq" else None
     counts = run(kind, 1, tmp_path, Plan(longest=1, rate=20, only=SHORT), shared)
     assert counts.sent
-    assert (counts.lost, counts.stuck, counts.unlike, counts.disordered) == (0, 0, 0, 0), counts
+    assert (counts.lost, counts.stuck, counts.changed_ids, counts.reordered) == (0, 0, 0, 0), counts
 
 
 def test_duplicates_losses_and_reordering_are_reported_separately():
     counts = Counts("", 0)
     arrived = [(1, "a"), (2, "b"), (1, "a"), (5, "e"), (4, "d"), (2, "x")]
-    counts.judge({1, 2, 3, 4, 5, 6}, arrived, {4, 6})
+    counts.compare({1, 2, 3, 4, 5, 6}, arrived, {4, 6})
     assert (counts.sent, counts.lost, counts.stuck) == (6, 1, 1)
-    assert (counts.doubled, counts.unlike, counts.disordered) == (1, 1, 1)
+    assert (counts.duplicates, counts.changed_ids, counts.reordered) == (1, 1, 1)

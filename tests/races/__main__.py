@@ -15,7 +15,7 @@ from collections import Counter
 from random import Random, SystemRandom
 
 from . import cancelling, tasks, threads
-from .targets import BROKERS, SYSTEMS
+from .targets import BACKENDS, BROKERS
 
 ROUNDS = {"leaving": cancelling.run, "threads": threads.run, "tasks": tasks.run}
 
@@ -25,7 +25,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.races", description=__doc__)
     parser.add_argument("--seconds", type=float, default=60)
     parser.add_argument(
-        "--on", action="append", choices=BROKERS + SYSTEMS, help="target (repeatable)"
+        "--on", action="append", choices=BROKERS + BACKENDS, help="target (repeatable)"
     )
     parser.add_argument(
         "--round", action="append", choices=ROUNDS, help="round to run (repeatable)"

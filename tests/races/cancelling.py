@@ -12,7 +12,7 @@ from functools import partial
 from minibroker_client import Queue, aio
 
 from ..support.waiting import wait_until
-from .targets import TIMEOUT, place_of
+from .targets import TIMEOUT, open_target
 
 QUEUES = [Queue("a"), Queue("b")]
 
@@ -51,9 +51,11 @@ def is_closed_by_another_thread(connection, ack, random):
     closing.join()
 
 
-def is_a_task_that_is_cancelled(place, _, ack, random):
+def is_a_task_that_is_cancelled(target, _, ack, random):
     async def consume():
-        async with aio.connect(place.where, transport_options=place.options) as connection:
+        async with aio.connect(
+            target.url_or_broker, transport_options=target.options
+        ) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("a", passive=True)
             with suppress(TimeoutError):
@@ -77,27 +79,32 @@ def run(kind, random):
             channel.publish("", "ab"[number % 2], b"%d" % number)
             sent.append(b"%d" % number)
 
-    def take_the_rest(channel):
+    def ack_remaining(channel):
         for queue in "ab":
             while (message := channel.get(queue)) is not None:
                 ack(message)
         return len(acked) >= len(sent)
 
     with (
-        place_of(kind, lease=10 * TIMEOUT) as place,
-        place.connect() as leaving,
-        place.connect(confirm_publish=True) as other,
+        open_target(kind, lease=10 * TIMEOUT) as target,
+        target.connect() as leaving,
+        target.connect(confirm_publish=True) as other,
     ):
-        ways = [cancels, closes_its_channel, closes_its_connection, is_closed_by_another_thread]
-        way = random.choice([*ways, partial(is_a_task_that_is_cancelled, place)])
+        scenarios = [
+            cancels,
+            closes_its_channel,
+            closes_its_connection,
+            is_closed_by_another_thread,
+        ]
+        scenario = random.choice([*scenarios, partial(is_a_task_that_is_cancelled, target)])
         with ThreadPoolExecutor() as pool:
             gaps = [random.random() * 0.004 for _ in range(20)]
             publishing = pool.submit(publish, other.default_channel, gaps)
-            way(leaving, ack, random)
+            scenario(leaving, ack, random)
             publishing.result()
         wait_until(
-            partial(take_the_rest, other.default_channel),
-            f"the messages left by {way}",
+            partial(ack_remaining, other.default_channel),
+            f"the messages left by {scenario}",
             timeout=TIMEOUT,
         )
-        assert sorted(acked) == sorted(sent), way
+        assert sorted(acked) == sorted(sent), scenario

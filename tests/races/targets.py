@@ -16,44 +16,44 @@ from ..support.proxy import Proxy
 from ..support.servers.shared import shared_server
 
 BROKERS = ["memory", "log", "amqp", "minibroker"]
-SYSTEMS = ["redis", "nats"]
+BACKENDS = ["redis", "nats"]
 TIMEOUT = 20
 """Seconds before a wait fails. It is short so that a stuck round does not use up a stress run."""
-QUICK = {"interval_start": 0.001, "interval_step": 0.001, "interval_max": 0.005}
+FAST_RETRY = {"interval_start": 0.001, "interval_step": 0.001, "interval_max": 0.005}
 FULL = {"x-max-length": 0, "x-overflow": "reject-publish"}
 
 
 @dataclass
-class Place:
+class Target:
     """A target with the queues `a` and `b`. A broker also has `full`, which nacks all messages."""
 
-    where: Any
+    url_or_broker: Any
     options: dict[str, Any]
     proxy: Proxy | None
     keys: list[str]
     """The routing keys to use: `a` is confirmed, `nowhere` is returned and `full` is nacked."""
 
     def connect(self, **options) -> Connection:
-        return Connection(self.where, transport_options={**self.options, **options})
+        return Connection(self.url_or_broker, transport_options={**self.options, **options})
 
 
 @contextmanager
-def place_of(kind: str, lease: float):
+def open_target(kind: str, lease: float):
     with ExitStack() as stack:
         options, keys, proxy = {}, ["a", "nowhere", "full"], None
-        if kind in SYSTEMS:
+        if kind in BACKENDS:
             options, keys = {"prefix": f"t{secrets.token_hex(6)}", "lease": lease}, keys[:2]
             proxy = stack.enter_context(Proxy(shared_server(kind).port))
         else:
             data = stack.enter_context(tempfile.TemporaryDirectory()) if kind == "log" else None
-            where = stack.enter_context(Broker(data=data))
+            url_or_broker = stack.enter_context(Broker(data=data))
             if kind not in {"memory", "log"}:
-                proxy = stack.enter_context(Proxy(urlsplit(where.listen().url).port))
-        place = Place(where if proxy is None else proxy.url(kind), options, proxy, keys)
-        with place.connect() as connection:
+                proxy = stack.enter_context(Proxy(urlsplit(url_or_broker.listen().url).port))
+        target = Target(url_or_broker if proxy is None else proxy.url(kind), options, proxy, keys)
+        with target.connect() as connection:
             channel = connection.default_channel
             channel.declare_queue("a", durable=True)
             channel.declare_queue("b", durable=True)
             if "full" in keys:
                 channel.declare_queue("full", durable=True, arguments=FULL)
-        yield place
+        yield target

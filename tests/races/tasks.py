@@ -15,10 +15,10 @@ from minibroker_client.exceptions import (
 )
 
 from ..support.waiting import async_wait_until
-from .targets import QUICK, TIMEOUT, place_of
+from .targets import FAST_RETRY, TIMEOUT, open_target
 
 
-async def answer_to(channel, key, body) -> str:
+async def publish_outcome(channel, key, body) -> str:
     """Publish a message, and return the routing key that the broker's response corresponds to."""
     try:
         await channel.publish("", key, body, mandatory=key == "nowhere")
@@ -33,7 +33,7 @@ async def answer_to(channel, key, body) -> str:
 async def publish(channel, keys, name, sent, random):
     for number in range(15):
         key, body = random.choice(keys), b"%d %d" % (name, number)
-        answer = await answer_to(channel, key, body)
+        answer = await publish_outcome(channel, key, body)
         assert answer == key, f"the publish to {key!r} got the response for {answer!r}"
         sent.update([body] * (key == "a"))
         await asyncio.sleep(random.random() * 0.003)
@@ -50,30 +50,32 @@ async def consume(queue, got, random):
                     break
 
 
-async def disturb(place, channel, random):
+async def disturb(target, channel, random):
     for _ in range(5):
         await asyncio.sleep(random.random() * 0.012)
-        if place.proxy is not None and random.random() < 0.8:
-            place.proxy.cut()
+        if target.proxy is not None and random.random() < 0.8:
+            target.proxy.cut()
         else:
             with suppress(NotFound):
                 await channel.publish("missing", "", b"")
 
 
-async def share(place, random):
+async def share(target, random):
     sent, got = set(), set()
-    connecting = aio.connect(place.where, recover=True, transport_options=place.options | QUICK)
+    connecting = aio.connect(
+        target.url_or_broker, recover=True, transport_options=target.options | FAST_RETRY
+    )
     async with asyncio.timeout(TIMEOUT), connecting as connection, asyncio.TaskGroup() as group:
         channel = await connection.channel()
         queue = await (await connection.channel()).declare_queue("a", durable=True)
         consumers = [group.create_task(consume(queue, got, random)) for _ in range(2)]
-        publishers = [publish(channel, place.keys, name, sent, random) for name in range(5)]
-        await asyncio.gather(disturb(place, channel, random), *publishers)
+        publishers = [publish(channel, target.keys, name, sent, random) for name in range(5)]
+        await asyncio.gather(disturb(target, channel, random), *publishers)
         await async_wait_until(lambda: sent <= got, "all messages")
         for each in consumers:
             each.cancel()
 
 
 def run(kind, random):
-    with place_of(kind, lease=2) as place:
-        asyncio.run(share(place, random))
+    with open_target(kind, lease=2) as target:
+        asyncio.run(share(target, random))

@@ -11,7 +11,7 @@ from minibroker_client import Queue
 from minibroker_client.exceptions import LeaseLost, MessageNacked, MessageReturned
 
 from ..support.waiting import wait_until
-from .targets import QUICK, TIMEOUT, place_of
+from .targets import FAST_RETRY, TIMEOUT, open_target
 
 MODES = {
     "confirms": {"confirm_publish": True},
@@ -21,14 +21,14 @@ MODES = {
 PUBLISHERS = 3
 
 
-def answer_to(producer, key, body) -> str:
+def publish_outcome(producer, key, body) -> str:
     """Publish a message, and return the routing key that the broker's response corresponds to."""
     connection = producer.connection
     try:
         producer.publish(body, key, mandatory=key == "nowhere")
     except connection.recoverable_connection_errors:  # `retry` would also resend returned messages
-        connection.ensure_connection(**QUICK)
-        return answer_to(producer, key, body)
+        connection.ensure_connection(**FAST_RETRY)
+        return publish_outcome(producer, key, body)
     except MessageNacked:
         return "full"
     except MessageReturned as error:
@@ -41,7 +41,7 @@ def publish(connection, producer, keys, name) -> list[bytes]:
     sent = []
     for number, key in enumerate(keys):
         body = b"%d %02d" % (name, number)
-        assert answer_to(producer, key, body) == key
+        assert publish_outcome(producer, key, body) == key
         sent += [body] * (key == "a")
     if connection.buffer is not None or connection.confirm_window:
         connection.wait_for_confirms(TIMEOUT)
@@ -63,15 +63,15 @@ def run(kind, random):
             message.ack()
 
     with (
-        place_of(kind, lease=2) as place,
-        place.connect(recover=True, **QUICK, **MODES[mode]) as connection,
+        open_target(kind, lease=2) as target,
+        target.connect(recover=True, **FAST_RETRY, **MODES[mode]) as connection,
         ThreadPoolExecutor(PUBLISHERS + 1) as pool,
     ):
         # A confirm window reports its unconfirmed messages on a disconnect, without resending them.
-        cuts = 0 if place.proxy is None or mode == "window" else random.choice([0, 3])
+        cuts = 0 if target.proxy is None or mode == "window" else random.choice([0, 3])
         shared = connection.default_channel if random.random() < 0.5 else None
         (shared or connection.channel()).Consumer([Queue("a")], on_message=take).consume()
-        keys = place.keys if mode == "confirms" else ["a"]
+        keys = target.keys if mode == "confirms" else ["a"]
         producers = [(shared or connection.channel()).Producer() for _ in range(PUBLISHERS)]
         draining = pool.submit(drain, connection, done)
         try:
@@ -81,7 +81,7 @@ def run(kind, random):
             ]
             for _ in range(cuts):
                 time.sleep(random.random() * 0.012)
-                place.proxy.cut()
+                target.proxy.cut()
             sent = [each.result(TIMEOUT) for each in publishing]
             everything = {body for bodies in sent for body in bodies}
             wait_until(

@@ -67,8 +67,8 @@ def produce(connection: Connection, file: Any, ledger: str) -> None:
 
 def latest(ledger: str) -> int:
     """Return the highest number in the consumer's ledger, which is next to the producer's."""
-    whole = Path(ledger).with_name("consumer.ledger").read_bytes().rpartition(b"\n")[0]
-    return max(map(int, whole.split()), default=0)
+    complete_lines = Path(ledger).with_name("consumer.ledger").read_bytes().rpartition(b"\n")[0]
+    return max(map(int, complete_lines.split()), default=0)
 
 
 def consume(connection: Connection, file: Any, ledger: str) -> None:
@@ -77,11 +77,11 @@ def consume(connection: Connection, file: Any, ledger: str) -> None:
     channel.raw.call(QueueDeclare("last", durable=True))
     channel.qos(PREFETCH)
 
-    def note(delivery: Any) -> None:
+    def write_and_ack(delivery: Any) -> None:
         file.write(delivery.message.body + b"\n")
         channel.raw.ack(delivery.tag)
 
-    channel.consume("last", note)
+    channel.consume("last", write_and_ack)
     while not stopped(ledger):
         try:
             connection.drain_events(timeout=0.2)

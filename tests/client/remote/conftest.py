@@ -16,14 +16,14 @@ from minibroker_client.remote import (
     shared,
 )
 
-from .fake import Clock, FakeBackend, FakeSide, connected
-from .places import HOWTO_KIND, KINDS, one_place
+from .fake import Clock, FakeBackend, FakeClient, connected
+from .places import HOWTO_KIND, KINDS, clients_in_namespace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from ..transport.side import Side
+    from ..transport.clients import TransportClient
 
 
 @pytest.fixture
@@ -36,33 +36,33 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 @pytest.fixture
-def opened(clock: Clock) -> Iterator[Callable[..., FakeSide]]:
+def open_client(clock: Clock) -> Iterator[Callable[..., FakeClient]]:
     """Yield a function that opens connections to one in-memory backend."""
-    with connected() as opened:
-        yield opened
+    with connected() as open_client:
+        yield open_client
 
 
 @pytest.fixture
-def side(opened: Callable[..., FakeSide]) -> FakeSide:
+def client(open_client: Callable[..., FakeClient]) -> FakeClient:
     """Return a client that has declared the queue `q`, with no recorded driver calls."""
-    side = opened()
-    side.channel.call(QueueDeclare("q"))
-    side.driver.calls.clear()
-    return side
+    client = open_client()
+    client.channel.call(QueueDeclare("q"))
+    client.driver.calls.clear()
+    return client
 
 
 @pytest.fixture
-def confirming(side: FakeSide) -> FakeSide:
+def confirming(client: FakeClient) -> FakeClient:
     """Return the `client` fixture in confirm mode."""
-    side.confirm()
-    side.driver.calls.clear()
-    return side
+    client.confirm()
+    client.driver.calls.clear()
+    return client
 
 
 @pytest.fixture
-def system(side: FakeSide) -> FakeBackend:
+def backend(client: FakeClient) -> FakeBackend:
     """Return the in-memory backend that `client` is connected to."""
-    return side.driver.system
+    return client.driver.backend
 
 
 @pytest.fixture(params=[HOWTO_KIND, *KINDS])
@@ -73,7 +73,9 @@ def each_kind(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def each_system(each_kind: str, tmp_path: Path) -> Iterator[Callable[..., Side]]:
+def connect_to_each_backend(
+    each_kind: str, tmp_path: Path
+) -> Iterator[Callable[..., TransportClient]]:
     """Yield a function that connects to one namespace with short leases, for each backend."""
-    with one_place(each_kind, tmp_path) as opened:
-        yield opened
+    with clients_in_namespace(each_kind, tmp_path) as open_client:
+        yield open_client

@@ -14,15 +14,17 @@ from minibroker_client.transport.base import Address
 
 
 @contextmanager
-def drivers_at(address: Address, make: Callable[[Address], Any]) -> Iterator[Callable[..., Any]]:
+def driver_factory(
+    address: Address, make: Callable[[Address], Any]
+) -> Iterator[Callable[..., Any]]:
     """Yield a function that opens drivers in one namespace, and close them on exit."""
     drivers: list[Driver] = []
 
-    def opened(**options: Any) -> Any:
+    def open_client(**options: Any) -> Any:
         drivers.append(make(replace(address, options={**address.options, **options})))
         return drivers[-1]
 
-    yield opened
+    yield open_client
     for driver in drivers:
         driver.close()
 
@@ -41,8 +43,8 @@ def put(driver: Driver, *bodies: bytes) -> None:
     driver.put([outgoing(body) for body in bodies])
 
 
-def lease(driver: Driver, most: int = 100, queue: str = "q") -> list[Leased]:
-    return driver.lease([(queue, most)], 0)
+def lease(driver: Driver, limit: int = 100, queue: str = "q") -> list[Leased]:
+    return driver.lease([(queue, limit)], 0)
 
 
 def bodies(leased: list[Leased]) -> list[bytes]:

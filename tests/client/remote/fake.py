@@ -20,7 +20,7 @@ from minibroker_client.remote import (
 from minibroker_client.remote.driver import Put, Refused
 from minibroker_client.transport.base import Address, Listener
 
-from ..transport.side import Side
+from ..transport.clients import TransportClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -31,10 +31,10 @@ __all__ = [
     "FEATURES",
     "Clock",
     "FakeBackend",
+    "FakeClient",
     "FakeDriver",
-    "FakeSide",
-    "NoRenewer",
     "Stored",
+    "StubRenewer",
     "connected",
 ]
 
@@ -66,8 +66,8 @@ class FakeBackend:
 
     def lose_leases(self) -> None:
         """Expire all leases."""
-        for kept in self.queues.values():
-            for each in kept:
+        for stored in self.queues.values():
+            for each in stored:
                 each.token = None
 
 
@@ -76,28 +76,28 @@ class FakeDriver:
 
     lease_seconds = 30.0
 
-    def __init__(self, system: FakeBackend, features: Features = FEATURES) -> None:
-        self.system = system
+    def __init__(self, backend: FakeBackend, features: Features = FEATURES) -> None:
+        self.backend = backend
         self.features = features
         self.topology = self
         self.calls: list[tuple[Any, ...]] = []
-        self.fails: set[str] = set()
+        self.failing_methods: set[str] = set()
         """The methods that raise `DriverError`, as if the backend were lost."""
-        self.refuses: set[bytes] = set()
+        self.rejected_bodies: set[bytes] = set()
         self.is_full = False
         """Whether the bodies in `rejected_bodies` are rejected because the backend is full."""
         self.before: dict[str, Callable[[], object]] = {}
         """Hooks by method name. Each runs once, just before its method."""
-        self.tells = True
+        self.returns_version = True
         """Whether `put` returns the version."""
 
-    def _called(self, name: str, *about: Any) -> None:
-        self.calls.append((name, *about))
+    def _called(self, name: str, *details: Any) -> None:
+        self.calls.append((name, *details))
         self.before.pop(name, lambda: None)()
-        if name in self.fails:
+        if name in self.failing_methods:
             raise DriverError(f"{name} failed")
 
-    def taken(self, *names: str) -> list[tuple[Any, ...]]:
+    def pop_calls(self, *names: str) -> list[tuple[Any, ...]]:
         """Return the recorded calls of these methods, and clear all recorded calls."""
         found = [call for call in self.calls if call[0] in names]
         self.calls.clear()
@@ -107,26 +107,26 @@ class FakeDriver:
 
     def version(self) -> object:
         self._called("version")
-        return self.system.changes
+        return self.backend.changes
 
     def next_version(self, version: Any) -> object:
         return version + 1
 
     def load(self) -> dict[str, str]:
         self._called("load")
-        return dict(self.system.topology_entries)
+        return dict(self.backend.topology_entries)
 
     def add(self, key: str, value: str) -> str:
         self._called("add", key)
-        if key not in self.system.topology_entries:
-            self.system.changes += 1
-        return self.system.topology_entries.setdefault(key, value)
+        if key not in self.backend.topology_entries:
+            self.backend.changes += 1
+        return self.backend.topology_entries.setdefault(key, value)
 
     def remove(self, keys: Sequence[str]) -> None:
         self._called("remove", *sorted(keys))
-        self.system.changes += 1
+        self.backend.changes += 1
         for key in keys:
-            self.system.topology_entries.pop(key, None)
+            self.backend.topology_entries.pop(key, None)
 
     # -- queues
 
@@ -138,39 +138,39 @@ class FakeDriver:
 
     def delete(self, queue: str) -> None:
         self._called("delete", queue)
-        self.system.queues.pop(queue, None)
+        self.backend.queues.pop(queue, None)
 
     def size(self, queue: str) -> int:
         self._called("size", queue)
-        return len(self.system.bodies(queue))
+        return len(self.backend.bodies(queue))
 
     def purge(self, queue: str) -> int:
         self._called("purge", queue)
-        kept = self.system.queues[queue]
-        self.system.queues[queue] = [each for each in kept if each.token is not None]
-        return len(kept) - len(self.system.queues[queue])
+        stored = self.backend.queues[queue]
+        self.backend.queues[queue] = [each for each in stored if each.token is not None]
+        return len(stored) - len(self.backend.queues[queue])
 
     # -- messages
 
     def put(self, batch: Sequence[Outgoing]) -> Put:
         self._called("put", *((each.queue, each.message.body) for each in batch))
-        answer = Put(self.system.changes if self.tells else None)
-        for place, each in enumerate(batch):
-            if each.message.body in self.refuses:
+        result = Put(self.backend.changes if self.returns_version else None)
+        for index, each in enumerate(batch):
+            if each.message.body in self.rejected_bodies:
                 reason = f"{each.message.body!r} is refused"
-                answer.refused.append(Refused(place, reason, self.is_full))
+                result.refused.append(Refused(index, reason, self.is_full))
             else:
-                self.system.queues[each.queue].append(Stored(each))
-        return answer
+                self.backend.queues[each.queue].append(Stored(each))
+        return result
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         self._called("lease", *wanted)
         leased = []
-        for queue, most in wanted:
+        for queue, limit in wanted:
             now = remote_connection.time.monotonic()
-            kept = self.system.queues[queue]
-            ready = [each for each in kept if each.token is None and each.hidden_until <= now]
-            for each in ready[:most]:
+            stored = self.backend.queues[queue]
+            ready = [each for each in stored if each.token is None and each.hidden_until <= now]
+            for each in ready[:limit]:
                 each.token = object()
                 message, expires = each.outgoing.message, each.outgoing.expires
                 leased.append(Leased(queue, each.token, message, each.count, expires, each.due))
@@ -181,48 +181,48 @@ class FakeDriver:
         self._called("ack", *(each.message.body for each in leases))
         lost = []
         for lease in leases:
-            kept = self._kept(lease)
-            if kept is None:
+            stored = self._find(lease)
+            if stored is None:
                 lost.append(lease)
             else:
-                self.system.queues[lease.queue].remove(kept)
+                self.backend.queues[lease.queue].remove(stored)
         return lost
 
     def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
-        about = [*(each.message.body for each in leases), *([delay] if delay else [])]
-        self._called("nack", *about)
+        details = [*(each.message.body for each in leases), *([delay] if delay else [])]
+        self._called("nack", *details)
         for lease in leases:
-            kept = self._kept(lease)
-            if kept is not None:
-                kept.token = None
-                kept.hidden_until = remote_connection.time.monotonic() + delay / 1000
+            stored = self._find(lease)
+            if stored is not None:
+                stored.token = None
+                stored.hidden_until = remote_connection.time.monotonic() + delay / 1000
 
     def renew(self, leases: Sequence[Leased]) -> list[Leased]:
         self._called("renew", *(each.message.body for each in leases))
-        return [lease for lease in leases if self._kept(lease) is None]
+        return [lease for lease in leases if self._find(lease) is None]
 
-    def _kept(self, lease: Leased) -> Stored | None:
-        kept = self.system.queues[lease.queue]
-        return next((each for each in kept if each.token is lease.token), None)
+    def _find(self, lease: Leased) -> Stored | None:
+        stored = self.backend.queues[lease.queue]
+        return next((each for each in stored if each.token is lease.token), None)
 
     def close(self) -> None:
         self.calls.append(("close",))
 
 
-class NoRenewer:
+class StubRenewer:
     """A stub lease renewer that records its calls and starts no thread."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.calls: list[str] = []
 
     def ensure_running(self) -> None:
-        self.told.append("hold")
+        self.calls.append("hold")
 
     def flush_soon(self) -> None:
-        self.told.append("send soon")
+        self.calls.append("send soon")
 
     def stop(self) -> None:
-        self.told.append("stop")
+        self.calls.append("stop")
 
 
 class Clock:
@@ -243,7 +243,7 @@ class Clock:
         self.seconds += seconds
 
 
-class FakeSide(Side):
+class FakeClient(TransportClient):
     """A client of the in-memory backend."""
 
     def __init__(self, driver: FakeDriver, **options: Any) -> None:
@@ -251,7 +251,7 @@ class FakeSide(Side):
         transport = RemoteTransport(lambda _: driver, driver.features)
         super().__init__(transport, Address("fake", options=options))
         self.remote: RemoteConnection = self.connection.remote  # type: ignore[attr-defined]  # a remote transport
-        self.renewer = NoRenewer()
+        self.renewer = StubRenewer()
         renewer: Any = self.renewer
         self.remote.renewer = renewer
 
@@ -267,7 +267,7 @@ class FakeSide(Side):
         self.drain_all()
         self.driver.calls.clear()
 
-    def hurry(self, queue: str = "q") -> None:
+    def grow_lease_batch(self, queue: str = "q") -> None:
         """Grow a queue's lease batch, as if its consumers had received many messages."""
         for _ in range(10):
             self.remote.vhost.queues[queue].grow_lease_batch([1])  # type: ignore[attr-defined]  # a remote queue
@@ -277,7 +277,7 @@ class FakeSide(Side):
         self.channel.call(ConfirmSelect())
         self.remote._put_at = remote_connection.time.monotonic()
 
-    def another(self) -> Any:
+    def open_channel(self) -> Any:
         """Open another channel on the connection."""
         return self.connection.channel(Listener(self.returned.append, self.cancelled.append))
 
@@ -292,16 +292,16 @@ class FakeSide(Side):
 
 
 @contextmanager
-def connected() -> Iterator[Callable[..., FakeSide]]:
+def connected() -> Iterator[Callable[..., FakeClient]]:
     """Yield a function that connects clients to one in-memory backend, and close them on exit."""
-    system = FakeBackend()
-    sides: list[FakeSide] = []
+    backend = FakeBackend()
+    clients: list[FakeClient] = []
 
-    def opened(features: Features = FEATURES, **options: Any) -> FakeSide:
-        sides.append(FakeSide(FakeDriver(system, features), **options))
-        return sides[-1]
+    def open_client(features: Features = FEATURES, **options: Any) -> FakeClient:
+        clients.append(FakeClient(FakeDriver(backend, features), **options))
+        return clients[-1]
 
-    yield opened
-    for side in sides:
-        side.driver.fails.clear()
-        side.connection.close()
+    yield open_client
+    for client in clients:
+        client.driver.failing_methods.clear()
+        client.connection.close()

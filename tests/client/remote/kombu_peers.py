@@ -16,12 +16,12 @@ from minibroker_client.transport import get_transport
 
 from ...support.installed import require_module
 from ...support.waiting import TIMEOUT
-from ..transport.side import Side
+from ..transport.clients import TransportClient
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["SHORT", "Contract", "Peers", "is_quiet", "next_of", "stop_renewing"]
+__all__ = ["SHORT", "KombuContract", "Peers", "is_quiet", "next_delivery", "stop_renewing"]
 
 kombu = require_module("kombu")
 SHORT = 1
@@ -41,14 +41,14 @@ class Peers:
         self.queue = f"q{secrets.token_hex(6)}"
         self._stack = ExitStack()
 
-    def side(self, **options: Any) -> Side:
+    def connect(self, **options: Any) -> TransportClient:
         """Connect a MiniBroker client that uses Kombu's envelope, and declare the queue."""
         given = {"envelope": "kombu", **self.ours, **options}
         address = Parameters().with_url(self.url).address(given)
-        side = Side(get_transport(address.transport), address)
-        self._stack.callback(side.connection.close)
-        side.channel.declare_queue(self.queue)
-        return side
+        client = TransportClient(get_transport(address.transport), address)
+        self._stack.callback(client.connection.close)
+        client.channel.declare_queue(self.queue)
+        return client
 
     def kombu(self) -> Any:
         """Return a new Kombu connection."""
@@ -61,7 +61,7 @@ class Peers:
         exchange = kombu.Exchange(self.queue, "direct")
         return kombu.Queue(self.queue, exchange, routing_key=self.queue)
 
-    def kombu_sends(self, body: Any, **values: Any) -> None:
+    def kombu_publish(self, body: Any, **values: Any) -> None:
         """Publish a message with Kombu."""
         queue = self.kombu_queue()
         with self.kombu() as connection, connection.Producer() as producer:
@@ -69,7 +69,7 @@ class Peers:
                 body, exchange=queue.exchange, routing_key=self.queue, declare=[queue], **values
             )
 
-    def kombu_gets(self, action: str = "ack", seconds: float = TIMEOUT) -> Any:
+    def kombu_receive(self, action: str = "ack", seconds: float = TIMEOUT) -> Any:
         """Receive the next message with Kombu, and settle it with the method named by `action`."""
         found: list[Any] = []
         with self.kombu() as connection:
@@ -87,39 +87,39 @@ class Peers:
         self._stack.close()
 
 
-def stop_renewing(side: Side) -> None:
+def stop_renewing(client: TransportClient) -> None:
     """Stop renewing a client's leases, as if its process were suspended."""
-    connection: Any = side.connection
+    connection: Any = client.connection
     connection.remote.renewer.stop()
 
 
-def next_of(side: Side, queue: str) -> Any:
+def next_delivery(client: TransportClient, queue: str) -> Any:
     """Return the next delivery from a queue, starting a consumer if none has arrived yet."""
-    count = len(side.deliveries)
+    count = len(client.deliveries)
     if not count:
-        side.channel.consume(queue, side.deliveries.append)
+        client.channel.consume(queue, client.deliveries.append)
     end = time.monotonic() + TIMEOUT
-    while len(side.deliveries) == count:
-        side.connection.drain(max(0.0, end - time.monotonic()))
-    return side.deliveries[count]
+    while len(client.deliveries) == count:
+        client.connection.drain(max(0.0, end - time.monotonic()))
+    return client.deliveries[count]
 
 
-def is_quiet(side: Side, seconds: float = 0.0) -> bool:
+def is_quiet(client: TransportClient, seconds: float = 0.0) -> bool:
     """Return whether no further message is delivered within `seconds`."""
-    count = len(side.deliveries)
+    count = len(client.deliveries)
     with suppress(TimeoutError):
-        side.connection.drain(seconds)
-    return len(side.deliveries) == count
+        client.connection.drain(seconds)
+    return len(client.deliveries) == count
 
 
-class Contract:
+class KombuContract:
     """Tests for every backend. The subclass's module provides the `peers` fixture."""
 
     def test_a_kombu_message_is_received_with_its_properties(self, peers: Peers) -> None:
-        side = peers.side()
+        client = peers.connect()
         values = {"correlation_id": "c", "reply_to": "r", "expiration": 60, "priority": 3}
-        peers.kombu_sends({"a": [1, "grün"]}, headers={"h": 1}, **values)
-        delivery = next_of(side, peers.queue)
+        peers.kombu_publish({"a": [1, "grün"]}, headers={"h": 1}, **values)
+        delivery = next_delivery(client, peers.queue)
         message, found = delivery.message, delivery.message.properties
         assert json.loads(message.body) == {"a": [1, "grün"]}
         assert (message.exchange, message.routing_key) == (peers.queue, peers.queue)
@@ -127,53 +127,53 @@ class Contract:
         assert (found.correlation_id, found.reply_to, found.priority) == ("c", "r", 3)
         assert (found.headers, found.expiration, found.delivery_mode) == ({"h": 1}, "60000", 2)
         assert not delivery.redelivered
-        side.channel.ack(delivery.tag)
-        assert is_quiet(side)
-        assert side.channel.declare_queue(peers.queue, passive=True).message_count == 0
+        client.channel.ack(delivery.tag)
+        assert is_quiet(client)
+        assert client.channel.declare_queue(peers.queue, passive=True).message_count == 0
 
     def test_a_binary_kombu_body_is_received_unchanged(self, peers: Peers) -> None:
-        side = peers.side()
+        client = peers.connect()
         body = bytes(range(256))
-        peers.kombu_sends(body, content_type="application/data", content_encoding="binary")
-        assert next_of(side, peers.queue).message.body == body
+        peers.kombu_publish(body, content_type="application/data", content_encoding="binary")
+        assert next_delivery(client, peers.queue).message.body == body
 
     def test_kombu_receives_a_published_message(self, peers: Peers) -> None:
-        side = peers.side()
+        client = peers.connect()
         values = {"correlation_id": "c", "reply_to": "r", "priority": 3, "headers": {"h": [1]}}
         json_text = {"content_type": "application/json", "content_encoding": "utf-8"}
-        side.publish(peers.queue, b'{"a": 1}', **json_text, **values)
-        assert is_quiet(side)  # flushes the publish
-        message = peers.kombu_gets()
+        client.publish(peers.queue, b'{"a": 1}', **json_text, **values)
+        assert is_quiet(client)  # flushes the publish
+        message = peers.kombu_receive()
         assert message.payload == {"a": 1}
         assert message.headers == {"h": [1]}
         assert (message.properties["correlation_id"], message.properties["reply_to"]) == ("c", "r")
         assert message.properties["priority"] == 3
-        assert side.channel.declare_queue(peers.queue, passive=True).message_count == 0
+        assert client.channel.declare_queue(peers.queue, passive=True).message_count == 0
 
     def test_kombu_receives_a_requeued_message(self, peers: Peers) -> None:
-        side = peers.side()
-        side.publish(peers.queue, b"work", content_type="text/plain")
-        delivery = next_of(side, peers.queue)
-        side.channel.qos(1)
-        side.channel.close()
+        client = peers.connect()
+        client.publish(peers.queue, b"work", content_type="text/plain")
+        delivery = next_delivery(client, peers.queue)
+        client.channel.qos(1)
+        client.channel.close()
         assert not delivery.redelivered
-        assert peers.kombu_gets().payload == "work"
+        assert peers.kombu_receive().payload == "work"
 
     def test_a_message_requeued_by_kombu_is_marked_redelivered(self, peers: Peers) -> None:
-        side = peers.side()
-        peers.kombu_sends("work")
-        peers.kombu_gets("requeue")
-        delivery = next_of(side, peers.queue)
+        client = peers.connect()
+        peers.kombu_publish("work")
+        peers.kombu_receive("requeue")
+        delivery = next_delivery(client, peers.queue)
         assert (delivery.message.body, delivery.redelivered) == (b"work", True)
 
     def test_a_lease_hides_a_message_from_kombu_until_it_ends(self, peers: Peers) -> None:
-        dead, other = peers.side(lease=3), peers.side(lease=3)  # outlasts Kombu's attempt
-        peers.kombu_sends("work")
-        first = next_of(dead, peers.queue)
+        dead, other = peers.connect(lease=3), peers.connect(lease=3)  # outlasts Kombu's attempt
+        peers.kombu_publish("work")
+        first = next_delivery(dead, peers.queue)
         stop_renewing(dead)
         with pytest.raises(TimeoutError):
-            peers.kombu_gets(seconds=0.2)
-        again = next_of(other, peers.queue)
+            peers.kombu_receive(seconds=0.2)
+        again = next_delivery(other, peers.queue)
         assert (again.message.body, again.redelivered) == (first.message.body, True)
         with pytest.raises(exceptions.LeaseLost):
             dead.channel.ack(first.tag)
@@ -181,15 +181,15 @@ class Contract:
         assert is_quiet(other)
 
     def test_a_delayed_message_is_delivered_when_due(self, peers: Peers) -> None:
-        side = peers.side()
+        client = peers.connect()
         name = f"later-{peers.queue}"
         arguments = {"x-delayed-type": "fanout"}
-        side.channel.declare_exchange(name, "x-delayed-message", arguments=arguments)
-        side.channel.bind_queue(peers.queue, name)
-        record = side.channel.properties({"headers": {"x-delay": 500}})
-        side.channel.publish(name, "", b"delayed", record)
-        begun = time.monotonic()
-        side.publish(peers.queue, b"at once")
-        assert next_of(side, peers.queue).message.body == b"at once"
-        assert next_of(side, peers.queue).message.body == b"delayed"
-        assert time.monotonic() - begun >= 0.4
+        client.channel.declare_exchange(name, "x-delayed-message", arguments=arguments)
+        client.channel.bind_queue(peers.queue, name)
+        record = client.channel.properties({"headers": {"x-delay": 500}})
+        client.channel.publish(name, "", b"delayed", record)
+        start_time = time.monotonic()
+        client.publish(peers.queue, b"at once")
+        assert next_delivery(client, peers.queue).message.body == b"at once"
+        assert next_delivery(client, peers.queue).message.body == b"delayed"
+        assert time.monotonic() - start_time >= 0.4

@@ -16,13 +16,13 @@ class LeasesContract:
     """Lease tests. Subclasses require a `pair` fixture: two drivers with an empty queue `q`."""
 
     @staticmethod
-    def lease(driver: Any, most: int = 100) -> list[Leased]:
+    def lease(driver: Any, limit: int = 100) -> list[Leased]:
         """Lease the available messages, including messages whose leases have expired."""
-        leased: list[Leased] = driver.lease([("q", most)], 0)
+        leased: list[Leased] = driver.lease([("q", limit)], 0)
         return leased
 
     @staticmethod
-    def end_leases(driver: Any) -> None:
+    def expire_leases(driver: Any) -> None:
         """Expire all of the queue's leases on the server."""
         raise NotImplementedError
 
@@ -57,7 +57,7 @@ class LeasesContract:
         put(one, b"0", b"1")
         self.lease(one)
         assert self.lease(other) == []
-        self.end_leases(one)
+        self.expire_leases(one)
         again = self.lease(other)
         assert (bodies(again), [each.deliveries for each in again]) == ([b"0", b"1"], [1, 1])
 
@@ -65,7 +65,7 @@ class LeasesContract:
         one, other = pair
         put(one, b"0", b"1")
         first, _ = self.lease(one)
-        self.end_leases(one)
+        self.expire_leases(one)
         assert one.renew([first]) == []
         assert bodies(self.lease(other)) == [b"1"]
 
@@ -73,7 +73,7 @@ class LeasesContract:
         one, other = pair
         put(one, b"work")
         late = self.lease(one)
-        self.end_leases(one)
+        self.expire_leases(one)
         current = self.lease(other)
         assert one.ack(late) == late
         assert one.renew(late) == late
@@ -86,7 +86,7 @@ class LeasesContract:
         one, _ = pair
         put(one, b"work")
         late = self.lease(one)
-        self.end_leases(one)
+        self.expire_leases(one)
         current = self.lease(one)
         assert one.ack(late) == late
         assert one.renew(late) == late
@@ -102,7 +102,7 @@ class LeasesContract:
         one.nack([back])
         assert other.size("q") == other.purge("q") == 4
         assert other.size("q") == 0
-        self.end_leases(one)
+        self.expire_leases(one)
         assert bodies(self.lease(other)) == [b"0"]
         assert one.ack([held]) == [held]
 
@@ -112,16 +112,16 @@ class LeasesContract:
         got: list[bytes] = []
         start = threading.Barrier(4)
 
-        def work(driver: Any, most: int) -> None:
+        def work(driver: Any, limit: int) -> None:
             start.wait(30)
             while driver.size("q"):
-                leased = driver.lease([("q", most)], 0)
+                leased = driver.lease([("q", limit)], 0)
                 assert driver.ack(leased) == []
                 got.extend(bodies(leased))
 
         threads = [
-            threading.Thread(target=work, args=(pair[place % 2], most))
-            for place, most in enumerate((1, 5, 9, 1))
+            threading.Thread(target=work, args=(pair[index % 2], limit))
+            for index, limit in enumerate((1, 5, 9, 1))
         ]
         for thread in threads:
             thread.start()

@@ -21,7 +21,7 @@ from minibroker_client.transport import get_transport, register
 
 from ...support.servers.backends import BackendServer
 from ...support.servers.shared import shared_server
-from ..transport.side import Side
+from ..transport.clients import TransportClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -29,7 +29,13 @@ if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
 
 __all__ = [
-    "HOWTO_KIND", "KINDS", "SHORT", "address_of", "howto_driver", "one_place", "own_database",
+    "HOWTO_KIND",
+    "KINDS",
+    "SHORT",
+    "address_of",
+    "clients_in_namespace",
+    "howto_driver",
+    "own_database",
     "place_of",
 ]  # fmt: skip
 
@@ -92,20 +98,20 @@ def address_of(url: str, options: dict[str, Any]) -> Address:
 
 
 @contextmanager
-def one_place(kind: str, directory: Path) -> Iterator[Callable[..., Side]]:
+def clients_in_namespace(kind: str, directory: Path) -> Iterator[Callable[..., TransportClient]]:
     """Yield a function that connects clients to one new namespace, and close them on exit."""
-    sides: list[Side] = []
+    clients: list[TransportClient] = []
     if kind == HOWTO_KIND:
         url = f"{howto_driver()}:///{directory}/queues.db"
     else:
         url = url_of(shared_server(kind))
     first = address_of(url, {})
 
-    def opened(lease: float = SHORT, **options: Any) -> Side:
+    def open_client(lease: float = SHORT, **options: Any) -> TransportClient:
         address = replace(first, options={**first.options, "lease": lease, **options})
-        sides.append(Side(get_transport(address.transport), address))
-        return sides[-1]
+        clients.append(TransportClient(get_transport(address.transport), address))
+        return clients[-1]
 
-    yield opened
-    for side in sides:
-        side.connection.close()
+    yield open_client
+    for client in clients:
+        client.connection.close()

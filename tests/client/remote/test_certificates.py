@@ -33,7 +33,7 @@ def files(tmp_path: Path) -> dict[str, str]:
     return names
 
 
-class Answers(BaseHTTPRequestHandler):
+class RecordingHandler(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         self.server.seen.append(self.connection.getpeercert())  # type: ignore[attr-defined]  # below
         self.send_response(200)
@@ -48,16 +48,16 @@ class Answers(BaseHTTPRequestHandler):
 @pytest.fixture
 def server(files: dict[str, str]) -> Iterator[Any]:
     """Yield an HTTPS server that requires client certificates and records them in `seen`."""
-    made: Any = HTTPServer(("127.0.0.1", 0), Answers)
-    made.seen = []
+    https: Any = HTTPServer(("127.0.0.1", 0), RecordingHandler)
+    https.seen = []
     tls = server_context(files["server"], files["server"], files["ca"])
-    made.socket = tls.wrap_socket(made.socket, server_side=True)
-    thread = threading.Thread(target=made.serve_forever, args=(0.01,))
+    https.socket = tls.wrap_socket(https.socket, server_side=True)
+    thread = threading.Thread(target=https.serve_forever, args=(0.01,))
     thread.start()
-    yield made
-    made.shutdown()
+    yield https
+    https.shutdown()
     thread.join()
-    made.server_close()
+    https.server_close()
 
 
 def address(url: str, ssl: Any) -> Address:

@@ -45,7 +45,7 @@ def test_losing_the_backend_while_loading_the_topology_raises_and_closes(
     method: str,
 ) -> None:
     driver = FakeDriver(FakeBackend())
-    driver.fails.add(method)
+    driver.failing_methods.add(method)
     with pytest.raises(exceptions.ConnectionForced, match=f"{method} failed"):
         RemoteTransport(lambda _: driver, FEATURES).connect(Address("fake"))
     assert driver.calls[-1] == ("close",)
@@ -79,10 +79,10 @@ def test_an_unreadable_topology_closes_the_driver() -> None:
 
 
 def test_a_new_connection_loads_existing_declarations() -> None:
-    system = FakeBackend(
+    backend = FakeBackend(
         topology_entries={'["q","q"]': '{"durable": true}', '["e","e"]': '{"type": "topic"}'}
     )
-    link = RemoteTransport(lambda _: FakeDriver(system), FEATURES).connect(Address("fake"))
+    link = RemoteTransport(lambda _: FakeDriver(backend), FEATURES).connect(Address("fake"))
     assert link.remote.vhost.queues["q"].declaration.durable
     assert link.remote.vhost.exchanges["e"].type == "topic"
     link.close()
@@ -106,8 +106,8 @@ def test_the_capabilities_follow_the_features() -> None:
 
 
 def test_exclusive_queues_of_two_connections_have_two_owners() -> None:
-    system = FakeBackend()
-    remote = RemoteTransport(lambda _: FakeDriver(system), FEATURES)
+    backend = FakeBackend()
+    remote = RemoteTransport(lambda _: FakeDriver(backend), FEATURES)
     one, other = remote.connect(Address("fake")), remote.connect(Address("fake"))
     assert one.remote.ownership.id != other.remote.ownership.id
     one.close()

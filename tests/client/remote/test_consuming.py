@@ -22,85 +22,85 @@ from .fake import FEATURES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeBackend, FakeSide
+    from .fake import Clock, FakeBackend, FakeClient
 
-    Opened = Callable[..., FakeSide]
+    OpenClient = Callable[..., FakeClient]
 
-SLEEPLESS = replace(FEATURES, wake_up=False)
+NO_WAKE_UP = replace(FEATURES, wake_up=False)
 
 
-def test_messages_are_delivered_in_order(side: FakeSide) -> None:
+def test_messages_are_delivered_in_order(client: FakeClient) -> None:
     for number in range(5):
-        side.publish("q", b"%d" % number)
-    side.consume()
-    assert side.drain_all() == [b"0", b"1", b"2", b"3", b"4"]
+        client.publish("q", b"%d" % number)
+    client.consume()
+    assert client.drain_all() == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_the_queues_of_all_consumers_are_leased_in_one_call(side: FakeSide) -> None:
-    side.channel.call(QueueDeclare("r"))
-    side.channel.call(BasicQos(prefetch_count=2))
-    side.consume("q")
-    side.consume("r")
-    side.hurry("q")
-    side.hurry("r")
-    side.driver.calls.clear()
-    side.drain_all()
-    assert side.driver.taken("lease") == [("lease", ("q", 2), ("r", 2))]
+def test_the_queues_of_all_consumers_are_leased_in_one_call(client: FakeClient) -> None:
+    client.channel.call(QueueDeclare("r"))
+    client.channel.call(BasicQos(prefetch_count=2))
+    client.consume("q")
+    client.consume("r")
+    client.grow_lease_batch("q")
+    client.grow_lease_batch("r")
+    client.driver.calls.clear()
+    client.drain_all()
+    assert client.driver.pop_calls("lease") == [("lease", ("q", 2), ("r", 2))]
 
 
-def test_draining_first_sends_pending_publishes_and_acks(side: FakeSide) -> None:
-    side.hold(1)
-    side.confirm()
-    side.publish("q", b"new")
-    side.channel.ack(1)
-    assert side.drain_all() == [b"new"]
-    names = [call[0] for call in side.driver.taken("put", "ack", "lease")]
+def test_draining_first_sends_pending_publishes_and_acks(client: FakeClient) -> None:
+    client.hold(1)
+    client.confirm()
+    client.publish("q", b"new")
+    client.channel.ack(1)
+    assert client.drain_all() == [b"new"]
+    names = [call[0] for call in client.driver.pop_calls("put", "ack", "lease")]
     assert names[:3] == ["put", "ack", "lease"]
 
 
-def test_polling_backs_off_while_no_message_arrives(opened: Opened, clock: Clock) -> None:
-    side = opened(SLEEPLESS)
-    side.channel.call(QueueDeclare("q"))
-    side.consume()
+def test_polling_backs_off_while_no_message_arrives(open_client: OpenClient, clock: Clock) -> None:
+    client = open_client(NO_WAKE_UP)
+    client.channel.call(QueueDeclare("q"))
+    client.consume()
     with pytest.raises(TimeoutError):
-        side.connection.drain(2)
+        client.connection.drain(2)
     doubled = [MIN_POLL_INTERVAL * 2**step for step in range(6)]
     assert clock.slept[:6] == pytest.approx(doubled)
     assert max(clock.slept) == MAX_POLL_INTERVAL
     assert sum(clock.slept) == pytest.approx(2)
 
 
-def test_a_message_resets_the_polling_interval(opened: Opened, clock: Clock) -> None:
-    side = opened(SLEEPLESS)
-    side.channel.call(QueueDeclare("q"))
-    side.consume()
+def test_a_message_resets_the_polling_interval(open_client: OpenClient, clock: Clock) -> None:
+    client = open_client(NO_WAKE_UP)
+    client.channel.call(QueueDeclare("q"))
+    client.consume()
     with pytest.raises(TimeoutError):
-        side.connection.drain(1)
-    side.publish("q")
-    assert side.drain_all() == [b"hello"]
+        client.connection.drain(1)
+    client.publish("q")
+    assert client.drain_all() == [b"hello"]
     clock.slept.clear()
     with pytest.raises(TimeoutError):
-        side.connection.drain(0.02)
+        client.connection.drain(0.02)
     assert clock.slept[0] == MIN_POLL_INTERVAL
 
 
-def test_a_blocking_backend_is_not_polled_with_sleeps(side: FakeSide, clock: Clock) -> None:
+def test_a_blocking_backend_is_not_polled_with_sleeps(client: FakeClient, clock: Clock) -> None:
     def time_passes() -> None:
         clock.seconds += 1
 
-    side.consume()
-    side.driver.before["lease"] = time_passes
+    client.consume()
+    client.driver.before["lease"] = time_passes
     with pytest.raises(TimeoutError):
-        side.connection.drain(1)
+        client.connection.drain(1)
     assert clock.slept == []
 
 
 def test_a_lease_call_waits_at_most_longest_wait(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch, clock: Clock
+    open_client: OpenClient, monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
-    side = opened(replace(FEATURES, longest_wait=3.0))
-    side.channel.call(QueueDeclare("q"))
-    side.consume()
+    client = open_client(replace(FEATURES, longest_wait=3.0))
+    client.channel.call(QueueDeclare("q"))
+    client.consume()
     waits: list[float] = []
 
     def lease(wanted: Any, wait: float) -> list[Any]:
@@ -108,142 +108,142 @@ def test_a_lease_call_waits_at_most_longest_wait(
         clock.seconds += wait
         return []
 
-    monkeypatch.setattr(side.driver, "lease", lease)
+    monkeypatch.setattr(client.driver, "lease", lease)
     with pytest.raises(TimeoutError):
-        side.connection.drain(7)
+        client.connection.drain(7)
     assert waits == pytest.approx([3, 3, 1])
 
 
 def test_without_consumers_draining_waits_for_events_from_other_threads(
-    side: FakeSide, monkeypatch: pytest.MonkeyPatch
+    client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    begun = threading.Event()
+    start_time = threading.Event()
     tags: list[str] = []
 
     def consume_and_delete() -> None:
-        begun.wait(10)
-        with side.remote.lock:  # the waiting thread has released it
-            tags.append(side.consume())
-            side.channel.call(QueueDelete("q"))
+        start_time.wait(10)
+        with client.remote.lock:  # the waiting thread has released it
+            tags.append(client.consume())
+            client.channel.call(QueueDelete("q"))
 
     thread = threading.Thread(target=consume_and_delete)
     thread.start()
-    before = side.remote._wait_for_credit
+    before = client.remote._wait_for_credit
 
     def wait(seconds: float) -> None:
-        begun.set()
+        start_time.set()
         before(10.0)
 
-    monkeypatch.setattr(side.remote, "_wait_for_credit", wait)  # because the clock is manual
-    side.connection.drain(1)
+    monkeypatch.setattr(client.remote, "_wait_for_credit", wait)  # because the clock is manual
+    client.connection.drain(1)
     thread.join(10)
-    assert side.cancelled == tags
+    assert client.cancelled == tags
 
 
 def test_a_message_that_is_not_due_is_requeued_until_then(
-    side: FakeSide, system: FakeBackend, clock: Clock
+    client: FakeClient, backend: FakeBackend, clock: Clock
 ) -> None:
-    side.publish("q", b"later")
-    side.publish("q", b"now")
-    system.queues["q"][0].due = clock.time_ns() // 1_000_000 + 5000
-    side.channel.call(BasicQos(prefetch_count=1))
-    side.consume()
+    client.publish("q", b"later")
+    client.publish("q", b"now")
+    backend.queues["q"][0].due = clock.time_ns() // 1_000_000 + 5000
+    client.channel.call(BasicQos(prefetch_count=1))
+    client.consume()
     with pytest.raises(TimeoutError):
-        side.connection.drain(0)
-    assert side.driver.taken("nack") == [("nack", b"later", 5000)]
-    assert side.deliveries == []
+        client.connection.drain(0)
+    assert client.driver.pop_calls("nack") == [("nack", b"later", 5000)]
+    assert client.deliveries == []
 
 
 def test_a_message_leased_from_a_just_deleted_queue_is_requeued(
-    side: FakeSide, opened: Opened
+    client: FakeClient, open_client: OpenClient
 ) -> None:
-    other = opened()
-    side.publish("q")
-    side.consume()
-    kept = list(side.driver.system.queues["q"])
+    other = open_client()
+    client.publish("q")
+    client.consume()
+    kept = list(client.driver.backend.queues["q"])
 
     def delete() -> None:
         other.channel.call(QueueDelete("q"))
-        side.remote.refresh(force=True)
-        side.driver.system.queues["q"] = kept  # the message was in transit
+        client.remote.refresh(force=True)
+        client.driver.backend.queues["q"] = kept  # the message was in transit
 
-    side.driver.before["lease"] = delete
-    assert side.drain_all() == []
-    assert side.driver.taken("nack") == [("nack", b"hello")]
-    assert side.remote.held == {}
+    client.driver.before["lease"] = delete
+    assert client.drain_all() == []
+    assert client.driver.pop_calls("nack") == [("nack", b"hello")]
+    assert client.remote.held == {}
 
 
-def test_taking_events_keeps_deliveries_and_their_order(side: FakeSide) -> None:
+def test_taking_events_keeps_deliveries_and_their_order(client: FakeClient) -> None:
     for number in range(3):
-        side.publish("q", b"%d" % number)
-    side.confirm()
-    side.consume()
-    side.connection.drain(0)
-    number = side.publish("q", b"3")
-    side.remote.flush()
-    link: Any = side.connection
+        client.publish("q", b"%d" % number)
+    client.confirm()
+    client.consume()
+    client.connection.drain(0)
+    number = client.publish("q", b"3")
+    client.remote.flush()
+    link: Any = client.connection
     link.reader.handle_events()
-    assert len(side.deliveries) == 1
-    assert side.channel.unconfirmed == 0
-    assert side.channel.confirmed(number)
-    assert side.drain_all() == [b"1", b"2", b"3"]
+    assert len(client.deliveries) == 1
+    assert client.channel.unconfirmed == 0
+    assert client.channel.confirmed(number)
+    assert client.drain_all() == [b"1", b"2", b"3"]
 
 
-def test_fetched_messages_stay_queued_until_dispatched(side: FakeSide) -> None:
-    link: Any = side.connection
-    side.publish("q")
+def test_fetched_messages_stay_queued_until_dispatched(client: FakeClient) -> None:
+    link: Any = client.connection
+    client.publish("q")
     assert not link.has_consumers
-    side.consume()
+    client.consume()
     assert link.has_consumers
     link.fetch(0.0)
-    assert side.deliveries == []
+    assert client.deliveries == []
     assert link.dispatch_one()
-    assert [each.message.body for each in side.deliveries] == [b"hello"]
+    assert [each.message.body for each in client.deliveries] == [b"hello"]
     assert not link.dispatch_one()
 
 
-def test_fetching_sends_pending_acks(side: FakeSide, system: FakeBackend) -> None:
-    link: Any = side.connection
-    side.publish("q", b"1")
-    side.publish("q", b"2")
-    side.consume()
-    side.drain_all()
-    side.channel.ack(1)
+def test_fetching_sends_pending_acks(client: FakeClient, backend: FakeBackend) -> None:
+    link: Any = client.connection
+    client.publish("q", b"1")
+    client.publish("q", b"2")
+    client.consume()
+    client.drain_all()
+    client.channel.ack(1)
     link.fetch(0.0)
-    assert len(system.queues["q"]) == 1
+    assert len(backend.queues["q"]) == 1
 
 
-def test_there_is_no_heartbeat_to_miss(side: FakeSide) -> None:
-    side.driver.calls.clear()
-    side.connection.heartbeat_check()
-    assert side.driver.calls == []
+def test_there_is_no_heartbeat_to_miss(client: FakeClient) -> None:
+    client.driver.calls.clear()
+    client.connection.heartbeat_check()
+    assert client.driver.calls == []
 
 
 def test_get_requests_the_size_only_if_the_lease_does_not_report_it(
-    side: FakeSide, monkeypatch: pytest.MonkeyPatch
+    client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    side.channel.call(QueueDeclare("q"))
+    client.channel.call(QueueDeclare("q"))
     for body in (b"1", b"2", b"3"):
-        side.publish("q", body)
-    driver = side.driver
-    assert side.channel.get("q").message_count == 2
+        client.publish("q", body)
+    driver = client.driver
+    assert client.channel.get("q").message_count == 2
     lease = driver.lease
     monkeypatch.setattr(driver, "lease", lambda *what: [e._replace(left=7) for e in lease(*what)])
     monkeypatch.setattr(driver, "size", pytest.fail)
-    assert side.channel.get("q").message_count == 7
+    assert client.channel.get("q").message_count == 7
 
 
 def test_get_counts_a_long_queue_once_a_second_and_a_short_one_each_time(
-    side: FakeSide, clock: Clock, monkeypatch: pytest.MonkeyPatch
+    client: FakeClient, clock: Clock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(remote_queue, "COUNT_CACHE_THRESHOLD", 3)
     for _ in range(9):
-        side.publish("q")
+        client.publish("q")
 
     def left(gets: int) -> tuple[list[int], int]:
-        side.driver.calls.clear()
-        counts = [side.channel.get("q").message_count for _ in range(gets)]
-        return counts, len(side.driver.taken("size"))
+        client.driver.calls.clear()
+        counts = [client.channel.get("q").message_count for _ in range(gets)]
+        return counts, len(client.driver.pop_calls("size"))
 
     assert left(3) == ([8, 7, 6], 1)
     clock.seconds += 1
@@ -251,51 +251,51 @@ def test_get_counts_a_long_queue_once_a_second_and_a_short_one_each_time(
     assert left(4) == ([3, 2, 1, 0], 4)
 
 
-def test_a_previously_delivered_message_is_marked_redelivered(side: FakeSide) -> None:
-    side.publish("q", b"one")
-    side.consume()
-    side.drain_all()
-    side.channel.nack(1)
-    assert side.drain_all() == [b"one"]
-    assert [each.redelivered for each in side.deliveries] == [False, True]
+def test_a_previously_delivered_message_is_marked_redelivered(client: FakeClient) -> None:
+    client.publish("q", b"one")
+    client.consume()
+    client.drain_all()
+    client.channel.nack(1)
+    assert client.drain_all() == [b"one"]
+    assert [each.redelivered for each in client.deliveries] == [False, True]
 
 
 def test_a_message_leased_for_a_just_cancelled_consumer_is_requeued(
-    side: FakeSide, system: FakeBackend
+    client: FakeClient, backend: FakeBackend
 ) -> None:
     for number in range(3):
-        side.publish("q", b"%d" % number)
-    tag = side.consume()
-    side.hurry()
-    side.driver.before["lease"] = lambda: side.channel.cancel(tag)
-    assert side.drain_all() == []
-    assert system.bodies("q") == [b"0", b"1", b"2"]
-    assert side.driver.taken("nack") == [("nack", b"0", b"1", b"2")]
+        client.publish("q", b"%d" % number)
+    tag = client.consume()
+    client.grow_lease_batch()
+    client.driver.before["lease"] = lambda: client.channel.cancel(tag)
+    assert client.drain_all() == []
+    assert backend.bodies("q") == [b"0", b"1", b"2"]
+    assert client.driver.pop_calls("nack") == [("nack", b"0", b"1", b"2")]
 
 
-def test_size_and_purge_come_from_the_backend(side: FakeSide, system: FakeBackend) -> None:
+def test_size_and_purge_come_from_the_backend(client: FakeClient, backend: FakeBackend) -> None:
     for _ in range(3):
-        side.publish("q")
-    assert side.channel.get("q") is not None
-    assert side.channel.call(QueueDeclare("q", passive=True)).message_count == 2
-    assert side.channel.call(QueuePurge("q")).message_count == 2
-    assert len(system.queues["q"]) == 1
+        client.publish("q")
+    assert client.channel.get("q") is not None
+    assert client.channel.call(QueueDeclare("q", passive=True)).message_count == 2
+    assert client.channel.call(QueuePurge("q")).message_count == 2
+    assert len(backend.queues["q"]) == 1
 
 
-def test_a_deleted_queue_causes_no_backend_calls(side: FakeSide) -> None:
-    queue: Any = side.remote.vhost.queues["q"]
-    side.channel.call(QueueDelete("q"))
-    side.driver.calls.clear()
+def test_a_deleted_queue_causes_no_backend_calls(client: FakeClient) -> None:
+    queue: Any = client.remote.vhost.queues["q"]
+    client.channel.call(QueueDelete("q"))
+    client.driver.calls.clear()
     assert (queue.message_count, queue.purge()) == (0, 0)
-    assert side.driver.calls == []
+    assert client.driver.calls == []
     with pytest.raises(exceptions.NotFound):
-        side.channel.get("q")
+        client.channel.get("q")
 
 
 def test_a_connection_without_consumers_makes_no_backend_calls_while_waiting(
-    side: FakeSide, clock: Clock
+    client: FakeClient, clock: Clock
 ) -> None:
-    side.driver.calls.clear()
+    client.driver.calls.clear()
     clock.seconds += TOPOLOGY_REFRESH_INTERVAL
-    side.drain_all()
-    assert side.driver.calls == []
+    client.drain_all()
+    assert client.driver.calls == []

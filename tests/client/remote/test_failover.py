@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from ...support.servers.backends import BackendServer
 
-    Started = Callable[[str], BackendServer]
+    StartServer = Callable[[str], BackendServer]
 
 pytestmark = pytest.mark.integration
 DURABLE = [server.kind for server in SERVERS if server.durable and server.kind in KINDS]
@@ -31,10 +31,10 @@ OPTIONS = {"recover": True, "interval_start": 0.05, "interval_step": 0, "lease":
 
 
 @pytest.fixture
-def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
+def start_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StartServer]:
     """Yield a function that starts a dedicated server of a given kind."""
 
-    def started(kind: str) -> BackendServer:
+    def start_server(kind: str) -> BackendServer:
         options = {"lock": 2} if kind == "azureservicebus" else {}
         server = stack.enter_context(create_server(kind, tmp_path_factory.mktemp(kind), **options))
         if server.service:
@@ -42,7 +42,7 @@ def started(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Started]:
         return server
 
     with ExitStack() as stack:
-        yield started
+        yield start_server
 
 
 def drain_until(connection: Connection, is_done: Callable[[], object]) -> None:
@@ -52,9 +52,9 @@ def drain_until(connection: Connection, is_done: Callable[[], object]) -> None:
 
 @pytest.mark.parametrize("kind", DURABLE)
 def test_a_consumer_resumes_after_its_server_was_killed_in_mid_traffic(
-    kind: str, started: Started
+    kind: str, start_server: StartServer
 ) -> None:
-    server = started(kind)
+    server = start_server(kind)
     got: list[str] = []
     queue = Queue("q", durable=True)
 
@@ -89,8 +89,8 @@ def test_a_consumer_resumes_after_its_server_was_killed_in_mid_traffic(
 
 
 @pytest.mark.skipif("redis" not in KINDS, reason="Redis is not selected")
-def test_a_program_fails_over_to_the_next_url(started: Started) -> None:
-    first, second = started("redis"), started("redis")
+def test_a_program_fails_over_to_the_next_url(start_server: StartServer) -> None:
+    first, second = start_server("redis"), start_server("redis")
     urls = f"{url_of(first)};{url_of(second)}"
     got: list[str] = []
     with Connection(urls, transport_options=OPTIONS) as connection:
@@ -113,9 +113,9 @@ def test_a_program_fails_over_to_the_next_url(started: Started) -> None:
 
 @pytest.mark.parametrize("kind", DURABLE)
 def test_publishes_during_an_outage_are_buffered_and_sent_after_reconnecting(
-    kind: str, started: Started
+    kind: str, start_server: StartServer
 ) -> None:
-    server = started(kind)
+    server = start_server(kind)
     options = {**OPTIONS, "buffer": {"max_messages": 100}, "max_retries": 0}
     queue = Queue("q", durable=True)
     with Connection(url_of(server), transport_options=options) as connection:

@@ -75,8 +75,8 @@ class Chain:
 
     def numbers(self, role: str) -> list[int]:
         """Return the numbers in a ledger, ignoring a line that a kill truncated."""
-        whole = self.ledger(role).read_bytes().rpartition(b"\n")[0]
-        return [int(line) for line in whole.split()]
+        complete_lines = self.ledger(role).read_bytes().rpartition(b"\n")[0]
+        return [int(line) for line in complete_lines.split()]
 
     def start(self, role: str) -> None:
         with (self.directory / f"{role}.log").open("ab") as log:
@@ -133,23 +133,23 @@ def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
 ) -> None:
     may_take_long()  # each wait has its own timeout, with a more useful message
     wait_until(lambda: chain.numbers("consumer"), chain.describe_wait, timeout=CHAIN_TIMEOUT)
-    drawn = random.Random(server.kind)
+    rng = random.Random(server.kind)
     victims = ["producer", "consumer", "bridge"]
     if server.durable:
         victims.append("server")
     killed = []
     for _ in range(KILLS):
-        time.sleep(drawn.uniform(0.05, 0.5))  # kill at a random point
-        victim = drawn.choice(victims)
+        time.sleep(rng.uniform(0.05, 0.5))  # kill at a random point
+        victim = rng.choice(victims)
         killed.append(victim)
         if victim == "server":
             server.restart()
         else:
             chain.kill(victim)
             chain.start(victim)
-    goes_on = len(chain.numbers("producer")) + 20
+    minimum = len(chain.numbers("producer")) + 20
     wait_until(
-        lambda: len(chain.numbers("producer")) > goes_on, chain.describe_wait, timeout=CHAIN_TIMEOUT
+        lambda: len(chain.numbers("producer")) > minimum, chain.describe_wait, timeout=CHAIN_TIMEOUT
     )
     chain.ledger("producer").with_suffix(".stop").touch()
     chain.running.pop("producer").wait(CHAIN_TIMEOUT)
@@ -161,10 +161,10 @@ def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
 
     wait_until(lambda: confirmed <= set(chain.numbers("consumer")), missing, timeout=CHAIN_TIMEOUT)
     found = chain.numbers("consumer")
-    again = len(found) - len(set(found))
+    duplicates = len(found) - len(set(found))
     counts = {victim: killed.count(victim) for victim in victims}
-    told = "%s: %d confirmed, %d duplicated; killed: %s"
-    logger.info(told, server.kind, len(confirmed), again, counts)
+    summary = "%s: %d confirmed, %d duplicated; killed: %s"
+    logger.info(summary, server.kind, len(confirmed), duplicates, counts)
     # A kill duplicates at most the messages in flight in one process: the consumer's, the bridge's
     # (which leases a batch of any size from the first queue), or the producer's single message.
-    assert again <= KILLS * (PREFETCH + 20 + 1) * 3
+    assert duplicates <= KILLS * (PREFETCH + 20 + 1) * 3

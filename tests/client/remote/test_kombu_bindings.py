@@ -16,15 +16,15 @@ from ...support.installed import require_module
 kombu = require_module("kombu")
 
 
-class Kept:
+class FakeStore:
     """An in-memory topology store and Kombu binding table."""
 
     def __init__(self) -> None:
         self.entries: dict[str, str] = {}
         self.rows: list[KombuBinding] = []
 
-    def change(self, row: KombuBinding, stands: bool) -> None:
-        (self.rows.append if stands else self.rows.remove)(row)
+    def change(self, row: KombuBinding, is_bound: bool) -> None:
+        (self.rows.append if is_bound else self.rows.remove)(row)
 
     def version(self) -> object:
         return len(self.entries)
@@ -56,36 +56,36 @@ def test_a_topic_pattern_matches_kombus(routing_key: str) -> None:
 
 @pytest.mark.parametrize("kind", ["direct", "topic", "fanout"])
 def test_a_binding_is_a_row_until_it_is_removed(kind: str) -> None:
-    kept = Kept()
-    facts = KombuTopology(kept, kept.change)
-    facts.add(entity_key("e", "x"), f'{{"type": "{kind}"}}')
-    assert facts.add(bound("x"), "") == ""
+    kept = FakeStore()
+    topology = KombuTopology(kept, kept.change)
+    topology.add(entity_key("e", "x"), f'{{"type": "{kind}"}}')
+    assert topology.add(bound("x"), "") == ""
     assert kept.rows == [KombuBinding("x", "k", "^k$" if kind == "topic" else "", "q")]
-    assert len(facts.load()) == facts.version() == facts.next_version(1) == 2
-    facts.remove([bound("x"), entity_key("e", "x")])
+    assert len(topology.load()) == topology.version() == topology.next_version(1) == 2
+    topology.remove([bound("x"), entity_key("e", "x")])
     assert (kept.rows, kept.entries) == ([], {})
 
 
 def test_exchange_types_are_learned_from_other_clients_declarations() -> None:
-    kept = Kept()
+    kept = FakeStore()
     kept.add(entity_key("e", "x"), '{"type": "topic"}')
-    facts = KombuTopology(kept, kept.change)
-    facts.load()
-    facts.add(bound("x", "a.*"), "")
+    topology = KombuTopology(kept, kept.change)
+    topology.load()
+    topology.add(bound("x", "a.*"), "")
     assert kept.rows == [KombuBinding("x", "a.*", r"^a\.[^\.]+$", "q")]
 
 
 def test_bindings_of_predeclared_exchanges_are_mirrored() -> None:
-    kept = Kept()
+    kept = FakeStore()
     KombuTopology(kept, kept.change).add(bound("amq.direct"), "")
     assert kept.rows == [KombuBinding("amq.direct", "k", "", "q")]
 
 
 def test_bindings_that_kombu_does_not_support_are_not_mirrored() -> None:
-    kept = Kept()
-    facts = KombuTopology(kept, kept.change)
-    facts.add(entity_key("e", "x"), '{"type": "headers"}')
-    facts.add(bound("x"), "")
-    facts.add(bound("amq.direct", to_exchange=True), "")
+    kept = FakeStore()
+    topology = KombuTopology(kept, kept.change)
+    topology.add(entity_key("e", "x"), '{"type": "headers"}')
+    topology.add(bound("x"), "")
+    topology.add(bound("amq.direct", to_exchange=True), "")
     assert kept.rows == []
     assert len(kept.entries) == 3

@@ -12,46 +12,46 @@ from minibroker.wire.amqp.spec import BasicQos, ExchangeDeclare, QueueBind, Queu
 from minibroker_client import exceptions
 
 from ...support.waiting import TIMEOUT
-from ..transport.side import Side
+from ..transport.clients import TransportClient
 from .places import SHORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    Opened = Callable[..., Side]
+    OpenClient = Callable[..., TransportClient]
 
 
 @pytest.fixture
-def opened(each_system: Opened) -> Opened:
-    return each_system
+def open_client(connect_to_each_backend: OpenClient) -> OpenClient:
+    return connect_to_each_backend
 
 
-def stop_renewing(side: Side) -> None:
+def stop_renewing(client: TransportClient) -> None:
     """Stop renewing a client's leases, as if its process were suspended."""
-    connection: Any = side.connection
+    connection: Any = client.connection
     connection.remote.renewer.stop()
 
 
-def next_of(side: Side, seconds: float = TIMEOUT) -> Any:
+def next_delivery(client: TransportClient, seconds: float = TIMEOUT) -> Any:
     """Return the next delivery to the client's consumer."""
-    count = len(side.deliveries)
+    count = len(client.deliveries)
     end = time.monotonic() + seconds
-    while len(side.deliveries) == count:
-        side.connection.drain(max(0.0, end - time.monotonic()))
-    return side.deliveries[-1]
+    while len(client.deliveries) == count:
+        client.connection.drain(max(0.0, end - time.monotonic()))
+    return client.deliveries[-1]
 
 
-def outlast(delivery: Any) -> None:
+def sleep_past_lease(delivery: Any) -> None:
     """Sleep until the lease expires by the local clock, which decides if the backend cannot."""
     time.sleep(max(0.0, delivery.deadline - time.monotonic()))
 
 
-def is_quiet(side: Side, seconds: float) -> bool:
+def is_quiet(client: TransportClient, seconds: float) -> bool:
     """Return whether no message is delivered within `seconds`."""
-    count = len(side.deliveries)
+    count = len(client.deliveries)
     with suppress(TimeoutError):
-        side.connection.drain(seconds)
-    return len(side.deliveries) == count
+        client.connection.drain(seconds)
+    return len(client.deliveries) == count
 
 
 def deaths(delivery: Any) -> list[tuple[str, str]]:
@@ -59,177 +59,181 @@ def deaths(delivery: Any) -> list[tuple[str, str]]:
     return [(death["queue"], death["reason"]) for death in headers["x-death"]]
 
 
-def test_a_dead_consumers_messages_are_redelivered_when_their_leases_expire(opened: Opened) -> None:
-    dead, other = opened(), opened()
+def test_a_dead_consumers_messages_are_redelivered_when_their_leases_expire(
+    open_client: OpenClient,
+) -> None:
+    dead, other = open_client(), open_client()
     dead.channel.call(QueueDeclare("q"))
     dead.publish("q", b"work")
     dead.channel.consume("q", dead.deliveries.append)
-    first = next_of(dead)
+    first = next_delivery(dead)
     assert not first.redelivered
     stop_renewing(dead)
     other.channel.consume("q", other.deliveries.append)
-    again = next_of(other)
+    again = next_delivery(other)
     assert (again.message.body, again.redelivered) == (b"work", True)
-    outlast(first)
+    sleep_past_lease(first)
     with pytest.raises(exceptions.LeaseLost):
         dead.channel.ack(first.tag)
     other.channel.ack(again.tag)
     other.channel.close()
-    assert opened().channel.call(QueueDeclare("q", passive=True)).message_count == 0
+    assert open_client().channel.call(QueueDeclare("q", passive=True)).message_count == 0
 
 
-def test_a_late_ack_does_not_settle_another_consumers_delivery(opened: Opened) -> None:
-    late, other = opened(), opened()
+def test_a_late_ack_does_not_settle_another_consumers_delivery(open_client: OpenClient) -> None:
+    late, other = open_client(), open_client()
     late.channel.call(QueueDeclare("q"))
     late.publish("q", b"work")
     late.channel.consume("q", late.deliveries.append)
-    first = next_of(late)
+    first = next_delivery(late)
     stop_renewing(late)
     other.channel.consume("q", other.deliveries.append)
-    again = next_of(other)
-    outlast(first)
+    again = next_delivery(other)
+    sleep_past_lease(first)
     with pytest.raises(exceptions.LeaseLost):
         late.channel.ack(first.tag)
     other.channel.reject(again.tag, requeue=True)
-    assert next_of(other).message.body == b"work"
+    assert next_delivery(other).message.body == b"work"
 
 
-def test_a_lease_is_renewed_as_long_as_the_work_takes(opened: Opened) -> None:
-    worker, other = opened(), opened()
+def test_a_lease_is_renewed_as_long_as_the_work_takes(open_client: OpenClient) -> None:
+    worker, other = open_client(), open_client()
     worker.channel.call(QueueDeclare("q"))
     worker.publish("q")
     worker.channel.consume("q", worker.deliveries.append)
-    delivery = next_of(worker)
+    delivery = next_delivery(worker)
     other.channel.consume("q", other.deliveries.append)
     assert is_quiet(other, SHORT * 2)
     worker.channel.ack(delivery.tag)
     assert is_quiet(other, 0)
 
 
-def test_a_requeued_message_is_redelivered_immediately(opened: Opened) -> None:
-    first, other = opened(60), opened(60)
+def test_a_requeued_message_is_redelivered_immediately(open_client: OpenClient) -> None:
+    first, other = open_client(60), open_client(60)
     first.channel.call(QueueDeclare("q"))
     first.publish("q")
     first.channel.consume("q", first.deliveries.append, tag="mine")
-    delivery = next_of(first)
+    delivery = next_delivery(first)
     first.channel.call(BasicQos(prefetch_count=1))
     first.channel.cancel("mine")
     other.channel.consume("q", other.deliveries.append)
     first.channel.nack(delivery.tag)
-    assert next_of(other).redelivered
+    assert next_delivery(other).redelivered
 
 
-def test_prefetched_messages_are_requeued_when_the_connection_closes(opened: Opened) -> None:
-    first, other = opened(60), opened(60)
+def test_prefetched_messages_are_requeued_when_the_connection_closes(
+    open_client: OpenClient,
+) -> None:
+    first, other = open_client(60), open_client(60)
     first.channel.call(QueueDeclare("q"))
     for number in range(3):
         first.publish("q", b"%d" % number)
     first.channel.consume("q", first.deliveries.append)
-    next_of(first)
+    next_delivery(first)
     first.connection.close()
     other.channel.consume("q", other.deliveries.append)
-    bodies = {next_of(other).message.body for _ in range(3)}
+    bodies = {next_delivery(other).message.body for _ in range(3)}
     assert bodies == {b"0", b"1", b"2"}
 
 
-def test_a_rejected_message_is_dead_lettered_with_its_history(opened: Opened) -> None:
-    side = opened()
-    side.channel.call(ExchangeDeclare("dead", "topic"))
-    side.channel.call(QueueDeclare("graves"))
-    side.channel.call(QueueBind("graves", "dead", "#"))
-    side.channel.call(QueueDeclare("q", arguments={"x-dead-letter-exchange": "dead"}))
-    side.publish("q", b"bad", headers={"mine": 1})
-    side.channel.consume("q", side.deliveries.append)
-    side.channel.reject(next_of(side).tag, requeue=False)
-    side.channel.consume("graves", side.deliveries.append)
-    grave = next_of(side)
+def test_a_rejected_message_is_dead_lettered_with_its_history(open_client: OpenClient) -> None:
+    client = open_client()
+    client.channel.call(ExchangeDeclare("dead", "topic"))
+    client.channel.call(QueueDeclare("graves"))
+    client.channel.call(QueueBind("graves", "dead", "#"))
+    client.channel.call(QueueDeclare("q", arguments={"x-dead-letter-exchange": "dead"}))
+    client.publish("q", b"bad", headers={"mine": 1})
+    client.channel.consume("q", client.deliveries.append)
+    client.channel.reject(next_delivery(client).tag, requeue=False)
+    client.channel.consume("graves", client.deliveries.append)
+    grave = next_delivery(client)
     assert deaths(grave) == [("q", "rejected")]
     assert grave.message.properties.headers["mine"] == 1
     assert (grave.message.exchange, grave.message.routing_key) == ("dead", "q")
 
 
-def test_a_message_that_expired_is_dead_lettered_and_not_delivered(opened: Opened) -> None:
-    side = opened()
-    side.channel.call(QueueDeclare("graves"))
+def test_a_message_that_expired_is_dead_lettered_and_not_delivered(open_client: OpenClient) -> None:
+    client = open_client()
+    client.channel.call(QueueDeclare("graves"))
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "graves"}
-    side.channel.call(QueueDeclare("q", arguments=arguments))
-    side.publish("q", b"soon", expiration="1")
-    side.publish("q", b"later", expiration="60000")
-    side.channel.consume("q", side.deliveries.append)
-    side.channel.consume("graves", side.deliveries.append)
-    found = {next_of(side).message.body, next_of(side).message.body}
+    client.channel.call(QueueDeclare("q", arguments=arguments))
+    client.publish("q", b"soon", expiration="1")
+    client.publish("q", b"later", expiration="60000")
+    client.channel.consume("q", client.deliveries.append)
+    client.channel.consume("graves", client.deliveries.append)
+    found = {next_delivery(client).message.body, next_delivery(client).message.body}
     assert found == {b"soon", b"later"}
-    [grave] = [each for each in side.deliveries if each.message.body == b"soon"]
+    [grave] = [each for each in client.deliveries if each.message.body == b"soon"]
     assert deaths(grave) == [("q", "expired")]
 
 
-def test_a_delayed_message_is_delivered_when_due(opened: Opened) -> None:
-    side = opened()
+def test_a_delayed_message_is_delivered_when_due(open_client: OpenClient) -> None:
+    client = open_client()
     arguments = {"x-delayed-type": "fanout"}
-    side.channel.call(ExchangeDeclare("later", "x-delayed-message", arguments=arguments))
-    side.channel.call(QueueDeclare("q"))
-    side.channel.call(QueueBind("q", "later"))
-    record = side.channel.properties({"headers": {"x-delay": 600}})
-    side.channel.consume("q", side.deliveries.append)
-    begun = time.monotonic()
-    side.channel.publish("later", "", b"delayed", record)
-    side.publish("q", b"at once")
-    assert next_of(side).message.body == b"at once"
-    assert next_of(side).message.body == b"delayed"
-    assert time.monotonic() - begun >= 0.5
+    client.channel.call(ExchangeDeclare("later", "x-delayed-message", arguments=arguments))
+    client.channel.call(QueueDeclare("q"))
+    client.channel.call(QueueBind("q", "later"))
+    record = client.channel.properties({"headers": {"x-delay": 600}})
+    client.channel.consume("q", client.deliveries.append)
+    start_time = time.monotonic()
+    client.channel.publish("later", "", b"delayed", record)
+    client.publish("q", b"at once")
+    assert next_delivery(client).message.body == b"at once"
+    assert next_delivery(client).message.body == b"delayed"
+    assert time.monotonic() - start_time >= 0.5
 
 
-def test_higher_priorities_come_first(opened: Opened) -> None:
-    side = opened()
-    assert side.transport.capabilities.priority
-    side.channel.call(QueueDeclare("q", arguments={"x-max-priority": 9}))
+def test_higher_priorities_come_first(open_client: OpenClient) -> None:
+    client = open_client()
+    assert client.transport.capabilities.priority
+    client.channel.call(QueueDeclare("q", arguments={"x-max-priority": 9}))
     for priority in (0, 9, 5, 200):
-        side.publish("q", b"%d" % priority, priority=priority)
+        client.publish("q", b"%d" % priority, priority=priority)
     found = []
     for _ in range(4):
-        got = side.channel.get("q", no_ack=True)
+        got = client.channel.get("q", no_ack=True)
         assert got is not None
         found.append(got.delivery.message.body)
     assert found == [b"9", b"200", b"5", b"0"]
 
 
-def test_a_message_over_the_delivery_limit_is_dead_lettered(opened: Opened) -> None:
-    side = opened()
-    assert side.transport.capabilities.delivery_count
-    side.channel.call(QueueDeclare("graves"))
+def test_a_message_over_the_delivery_limit_is_dead_lettered(open_client: OpenClient) -> None:
+    client = open_client()
+    assert client.transport.capabilities.delivery_count
+    client.channel.call(QueueDeclare("graves"))
     arguments = {
         "x-queue-type": "quorum",
         "x-delivery-limit": 2,
         "x-dead-letter-exchange": "",
         "x-dead-letter-routing-key": "graves",
     }
-    side.channel.call(QueueDeclare("q", durable=True, arguments=arguments))
-    side.publish("q")
-    side.channel.consume("q", side.deliveries.append)
+    client.channel.call(QueueDeclare("q", durable=True, arguments=arguments))
+    client.publish("q")
+    client.channel.consume("q", client.deliveries.append)
     counts = []
     for _ in range(3):
-        delivery = next_of(side)
+        delivery = next_delivery(client)
         counts.append((delivery.message.properties.headers or {}).get("x-delivery-count"))
-        side.channel.nack(delivery.tag)
+        client.channel.nack(delivery.tag)
     assert counts == [None, 1, 2]
-    side.channel.consume("graves", side.deliveries.append)
-    assert deaths(next_of(side)) == [("q", "delivery_limit")]
+    client.channel.consume("graves", client.deliveries.append)
+    assert deaths(next_delivery(client)) == [("q", "delivery_limit")]
 
 
-def test_a_fanout_reaches_queues_bound_by_any_client(opened: Opened) -> None:
-    producer, consumer = opened(), opened()
+def test_a_fanout_reaches_queues_bound_by_any_client(open_client: OpenClient) -> None:
+    producer, consumer = open_client(), open_client()
     producer.channel.call(ExchangeDeclare("news", "fanout"))
     for queue in ("one", "two"):
         consumer.channel.call(QueueDeclare(queue))
         consumer.channel.call(QueueBind(queue, "news"))
         consumer.channel.consume(queue, consumer.deliveries.append)
     producer.channel.publish("news", "", b"hello", producer.channel.properties({}))
-    assert [next_of(consumer).message.body for _ in range(2)] == [b"hello", b"hello"]
+    assert [next_delivery(consumer).message.body for _ in range(2)] == [b"hello", b"hello"]
 
 
-def test_headers_and_topics_route_as_in_the_broker(opened: Opened) -> None:
-    side = opened()
-    channel = side.channel
+def test_headers_and_topics_route_as_in_the_broker(open_client: OpenClient) -> None:
+    client = open_client()
+    channel = client.channel
     channel.call(ExchangeDeclare("h", "headers"))
     channel.call(ExchangeDeclare("t", "topic"))
     channel.call(QueueDeclare("matched"))
@@ -242,14 +246,17 @@ def test_headers_and_topics_route_as_in_the_broker(opened: Opened) -> None:
     channel.publish("h", "", b"h2", record({"headers": {"kind": "a", "size": 4}}))
     channel.publish("t", "x.done.a.b", b"t1", record({}))
     channel.publish("t", "x.y.done", b"t2", record({}))
-    channel.consume("matched", side.deliveries.append)
-    assert {next_of(side).message.body, next_of(side).message.body} == {b"h1", b"t1"}
-    assert is_quiet(side, 0)
+    channel.consume("matched", client.deliveries.append)
+    assert {next_delivery(client).message.body, next_delivery(client).message.body} == {
+        b"h1",
+        b"t1",
+    }
+    assert is_quiet(client, 0)
 
 
-def test_all_properties_and_any_body_round_trip(opened: Opened) -> None:
-    side = opened()
-    side.channel.call(QueueDeclare("q"))
+def test_all_properties_and_any_body_round_trip(open_client: OpenClient) -> None:
+    client = open_client()
+    client.channel.call(QueueDeclare("q"))
     values = {
         "content_type": "text/plain", "content_encoding": "utf-8", "delivery_mode": 2,
         "priority": 7, "correlation_id": "c", "reply_to": "r", "expiration": "60000",
@@ -261,9 +268,9 @@ def test_all_properties_and_any_body_round_trip(opened: Opened) -> None:
     }  # fmt: skip
     bodies = [b"", b"text", bytes(range(256)), "\u00fc\ufffe".encode()]
     for body in bodies:
-        side.publish("q", body, **values)
-    side.channel.consume("q", side.deliveries.append)
-    found = [next_of(side).message for _ in bodies]
+        client.publish("q", body, **values)
+    client.channel.consume("q", client.deliveries.append)
+    found = [next_delivery(client).message for _ in bodies]
     assert {message.body for message in found} == set(bodies)
     for message in found:
         for name, value in values.items():
@@ -271,16 +278,18 @@ def test_all_properties_and_any_body_round_trip(opened: Opened) -> None:
             assert (sent.timestamp() if name == "timestamp" else sent) == value
 
 
-def test_a_lost_connections_messages_are_requeued_by_its_replacement(opened: Opened) -> None:
-    first, second = opened(60), opened(60)
+def test_a_lost_connections_messages_are_requeued_by_its_replacement(
+    open_client: OpenClient,
+) -> None:
+    first, second = open_client(60), open_client(60)
     first.channel.call(QueueDeclare("q"))
     first.publish("q")
     first.channel.consume("q", first.deliveries.append)
-    delivery = next_of(first)
+    delivery = next_delivery(first)
     lost: Any = first.connection
     lost.remote.on_backend_lost(RuntimeError("the cable was cut"))
     second.channel.continue_delivery_tags(first.channel)
     with pytest.raises(exceptions.LeaseLost):
         second.channel.ack(delivery.tag)
     second.channel.consume("q", second.deliveries.append)
-    assert next_of(second, 70).redelivered
+    assert next_delivery(second, 70).redelivered

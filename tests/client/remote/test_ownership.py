@@ -16,52 +16,52 @@ from minibroker_client import exceptions
 from ...support.forking import FORKS, in_a_child
 from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT
-from ..transport.side import Side
+from ..transport.clients import TransportClient
 from .places import HOWTO_KIND, KINDS, SHORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    Opened = Callable[..., Side]
+    OpenClient = Callable[..., TransportClient]
 
 pytestmark = FORKS
 UNORDERED = {"moto", "ministack", "azureservicebus"}
 """The servers that do not guarantee message order."""
-KNOW_THEIR_LEASES = {"redis", "valkey", "mongodb"}
+CAN_LIST_LEASES = {"redis", "valkey", "mongodb"}
 """The servers that can list a client's leases."""
 LONG = 60
 """A lease duration, in seconds, that outlasts any test."""
 
 
 @pytest.fixture
-def opened(each_system: Opened) -> Opened:
-    return each_system
+def open_client(connect_to_each_backend: OpenClient) -> OpenClient:
+    return connect_to_each_backend
 
 
 @pytest.fixture
-def filled(opened: Opened) -> Side:
+def filled(open_client: OpenClient) -> TransportClient:
     """Return a client whose queue `q` has five messages."""
-    return fill(opened(LONG))
+    return fill(open_client(LONG))
 
 
-def fill(side: Side) -> Side:
+def fill(client: TransportClient) -> TransportClient:
     """Declare a queue, and publish five messages to it."""
-    side.channel.call(QueueDeclare("q"))
+    client.channel.call(QueueDeclare("q"))
     for number in range(5):
-        side.publish("q", b"%d" % number)
-    return side
+        client.publish("q", b"%d" % number)
+    return client
 
 
-def left(opened: Opened, count: int, lease: float = LONG) -> list[bytes]:
+def consume_remaining(open_client: OpenClient, count: int, lease: float = LONG) -> list[bytes]:
     """Consume `count` messages and any further ready ones, and return their sorted bodies."""
-    side = opened(lease)  # some backends apply the receiving client's lease duration
-    side.channel.consume("q", side.deliveries.append)
-    side.drain_until(lambda: len(side.deliveries) >= count)
+    client = open_client(lease)  # some backends apply the receiving client's lease duration
+    client.channel.consume("q", client.deliveries.append)
+    client.drain_until(lambda: len(client.deliveries) >= count)
     with suppress(TimeoutError):
         while True:
-            side.connection.drain(0.2)
-    side.channel.ack(0, multiple=True)
-    return sorted(each.message.body for each in side.deliveries)
+            client.connection.drain(0.2)
+    client.channel.ack(0, multiple=True)
+    return sorted(each.message.body for each in client.deliveries)
 
 
 # -- a cancelled consumer
@@ -69,7 +69,7 @@ def left(opened: Opened, count: int, lease: float = LONG) -> list[bytes]:
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_cancelled_consumers_undelivered_messages_are_requeued(
-    opened: Opened, filled: Side, count: int
+    open_client: OpenClient, filled: TransportClient, count: int
 ) -> None:
     got: list[bytes] = []
 
@@ -79,21 +79,23 @@ def test_a_cancelled_consumers_undelivered_messages_are_requeued(
 
     tag = filled.channel.consume("q", take)
     filled.drain_until(lambda: len(got) == count)
-    came = filled.channel.cancel(tag)
-    filled.channel.requeue_unseen([each.tag for each in came])
-    assert left(opened, 5 - count) == sorted({b"0", b"1", b"2", b"3", b"4"} - set(got))
+    received = filled.channel.cancel(tag)
+    filled.channel.requeue_unseen([each.tag for each in received])
+    assert consume_remaining(open_client, 5 - count) == sorted(
+        {b"0", b"1", b"2", b"3", b"4"} - set(got)
+    )
 
 
 def test_a_cancelled_consumers_undelivered_messages_keep_their_position(
-    each_kind: str, opened: Opened, filled: Side
+    each_kind: str, open_client: OpenClient, filled: TransportClient
 ) -> None:
     if each_kind in UNORDERED:
         pytest.skip("see docs/transports.md")
     tag = filled.channel.consume("q", filled.deliveries.append)
     filled.drain_until(lambda: len(filled.deliveries) == 2)
-    came = [each.tag for each in filled.channel.cancel(tag)]
-    assert came == [3]
-    filled.channel.requeue_unseen(came)
+    received = [each.tag for each in filled.channel.cancel(tag)]
+    assert received == [3]
+    filled.channel.requeue_unseen(received)
     order = []
     while got := filled.channel.get("q", no_ack=True):
         order.append(got.delivery.message.body)
@@ -103,34 +105,36 @@ def test_a_cancelled_consumers_undelivered_messages_keep_their_position(
 # -- a process that exits abruptly
 
 
-def test_a_completed_publish_survives_the_process(opened: Opened, filled: Side) -> None:
+def test_a_completed_publish_survives_the_process(
+    open_client: OpenClient, filled: TransportClient
+) -> None:
     def publish() -> None:
-        side = opened()
-        side.publish("q", b"5")
+        client = open_client()
+        client.publish("q", b"5")
         os._exit(0)
 
     assert in_a_child(publish) == ""
-    assert left(opened, 6) == [b"0", b"1", b"2", b"3", b"4", b"5"]
+    assert consume_remaining(open_client, 6) == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
 
-def test_a_completed_ack_survives_the_process(opened: Opened) -> None:
-    fill(opened(SHORT))
+def test_a_completed_ack_survives_the_process(open_client: OpenClient) -> None:
+    fill(open_client(SHORT))
 
     def ack() -> None:
-        side = opened(SHORT)
-        side.channel.consume("q", side.deliveries.append)
-        side.drain_until(lambda: len(side.deliveries) == 3)
-        for delivery in side.deliveries:
+        client = open_client(SHORT)
+        client.channel.consume("q", client.deliveries.append)
+        client.drain_until(lambda: len(client.deliveries) == 3)
+        for delivery in client.deliveries:
             if delivery.message.body != b"2":
-                side.channel.ack(delivery.tag)
+                client.channel.ack(delivery.tag)
         os._exit(0)
 
     assert in_a_child(ack) == ""
-    assert left(opened, 3, SHORT) == [b"2", b"3", b"4"]
+    assert consume_remaining(open_client, 3, SHORT) == [b"2", b"3", b"4"]
 
 
 def test_an_idle_producer_notices_that_its_server_was_restarted(
-    each_kind: str, opened: Opened, filled: Side
+    each_kind: str, open_client: OpenClient, filled: TransportClient
 ) -> None:
     if each_kind == HOWTO_KIND:
         pytest.skip("there is no server")
@@ -143,13 +147,15 @@ def test_an_idle_producer_notices_that_its_server_was_restarted(
         with suppress(exceptions.RecoverableConnectionError):
             filled.publish("q", body)
             there.add(body)
-    assert left(opened, len(there)) == sorted(there)
+    assert consume_remaining(open_client, len(there)) == sorted(there)
 
 
 # -- a fork
 
 
-def test_a_forked_child_cannot_use_its_parents_connection(opened: Opened, filled: Side) -> None:
+def test_a_forked_child_cannot_use_its_parents_connection(
+    open_client: OpenClient, filled: TransportClient
+) -> None:
     filled.channel.consume("q", filled.deliveries.append)
     filled.drain_until(lambda: len(filled.deliveries) == 2)
     calls: list[Callable[[], object]] = [
@@ -176,7 +182,9 @@ def test_a_forked_child_cannot_use_its_parents_connection(opened: Opened, filled
     assert [each.redelivered for each in filled.deliveries] == [False] * 5
 
 
-def test_a_forked_child_does_not_block_on_its_parents_locks(opened: Opened, filled: Side) -> None:
+def test_a_forked_child_does_not_block_on_its_parents_locks(
+    open_client: OpenClient, filled: TransportClient
+) -> None:
     """Another thread uses the connection continuously, so it may hold the locks at any moment."""
     done = threading.Event()
 
@@ -188,8 +196,8 @@ def test_a_forked_child_does_not_block_on_its_parents_locks(opened: Opened, fill
     thread.start()
     try:
         for _ in range(3):
-            told = in_a_child(lambda: filled.publish("q", b"child"))
-            assert "belongs to the parent process" in told
+            output = in_a_child(lambda: filled.publish("q", b"child"))
+            assert "belongs to the parent process" in output
     finally:
         done.set()
         thread.join(TIMEOUT)
@@ -199,7 +207,7 @@ def test_a_forked_child_does_not_block_on_its_parents_locks(opened: Opened, fill
 
 
 @pytest.fixture
-def waiting(filled: Side) -> Side:
+def waiting(filled: TransportClient) -> TransportClient:
     """Return a client whose consumer has received the only message, so that draining blocks."""
     filled.channel.call(QueuePurge("q"))
     filled.publish("q", b"seen")
@@ -208,16 +216,20 @@ def waiting(filled: Side) -> Side:
     return filled
 
 
-def test_another_thread_closes_a_consumer_that_waits(opened: Opened, waiting: Side) -> None:
+def test_another_thread_closes_a_consumer_that_waits(
+    open_client: OpenClient, waiting: TransportClient
+) -> None:
     closing = threading.Timer(0.2, waiting.connection.close)
     closing.start()
     with pytest.raises(exceptions.RecoverableConnectionError):
         waiting.connection.drain(TIMEOUT)
     closing.join(TIMEOUT)
-    assert left(opened, 1) == [b"seen"]
+    assert consume_remaining(open_client, 1) == [b"seen"]
 
 
-def test_a_signal_handler_closes_a_consumer_that_waits(opened: Opened, waiting: Side) -> None:
+def test_a_signal_handler_closes_a_consumer_that_waits(
+    open_client: OpenClient, waiting: TransportClient
+) -> None:
     def close(*_: Any) -> None:
         waiting.connection.close()
 
@@ -228,11 +240,13 @@ def test_a_signal_handler_closes_a_consumer_that_waits(opened: Opened, waiting: 
             waiting.connection.drain(TIMEOUT)
     finally:
         signal.signal(signal.SIGALRM, before)
-    assert left(opened, 1) == [b"seen"]
+    assert consume_remaining(open_client, 1) == [b"seen"]
 
 
-@pytest.mark.parametrize("each_kind", [kind for kind in KINDS if kind in KNOW_THEIR_LEASES])
-def test_messages_interrupted_by_ctrl_c_are_requeued_on_close(opened: Opened, filled: Side) -> None:
+@pytest.mark.parametrize("each_kind", [kind for kind in KINDS if kind in CAN_LIST_LEASES])
+def test_messages_interrupted_by_ctrl_c_are_requeued_on_close(
+    open_client: OpenClient, filled: TransportClient
+) -> None:
     driver = filled.connection.remote.driver
     lease = driver.lease
 
@@ -244,10 +258,10 @@ def test_messages_interrupted_by_ctrl_c_are_requeued_on_close(opened: Opened, fi
     with pytest.raises(KeyboardInterrupt):
         filled.channel.get("q")
     filled.connection.close()
-    assert left(opened, 5) == [b"0", b"1", b"2", b"3", b"4"]
+    assert consume_remaining(open_client, 5) == [b"0", b"1", b"2", b"3", b"4"]
 
 
-def test_threads_publish_on_one_channel(opened: Opened, filled: Side) -> None:
+def test_threads_publish_on_one_channel(open_client: OpenClient, filled: TransportClient) -> None:
     def publish(first: int) -> None:
         for number in range(first, first + 5):
             filled.publish("q", b"%d" % number)
@@ -257,4 +271,4 @@ def test_threads_publish_on_one_channel(opened: Opened, filled: Side) -> None:
         thread.start()
     for thread in threads:
         thread.join(TIMEOUT)
-    assert sorted(map(int, left(opened, 20))) == list(range(20))
+    assert sorted(map(int, consume_remaining(open_client, 20))) == list(range(20))

@@ -17,38 +17,38 @@ from .fake import FEATURES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeBackend, FakeDriver, FakeSide
+    from .fake import Clock, FakeBackend, FakeClient, FakeDriver
 
-    Opened = Callable[..., FakeSide]
-
-
-def test_without_confirms_each_message_is_sent_immediately(side: FakeSide) -> None:
-    side.publish("q", b"1")
-    side.publish("q", b"2")
-    assert side.driver.taken("put") == [("put", ("q", b"1")), ("put", ("q", b"2"))]
+    OpenClient = Callable[..., FakeClient]
 
 
-def test_with_confirms_messages_are_sent_together(confirming: FakeSide) -> None:
+def test_without_confirms_each_message_is_sent_immediately(client: FakeClient) -> None:
+    client.publish("q", b"1")
+    client.publish("q", b"2")
+    assert client.driver.pop_calls("put") == [("put", ("q", b"1")), ("put", ("q", b"2"))]
+
+
+def test_with_confirms_messages_are_sent_together(confirming: FakeClient) -> None:
     numbers = [confirming.publish("q", b"%d" % number) for number in range(3)]
     assert numbers == [1, 2, 3]
-    assert confirming.driver.taken("put") == []
+    assert confirming.driver.pop_calls("put") == []
     assert confirming.channel.wait_for_confirms() == []
-    assert confirming.driver.taken("put") == [("put", ("q", b"0"), ("q", b"1"), ("q", b"2"))]
+    assert confirming.driver.pop_calls("put") == [("put", ("q", b"0"), ("q", b"1"), ("q", b"2"))]
     assert confirming.channel.unconfirmed == 0
 
 
 def test_only_messages_rejected_by_the_backend_are_nacked(
-    confirming: FakeSide, system: FakeBackend
+    confirming: FakeClient, backend: FakeBackend
 ) -> None:
-    confirming.driver.refuses = {b"1"}
+    confirming.driver.rejected_bodies = {b"1"}
     for number in range(3):
         confirming.publish("q", b"%d" % number)
     assert confirming.channel.wait_for_confirms() == [2]
-    assert system.bodies("q") == [b"0", b"2"]
+    assert backend.bodies("q") == [b"0", b"2"]
 
 
 def test_a_message_for_two_queues_is_confirmed_when_it_is_in_both(
-    confirming: FakeSide, system: FakeBackend
+    confirming: FakeClient, backend: FakeBackend
 ) -> None:
     confirming.channel.call(ExchangeDeclare("e", "fanout"))
     confirming.channel.call(QueueDeclare("r"))
@@ -57,67 +57,71 @@ def test_a_message_for_two_queues_is_confirmed_when_it_is_in_both(
     confirming.publish("q", b"before")
     record = confirming.channel.properties({})
     numbers = [confirming.channel.publish("e", "", body, record) for body in (b"no", b"yes")]
-    confirming.driver.refuses = {b"no"}
+    confirming.driver.rejected_bodies = {b"no"}
     assert [confirming.channel.confirmed(number) for number in numbers] == [False, True]
     assert confirming.channel.confirmed(1)
-    assert system.bodies("r") == [b"yes"]
+    assert backend.bodies("r") == [b"yes"]
 
 
 def test_without_confirms_a_rejected_message_is_a_channel_error(
-    side: FakeSide, system: FakeBackend
+    client: FakeClient, backend: FakeBackend
 ) -> None:
-    side.driver.refuses = {b"bad"}
+    client.driver.rejected_bodies = {b"bad"}
     with pytest.raises(exceptions.PreconditionFailed, match=r"b'bad' is refused"):
-        side.publish("q", b"bad")
-    assert side.channel.closed
-    assert not side.connection.closed
-    other = side.another()
+        client.publish("q", b"bad")
+    assert client.channel.closed
+    assert not client.connection.closed
+    other = client.open_channel()
     other.publish("", "q", b"good", other.properties({}))
-    assert system.bodies("q") == [b"good"]
+    assert backend.bodies("q") == [b"good"]
 
 
-def test_a_message_also_reaches_a_queue_just_bound_by_another_client(opened: Opened) -> None:
-    other, side = opened(), opened()
+def test_a_message_also_reaches_a_queue_just_bound_by_another_client(
+    open_client: OpenClient,
+) -> None:
+    other, client = open_client(), open_client()
     for queue in ("q", "late", "later"):
         other.channel.call(QueueDeclare(queue))
     other.channel.call(ExchangeDeclare("e", "fanout"))
     other.channel.call(QueueBind("q", "e"))
-    side.channel.publish("e", "", b"1", side.channel.properties({}))
+    client.channel.publish("e", "", b"1", client.channel.properties({}))
     other.channel.call(QueueBind("late", "e"))
-    side.driver.before["load"] = lambda: other.channel.call(QueueBind("later", "e"))
-    side.channel.publish("e", "", b"2", side.channel.properties({}))
-    found = {queue: side.driver.system.bodies(queue) for queue in ("q", "late", "later")}
+    client.driver.before["load"] = lambda: other.channel.call(QueueBind("later", "e"))
+    client.channel.publish("e", "", b"2", client.channel.properties({}))
+    found = {queue: client.driver.backend.bodies(queue) for queue in ("q", "late", "later")}
     assert found == {"q": [b"1", b"2"], "late": [b"2"], "later": [b"2"]}
 
 
-def test_a_rejection_by_a_just_bound_queue_is_nacked(opened: Opened) -> None:
-    other, side = opened(), opened()
+def test_a_rejection_by_a_just_bound_queue_is_nacked(open_client: OpenClient) -> None:
+    other, client = open_client(), open_client()
     for queue in ("q", "late"):
         other.channel.call(QueueDeclare(queue))
     other.channel.call(ExchangeDeclare("e", "fanout"))
     other.channel.call(QueueBind("q", "e"))
-    side.confirm()
-    side.channel.publish("e", "", b"1", side.channel.properties({}))
+    client.confirm()
+    client.channel.publish("e", "", b"1", client.channel.properties({}))
     other.channel.call(QueueBind("late", "e"))
-    side.driver.before["load"] = lambda: side.driver.refuses.add(b"1")
-    assert side.channel.wait_for_confirms() == [1]
+    client.driver.before["load"] = lambda: client.driver.rejected_bodies.add(b"1")
+    assert client.channel.wait_for_confirms() == [1]
 
 
-def test_a_just_bound_queue_applies_its_own_ttl(opened: Opened, clock: Clock) -> None:
-    other = opened()
+def test_a_just_bound_queue_applies_its_own_ttl(open_client: OpenClient, clock: Clock) -> None:
+    other = open_client()
     other.channel.call(QueueDeclare("short", arguments={"x-message-ttl": 10}))
     other.channel.call(QueueBind("short", "amq.fanout"))
-    side = opened()
+    client = open_client()
     other.channel.call(QueueDeclare("late"))
     other.channel.call(QueueBind("late", "amq.fanout"))
-    side.channel.publish("amq.fanout", "", b"1", side.channel.properties({}))
+    client.channel.publish("amq.fanout", "", b"1", client.channel.properties({}))
     clock.seconds += 1
     assert other.channel.get("short") is None
     assert other.channel.get("late") is not None
 
 
-def test_the_ttl_of_a_delayed_message_starts_when_it_is_due(side: FakeSide, clock: Clock) -> None:
-    channel = side.channel
+def test_the_ttl_of_a_delayed_message_starts_when_it_is_due(
+    client: FakeClient, clock: Clock
+) -> None:
+    channel = client.channel
     channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"}))
     channel.call(QueueDeclare("short", arguments={"x-message-ttl": 1000}))
     channel.call(QueueBind("short", "e"))
@@ -130,56 +134,56 @@ def test_the_ttl_of_a_delayed_message_starts_when_it_is_due(side: FakeSide, cloc
 
 
 def test_a_batched_publish_reaches_a_queue_whose_binding_is_loaded_later(
-    side: FakeSide, opened: Opened, system: FakeBackend
+    client: FakeClient, open_client: OpenClient, backend: FakeBackend
 ) -> None:
-    side.channel.call(QueueBind("q", "amq.fanout"))
-    other = opened()
+    client.channel.call(QueueBind("q", "amq.fanout"))
+    other = open_client()
     other.channel.call(QueueDeclare("late"))
     other.channel.call(QueueBind("late", "amq.fanout"))
-    side.confirm()
-    side.channel.publish("amq.fanout", "", b"1", side.channel.properties({}))
-    side.publish("late", b"2")  # the client has not loaded this queue yet
-    assert side.channel.wait_for_confirms() == []
-    assert system.bodies("late") == [b"1", b"2"]
+    client.confirm()
+    client.channel.publish("amq.fanout", "", b"1", client.channel.properties({}))
+    client.publish("late", b"2")  # the client has not loaded this queue yet
+    assert client.channel.wait_for_confirms() == []
+    assert backend.bodies("late") == [b"1", b"2"]
 
 
 def test_an_exchange_that_picks_at_random_serves_each_of_its_queues(
-    side: FakeSide, system: FakeBackend
+    client: FakeClient, backend: FakeBackend
 ) -> None:
-    side.channel.call(ExchangeDeclare("e", "x-local-random"))
-    side.channel.call(QueueDeclare("r"))
+    client.channel.call(ExchangeDeclare("e", "x-local-random"))
+    client.channel.call(QueueDeclare("r"))
     for queue in ("q", "r"):
-        side.channel.call(QueueBind(queue, "e"))
+        client.channel.call(QueueBind(queue, "e"))
     for body in (b"1", b"2"):
-        side.channel.publish("e", "", body, side.channel.properties({}))
-    assert (system.bodies("q"), system.bodies("r")) == ([b"1"], [b"2"])
+        client.channel.publish("e", "", body, client.channel.properties({}))
+    assert (backend.bodies("q"), backend.bodies("r")) == ([b"1"], [b"2"])
 
 
-def test_publishes_within_the_confirm_window_are_sent_soon(confirming: FakeSide) -> None:
+def test_publishes_within_the_confirm_window_are_sent_soon(confirming: FakeClient) -> None:
     confirming.publish("q", b"1")
-    assert confirming.renewer.told == ["send soon"]
+    assert confirming.renewer.calls == ["send soon"]
     confirming.publish("q", b"2")
-    assert confirming.renewer.told == ["send soon"]  # one flush sends both
+    assert confirming.renewer.calls == ["send soon"]  # one flush sends both
     confirming.remote.flush_or_log()
-    assert confirming.driver.taken("put") == [("put", ("q", b"1"), ("q", b"2"))]
+    assert confirming.driver.pop_calls("put") == [("put", ("q", b"1"), ("q", b"2"))]
 
 
 def test_after_a_pause_a_publish_is_sent_immediately_to_detect_an_outage(
-    confirming: FakeSide, clock: Clock
+    confirming: FakeClient, clock: Clock
 ) -> None:
     clock.seconds += 1
-    confirming.driver.fails.add("put")
+    confirming.driver.failing_methods.add("put")
     with pytest.raises(exceptions.ConnectionForced):
         confirming.publish("q")
 
 
 @pytest.mark.parametrize("end", ["close", "renewer"])
 def test_unsent_publishes_are_logged_if_no_caller_can_get_the_error(
-    confirming: FakeSide, caplog: pytest.LogCaptureFixture, end: str
+    confirming: FakeClient, caplog: pytest.LogCaptureFixture, end: str
 ) -> None:
     for _ in range(2):
         confirming.publish("q")
-    confirming.driver.fails.add("put")
+    confirming.driver.failing_methods.add("put")
     with caplog.at_level(logging.ERROR):
         if end == "close":
             confirming.connection.close()
@@ -192,7 +196,7 @@ def test_unsent_publishes_are_logged_if_no_caller_can_get_the_error(
 
 
 def test_an_interruption_loses_no_batched_publish(
-    confirming: FakeSide, system: FakeBackend
+    confirming: FakeClient, backend: FakeBackend
 ) -> None:
     def interrupt() -> None:
         confirming.publish("q", b"3")
@@ -204,37 +208,37 @@ def test_an_interruption_loses_no_batched_publish(
     with pytest.raises(KeyboardInterrupt):
         confirming.channel.wait_for_confirms()
     assert confirming.channel.wait_for_confirms() == []
-    assert system.bodies("q") == [b"1", b"2", b"3"]
+    assert backend.bodies("q") == [b"1", b"2", b"3"]
 
 
-def test_a_full_batch_is_sent_automatically(opened: Opened) -> None:
-    side = opened(replace(FEATURES, batch=2))
-    side.channel.call(QueueDeclare("q"))
-    side.confirm()
-    side.driver.calls.clear()
+def test_a_full_batch_is_sent_automatically(open_client: OpenClient) -> None:
+    client = open_client(replace(FEATURES, batch=2))
+    client.channel.call(QueueDeclare("q"))
+    client.confirm()
+    client.driver.calls.clear()
     for number in range(3):
-        side.publish("q", b"%d" % number)
-    assert side.driver.taken("put") == [("put", ("q", b"0"), ("q", b"1"))]
-    side.channel.wait_for_answers(0)
-    assert side.driver.taken("put") == [("put", ("q", b"2"))]
+        client.publish("q", b"%d" % number)
+    assert client.driver.pop_calls("put") == [("put", ("q", b"0"), ("q", b"1"))]
+    client.channel.wait_for_answers(0)
+    assert client.driver.pop_calls("put") == [("put", ("q", b"2"))]
 
 
-def test_waiting_for_one_confirm_sends_pending_publishes(confirming: FakeSide) -> None:
+def test_waiting_for_one_confirm_sends_pending_publishes(confirming: FakeClient) -> None:
     number = confirming.publish("q")
     assert confirming.channel.unconfirmed == 1
     assert confirming.channel.confirmed(number)
-    assert len(confirming.driver.taken("put")) == 1
+    assert len(confirming.driver.pop_calls("put")) == 1
     assert confirming.channel.confirmed(number)
-    assert confirming.driver.taken("put") == []
+    assert confirming.driver.pop_calls("put") == []
 
 
-def test_answer_sends_pending_publishes_without_waiting(confirming: FakeSide) -> None:
+def test_answer_sends_pending_publishes_without_waiting(confirming: FakeClient) -> None:
     number = confirming.publish("q")
     assert confirming.channel.answer(number) is True
-    assert len(confirming.driver.taken("put")) == 1
+    assert len(confirming.driver.pop_calls("put")) == 1
 
 
-def test_answer_does_not_consume_earlier_deliveries(confirming: FakeSide) -> None:
+def test_answer_does_not_consume_earlier_deliveries(confirming: FakeClient) -> None:
     confirming.consume()
     confirming.channel.confirmed(confirming.publish("q", b"1"))
     confirming.channel.confirmed(confirming.publish("q", b"2"))
@@ -244,47 +248,47 @@ def test_answer_does_not_consume_earlier_deliveries(confirming: FakeSide) -> Non
     assert confirming.drain_all() == [b"2", b"3"]
 
 
-def test_some_confirms_may_stay_outstanding(confirming: FakeSide) -> None:
+def test_some_confirms_may_stay_outstanding(confirming: FakeClient) -> None:
     for _ in range(3):
         confirming.publish("q")
     confirming.channel.wait_for_answers(3)
-    assert confirming.driver.taken("put") == []
+    assert confirming.driver.pop_calls("put") == []
     confirming.channel.wait_for_answers(2)
     assert confirming.channel.unconfirmed <= 2
 
 
 def test_an_unroutable_mandatory_message_is_returned_and_confirmed(
-    confirming: FakeSide,
+    confirming: FakeClient,
 ) -> None:
     number = confirming.publish("nowhere", b"lost")
     assert confirming.channel.confirmed(number)
     assert [each.message.body for each in confirming.returned] == [b"lost"]
-    assert confirming.driver.taken("put") == []
+    assert confirming.driver.pop_calls("put") == []
 
 
 def test_the_topology_is_refreshed_before_a_message_counts_as_unroutable(
-    opened: Opened,
+    open_client: OpenClient,
 ) -> None:
-    other, side = opened(), opened()
+    other, client = open_client(), open_client()
     other.channel.call(QueueDeclare("q"))
-    side.publish("q")
-    side.drain_all()
-    assert side.returned == []
+    client.publish("q")
+    client.drain_all()
+    assert client.returned == []
     other.channel.call(ExchangeDeclare("e", "fanout"))
     other.channel.call(QueueBind("q", "e"))
-    side.channel.publish("e", "", b"2", side.channel.properties({}))
-    assert side.driver.system.bodies("q") == [b"hello", b"2"]
+    client.channel.publish("e", "", b"2", client.channel.properties({}))
+    assert client.driver.backend.bodies("q") == [b"hello", b"2"]
 
 
-def test_a_routable_message_does_not_refresh_the_topology(side: FakeSide) -> None:
-    side.publish("q")
-    side.driver.calls.clear()
-    side.publish("q")
-    assert side.driver.calls == [("put", ("q", b"hello"))]
+def test_a_routable_message_does_not_refresh_the_topology(client: FakeClient) -> None:
+    client.publish("q")
+    client.driver.calls.clear()
+    client.publish("q")
+    assert client.driver.calls == [("put", ("q", b"hello"))]
 
 
 def test_a_message_to_a_missing_exchange_leaves_nothing_behind(
-    confirming: FakeSide,
+    confirming: FakeClient,
 ) -> None:
     confirming.publish("q", b"1")
     with pytest.raises(exceptions.NotFound):
@@ -292,7 +296,7 @@ def test_a_message_to_a_missing_exchange_leaves_nothing_behind(
     assert [each.message.body for each in confirming.remote.pending_puts] == [b"1"]
 
 
-def test_an_invalid_cc_header_leaves_no_pending_put(confirming: FakeSide) -> None:
+def test_an_invalid_cc_header_leaves_no_pending_put(confirming: FakeClient) -> None:
     record = confirming.channel.properties({"headers": {"CC": "no list"}})
     with pytest.raises(exceptions.PreconditionFailed):
         confirming.channel.publish("", "q", b"1", record)
@@ -300,7 +304,7 @@ def test_an_invalid_cc_header_leaves_no_pending_put(confirming: FakeSide) -> Non
 
 
 def test_a_message_that_one_of_its_queues_rejects_is_in_none(
-    confirming: FakeSide, monkeypatch: pytest.MonkeyPatch
+    confirming: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(_: object) -> bool:
         raise PreconditionFailed("full")
@@ -318,27 +322,27 @@ def test_a_message_that_one_of_its_queues_rejects_is_in_none(
 
 
 def test_a_delayed_message_is_confirmed_when_the_backend_has_it(
-    confirming: FakeSide, system: FakeBackend
+    confirming: FakeClient, backend: FakeBackend
 ) -> None:
     channel = confirming.channel
     channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"}))
     channel.call(QueueBind("q", "e"))
     record = channel.properties({"headers": {"x-delay": 500}})
-    confirming.driver.refuses = {b"bad"}
+    confirming.driver.rejected_bodies = {b"bad"}
     numbers = [channel.publish("e", "", body, record) for body in (b"good", b"bad")]
-    assert system.queues["q"] == []
+    assert backend.queues["q"] == []
     assert [channel.confirmed(number) for number in numbers] == [True, False]
-    assert [each.outgoing.delay for each in system.queues["q"]] == [500]
+    assert [each.outgoing.delay for each in backend.queues["q"]] == [500]
 
 
 def test_a_body_over_the_backends_limit_is_rejected_before_it_is_sent(
-    opened: Opened,
+    open_client: OpenClient,
 ) -> None:
-    side = opened(replace(FEATURES, max_message_size=10))
-    side.channel.call(QueueDeclare("q"))
-    side.publish("q", b"x" * 10)
-    side.driver.calls.clear()
+    client = open_client(replace(FEATURES, max_message_size=10))
+    client.channel.call(QueueDeclare("q"))
+    client.publish("q", b"x" * 10)
+    client.driver.calls.clear()
     with pytest.raises(exceptions.PreconditionFailed, match="larger than configured max size 10"):
-        side.publish("q", b"x" * 11)
-    driver: FakeDriver = side.driver
-    assert driver.taken("put") == []
+        client.publish("q", b"x" * 11)
+    driver: FakeDriver = client.driver
+    assert driver.pop_calls("put") == []

@@ -43,7 +43,7 @@ def test_a_driver_may_define_only_the_old_names(behind_a_proxy: bool) -> None:
     connection = RemoteTransport(lambda _: driver, inner.features).connect(Address("fake"))
     channel = connection.channel(Listener())
     channel.call(QueueDeclare("jobs"))
-    assert inner.taken("register_queue") == [("register_queue", "jobs")]
+    assert inner.pop_calls("register_queue") == [("register_queue", "jobs")]
     assert len(inner.load()) == 1
     channel.call(QueueDelete("jobs"))
     assert inner.load() == {}

@@ -20,9 +20,9 @@ from .fake import FakeDriver
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import Clock, FakeBackend, FakeSide
+    from .fake import Clock, FakeBackend, FakeClient
 
-    Opened = Callable[..., FakeSide]
+    OpenClient = Callable[..., FakeClient]
 
 LEASE = FakeDriver.lease_seconds
 LONG = 600.0
@@ -67,101 +67,101 @@ def threads() -> list[threading.Thread]:
     return [each for each in threading.enumerate() if each.name == "minibroker-leases"]
 
 
-def until_gone() -> None:
+def join_renewer_threads() -> None:
     for thread in threads():
         thread.join(TIMEOUT)
     assert threads() == []
 
 
-def stopped(renewer: LeaseRenewer) -> None:
+def stop_and_join(renewer: LeaseRenewer) -> None:
     renewer.stop()
-    until_gone()
+    join_renewer_threads()
 
 
-def test_a_lease_is_renewed_when_a_third_of_it_is_over(side: FakeSide, clock: Clock) -> None:
-    side.hold(2)
-    side.remote.renew()
+def test_a_lease_is_renewed_when_a_third_of_it_is_over(client: FakeClient, clock: Clock) -> None:
+    client.hold(2)
+    client.remote.renew()
     clock.seconds += LEASE / 3
-    side.remote.renew()
-    assert side.driver.taken("renew") == []
+    client.remote.renew()
+    assert client.driver.pop_calls("renew") == []
     clock.seconds += 1
-    side.remote.renew()
-    assert side.driver.taken("renew") == [("renew", b"0", b"1")]
-    side.remote.renew()
+    client.remote.renew()
+    assert client.driver.pop_calls("renew") == [("renew", b"0", b"1")]
+    client.remote.renew()
     clock.seconds += LEASE - 1
-    side.channel.ack(1)
-    assert side.driver.taken("renew") == []
+    client.channel.ack(1)
+    assert client.driver.pop_calls("renew") == []
 
 
-def test_prefetched_messages_are_renewed_too(side: FakeSide, clock: Clock) -> None:
+def test_prefetched_messages_are_renewed_too(client: FakeClient, clock: Clock) -> None:
     for number in range(3):
-        side.publish("q", b"%d" % number)
-    side.consume()
-    side.hurry()
-    side.connection.drain(0)
-    side.driver.calls.clear()
+        client.publish("q", b"%d" % number)
+    client.consume()
+    client.grow_lease_batch()
+    client.connection.drain(0)
+    client.driver.calls.clear()
     clock.seconds += LEASE / 2
-    side.remote.renew()
-    assert side.driver.taken("renew") == [("renew", b"0", b"1", b"2")]
+    client.remote.renew()
+    assert client.driver.pop_calls("renew") == [("renew", b"0", b"1", b"2")]
     clock.seconds += LEASE * 0.9
-    assert side.drain_all() == [b"1", b"2"]
-    side.channel.ack(3, multiple=True)
-    assert side.driver.system.queues["q"] == []
+    assert client.drain_all() == [b"1", b"2"]
+    client.channel.ack(3, multiple=True)
+    assert client.driver.backend.queues["q"] == []
 
 
 def test_a_lease_that_was_not_renewed_in_time_cannot_be_settled(
-    side: FakeSide, clock: Clock
+    client: FakeClient, clock: Clock
 ) -> None:
-    side.hold(1)
+    client.hold(1)
     clock.seconds += LEASE + 1
     with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
-        side.channel.ack(1)
-    assert side.driver.taken("ack") == []
+        client.channel.ack(1)
+    assert client.driver.pop_calls("ack") == []
 
 
 def test_a_renewal_marks_only_the_lost_leases(
-    side: FakeSide, system: FakeBackend, clock: Clock
+    client: FakeClient, backend: FakeBackend, clock: Clock
 ) -> None:
-    side.hold(2)
-    system.queues["q"][0].token = None
+    client.hold(2)
+    backend.queues["q"][0].token = None
     clock.seconds += LEASE / 2
-    side.remote.renew()
-    side.channel.ack(2)
+    client.remote.renew()
+    client.channel.ack(2)
     with pytest.raises(exceptions.LeaseLost):
-        side.channel.ack(1)
-    side.remote.flush()
-    assert system.bodies("q") == [b"0"]
+        client.channel.ack(1)
+    client.remote.flush()
+    assert backend.bodies("q") == [b"0"]
 
 
-def test_a_lease_settled_during_its_renewal_is_not_lost(side: FakeSide, clock: Clock) -> None:
-    side.hold(2)
+def test_a_lease_settled_during_its_renewal_is_not_lost(client: FakeClient, clock: Clock) -> None:
+    client.hold(2)
     clock.seconds += LEASE / 2
 
     def ack_and_flush() -> None:
-        side.channel.ack(1)
-        side.remote.flush()
+        client.channel.ack(1)
+        client.remote.flush()
 
-    side.driver.before["renew"] = ack_and_flush
-    side.remote.renew()
-    side.channel.ack(2)
-    assert side.driver.system.queues["q"] == []
+    client.driver.before["renew"] = ack_and_flush
+    client.remote.renew()
+    client.channel.ack(2)
+    assert client.driver.backend.queues["q"] == []
 
 
 def test_a_lease_found_lost_by_a_renewal_cannot_be_settled_and_affects_no_other(
-    side: FakeSide, system: FakeBackend
+    client: FakeClient, backend: FakeBackend
 ) -> None:
-    side.publish("q", b"work")
-    side.consume()
-    side.drain_all()
-    system.lose_leases()
-    [entry] = side.remote.held.values()
-    side.remote.mark_lost([entry.lease])
-    side.driver.calls.clear()
+    client.publish("q", b"work")
+    client.consume()
+    client.drain_all()
+    backend.lose_leases()
+    [entry] = client.remote.held.values()
+    client.remote.mark_lost([entry.lease])
+    client.driver.calls.clear()
     with pytest.raises(exceptions.LeaseLost, match="delivery 1"):
-        side.channel.nack(1)
-    assert side.driver.taken("ack", "nack") == []
-    assert side.remote.held == {}
-    assert side.remote.take_lost_acks() == 0
+        client.channel.nack(1)
+    assert client.driver.pop_calls("ack", "nack") == []
+    assert client.remote.held == {}
+    assert client.remote.take_lost_acks() == 0
 
 
 def test_the_thread_does_not_start_before_the_first_lease() -> None:
@@ -170,7 +170,7 @@ def test_the_thread_does_not_start_before_the_first_lease() -> None:
     renewer.ensure_running()
     renewer.ensure_running()
     assert len(threads()) == 1
-    stopped(renewer)
+    stop_and_join(renewer)
 
 
 def test_leases_are_renewed_while_nothing_else_happens() -> None:
@@ -180,7 +180,7 @@ def test_leases_are_renewed_while_nothing_else_happens() -> None:
     for _ in range(3):
         assert connection.renewed.wait(TIMEOUT)
         connection.renewed.clear()
-    stopped(renewer)
+    stop_and_join(renewer)
     assert "flush" not in connection.done
 
 
@@ -193,7 +193,7 @@ def test_leases_that_turn_out_to_be_shorter_are_renewed_more_often() -> None:
     for _ in range(3):
         assert connection.renewed.wait(TIMEOUT)
         connection.renewed.clear()
-    stopped(renewer)
+    stop_and_join(renewer)
 
 
 def test_pending_acks_are_flushed_after_the_batch_delay() -> None:
@@ -203,7 +203,7 @@ def test_pending_acks_are_flushed_after_the_batch_delay() -> None:
     connection.settled.append("ack")
     renewer.flush_soon()
     assert connection.flushed.wait(TIMEOUT)
-    stopped(renewer)
+    stop_and_join(renewer)
 
 
 def test_acks_added_during_the_batch_delay_join_the_flush(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -224,7 +224,7 @@ def test_acks_added_during_the_batch_delay_join_the_flush(monkeypatch: pytest.Mo
     renewer.ensure_running()
     renewer.flush_soon()
     assert connection.flushed.wait(TIMEOUT)
-    stopped(renewer)
+    stop_and_join(renewer)
     assert slept[0] == BATCH_DELAY
     assert sent[0] == ["ack", "another"]
     assert connection.done[0] == "flush"
@@ -239,7 +239,7 @@ def test_a_failure_is_logged_and_the_thread_continues(caplog: pytest.LogCaptureF
         for _ in range(2):
             assert connection.renewed.wait(TIMEOUT)
             connection.renewed.clear()
-        stopped(renewer)
+        stop_and_join(renewer)
     assert "leases could not be renewed" in caplog.messages[0]
     assert "the cable was cut" in caplog.messages[0]
 
@@ -249,11 +249,11 @@ def test_the_thread_exits_when_idle_and_restarts_on_demand() -> None:
     renewer = renewer_of(connection, SHORT)
     connection.held.clear()
     renewer.ensure_running()
-    until_gone()
+    join_renewer_threads()
     connection.renewed.clear()
     renewer.ensure_running()
     assert connection.renewed.wait(TIMEOUT)
-    stopped(renewer)
+    stop_and_join(renewer)
 
 
 @pytest.mark.parametrize("end", ["closed", "forgotten"])
@@ -266,7 +266,7 @@ def test_the_thread_ends_with_its_connection(end: str) -> None:
         connection.closed = True
     else:
         connection = None
-    until_gone()
+    join_renewer_threads()
     del connection
 
 
@@ -278,20 +278,20 @@ def test_a_stopped_renewer_does_not_restart() -> None:
 
 
 def test_an_ack_reaches_the_backend_without_a_further_call(
-    opened: Callable[..., FakeSide],
+    open_client: Callable[..., FakeClient],
 ) -> None:
-    side = opened(ack_window=10)
-    side.channel.call(QueueDeclare("q"))
+    client = open_client(ack_window=10)
+    client.channel.call(QueueDeclare("q"))
     acked = threading.Event()
-    side.driver.before["ack"] = acked.set
-    side.remote.renewer = renewer = LeaseRenewer(side.remote)
+    client.driver.before["ack"] = acked.set
+    client.remote.renewer = renewer = LeaseRenewer(client.remote)
     for _ in range(2):
-        side.publish("q")
-    side.consume()
-    side.drain_all()
-    side.channel.ack(1)
+        client.publish("q")
+    client.consume()
+    client.drain_all()
+    client.channel.ack(1)
     assert acked.wait(TIMEOUT)
-    stopped(renewer)
+    stop_and_join(renewer)
 
 
 def test_a_lease_taken_while_the_thread_is_exiting_is_renewed() -> None:

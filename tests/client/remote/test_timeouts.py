@@ -19,13 +19,13 @@ from ...support.waiting import TIMEOUT
 SHORT = 0.05
 
 
-def publish(side, body, timeout=None, queue="q", channel=None):
-    channel = channel or side.channel
+def publish(client, body, timeout=None, queue="q", channel=None):
+    channel = channel or client.channel
     return channel.publish("", queue, body, channel.properties({}), True, timeout)
 
 
 @contextmanager
-def stalled(side, method="put"):
+def stalled(client, method="put"):
     """Block the next call of a driver method until the block ends, then let it finish."""
     entered, resumed = threading.Event(), threading.Event()
 
@@ -33,12 +33,12 @@ def stalled(side, method="put"):
         entered.set()
         assert resumed.wait(TIMEOUT)
 
-    side.driver.before[method] = block
+    client.driver.before[method] = block
     try:
         yield entered
     finally:
         resumed.set()
-        with side.remote.lock:
+        with client.remote.lock:
             pass
 
 
@@ -52,66 +52,66 @@ def time_out_in(entered, call):
 
 
 @contextmanager
-def another_thread_in_put(side):
-    other = side.another()
-    thread = threading.Thread(target=publish, args=(side, b"other", None, "q", other))
-    with stalled(side) as entered:
+def another_thread_in_put(client):
+    other = client.open_channel()
+    thread = threading.Thread(target=publish, args=(client, b"other", None, "q", other))
+    with stalled(client) as entered:
         thread.start()
         assert entered.wait(TIMEOUT)
         yield
     thread.join()
 
 
-def test_a_publish_that_times_out_in_the_backend_is_stored_once(side, system):
-    with stalled(side) as entered:
-        error = time_out_in(entered, lambda: publish(side, b"1", SHORT))
+def test_a_publish_that_times_out_in_the_backend_is_stored_once(client, backend):
+    with stalled(client) as entered:
+        error = time_out_in(entered, lambda: publish(client, b"1", SHORT))
     assert not isinstance(error, exceptions.PublisherBlocked)
-    publish(side, b"2", TIMEOUT)
-    assert system.bodies("q") == [b"1", b"2"]
+    publish(client, b"2", TIMEOUT)
+    assert backend.bodies("q") == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("timeout", [0, SHORT])
-def test_a_publish_behind_a_timed_out_one_is_not_published(side, system, timeout):
-    with stalled(side) as entered:
-        time_out_in(entered, lambda: publish(side, b"1", SHORT))
+def test_a_publish_behind_a_timed_out_one_is_not_published(client, backend, timeout):
+    with stalled(client) as entered:
+        time_out_in(entered, lambda: publish(client, b"1", SHORT))
         threads = set(threading.enumerate())
         with pytest.raises(exceptions.PublisherBlocked):
-            publish(side, b"2", timeout)
+            publish(client, b"2", timeout)
         assert set(threading.enumerate()) <= threads
-    publish(side, b"3", 0)
-    assert system.bodies("q") == [b"1", b"3"]
+    publish(client, b"3", 0)
+    assert backend.bodies("q") == [b"1", b"3"]
 
 
 @pytest.mark.parametrize("confirms", [False, True])
-def test_a_publish_behind_another_threads_call_is_not_published(side, system, confirms):
+def test_a_publish_behind_another_threads_call_is_not_published(client, backend, confirms):
     if confirms:
-        side.confirm()
-    with another_thread_in_put(side), pytest.raises(TimeoutError) as caught:
-        publish(side, b"1", SHORT)
+        client.confirm()
+    with another_thread_in_put(client), pytest.raises(TimeoutError) as caught:
+        publish(client, b"1", SHORT)
     assert isinstance(caught.value, exceptions.PublisherBlocked)
-    publish(side, b"2", TIMEOUT)
-    side.channel.wait_for_confirms()
-    assert system.bodies("q") == [b"other", b"2"]
+    publish(client, b"2", TIMEOUT)
+    client.channel.wait_for_confirms()
+    assert backend.bodies("q") == [b"other", b"2"]
 
 
 @pytest.mark.parametrize("queue", ["q", "unknown"])
-def test_a_publish_that_times_out_in_a_topology_refresh_is_not_published(opened, clock, queue):
-    side = opened(Features(refresh=5 if queue == "q" else 0))
-    side.channel.call(QueueDeclare("q"))
-    side.confirm()
+def test_a_publish_that_times_out_in_a_topology_refresh_is_not_published(open_client, clock, queue):
+    client = open_client(Features(refresh=5 if queue == "q" else 0))
+    client.channel.call(QueueDeclare("q"))
+    client.confirm()
     clock.sleep(10)
-    with stalled(side, "version"), pytest.raises(exceptions.PublisherBlocked):
-        publish(side, b"1", SHORT, queue)
-    assert publish(side, b"2", TIMEOUT) == 1
-    assert side.channel.confirmed(1)
-    assert side.driver.system.bodies("q") == [b"2"]
-    assert not side.returned
+    with stalled(client, "version"), pytest.raises(exceptions.PublisherBlocked):
+        publish(client, b"1", SHORT, queue)
+    assert publish(client, b"2", TIMEOUT) == 1
+    assert client.channel.confirmed(1)
+    assert client.driver.backend.bodies("q") == [b"2"]
+    assert not client.returned
 
 
-def test_a_publish_with_a_timeout_finds_another_clients_queue(confirming, opened, system):
-    opened().channel.call(QueueDeclare("new"))
+def test_a_publish_with_a_timeout_finds_another_clients_queue(confirming, open_client, backend):
+    open_client().channel.call(QueueDeclare("new"))
     assert confirming.channel.confirmed(publish(confirming, b"1", TIMEOUT, "new"))
-    assert system.bodies("new") == [b"1"]
+    assert backend.bodies("new") == [b"1"]
 
 
 @pytest.mark.parametrize(
@@ -122,9 +122,9 @@ def test_a_publish_with_a_timeout_finds_another_clients_queue(confirming, opened
         lambda channel: channel.wait_for_confirms(0, SHORT),
     ],
 )
-def test_confirms_that_arrive_after_the_timeout_belong_to_their_messages(confirming, system, wait):
+def test_confirms_that_arrive_after_the_timeout_belong_to_their_messages(confirming, backend, wait):
     channel = confirming.channel
-    confirming.driver.refuses.add(b"1")
+    confirming.driver.rejected_bodies.add(b"1")
     publish(confirming, b"1")
     publish(confirming, b"2")
     with stalled(confirming) as entered:
@@ -134,7 +134,7 @@ def test_confirms_that_arrive_after_the_timeout_belong_to_their_messages(confirm
             channel.wait_for_confirms(0, 0)
     assert channel.confirmed(publish(confirming, b"3", TIMEOUT), TIMEOUT)
     assert channel.wait_for_confirms(0, TIMEOUT) == [1]
-    assert system.bodies("q") == [b"2", b"3"]
+    assert backend.bodies("q") == [b"2", b"3"]
 
 
 def test_the_publish_timeout_limits_the_wait_for_its_own_confirm(confirming):
@@ -166,57 +166,60 @@ def test_a_wait_times_out_if_another_thread_stalls_before_the_confirm_is_read(
         confirming.channel.confirmed(publish(confirming, b"1"), SHORT)
 
 
-def test_publishes_with_a_timeout_are_batched(opened):
-    side = opened(Features(batch=2))
-    side.channel.call(QueueDeclare("q"))
-    side.confirm()
+def test_publishes_with_a_timeout_are_batched(open_client):
+    client = open_client(Features(batch=2))
+    client.channel.call(QueueDeclare("q"))
+    client.confirm()
     for body in b"1", b"2", b"3":
-        publish(side, body, TIMEOUT)
-    assert side.renewer.told == ["send soon"] * 2
-    side.channel.wait_for_confirms(0, TIMEOUT)
-    assert side.driver.taken("put") == [("put", ("q", b"1"), ("q", b"2")), ("put", ("q", b"3"))]
+        publish(client, body, TIMEOUT)
+    assert client.renewer.calls == ["send soon"] * 2
+    client.channel.wait_for_confirms(0, TIMEOUT)
+    assert client.driver.pop_calls("put") == [
+        ("put", ("q", b"1"), ("q", b"2")),
+        ("put", ("q", b"3")),
+    ]
 
 
-def test_a_return_is_dispatched_in_the_waiting_thread(side):
+def test_a_return_is_dispatched_in_the_waiting_thread(client):
     threads = []
-    side.channel = side.connection.channel(
+    client.channel = client.connection.channel(
         Listener(lambda _: threads.append(threading.current_thread()))
     )
-    side.confirm()
-    assert side.channel.confirmed(publish(side, b"1", TIMEOUT, "nowhere"), TIMEOUT)
+    client.confirm()
+    assert client.channel.confirmed(publish(client, b"1", TIMEOUT, "nowhere"), TIMEOUT)
     assert threads == [threading.current_thread()]
 
 
 @pytest.mark.parametrize("confirms", [False, True])
-def test_a_backend_failure_within_the_timeout_is_raised(side, confirms):
+def test_a_backend_failure_within_the_timeout_is_raised(client, confirms):
     if confirms:
-        side.confirm()
-    side.driver.fails.add("put")
+        client.confirm()
+    client.driver.failing_methods.add("put")
     for _ in range(2):
         with pytest.raises(exceptions.ConnectionForced, match="put failed"):
-            side.channel.confirmed(publish(side, b"1", TIMEOUT), TIMEOUT)
+            client.channel.confirmed(publish(client, b"1", TIMEOUT), TIMEOUT)
 
 
-def test_a_rejection_within_the_timeout_is_raised(side):
-    side.driver.refuses.add(b"1")
+def test_a_rejection_within_the_timeout_is_raised(client):
+    client.driver.rejected_bodies.add(b"1")
     with pytest.raises(exceptions.PreconditionFailed, match="refused"):
-        publish(side, b"1", TIMEOUT)
+        publish(client, b"1", TIMEOUT)
 
 
-def test_a_backend_failure_after_the_timeout_is_logged_and_raised_by_the_next_call(side, caplog):
-    with caplog.at_level(logging.WARNING), stalled(side) as entered:
-        time_out_in(entered, lambda: publish(side, b"1", SHORT))
-        side.driver.fails.add("put")
+def test_a_backend_failure_after_the_timeout_is_logged_and_raised_by_the_next_call(client, caplog):
+    with caplog.at_level(logging.WARNING), stalled(client) as entered:
+        time_out_in(entered, lambda: publish(client, b"1", SHORT))
+        client.driver.failing_methods.add("put")
     assert "put failed" in caplog.text
     with pytest.raises(exceptions.ConnectionForced, match="put failed"):
-        publish(side, b"2", TIMEOUT)
+        publish(client, b"2", TIMEOUT)
 
 
 @pytest.mark.parametrize("timeout", [None, 0])
-def test_a_publish_without_a_positive_timeout_uses_no_thread(side, timeout):
+def test_a_publish_without_a_positive_timeout_uses_no_thread(client, timeout):
     threads = []
-    side.driver.before["put"] = lambda: threads.append(threading.current_thread())
-    publish(side, b"1", timeout)
+    client.driver.before["put"] = lambda: threads.append(threading.current_thread())
+    publish(client, b"1", timeout)
     assert threads == [threading.current_thread()]
 
 
@@ -224,16 +227,16 @@ def test_an_infinite_timeout_is_accepted(confirming):
     assert confirming.channel.confirmed(publish(confirming, b"1", math.inf), math.inf)
 
 
-def test_a_signal_handler_can_publish_with_a_timeout_during_a_backend_call(side, system):
-    side.driver.before["put"] = lambda: publish(side, b"handler", TIMEOUT)
-    publish(side, b"1")
-    assert system.bodies("q") == [b"handler", b"1"]
+def test_a_signal_handler_can_publish_with_a_timeout_during_a_backend_call(client, backend):
+    client.driver.before["put"] = lambda: publish(client, b"handler", TIMEOUT)
+    publish(client, b"1")
+    assert backend.bodies("q") == [b"handler", b"1"]
 
 
-def test_a_publish_with_a_timeout_works_if_no_thread_can_be_started(side, system, monkeypatch):
+def test_a_publish_with_a_timeout_works_if_no_thread_can_be_started(client, backend, monkeypatch):
     def fail(_):
         raise RuntimeError("can't create new thread at interpreter shutdown")
 
     monkeypatch.setattr(threading.Thread, "start", fail)
-    publish(side, b"1", TIMEOUT)
-    assert system.bodies("q") == [b"1"]
+    publish(client, b"1", TIMEOUT)
+    assert backend.bodies("q") == [b"1"]

@@ -29,7 +29,7 @@ ARGUMENTS = st.dictionaries(NAMES, VALUES | st.lists(VALUES, max_size=2), max_si
 )
 
 
-def new() -> LocalTopology:
+def new_topology() -> LocalTopology:
     return LocalTopology.for_endpoint(secrets.token_hex(8))
 
 
@@ -54,7 +54,7 @@ def test_a_bindings_key_does_not_depend_on_argument_order() -> None:
 
 
 def test_no_two_bindings_have_the_same_key() -> None:
-    facts = [
+    topology = [
         BindingEntry("a", False, "b", "c", {}),
         BindingEntry("a", True, "b", "c", {}),
         BindingEntry("a", False, 'b","c', "", {}),
@@ -62,7 +62,7 @@ def test_no_two_bindings_have_the_same_key() -> None:
         BindingEntry("a", False, "b", "c", {"n": "1"}),
         BindingEntry("", False, "ab", "c", {}),
     ]
-    assert len({binding_key(each) for each in facts}) == len(facts)
+    assert len({binding_key(each) for each in topology}) == len(topology)
 
 
 @pytest.mark.parametrize(
@@ -77,9 +77,9 @@ def test_a_queues_value_contains_only_non_default_settings() -> None:
     plain = QueueDeclaration("q")
     assert typed_json.decode(encode_queue(plain, "me")) == {}
     full = QueueDeclaration("q", True, True, True, {"b": 1, "a": 2})
-    said = {"owner": "me", "durable": True, "auto_delete": True, "exclusive": True}
+    fields = {"owner": "me", "durable": True, "auto_delete": True, "exclusive": True}
     assert typed_json.decode(encode_queue(full, "me")) == {
-        **said,
+        **fields,
         "arguments": {"a": 2, "b": 1},
     }
 
@@ -104,35 +104,35 @@ def test_a_declarations_value_does_not_depend_on_argument_order() -> None:
 
 
 def test_a_local_store_is_shared_per_endpoint() -> None:
-    place = secrets.token_hex(8)
-    LocalTopology.for_endpoint(place).add("k", "v")
-    assert LocalTopology.for_endpoint(place).load() == {"k": "v"}
-    assert new().load() == {}
+    endpoint = secrets.token_hex(8)
+    LocalTopology.for_endpoint(endpoint).add("k", "v")
+    assert LocalTopology.for_endpoint(endpoint).load() == {"k": "v"}
+    assert new_topology().load() == {}
 
 
 def test_an_entry_is_not_replaced() -> None:
-    facts = new()
-    assert facts.add("k", "first") == "first"
-    assert facts.add("k", "second") == "first"
-    assert facts.load() == {"k": "first"}
+    topology = new_topology()
+    assert topology.add("k", "first") == "first"
+    assert topology.add("k", "second") == "first"
+    assert topology.load() == {"k": "first"}
 
 
 def test_the_version_changes_only_with_the_entries() -> None:
-    facts = new()
-    versions = [facts.version()]
-    facts.add("k", "v")
-    versions.append(facts.version())
-    facts.add("k", "other")
-    facts.load()["k"] = "mine alone"
-    assert facts.version() == versions[-1]
-    facts.remove(["k", "not there"])
-    versions.append(facts.version())
+    topology = new_topology()
+    versions = [topology.version()]
+    topology.add("k", "v")
+    versions.append(topology.version())
+    topology.add("k", "other")
+    topology.load()["k"] = "mine alone"
+    assert topology.version() == versions[-1]
+    topology.remove(["k", "not there"])
+    versions.append(topology.version())
     assert len(set(versions)) == 3
-    assert facts.load() == {}
+    assert topology.load() == {}
 
 
 def test_next_version_predicts_the_version_after_a_change() -> None:
-    facts = new()
-    before = facts.version()
-    facts.add("k", "v")
-    assert facts.next_version(before) == facts.version()
+    topology = new_topology()
+    before = topology.version()
+    topology.add("k", "v")
+    assert topology.next_version(before) == topology.version()

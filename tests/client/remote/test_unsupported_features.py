@@ -17,9 +17,9 @@ from .fake import FEATURES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .fake import FakeSide
+    from .fake import FakeClient
 
-    Opened = Callable[..., FakeSide]
+    OpenClient = Callable[..., FakeClient]
 
 ALL = Features(priority=True, delivery_count=True)
 NONE = Features(priority=False, delivery_count=False)
@@ -92,23 +92,23 @@ def test_direct_reply_to_and_exclusive_consumers_are_rejected() -> None:
     ],
 )
 def test_an_unsupported_feature_closes_the_channel(
-    side: FakeSide, attempt: Callable[[Any], None], text: str
+    client: FakeClient, attempt: Callable[[Any], None], text: str
 ) -> None:
     with pytest.raises(exceptions.NotSupported, match=text):
-        attempt(side.channel)
-    assert side.channel.closed
-    assert not side.connection.closed
+        attempt(client.channel)
+    assert client.channel.closed
+    assert not client.connection.closed
     with pytest.raises(exceptions.RecoverableConnectionError):
-        attempt(side.channel)
+        attempt(client.channel)
 
 
-def test_a_feature_that_this_backend_lacks_is_rejected(opened: Opened) -> None:
-    side = opened(replace(FEATURES, delivery_count=False))
+def test_a_feature_that_this_backend_lacks_is_rejected(open_client: OpenClient) -> None:
+    client = open_client(replace(FEATURES, delivery_count=False))
     with pytest.raises(exceptions.NotSupported, match="x-delivery-limit"):
-        side.channel.call(QueueDeclare("q", arguments={"x-delivery-limit": 1}))
-    assert side.driver.taken("declare") == []
+        client.channel.call(QueueDeclare("q", arguments={"x-delivery-limit": 1}))
+    assert client.driver.pop_calls("declare") == []
 
 
-def test_a_passive_declaration_ignores_unsupported_arguments(side: FakeSide) -> None:
-    found = side.channel.call(QueueDeclare("q", passive=True, arguments={"x-expires": 1}))
+def test_a_passive_declaration_ignores_unsupported_arguments(client: FakeClient) -> None:
+    found = client.channel.call(QueueDeclare("q", passive=True, arguments={"x-expires": 1}))
     assert found.queue == "q"

@@ -10,39 +10,41 @@ from minibroker_client.remote.driver import CountingTopologyStore
 
 __all__ = ["TopologyContract"]
 
-Opened: TypeAlias = "Callable[..., Any]"
+OpenDriver: TypeAlias = "Callable[..., Any]"
 """The type of each backend's fixture that opens drivers in one namespace."""
 
 
 class TopologyContract:
     """Topology store tests. Subclasses require an `open_driver` fixture."""
 
-    def test_the_first_entry_for_a_key_wins(self, opened: Opened) -> None:
-        one, other = opened().topology, opened().topology
+    def test_the_first_entry_for_a_key_wins(self, open_driver: OpenDriver) -> None:
+        one, other = open_driver().topology, open_driver().topology
         assert one.add("k", "first é") == "first é"
         assert other.add("k", "second") == "first é"
         assert one.load() == other.load() == {"k": "first é"}
 
-    def test_concurrent_adds_of_one_key_all_return_the_same_value(self, opened: Opened) -> None:
-        facts = [opened().topology for _ in range(4)]
-        told: list[str] = []
+    def test_concurrent_adds_of_one_key_all_return_the_same_value(
+        self, open_driver: OpenDriver
+    ) -> None:
+        topology = [open_driver().topology for _ in range(4)]
+        results: list[str] = []
         start = threading.Barrier(4)
 
-        def add(place: int) -> None:
+        def add(index: int) -> None:
             start.wait(10)
-            told.append(facts[place].add("k", str(place)))
+            results.append(topology[index].add("k", str(index)))
 
-        threads = [threading.Thread(target=add, args=(place,)) for place in range(4)]
+        threads = [threading.Thread(target=add, args=(index,)) for index in range(4)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join(30)
-        assert told == [facts[0].load()["k"]] * 4
+        assert results == [topology[0].load()["k"]] * 4
 
     def test_the_version_changes_only_when_another_client_changes_entries(
-        self, opened: Opened
+        self, open_driver: OpenDriver
     ) -> None:
-        one, other = opened().topology, opened().topology
+        one, other = open_driver().topology, open_driver().topology
         versions = [other.version()]
         one.add("k", "v")
         versions.append(other.version())
@@ -53,12 +55,12 @@ class TopologyContract:
         assert len(set(versions)) == 3
         assert other.load() == {}
 
-    def test_a_counting_store_predicts_its_next_version(self, opened: Opened) -> None:
-        facts = opened().topology
-        facts.add("first", "")  # the counter may start at any value
-        for change in (lambda: facts.add("k", "v"), lambda: facts.remove(["k"])):
-            before = facts.version()
+    def test_a_counting_store_predicts_its_next_version(self, open_driver: OpenDriver) -> None:
+        topology = open_driver().topology
+        topology.add("first", "")  # the counter may start at any value
+        for change in (lambda: topology.add("k", "v"), lambda: topology.remove(["k"])):
+            before = topology.version()
             change()
-            if isinstance(facts, CountingTopologyStore):
-                assert facts.next_version(before) == facts.version()
-            assert facts.version() != before
+            if isinstance(topology, CountingTopologyStore):
+                assert topology.next_version(before) == topology.version()
+            assert topology.version() != before

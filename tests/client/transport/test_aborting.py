@@ -42,7 +42,7 @@ class Stopping(Proxy):
 
 
 @pytest.fixture(params=["amqp", "minibroker", "amqps", "minibrokers"])
-def through(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Stopping, Any]]:
+def proxied(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Stopping, Any]]:
     """Yield a proxy and a connection through it, with and without TLS."""
     authority = trustme.CA()
     certificate = authority.issue_cert("localhost")
@@ -74,9 +74,9 @@ def through(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[St
     ids=["sending", "an answer", "a message"],
 )
 def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
-    through: tuple[Stopping, Connection], wait: Callable[[Any, Any], object]
+    proxied: tuple[Stopping, Connection], wait: Callable[[Any, Any], object]
 ) -> None:
-    proxy, connection = through
+    proxy, connection = proxied
     raw = connection.channel().raw
     link: Any = connection.transport_connection
     errors: list[BaseException] = []
@@ -99,9 +99,9 @@ def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
 
 
 def test_aborting_logs_the_publishes_that_may_be_lost(
-    through: tuple[Stopping, Connection], caplog: pytest.LogCaptureFixture
+    proxied: tuple[Stopping, Connection], caplog: pytest.LogCaptureFixture
 ) -> None:
-    proxy, connection = through
+    proxy, connection = proxied
     raw = connection.channel().raw
     link: Any = connection.transport_connection
     proxy.stopped = True
@@ -113,9 +113,9 @@ def test_aborting_logs_the_publishes_that_may_be_lost(
 
 
 def test_closing_ends_in_time_though_the_broker_reads_nothing(
-    through: tuple[Stopping, Connection], monkeypatch: pytest.MonkeyPatch
+    proxied: tuple[Stopping, Connection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    proxy, connection = through
+    proxy, connection = proxied
     raw = connection.channel().raw
     link: Any = connection.transport_connection
     monkeypatch.setattr(socket_connection, "CLOSE_TIMEOUT", 0.1)

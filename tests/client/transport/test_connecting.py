@@ -86,15 +86,15 @@ def test_the_server_name_used_to_verify_the_certificate() -> None:
 )
 def test_a_missing_tls_file_is_named_with_its_option(url: str, option: str) -> None:
     ssl = {option: "nowhere.pem"}
-    said = f"TLS option {option}: 'nowhere.pem' cannot be read: No such file or directory"
-    with pytest.raises(OSError, match=said), Connection(url, ssl=ssl) as connection:
+    expected = f"TLS option {option}: 'nowhere.pem' cannot be read: No such file or directory"
+    with pytest.raises(OSError, match=expected), Connection(url, ssl=ssl) as connection:
         connection.connect()
 
     async def connect() -> None:
         async with aio.connect(url, ssl=ssl):
             pass
 
-    with pytest.raises(OSError, match=said):
+    with pytest.raises(OSError, match=expected):
         asyncio.run(connect())
 
 

@@ -30,9 +30,9 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 @pytest.fixture
 def connection(url: str) -> Iterator[Connection]:
-    with Connection(url) as made:
-        made.Producer().publish("parent", routing_key="jobs", declare=[Queue("jobs")])
-        yield made
+    with Connection(url) as connection:
+        connection.Producer().publish("parent", routing_key="jobs", declare=[Queue("jobs")])
+        yield connection
 
 
 def refused(error: Exception) -> str:
@@ -106,9 +106,9 @@ def test_a_name_used_by_the_parent_is_a_separate_broker_in_the_child_and_warns_o
 
     with Connection("memory://forks") as connection:
         connection.connect()
-        told = in_a_child(use)
-    assert told.count("memory://") == 1
-    assert "separate broker" in told
+        output = in_a_child(use)
+    assert output.count("memory://") == 1
+    assert "separate broker" in output
 
 
 def test_an_inherited_asyncio_connection_reports_the_same_error(url: str) -> None:
@@ -143,13 +143,13 @@ def test_an_asyncio_connection_over_a_socket_stays_with_the_parent() -> None:
                 assert message is not None
 
                 def use() -> str:
-                    said = []
+                    results = []
                     for call in (lambda: asyncio.run(queue.purge()), message.ack):
                         try:
                             call()
                         except exceptions.ConnectionLost as error:
-                            said.append(f"parent process {os.getppid()}" in str(error))
-                    return str(said)
+                            results.append(f"parent process {os.getppid()}" in str(error))
+                    return str(results)
 
                 return in_a_child(use)
 

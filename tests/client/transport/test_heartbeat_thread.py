@@ -19,11 +19,11 @@ class FakeConnection:
     def __init__(self, *, busy: int = 0, fails: bool = False) -> None:
         self.busy = busy
         self.fails = fails
-        self.looked = threading.Semaphore(0)
-        self.left = self.is_forked = False
+        self.polled = threading.Semaphore(0)
+        self.flushed_at_exit = self.is_forked = False
 
     def poll(self, now: float) -> bool:
-        self.looked.release()
+        self.polled.release()
         if self.fails:
             raise KeyError("broken")
         self.busy -= 1
@@ -33,7 +33,7 @@ class FakeConnection:
         return float("inf")
 
     def flush_at_exit(self) -> None:
-        self.left = True
+        self.flushed_at_exit = True
         if self.fails:
             raise KeyError("broken")
 
@@ -41,27 +41,27 @@ class FakeConnection:
         self.is_forked = True
 
 
-def looked(attended: FakeConnection, times: int) -> bool:
-    return all(attended.looked.acquire(timeout=20) for _ in range(times))
+def polled(connection: FakeConnection, times: int) -> bool:
+    return all(connection.polled.acquire(timeout=20) for _ in range(times))
 
 
 def test_a_connection_with_pending_data_is_polled_repeatedly() -> None:
     background = BackgroundThread()
-    attended = FakeConnection(busy=5)
-    background.add(attended)
-    assert looked(attended, 5)
-    background.remove(attended)
+    connection = FakeConnection(busy=5)
+    background.add(connection)
+    assert polled(connection, 5)
+    background.remove(connection)
 
 
 def test_wake_makes_the_sleeping_thread_poll() -> None:
     background = BackgroundThread()
-    attended = FakeConnection()
-    background.add(attended)
-    assert looked(attended, 1)
+    connection = FakeConnection()
+    background.add(connection)
+    assert polled(connection, 1)
     wait_until(lambda: not background.awake)
     background.wake()
-    assert looked(attended, 1)
-    background.remove(attended)
+    assert polled(connection, 1)
+    background.remove(connection)
 
 
 def test_a_failing_connection_does_not_stop_polling_of_the_rest(
@@ -71,8 +71,8 @@ def test_a_failing_connection_does_not_stop_polling_of_the_rest(
     broken, whole = FakeConnection(fails=True), FakeConnection()
     background.add(broken)
     background.add(whole)
-    assert looked(broken, 2)
-    assert looked(whole, 1)
+    assert polled(broken, 2)
+    assert polled(whole, 1)
     assert "background poll of" in caplog.text
     background.remove(broken)
     background.remove(whole)
@@ -89,7 +89,7 @@ def test_the_thread_exits_with_the_last_connection_and_restarts() -> None:
     assert not thread.is_alive()
     second = FakeConnection()
     background.add(second)
-    assert looked(second, 1)
+    assert polled(second, 1)
     background.remove(second)
 
 
@@ -98,8 +98,8 @@ def test_process_exit_and_fork_notify_all_connections() -> None:
     broken, whole = FakeConnection(fails=True), FakeConnection()
     background._connections.update((broken, whole))
     background.flush_at_exit()
-    assert broken.left
-    assert whole.left
+    assert broken.flushed_at_exit
+    assert whole.flushed_at_exit
     background.forked()
     assert whole.is_forked
     assert not list(background._connections)

@@ -112,10 +112,10 @@ def test_drain_raises_the_reason_when_the_broker_closes_a_channel(
 
 
 def test_a_publisher_that_has_to_wait_too_long_gets_publisher_blocked() -> None:
-    told: list[str] = []
+    events: list[str] = []
     with Broker(clock=ManualClock(), memory_limit=100) as broker:
         connection = connect(
-            broker, on_blocked=told.append, on_unblocked=lambda: told.append("unblocked")
+            broker, on_blocked=events.append, on_unblocked=lambda: events.append("unblocked")
         )
         channel = open_channel(connection)
         channel.call(QueueDeclare("q"))
@@ -127,7 +127,7 @@ def test_a_publisher_that_has_to_wait_too_long_gets_publisher_blocked() -> None:
         connection.drain(0)
         channel.call(QueuePurge("q"))
         connection.drain(0)
-        assert told == ["low on memory", "unblocked"]
+        assert events == ["low on memory", "unblocked"]
         connection.close()
 
 
@@ -219,23 +219,23 @@ def test_a_confirm_read_by_another_thread_before_publish_returns_is_kept(
 
 
 def test_a_confirm_does_not_overtake_a_return_read_by_another_thread(broker: Broker) -> None:
-    heard: list[str] = []
+    events: list[str] = []
 
     def wait() -> None:
         channel.confirmed(number, 10)
-        heard.append("confirmed")
+        events.append("confirmed")
 
     def returned(_: Returned) -> None:
         publisher.start()
         publisher.join(0.05)
-        heard.append("returned")
+        events.append("returned")
 
     publisher = threading.Thread(target=wait)
     connection, channel = confirming(broker, Listener(returned))
     number = channel.publish("", "nowhere", b"1", channel.properties({}), mandatory=True)
     connection.drain(0)
     publisher.join(10)
-    assert heard == ["returned", "confirmed"]
+    assert events == ["returned", "confirmed"]
 
 
 def test_deliveries_keep_their_order_while_another_thread_waits_for_a_confirm(
@@ -243,8 +243,8 @@ def test_deliveries_keep_their_order_while_another_thread_waits_for_a_confirm(
 ) -> None:
     connection, channel = confirming(broker, Listener())
     channel.call(QueueDeclare("mine"))
-    came: list[bytes] = []
-    channel.consume("mine", lambda delivery: came.append(delivery.message.body))
+    received: list[bytes] = []
+    channel.consume("mine", lambda delivery: received.append(delivery.message.body))
     answered = channel.on_confirm
 
     def drained_meanwhile(event: Any) -> None:
@@ -257,7 +257,7 @@ def test_deliveries_keep_their_order_while_another_thread_waits_for_a_confirm(
     number = channel.publish("", "mine", b"1", channel.properties({}), mandatory=True)
     assert channel.confirmed(number)
     connection.drain(0)
-    assert came == [b"1", b"2"]
+    assert received == [b"1", b"2"]
 
 
 @pytest.mark.parametrize("timeout", [None, 600])
@@ -278,7 +278,7 @@ def test_a_signal_handler_that_closes_just_before_the_wait_ends_it(
         connection.drain(timeout)
 
 
-class Thing:
+class Resource:
     def __init__(self) -> None:
         self.closed = 0
 
@@ -287,27 +287,27 @@ class Thing:
 
 
 def test_a_name_is_shared_and_gone_with_its_last_user() -> None:
-    named = NamedBrokers[Thing]()
-    one, release = named.acquire("a", Thing)
-    same, release_again = named.acquire("a", Thing)
+    named = NamedBrokers[Resource]()
+    one, release = named.acquire("a", Resource)
+    same, release_again = named.acquire("a", Resource)
     assert same is one
-    assert named.acquire("b", Thing)[0] is not one
+    assert named.acquire("b", Resource)[0] is not one
     assert named.names() == ["a", "b"]
     release()
     assert one.closed == 0
     release_again()
     assert one.closed == 1
     assert named.names() == ["b"]
-    assert named.acquire("a", Thing)[0] is not one
+    assert named.acquire("a", Resource)[0] is not one
 
 
 def test_the_garbage_collector_may_release_a_broker_while_another_is_created() -> None:
-    named = NamedBrokers[Thing]()
-    forgotten, release = named.acquire("a", Thing)
+    named = NamedBrokers[Resource]()
+    forgotten, release = named.acquire("a", Resource)
 
-    def make() -> Thing:
+    def make() -> Resource:
         release()
-        return Thing()
+        return Resource()
 
     thread = threading.Thread(target=named.acquire, args=("b", make), daemon=True)
     thread.start()
@@ -316,13 +316,13 @@ def test_the_garbage_collector_may_release_a_broker_while_another_is_created() -
 
 
 def test_references_from_many_threads_are_counted_correctly() -> None:
-    made: list[Thing] = []
+    created: list[Resource] = []
 
-    def make() -> Thing:
-        made.append(Thing())
-        return made[-1]
+    def make() -> Resource:
+        created.append(Resource())
+        return created[-1]
 
-    named = NamedBrokers[Thing]()
+    named = NamedBrokers[Resource]()
     start = threading.Barrier(8)
 
     def use() -> None:
@@ -336,7 +336,7 @@ def test_references_from_many_threads_are_counted_correctly() -> None:
     for thread in threads:
         thread.join()
     assert named.names() == []
-    assert all(thing.closed == 1 for thing in made)
+    assert all(resource.closed == 1 for resource in created)
 
 
 def test_a_consumers_cancellation_does_not_affect_a_new_consumer_with_its_tag(

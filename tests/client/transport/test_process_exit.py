@@ -10,7 +10,7 @@ from minibroker_client import Connection, Queue
 JOBS = Queue("jobs")
 
 
-def left_by_a_crash(directory, copy):
+def count_after_crash(directory, copy):
     """Return the number of jobs that would survive a crash now, by opening a copy of the data."""
     shutil.rmtree(copy, ignore_errors=True)
     shutil.copytree(directory, copy)
@@ -29,12 +29,12 @@ def test_a_published_message_is_written_when_publish_returns(shop, tmp_path):
     producer = shop.Producer(routing_key="jobs")
     for number in range(1, 4):
         producer.publish({"number": number}, declare=[JOBS])
-        assert left_by_a_crash(tmp_path / "shop", tmp_path / "copy") == number
+        assert count_after_crash(tmp_path / "shop", tmp_path / "copy") == number
 
 
 def test_a_simple_queue_message_is_written_when_put_returns(shop, tmp_path):
     shop.SimpleQueue("jobs").put("sweep")
-    assert left_by_a_crash(tmp_path / "shop", tmp_path / "copy") == 1
+    assert count_after_crash(tmp_path / "shop", tmp_path / "copy") == 1
 
 
 @pytest.mark.parametrize("settle", ["ack", "reject"])
@@ -43,9 +43,9 @@ def test_a_settled_message_is_not_redelivered_once_the_call_has_returned(shop, t
     for number in range(3):
         queue.put(number)
     getattr(queue.get(timeout=1), settle)()
-    assert left_by_a_crash(tmp_path / "shop", tmp_path / "copy") == 2
+    assert count_after_crash(tmp_path / "shop", tmp_path / "copy") == 2
     getattr(queue.get(timeout=1), settle)()
-    assert left_by_a_crash(tmp_path / "shop", tmp_path / "copy") == 1
+    assert count_after_crash(tmp_path / "shop", tmp_path / "copy") == 1
 
 
 def test_written_data_is_synced_to_disk_by_the_next_commit(tmp_path):

@@ -107,7 +107,7 @@ def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[
 
 
 @pytest.mark.parametrize(
-    ("values", "said"),
+    ("values", "expected"),
     [
         ({"priority": 256}, "property 'priority': 256 is not between 0 and 255"),
         ({"priority": 5.0}, "property 'priority': 5.0 is not an integer"),
@@ -115,7 +115,7 @@ def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[
         ({"correlation_id": "ä" * 128}, "property 'correlation_id': .* is longer than 255 bytes"),
         ({"message_id": 42}, "property 'message_id': 42 is not a string"),
         ({"type": "\ud800"}, "property 'type': .* is not Unicode text"),
-        ({"timestamp": datetime(2024, 1, 1)}, "property 'timestamp': .* has no time zone"),  # noqa: DTZ001 -- it is what is wrong
+        ({"timestamp": datetime(2024, 1, 1)}, "property 'timestamp': .* has no time zone"),  # noqa: DTZ001 -- the invalid input
         ({"headers": {"on": date(2024, 1, 1)}}, "field 'on': .* of type date is not an AMQP field"),
         ({"headers": {"a": {"b": [{1}]}}}, "field 'a.b\\[0\\]': \\{1\\} of type set"),
         ({"headers": {"n": 1 << 63}}, "field 'n': 9223372036854775808 does not fit 64 bits"),
@@ -123,22 +123,22 @@ def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[
     ],
 )
 def test_an_unencodable_value_warns_in_memory_and_is_rejected_elsewhere(
-    urls: list[str], values: dict[str, Any], said: str
+    urls: list[str], values: dict[str, Any], expected: str
 ) -> None:
     memory, *others = urls
     for url in others:
-        with Connection(url) as connection, pytest.raises((TypeError, ValueError), match=said):
+        with Connection(url) as connection, pytest.raises((TypeError, ValueError), match=expected):
             connection.Producer().publish(b"", routing_key="nobody", **values)
     with Connection(memory) as connection:
         queue, producer = Queue("q")(connection.default_channel), connection.Producer()
         queue.declare()
         for more in ({}, {}, {"timestamp": 1}):
-            with pytest.warns(UsageWarning, match=said) as told:
+            with pytest.warns(UsageWarning, match=expected) as caught:
                 producer.publish(b"", routing_key="q", **{**more, **values})
-            assert [each.filename for each in told] == [__file__]
+            assert [each.filename for each in caught] == [__file__]
             message = queue.get(no_ack=True)
-            came = {**message.properties, "headers": message.headers}
-            assert {name: came[name] for name in values} == values
+            received = {**message.properties, "headers": message.headers}
+            assert {name: received[name] for name in values} == values
 
 
 def test_arguments_are_converted_as_headers_are(urls: list[str]) -> None:
@@ -175,17 +175,17 @@ TIMES = st.none() | st.integers(-10, 1 << 40) | st.datetimes(timezones=st.sample
 @example({"a": [None, {"b": 1}], "c": {}}, 1_700_000_000)
 def test_the_per_message_fast_path_matches_full_validation(value: Any, timestamp: Any) -> None:
     headers = {"value": value}
-    made = with_message_properties(
+    record = with_message_properties(
         local_record({"type": "t"}), (headers, "c", None, timestamp, "5")
     )
-    if made is not None:
+    if record is not None:
         values = {"headers": headers, "correlation_id": "c", "timestamp": timestamp}
-        assert made == checked_record({"type": "t", "expiration": "5", **values})
+        assert record == checked_record({"type": "t", "expiration": "5", **values})
 
 
 def test_nested_headers_are_deep_copied() -> None:
     headers = {"limits": [None, {"soft": 1}], "stamps": {}}
-    made = with_message_properties(local_record({}), (headers, None, None, 0, None))
+    record = with_message_properties(local_record({}), (headers, None, None, 0, None))
     headers["limits"][1]["soft"] = 2
     headers["stamps"]["late"] = True
-    assert made.headers == {"limits": [None, {"soft": 1}], "stamps": {}}
+    assert record.headers == {"limits": [None, {"soft": 1}], "stamps": {}}

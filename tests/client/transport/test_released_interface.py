@@ -70,8 +70,8 @@ def test_methods_missing_from_the_first_release_are_emulated(
     monkeypatch.setattr(released, "Channel", First)
     connection = get_transport("released").connect(Address("released", hostname="first"))
     channel = connection.channel(Listener(print, print))
-    came: Sequence[object] = channel.cancel("nobody")
-    assert tuple(came) == ()
+    received: Sequence[object] = channel.cancel("nobody")
+    assert tuple(received) == ()
     channel.give_back([1, 2])
     assert refused == [1, 2]
     connection.close()

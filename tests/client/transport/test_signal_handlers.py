@@ -43,45 +43,45 @@ class Sink:
         return len(piece)
 
 
-def made(sink: Sink) -> tuple[ProtocolConnection, Sender]:
+def create_sender(sink: Sink) -> tuple[ProtocolConnection, Sender]:
     output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # a stub
     return output, Sender(output, sink.write)
 
 
 def test_all_data_is_sent_in_order_across_partial_writes() -> None:
     sink = Sink(most=3)
-    output, sending = made(sink)
+    output, sender = create_sender(sink)
     for data in (b"one", b"twotwo", bytes(100_000), b"three"):
         output.put(data)
-    assert not sending.idle
-    assert sending.push()
-    assert sending.idle
+    assert not sender.idle
+    assert sender.push()
+    assert sender.idle
     assert sink.taken == b"onetwotwo" + bytes(100_000) + b"three"
 
 
 def test_blocked_data_is_sent_later_before_newer_data() -> None:
     sink = Sink()
-    output, sending = made(sink)
+    output, sender = create_sender(sink)
     sink.room = 4
     output.put(b"first")
-    assert not sending.push()
+    assert not sender.push()
     output.put(b"second")
-    assert not sending.push()
+    assert not sender.push()
     sink.room = 100
-    assert sending.push()
+    assert sender.push()
     assert sink.taken == b"firstsecond"
 
 
 def test_discarded_data_is_not_sent() -> None:
     sink = Sink()
-    output, sending = made(sink)
+    output, sender = create_sender(sink)
     sink.room = 1
     output.put(b"first")
-    sending.push()
+    sender.push()
     output.put(b"second")
-    sending.discard()
+    sender.discard()
     sink.room = 100
-    assert sending.push()
+    assert sender.push()
     assert sink.taken == b"f"
 
 
@@ -117,8 +117,8 @@ class Pipe:
     def taken(self) -> bytes:
         return b"".join(self._taken)
 
-    def send_all(self, sending: Sender) -> None:
-        while not sending.push():
+    def send_all(self, sender: Sender) -> None:
+        while not sender.push():
             self.empty()
 
     def close(self) -> None:
@@ -126,13 +126,13 @@ class Pipe:
             os.close(each)
 
 
-def send_each(output, sending, pipe, frames) -> None:
+def send_each(output, sender, pipe, frames) -> None:
     for frame in frames:
         output.put(frame)
-        pipe.send_all(sending)
+        pipe.send_all(sender)
 
 
-MOMENTS = "call", "return", "c_return", "c_exception"
+SIGNAL_EVENTS = "call", "return", "c_return", "c_exception"
 """The profile events at which Python may run a signal handler."""
 
 
@@ -146,28 +146,28 @@ def test_a_handler_may_send_or_raise_at_any_point(
     for moment in range(1, 500):
         pipe = Pipe()
         output = ProtocolConnection(Address("amqp"), Shell())  # type: ignore[arg-type]  # a stub
-        sending = Sender(output, pipe.write)
+        sender = Sender(output, pipe.write)
         seen = 0
 
         def handler(
-            output: ProtocolConnection = output, sending: Sender = sending, pipe: Pipe = pipe
+            output: ProtocolConnection = output, sender: Sender = sender, pipe: Pipe = pipe
         ) -> None:
             output.put(third)
-            pipe.send_all(sending)
+            pipe.send_all(sender)
             if raises:
                 raise Interrupted
 
         def watch(_: object, event: str, __: object, moment: int = moment) -> None:
             nonlocal seen
-            if event in MOMENTS:
+            if event in SIGNAL_EVENTS:
                 seen += 1
                 if seen == moment:
                     signal.raise_signal(signal.SIGUSR1)
 
         interrupting(handler)
         with suppress(Interrupted):
-            run_profiled(watch, send_each, output, sending, pipe, (first, second))
-        pipe.send_all(sending)
+            run_profiled(watch, send_each, output, sender, pipe, (first, second))
+        pipe.send_all(sender)
         pipe.empty()
         pipe.close()
         if seen < moment:

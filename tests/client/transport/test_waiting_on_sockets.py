@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def both() -> Iterator[tuple[NonBlockingSocket, socket.socket]]:
+def socket_pair() -> Iterator[tuple[NonBlockingSocket, socket.socket]]:
     mine, other = socket.socketpair()
     wire = NonBlockingSocket(mine)
     with other:
@@ -27,13 +27,13 @@ def both() -> Iterator[tuple[NonBlockingSocket, socket.socket]]:
 
 
 def read(wire: NonBlockingSocket) -> list[bytes]:
-    came: list[bytes] = []
-    wire.read(came)
-    return came
+    received: list[bytes] = []
+    wire.read(received)
+    return received
 
 
-def test_reading_never_waits(both: tuple[NonBlockingSocket, socket.socket]) -> None:
-    wire, other = both
+def test_reading_never_waits(socket_pair: tuple[NonBlockingSocket, socket.socket]) -> None:
+    wire, other = socket_pair
     assert read(wire) == []
     assert not wire.peek()
     assert not wire.wait(0)
@@ -45,8 +45,10 @@ def test_reading_never_waits(both: tuple[NonBlockingSocket, socket.socket]) -> N
     assert read(wire) == [b""]
 
 
-def test_writing_sends_as_much_as_fits(both: tuple[NonBlockingSocket, socket.socket]) -> None:
-    wire, other = both
+def test_writing_sends_as_much_as_fits(
+    socket_pair: tuple[NonBlockingSocket, socket.socket],
+) -> None:
+    wire, other = socket_pair
     data = memoryview(bytes(1 << 20))
     sent = 0
     with suppress(*WOULD_BLOCK):
@@ -60,8 +62,10 @@ def test_writing_sends_as_much_as_fits(both: tuple[NonBlockingSocket, socket.soc
     assert wire.wait(10, writing=True)
 
 
-def test_interrupt_gives_readers_end_of_file(both: tuple[NonBlockingSocket, socket.socket]) -> None:
-    wire, _ = both
+def test_interrupt_gives_readers_end_of_file(
+    socket_pair: tuple[NonBlockingSocket, socket.socket],
+) -> None:
+    wire, _ = socket_pair
     wire.interrupt()
     assert wire.wait(10)
     assert read(wire) == [b""]
@@ -73,27 +77,27 @@ def test_interrupt_gives_readers_end_of_file(both: tuple[NonBlockingSocket, sock
 def test_poll_and_select_give_the_same_results(waits: type[_Poll | _Select]) -> None:
     mine, other = socket.socketpair()
     with mine, other:
-        reading, both = waits(mine), waits(mine, writing=True)
+        reading, socket_pair = waits(mine), waits(mine, writing=True)
         assert not reading.wait(0)
         assert not reading.wait(0.0001)
-        assert both.wait(0)
+        assert socket_pair.wait(0)
         other.sendall(b"x")
         assert reading.wait(None)
 
 
 def test_an_unlimited_wait_returns_periodically_to_notice_a_pending_ctrl_c(
-    both: tuple[NonBlockingSocket, socket.socket], monkeypatch: pytest.MonkeyPatch
+    socket_pair: tuple[NonBlockingSocket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.transport.nonblocking.MAX_WAIT", 0.001)
-    wire, _ = both
+    wire, _ = socket_pair
     assert not wire.wait(None)
     assert not wire.wait(3600)
 
 
 def test_closing_gives_a_waiting_thread_end_of_file(
-    both: tuple[NonBlockingSocket, socket.socket],
+    socket_pair: tuple[NonBlockingSocket, socket.socket],
 ) -> None:
-    wire, other = both
+    wire, other = socket_pair
     found: list[bool] = []
     thread = threading.Thread(target=lambda: found.append(wire.wait(10)))
     thread.start()
@@ -106,9 +110,9 @@ def test_closing_gives_a_waiting_thread_end_of_file(
 
 
 def test_the_peer_receives_all_data_and_then_end_of_file(
-    both: tuple[NonBlockingSocket, socket.socket],
+    socket_pair: tuple[NonBlockingSocket, socket.socket],
 ) -> None:
-    wire, other = both
+    wire, other = socket_pair
     wire.write(b"last")
     assert not wire.finish(0)
     assert (other.recv(10), other.recv(10)) == (b"last", b"")
@@ -121,13 +125,13 @@ def test_the_peer_receives_all_data_and_then_end_of_file(
 
 
 def test_peek_sees_end_of_file_when_another_thread_has_closed(
-    both: tuple[NonBlockingSocket, socket.socket],
+    socket_pair: tuple[NonBlockingSocket, socket.socket],
 ) -> None:
     class InUse:
         def is_readable(self) -> bool:
             raise RuntimeError("concurrent poll() invocation")
 
-    wire, _ = both
+    wire, _ = socket_pair
     wire._read_waiter = InUse()
     wire.close()
     assert wire.peek()

@@ -10,7 +10,7 @@ import pytest
 from minibroker_client.remote.mongodb import MongoDriver
 
 from ....support.servers.shared import shared_server
-from ..drivers import declare, drivers_at
+from ..drivers import declare, driver_factory
 from ..places import address_of, url_of
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    Opened = Callable[..., MongoDriver]
+    OpenDriver = Callable[..., MongoDriver]
 
 
 @pytest.fixture
@@ -36,35 +36,35 @@ def each_format(request: pytest.FixtureRequest, address: Address) -> Address:
 
 
 @pytest.fixture
-def in_each_format(each_format: Address) -> Iterator[Opened]:
+def in_each_format(each_format: Address) -> Iterator[OpenDriver]:
     """Open drivers that share one namespace, for each document format."""
-    with drivers_at(each_format, MongoDriver) as opened:
-        yield opened
+    with driver_factory(each_format, MongoDriver) as open_driver:
+        yield open_driver
 
 
 @pytest.fixture
-def opened(address: Address) -> Iterator[Opened]:
-    with drivers_at(address, MongoDriver) as opened:
-        yield opened
+def open_driver(address: Address) -> Iterator[OpenDriver]:
+    with driver_factory(address, MongoDriver) as open_driver:
+        yield open_driver
 
 
 @pytest.fixture
-def driver(opened: Opened) -> MongoDriver:
+def driver(open_driver: OpenDriver) -> MongoDriver:
     """Return a driver that has declared the queue `q`."""
-    driver = opened()
+    driver = open_driver()
     declare(driver)
     return driver
 
 
 @pytest.fixture
-def pair(opened: Opened) -> tuple[MongoDriver, MongoDriver]:
+def pair(open_driver: OpenDriver) -> tuple[MongoDriver, MongoDriver]:
     """Return two drivers that have declared the queue `q`."""
-    one, other = opened(), opened()
+    one, other = open_driver(), open_driver()
     for each in (one, other):
         declare(each)
     return one, other
 
 
-def end_leases(driver: MongoDriver) -> None:
+def expire_leases(driver: MongoDriver) -> None:
     """Expire all leases by editing their documents."""
     driver.messages.update_many({"token": {"$ne": ""}}, {"$set": {"until": 1}})

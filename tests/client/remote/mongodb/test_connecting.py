@@ -24,24 +24,24 @@ from ..drivers import declare, lease, put
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
     Pair = tuple[MongoDriver, MongoDriver]
 
 
 @pytest.fixture
-def said(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+def client_arguments(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Record the URL and options passed to pymongo, and connect to the shared server instead."""
-    told: list[Any] = []
-    there = shared_server("mongodb").url
+    recorded: list[Any] = []
+    shared_url = shared_server("mongodb").url
 
     class Recorder(pymongo.MongoClient[Any]):
         def __init__(self, url: str, **named: Any) -> None:
-            told.extend((url, named))
-            super().__init__(there, **named)
+            recorded.extend((url, named))
+            super().__init__(shared_url, **named)
 
     monkeypatch.setattr(pymongo, "MongoClient", Recorder)
-    return told
+    return recorded
 
 
 class Listener(CommandListener):
@@ -80,19 +80,19 @@ def test_both_schemes_select_this_transport() -> None:
     ],
 )  # fmt: skip
 def test_pymongo_gets_the_url_with_all_hosts_and_its_own_parameters(
-    said: list[Any], url: str, expected: str
+    client_arguments: list[Any], url: str, expected: str
 ) -> None:
     driver = MongoDriver(Parameters().with_url(url).address({}))
-    assert said[0] == expected
+    assert client_arguments[0] == expected
     assert driver.messages.database.name == ("db" if "/db" in url else "minibroker")
     driver.close()
 
 
 @pytest.mark.parametrize(("query", "expected"), [("", "?tls=true"), ("?w=1", "?w=1&tls=true")])
-def test_the_ssl_option_enables_tls(said: list[Any], query: str, expected: str) -> None:
+def test_the_ssl_option_enables_tls(client_arguments: list[Any], query: str, expected: str) -> None:
     address = replace(Parameters().with_url(f"mongodb://host/{query}"), ssl=True).address({})
     MongoDriver(address).close()
-    assert said[0] == f"mongodb://host/{expected}"
+    assert client_arguments[0] == f"mongodb://host/{expected}"
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}])
@@ -128,7 +128,7 @@ def test_majority_writes_and_primary_reads_override_the_url(
 
 
 def test_redeclaring_takes_one_read(
-    in_each_format: Opened, monkeypatch: pytest.MonkeyPatch
+    in_each_format: OpenDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listener = Listener()
     client = partial(pymongo.MongoClient, event_listeners=[listener])
@@ -141,11 +141,15 @@ def test_redeclaring_takes_one_read(
 
 
 def test_pymongo_retries_are_disabled_and_the_connect_timeout_is_set(
-    said: list[Any], address: Address
+    client_arguments: list[Any], address: Address
 ) -> None:
     MongoDriver(replace(address, connect_timeout=7)).close()
-    assert said[1]["retryWrites"] is said[1]["retryReads"] is False
-    assert said[1]["serverSelectionTimeoutMS"] == said[1]["connectTimeoutMS"] == 7000
+    assert client_arguments[1]["retryWrites"] is client_arguments[1]["retryReads"] is False
+    assert (
+        client_arguments[1]["serverSelectionTimeoutMS"]
+        == client_arguments[1]["connectTimeoutMS"]
+        == 7000
+    )
 
 
 def test_a_url_that_pymongo_rejects_raises_value_error(address: Address) -> None:
@@ -162,8 +166,8 @@ def test_an_unreachable_server_raises_driver_error(address: Address) -> None:
         transport.connect(nowhere)
 
 
-def test_the_prefix_and_lease_options_are_applied(opened: Opened) -> None:
-    driver = opened(prefix="p", lease="2.5")
+def test_the_prefix_and_lease_options_are_applied(open_driver: OpenDriver) -> None:
+    driver = open_driver(prefix="p", lease="2.5")
     assert driver.messages.name == "p_messages"
     assert driver.lease_seconds == 2.5
 

@@ -11,13 +11,13 @@ import pytest
 from minibroker_client.remote.mongodb import mongodb_driver
 
 from ..drivers import bodies, declare, lease, outgoing, put
-from .conftest import end_leases
+from .conftest import expire_leases
 
 if TYPE_CHECKING:
     from minibroker_client.remote.mongodb import MongoDriver
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 MANY = 200
 
@@ -31,9 +31,9 @@ def address(address: Address) -> Address:
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
 @pytest.mark.parametrize("is_older", [False, True], ids=["declared", "by an older version"])
 def test_leasing_does_not_scan_delayed_leased_or_waiting_messages(
-    opened: Opened, options: dict[str, Any], is_older: bool
+    open_driver: OpenDriver, options: dict[str, Any], is_older: bool
 ) -> None:
-    driver = opened(**options)
+    driver = open_driver(**options)
     if is_older:
         names = ["queue", "priority", "until"] if options else ["queue", "order", "seq", "until"]
         driver.messages.create_index(names, name="minibroker_leasing" if options else "leasing")
@@ -49,7 +49,7 @@ def test_leasing_does_not_scan_delayed_leased_or_waiting_messages(
     driver.ack([*leased[3:], held[-1]])
     driver.abandon()
     database.command("profile", 0)
-    asked = list(database.system.profile.find({"keysExamined": {"$exists": True}}))
+    asked = list(database.backend.profile.find({"keysExamined": {"$exists": True}}))
     assert len(asked) > 7
     assert [each for each in asked if each["keysExamined"] + each["docsExamined"] > 30] == []
 
@@ -62,23 +62,23 @@ def test_bulk_changes_are_split_into_bounded_batches(
     database = driver.messages.database
     put(driver, *five)
     lease(driver)
-    end_leases(driver)
+    expire_leases(driver)
     database.command("profile", 2)
     assert driver.size("q") == driver.purge("q") == 5
     put(driver, *five)
     driver.delete("q")
     database.command("profile", 0)
     assert bodies(lease(driver)) == []
-    asked = database.system.profile.find()
+    asked = database.backend.profile.find()
     changed = [each.get("ndeleted") or each.get("nModified") for each in asked]
     assert list(filter(None, changed)) == [2, 2, 1] * 3
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
 def test_a_batch_longer_than_the_query_planners_trial_does_not_scan_the_backlog(
-    opened: Opened, options: dict[str, Any]
+    open_driver: OpenDriver, options: dict[str, Any]
 ) -> None:
-    driver = opened(**options)
+    driver = open_driver(**options)
     declare(driver)
     driver.put([outgoing()] * 1500)
     database = driver.messages.database
@@ -86,7 +86,7 @@ def test_a_batch_longer_than_the_query_planners_trial_does_not_scan_the_backlog(
     for _ in range(3):
         driver.ack(lease(driver, 110))
     database.command("profile", 0)
-    assert list(database.system.profile.find({"keysExamined": {"$gt": 3 * 110}})) == []
+    assert list(database.backend.profile.find({"keysExamined": {"$gt": 3 * 110}})) == []
 
 
 def test_counting_takes_one_call_and_includes_expired_leases(driver: MongoDriver) -> None:
@@ -98,5 +98,5 @@ def test_counting_takes_one_call_and_includes_expired_leases(driver: MongoDriver
     database.command("profile", 2)
     assert driver.size("q") == 2
     database.command("profile", 0)
-    (asked,) = database.system.profile.find({"keysExamined": {"$exists": True}})
+    (asked,) = database.backend.profile.find({"keysExamined": {"$exists": True}})
     assert asked["keysExamined"] < 30

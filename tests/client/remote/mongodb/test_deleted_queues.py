@@ -16,7 +16,7 @@ from minibroker_client import exceptions
 from minibroker_client.remote.mongodb import mongodb_driver, transport
 from minibroker_client.remote.topology import entity_key
 
-from ...transport.side import Side
+from ...transport.clients import TransportClient
 from ..drivers import bodies, lease, outgoing, put
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
 @pytest.fixture
@@ -33,12 +33,12 @@ def options() -> dict[str, Any]:
 
 
 @pytest.fixture
-def sides(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, Any]]:
+def clients(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, Any]]:
     """Yield a client that published to `kept` and `q`, and one that had already deleted `q`."""
     own = {**options, "messages_collection": f"t{secrets.token_hex(6)}"}
     address = replace(address, options={**address.options, **own})
-    late: Any = Side(transport, address)
-    other = Side(transport, address)
+    late: Any = TransportClient(transport, address)
+    other = TransportClient(transport, address)
     with closing(late.connection), closing(other.connection):
         driver = late.connection.remote.driver
         driver.features = replace(driver.features, refresh=3600)
@@ -52,9 +52,9 @@ def sides(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, Any]
 
 @pytest.mark.parametrize("closes", [False, True])
 def test_late_messages_are_removed_when_the_client_sees_the_deletion_or_closes(
-    sides: Any, closes: bool
+    clients: Any, closes: bool
 ) -> None:
-    late, other = sides
+    late, other = clients
     if closes:
         late.connection.close()
     else:
@@ -63,8 +63,8 @@ def test_late_messages_are_removed_when_the_client_sees_the_deletion_or_closes(
     assert other.channel.declare_queue("kept").message_count == 1
 
 
-def test_nothing_is_removed_from_a_redeclared_queue(sides: Any) -> None:
-    late, other = sides
+def test_nothing_is_removed_from_a_redeclared_queue(clients: Any) -> None:
+    late, other = clients
     other.channel.declare_queue("q", arguments={"x-max-priority": 1})
     late.channel.publish("", "q", b"in time", late.channel.properties({}))
     late.channel.declare_queue("kept")
@@ -73,18 +73,18 @@ def test_nothing_is_removed_from_a_redeclared_queue(sides: Any) -> None:
 
 
 @pytest.mark.parametrize("options", [{"envelope": "kombu"}])
-def test_late_messages_stay_if_kombu_may_have_redeclared_the_queue(sides: Any) -> None:
+def test_late_messages_stay_if_kombu_may_have_redeclared_the_queue(clients: Any) -> None:
     """A Kombu declaration leaves no trace in the database."""
-    late, other = sides
+    late, other = clients
     late.channel.declare_queue("kept")
     late.connection.close()
     assert other.channel.declare_queue("q").message_count == 1
 
 
 def test_cleanup_is_skipped_if_the_server_is_unreachable(
-    sides: Any, monkeypatch: pytest.MonkeyPatch
+    clients: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    late, _ = sides
+    late, _ = clients
     late.channel.declare_queue("mine", exclusive=True)
     for name in ("mine", "kept"):
         late.channel.publish("", name, b"", late.channel.properties({}))
@@ -102,10 +102,10 @@ def test_cleanup_is_skipped_if_the_server_is_unreachable(
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}], ids=["own", "kombu"])
 def test_deleting_a_long_queue_keeps_messages_published_after_a_redeclare(
-    opened: Opened, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
+    open_driver: OpenDriver, options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     collection = f"t{secrets.token_hex(6)}"
-    one, other = (opened(messages_collection=collection, **options) for _ in range(2))
+    one, other = (open_driver(messages_collection=collection, **options) for _ in range(2))
     put(one, b"1", b"2", b"3", b"4", b"5")
     one.clock.offset_ms += 60_000  # a minute later
     other.clock.offset_ms += 120_000

@@ -16,14 +16,14 @@ MESSAGE = Message("e", "k", FULL, b"\x00\xff")
 NOW = 1_700_000_000_000
 
 
-def taken(document: dict[str, Any], count: int = 1) -> dict[str, Any]:
+def as_leased(document: dict[str, Any], count: int = 1) -> dict[str, Any]:
     """Return the document as it is after leasing."""
     return {**document, "token": "mine", "count": count}
 
 
 def test_a_message_round_trips() -> None:
     document = encode_document(Outgoing("q", MESSAGE, 1234), 7, 5, NOW)
-    leased = decode_document(taken(document, 3))
+    leased = decode_document(as_leased(document, 3))
     assert leased.message.properties == FULL
     assert (leased.message.exchange, leased.message.routing_key) == ("e", "k")
     assert leased.message.body == b"\x00\xff"
@@ -34,10 +34,10 @@ def test_a_message_round_trips() -> None:
 
 def test_a_new_document_is_ready_and_not_leased() -> None:
     document = encode_document(Outgoing("q", MESSAGE), 7, 5, NOW)
-    said = {name: document[name] for name in ("queue", "seq", "until", "token", "count")}
-    assert said == {"queue": "q", "seq": 7, "until": 0, "token": "", "count": 0}
+    fields = {name: document[name] for name in ("queue", "seq", "until", "token", "count")}
+    assert fields == {"queue": "q", "seq": 7, "until": 0, "token": "", "count": 0}
     assert "expires" not in document
-    assert decode_document(taken(document)).expires is None
+    assert decode_document(as_leased(document)).expires is None
 
 
 def test_a_delayed_document_is_not_ready_until_due() -> None:

@@ -12,27 +12,27 @@ from minibroker_client.remote.mongodb.documents import hidden_queue_name
 
 from ....support.installed import require_module
 from ....support.servers.shared import shared_server
-from ..kombu_peers import Contract, Peers, is_quiet, next_of
+from ..kombu_peers import KombuContract, Peers, is_quiet, next_delivery
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = pytest.mark.filterwarnings("default")  # Kombu's warnings
-theirs = require_module("kombu.transport.mongodb")
+kombu_transport = require_module("kombu.transport.mongodb")
 
 
 @pytest.fixture
 def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Close Kombu's MongoDB clients after the test, because Kombu does not."""
-    made: list[Any] = []
+    created: list[Any] = []
 
     def client(**named: Any) -> Any:
-        made.append(pymongo.MongoClient[Any](**named))
-        return made[-1]
+        created.append(pymongo.MongoClient[Any](**named))
+        return created[-1]
 
-    monkeypatch.setattr(theirs, "MongoClient", client)
+    monkeypatch.setattr(kombu_transport, "MongoClient", client)
     yield
-    for each in made:
+    for each in created:
         each.close()
 
 
@@ -40,9 +40,9 @@ def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 def peers(other_programs: None, kombu_clients: None) -> Iterator[Peers]:
     server = shared_server("mongodb")
     url = f"mongodb://{server.host}:{server.port}/t{secrets.token_hex(6)}"
-    made = Peers(url, url, {}, {"polling_interval": 0.02})
-    yield made
-    made.close()
+    created = Peers(url, url, {}, {"polling_interval": 0.02})
+    yield created
+    created.close()
 
 
 @pytest.fixture
@@ -51,78 +51,78 @@ def database(peers: Peers) -> Iterator[Any]:
         yield client[peers.url.rpartition("/")[2]]
 
 
-class TestOnMongoDB(Contract):
+class TestOnMongoDB(KombuContract):
     """The Kombu interoperability tests, on MongoDB."""
 
     def test_the_highest_priority_comes_first(self, peers: Peers) -> None:
-        side = peers.side()
+        client = peers.connect()
         for priority in (0, 9, 4, 200):
             kind = "text/plain"
-            side.publish(peers.queue, b"%d" % priority, priority=priority, content_type=kind)
-        assert is_quiet(side)
-        assert [peers.kombu_gets().payload for _ in range(2)] == ["9", "200"]
-        assert [next_of(side, peers.queue).message.body for _ in range(2)] == [b"4", b"0"]
+            client.publish(peers.queue, b"%d" % priority, priority=priority, content_type=kind)
+        assert is_quiet(client)
+        assert [peers.kombu_receive().payload for _ in range(2)] == ["9", "200"]
+        assert [next_delivery(client, peers.queue).message.body for _ in range(2)] == [b"4", b"0"]
 
     def test_documents_use_kombus_format(self, peers: Peers, database: Any) -> None:
-        side = peers.side()
-        side.publish(peers.queue, priority=2)
-        assert is_quiet(side)
+        client = peers.connect()
+        client.publish(peers.queue, priority=2)
+        assert is_quiet(client)
         [found] = database.messages.find()
         assert set(found) == {"_id", "payload", "queue", "priority"}
         assert (found["queue"], found["priority"]) == (peers.queue, 7)
 
     def test_a_leased_document_has_a_hidden_queue_name(self, peers: Peers, database: Any) -> None:
-        side = peers.side()
-        peers.kombu_sends("work")
-        delivery = next_of(side, peers.queue)
+        client = peers.connect()
+        peers.kombu_publish("work")
+        delivery = next_delivery(client, peers.queue)
         assert [each["queue"] for each in database.messages.find()] == [
             hidden_queue_name(peers.queue)
         ]
-        side.channel.nack(delivery.tag)
-        assert next_of(side, peers.queue).redelivered
-        side.channel.delete_queue(peers.queue)
+        client.channel.nack(delivery.tag)
+        assert next_delivery(client, peers.queue).redelivered
+        client.channel.delete_queue(peers.queue)
         assert database.messages.count_documents({}) == 0
 
     @pytest.mark.parametrize("kind", ["direct", "topic"])
     def test_kombu_routes_by_bindings_declared_by_this_client(
         self, peers: Peers, database: Any, kind: str
     ) -> None:
-        side = peers.side()
+        client = peers.connect()
         name = f"x-{peers.queue}"
-        side.channel.declare_exchange(name, kind)
+        client.channel.declare_exchange(name, kind)
         for _ in range(2):
-            side.channel.bind_queue(peers.queue, name, "a.b" if kind == "direct" else "a.*")
+            client.channel.bind_queue(peers.queue, name, "a.b" if kind == "direct" else "a.*")
         with peers.kombu() as connection:
             exchange = require_module("kombu").Exchange(name, kind)
             with connection.Producer(exchange=exchange) as producer:
                 producer.publish("in vain", routing_key="b")
                 producer.publish("hello", routing_key="a.b")
-        message = next_of(side, peers.queue).message
+        message = next_delivery(client, peers.queue).message
         assert (message.body, message.exchange, message.routing_key) == (b"hello", name, "a.b")
-        assert is_quiet(side)
+        assert is_quiet(client)
         assert database.messages.routing.count_documents({"exchange": name}) == 1
-        side.channel.delete_exchange(name)
+        client.channel.delete_exchange(name)
         assert database.messages.routing.count_documents({"exchange": name}) == 0
 
     def test_purge_deletes_ready_messages_and_keeps_leased_ones(
         self, peers: Peers, database: Any
     ) -> None:
-        side = peers.side()
-        side.channel.qos(1)
+        client = peers.connect()
+        client.channel.qos(1)
         for _ in range(3):
-            side.publish(peers.queue)
-        delivery = next_of(side, peers.queue)
-        assert side.channel.purge_queue(peers.queue) == 2
-        side.channel.ack(delivery.tag)
-        assert is_quiet(side)
+            client.publish(peers.queue)
+        delivery = next_delivery(client, peers.queue)
+        assert client.channel.purge_queue(peers.queue) == 2
+        client.channel.ack(delivery.tag)
+        assert is_quiet(client)
         assert database.messages.count_documents({}) == 0
 
     def test_a_payload_without_an_envelope_is_read_as_a_foreign_message(
         self, peers: Peers, database: Any
     ) -> None:
-        side = peers.side()
+        client = peers.connect()
         for payload in ("text", b"\xff", 5):
             row = {"queue": peers.queue, "payload": payload, "priority": 9}
             database.messages.insert_one(row)
-        found = {next_of(side, peers.queue).message.body for _ in range(3)}
+        found = {next_delivery(client, peers.queue).message.body for _ in range(3)}
         assert found == {b"text", b"\xff", b"5"}

@@ -14,12 +14,12 @@ from minibroker_client.remote.mongodb import FEATURES, MongoDriver
 
 from ..drivers import bodies, declare, lease, outgoing, put
 from ..leases_contract import LeasesContract
-from .conftest import end_leases
+from .conftest import expire_leases
 
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
     Pair = tuple[MongoDriver, MongoDriver]
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 class TestLeasesInMongoDB(LeasesContract):
     """The lease contract, on MongoDB."""
 
-    end_leases = staticmethod(end_leases)
+    expire_leases = staticmethod(expire_leases)
 
 
 def test_messages_are_leased_in_publish_order(driver: MongoDriver) -> None:
@@ -48,8 +48,8 @@ def test_delayed_and_delay_requeued_messages_are_not_leased_early(pair: Pair) ->
     assert bodies(lease(other)) == [b"back", b"later"]
 
 
-def test_higher_priorities_come_first_also_after_a_requeue(opened: Opened) -> None:
-    driver = opened()
+def test_higher_priorities_come_first_also_after_a_requeue(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, arguments={"x-max-priority": 9})
     driver.put([outgoing(b"%d" % priority, priority=priority) for priority in (1, 9, 5, 200)])
     leased = lease(driver, 2)
@@ -114,9 +114,9 @@ def test_a_body_over_the_document_limit_is_rejected_without_side_effects(
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}])
 def test_the_largest_accepted_message_can_be_leased_and_only_a_larger_one_is_rejected(
-    opened: Opened, options: dict[str, Any]
+    open_driver: OpenDriver, options: dict[str, Any]
 ) -> None:
-    driver = opened(messages_collection=f"t{secrets.token_hex(6)}", **options)
+    driver = open_driver(messages_collection=f"t{secrets.token_hex(6)}", **options)
     body = b"x" * driver.features.max_message_size
 
     def with_header(size: int) -> Outgoing:
@@ -146,7 +146,7 @@ def test_a_client_that_loses_the_race_for_the_head_leases_the_next_messages(
     assert bodies(lease(one, 2)) == [b"2"]
 
 
-def test_a_lease_lasts_as_long_as_its_holder_asked(in_each_format: Opened) -> None:
+def test_a_lease_lasts_as_long_as_its_holder_asked(in_each_format: OpenDriver) -> None:
     holder, other = in_each_format(lease=600), in_each_format(lease=1)
     put(holder, b"work")
     lease(holder)
@@ -158,9 +158,9 @@ def test_a_lease_lasts_as_long_as_its_holder_asked(in_each_format: Opened) -> No
 
 @pytest.mark.parametrize("rule", ["validator", "unique index"])
 def test_documents_that_the_server_rejects_are_reported_and_the_rest_are_stored(
-    opened: Opened, rule: str
+    open_driver: OpenDriver, rule: str
 ) -> None:
-    driver = opened()
+    driver = open_driver()
     put(driver, b"bad")
     if rule == "validator":
         changes = {"validator": {"body": {"$ne": b"bad"}}, "validationLevel": "moderate"}

@@ -13,7 +13,7 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.mongodb import change_history, transport
 from minibroker_client.remote.topology import entity_key
 
-from ...transport.side import Side
+from ...transport.clients import TransportClient
 from ..drivers import declare
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from minibroker_client.remote.mongodb import MongoDriver
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
     Change = Callable[[MongoDriver, str], None]
 
@@ -67,21 +67,21 @@ by_each_client = pytest.mark.parametrize("change", [add, add_as_older_client])
 
 @pytest.mark.parametrize("operation", ["version", "load", "add", "remove"])
 def test_every_topology_operation_reports_a_dropped_collection(
-    opened: Opened, operation: str
+    open_driver: OpenDriver, operation: str
 ) -> None:
-    driver = opened()
+    driver = open_driver()
     add(driver, "q")
     topology_collection(driver).drop()
     arguments = {"add": ("k", "v"), "remove": (["k"],)}.get(operation, ())
     with pytest.raises(DriverError, match=LOST):
         getattr(driver.topology, operation)(*arguments)
-    opened().topology.version()
+    open_driver().topology.version()
 
 
 @by_each_client
 @pytest.mark.parametrize("in_backup", [0, 1], ids=["emptied", "restored"])
 def test_a_rollback_is_detected_whatever_the_counter_has_reached_since(
-    in_each_format: Opened, change: Change, in_backup: int
+    in_each_format: OpenDriver, change: Change, in_backup: int
 ) -> None:
     writer = in_each_format()
     for number in range(in_backup):
@@ -102,9 +102,9 @@ def test_a_rollback_is_detected_whatever_the_counter_has_reached_since(
 
 @by_each_client
 def test_a_dropped_collection_is_detected_after_any_number_of_changes(
-    opened: Opened, change: Change
+    open_driver: OpenDriver, change: Change
 ) -> None:
-    reader, writer = opened(), opened()
+    reader, writer = open_driver(), open_driver()
     change(reader, "lost")
     reader.topology.version()
     topology_collection(writer).drop()
@@ -116,8 +116,10 @@ def test_a_dropped_collection_is_detected_after_any_number_of_changes(
 
 
 @by_each_client
-def test_ordinary_changes_are_never_reported_as_a_loss(opened: Opened, change: Change) -> None:
-    reader, writer = opened(), opened()
+def test_ordinary_changes_are_never_reported_as_a_loss(
+    open_driver: OpenDriver, change: Change
+) -> None:
+    reader, writer = open_driver(), open_driver()
     for count in range(1, MAX_STAMPS + 2):
         for number in range(count):
             change(writer, f"q{count}.{number}")
@@ -128,8 +130,10 @@ def test_ordinary_changes_are_never_reported_as_a_loss(opened: Opened, change: C
     assert len(topology_collection(reader).find_one("version")["stamps"]) == MAX_STAMPS
 
 
-def test_readers_of_the_same_older_clients_change_add_only_one_stamp(opened: Opened) -> None:
-    readers = [opened(), opened()]
+def test_readers_of_the_same_older_clients_change_add_only_one_stamp(
+    open_driver: OpenDriver,
+) -> None:
+    readers = [open_driver(), open_driver()]
     add_as_older_client(readers[0], "q")
     collection = topology_collection(readers[0])
     document = collection.find_one("version")
@@ -143,7 +147,7 @@ def test_readers_of_the_same_older_clients_change_add_only_one_stamp(opened: Ope
 def test_messages_published_before_the_loss_is_detected_are_kept(
     address: Address, is_detected: bool, exclusive: bool
 ) -> None:
-    publisher: Any = Side(transport, address)
+    publisher: Any = TransportClient(transport, address)
     with closing(publisher.connection):
         driver = publisher.connection.remote.driver
         driver.features = replace(driver.features, refresh=3600)
@@ -153,12 +157,12 @@ def test_messages_published_before_the_loss_is_detected_are_kept(
         if is_detected:
             with pytest.raises(exceptions.ConnectionForced, match=LOST):
                 publisher.channel.declare_queue("other")
-    consumer = Side(transport, address)
+    consumer = TransportClient(transport, address)
     with closing(consumer.connection):
         assert consumer.channel.declare_queue("q").message_count == 1
 
 
-def test_declare_recreates_the_indexes_of_a_dropped_collection(in_each_format: Opened) -> None:
+def test_declare_recreates_the_indexes_of_a_dropped_collection(in_each_format: OpenDriver) -> None:
     driver = in_each_format()
     declare(driver)
     indexes = driver.messages.index_information()

@@ -9,26 +9,26 @@ from minibroker_client.remote.driver import DriverError
 from ..topology_contract import TopologyContract
 
 if TYPE_CHECKING:
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
 class TestTopologyInMongoDB(TopologyContract):
     """The topology contract, on MongoDB."""
 
 
-def test_a_key_may_exceed_the_index_key_limit(opened: Opened) -> None:
+def test_a_key_may_exceed_the_index_key_limit(open_driver: OpenDriver) -> None:
     key = "é" * 3000
-    opened().topology.add(key, "v")
-    facts = opened().topology
-    assert facts.load() == {key: "v"}
-    facts.remove([key])
-    assert facts.load() == {}
+    open_driver().topology.add(key, "v")
+    topology = open_driver().topology
+    assert topology.load() == {key: "v"}
+    topology.remove([key])
+    assert topology.load() == {}
 
 
 def test_add_retries_if_the_existing_entry_was_just_removed(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_driver: OpenDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, other = opened().topology, opened().topology
+    one, other = open_driver().topology, open_driver().topology
     one.add("k", "old")
     collection: Any = other._collection  # type: ignore[attr-defined]  # MongoDB's own
     find = collection.find
@@ -43,8 +43,8 @@ def test_add_retries_if_the_existing_entry_was_just_removed(
     assert one.load() == {"k": "new"}
 
 
-def test_a_closed_client_raises_driver_error(opened: Opened) -> None:
-    driver = opened()
+def test_a_closed_client_raises_driver_error(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     driver.close()
     for attempt in (driver.topology.load, lambda: driver.topology.add("k", "v")):
         with pytest.raises(DriverError, match="^MongoDB: "):
@@ -52,9 +52,9 @@ def test_a_closed_client_raises_driver_error(opened: Opened) -> None:
 
 
 def test_the_version_changes_even_if_a_client_failed_before_counting_its_change(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_driver: OpenDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    one, other = opened().topology, opened().topology
+    one, other = open_driver().topology, open_driver().topology
     monkeypatch.setattr(one, "_bump_version", lambda *_: None)
     for change in (lambda: one.add("k", "v"), lambda: one.remove(["k"])):
         before = other.version()

@@ -17,7 +17,7 @@ from minibroker_client.settings.parameters import Parameters
 
 from ....support.servers.backends import NatsServer
 from ....support.servers.shared import shared_server
-from ..drivers import declare, drivers_at
+from ..drivers import declare, driver_factory
 from ..places import address_of, url_of
 
 if TYPE_CHECKING:
@@ -26,10 +26,10 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    Opened = Callable[..., NatsDriver]
+    OpenDriver = Callable[..., NatsDriver]
 
 
-class Stranger:
+class PlainClient:
     """A plain nats-py client with a blocking interface."""
 
     def __init__(self, url: str) -> None:
@@ -83,24 +83,24 @@ def address(other_programs: None) -> Address:
 
 
 @pytest.fixture
-def opened(address: Address) -> Iterator[Opened]:
-    with drivers_at(address, NatsDriver) as opened:
-        yield opened
+def open_driver(address: Address) -> Iterator[OpenDriver]:
+    with driver_factory(address, NatsDriver) as open_driver:
+        yield open_driver
 
 
 @pytest.fixture
-def driver(opened: Opened) -> NatsDriver:
+def driver(open_driver: OpenDriver) -> NatsDriver:
     """Return a driver that has declared the queue `q`."""
-    driver = opened()
+    driver = open_driver()
     declare(driver, "q")
     return driver
 
 
 @pytest.fixture
-def stranger(other_programs: None) -> Iterator[Stranger]:
-    stranger = Stranger(shared_server("nats").url)
-    yield stranger
-    stranger.close()
+def plain_client(other_programs: None) -> Iterator[PlainClient]:
+    plain_client = PlainClient(shared_server("nats").url)
+    yield plain_client
+    plain_client.close()
 
 
 def message(body: bytes = b"hello", queue: str = "q", **properties: Any) -> Message:

@@ -14,23 +14,27 @@ from minibroker_client.remote.nats.pulls import CONSUMER
 from minibroker_client.remote.remote_connection import RemoteConnection
 
 from ....support.waiting import wait_until
-from ...transport.side import Side
+from ...transport.clients import TransportClient
 from ..drivers import bodies, declare, outgoing
 
 if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened, Stranger
+    from .conftest import OpenDriver, PlainClient
 
 
-def waiting_pulls(stranger: Stranger, driver: NatsDriver, queue: str = "q") -> int:
+def waiting_pulls(plain_client: PlainClient, driver: NatsDriver, queue: str = "q") -> int:
     stream = f"{driver.prefix}+{queue}"
-    waiting: int = stranger.call(stranger.stream.consumer_info(stream, CONSUMER)).num_waiting
+    waiting: int = plain_client.call(
+        plain_client.stream.consumer_info(stream, CONSUMER)
+    ).num_waiting
     return waiting
 
 
-def begin(driver: NatsDriver, wanted: list[tuple[str, int]], wait: float) -> tuple[Any, Any]:
+def lease_in_thread(
+    driver: NatsDriver, wanted: list[tuple[str, int]], wait: float
+) -> tuple[Any, Any]:
     """Call `lease` in a new thread. Return the thread and a list for the leases or the error."""
     got: list[Any] = []
 
@@ -45,8 +49,8 @@ def begin(driver: NatsDriver, wanted: list[tuple[str, int]], wait: float) -> tup
     return thread, got
 
 
-def until_waiting(stranger: Stranger, driver: NatsDriver, queue: str = "q") -> None:
-    wait_until(lambda: waiting_pulls(stranger, driver, queue), "a waiting pull")
+def wait_for_pull(plain_client: PlainClient, driver: NatsDriver, queue: str = "q") -> None:
+    wait_until(lambda: waiting_pulls(plain_client, driver, queue), "a waiting pull")
 
 
 def test_ready_messages_are_leased_immediately_up_to_the_limit(driver: NatsDriver) -> None:
@@ -57,9 +61,11 @@ def test_ready_messages_are_leased_immediately_up_to_the_limit(driver: NatsDrive
     assert driver.lease([("q", 9)], 0.01) == []
 
 
-def test_a_waiting_lease_wakes_up_for_a_new_message(driver: NatsDriver, stranger: Stranger) -> None:
-    thread, got = begin(driver, [("q", 9)], 60)
-    until_waiting(stranger, driver)
+def test_a_waiting_lease_wakes_up_for_a_new_message(
+    driver: NatsDriver, plain_client: PlainClient
+) -> None:
+    thread, got = lease_in_thread(driver, [("q", 9)], 60)
+    wait_for_pull(plain_client, driver)
     driver.put([outgoing(b"1")])
     thread.join(10)
     assert bodies(got) == [b"1"]
@@ -73,12 +79,12 @@ def test_a_lease_expires_locally_before_the_server_redelivers(
     assert leased.token.deadline <= time.monotonic() + 0.9 * driver.lease_seconds
 
 
-def wake_up_by_one_of_two(driver: NatsDriver, stranger: Stranger) -> None:
+def leave_pull_open(driver: NatsDriver, plain_client: PlainClient) -> None:
     """End a wait on two queues through the other queue, which leaves the pull on `q` open."""
     declare(driver, "other")
-    thread, got = begin(driver, [("q", 9), ("other", 9)], 60)
-    until_waiting(stranger, driver, "q")
-    until_waiting(stranger, driver, "other")
+    thread, got = lease_in_thread(driver, [("q", 9), ("other", 9)], 60)
+    wait_for_pull(plain_client, driver, "q")
+    wait_for_pull(plain_client, driver, "other")
     driver.put([outgoing(b"1", "other")])
     thread.join(10)
     assert bodies(got) == [b"1"]
@@ -86,9 +92,9 @@ def wake_up_by_one_of_two(driver: NatsDriver, stranger: Stranger) -> None:
 
 
 def test_a_late_message_from_another_queue_goes_to_the_next_lease(
-    driver: NatsDriver, stranger: Stranger
+    driver: NatsDriver, plain_client: PlainClient
 ) -> None:
-    wake_up_by_one_of_two(driver, stranger)
+    leave_pull_open(driver, plain_client)
     driver.put([outgoing(b"2"), outgoing(b"3", "other")])
     leased: list[Any] = []
     while len(leased) < 2:
@@ -98,39 +104,39 @@ def test_a_late_message_from_another_queue_goes_to_the_next_lease(
 
 
 def test_an_unclaimed_late_message_is_requeued_before_its_lease_expires(
-    driver: NatsDriver, stranger: Stranger, opened: Opened
+    driver: NatsDriver, plain_client: PlainClient, open_driver: OpenDriver
 ) -> None:
-    wake_up_by_one_of_two(driver, stranger)
+    leave_pull_open(driver, plain_client)
     driver.put([outgoing(b"2")])
-    assert bodies(opened().lease([("q", 9)], 4)) == [b"2"]
+    assert bodies(open_driver().lease([("q", 9)], 4)) == [b"2"]
     driver.put([outgoing(b"3")])
     assert bodies(driver.lease([("q", 9)], 4)) == [b"3"]
 
 
 def test_an_unclaimed_late_message_is_requeued_on_close(
-    driver: NatsDriver, stranger: Stranger, opened: Opened
+    driver: NatsDriver, plain_client: PlainClient, open_driver: OpenDriver
 ) -> None:
-    wake_up_by_one_of_two(driver, stranger)
+    leave_pull_open(driver, plain_client)
     driver.put([outgoing(b"2")])
     wait_until(lambda: not driver.size("q"), "the open pull to receive the message")
     driver.topology.version()  # a round trip, so that the message has reached the client
     driver.close()
-    assert bodies(opened().lease([("q", 9)], 4)) == [b"2"]
+    assert bodies(open_driver().lease([("q", 9)], 4)) == [b"2"]
 
 
-def test_an_open_pull_is_reused(driver: NatsDriver, stranger: Stranger) -> None:
-    wake_up_by_one_of_two(driver, stranger)
+def test_an_open_pull_is_reused(driver: NatsDriver, plain_client: PlainClient) -> None:
+    leave_pull_open(driver, plain_client)
     for _ in range(20):
         driver.put([outgoing(b"1", "other")])
         leased = driver.lease([("q", 9), ("other", 9)], 60)
         assert driver.ack(leased) == []
-    assert waiting_pulls(stranger, driver) == 1
-    assert waiting_pulls(stranger, driver, "other") <= 1
+    assert waiting_pulls(plain_client, driver) == 1
+    assert waiting_pulls(plain_client, driver, "other") <= 1
 
 
-def test_several_threads_may_wait_at_once(driver: NatsDriver, stranger: Stranger) -> None:
-    one, got = begin(driver, [("q", 1)], 60)
-    until_waiting(stranger, driver)
+def test_several_threads_may_wait_at_once(driver: NatsDriver, plain_client: PlainClient) -> None:
+    one, got = lease_in_thread(driver, [("q", 1)], 60)
+    wait_for_pull(plain_client, driver)
     assert driver.lease([("q", 1)], 0.01) == []
     driver.put([outgoing(b"1")])
     one.join(10)
@@ -138,7 +144,7 @@ def test_several_threads_may_wait_at_once(driver: NatsDriver, stranger: Stranger
 
 
 def test_an_interrupted_lease_call_leaves_nothing_leased(
-    driver: NatsDriver, opened: Opened, stranger: Stranger
+    driver: NatsDriver, open_driver: OpenDriver, plain_client: PlainClient
 ) -> None:
     class Interruption(BaseException):
         pass
@@ -149,7 +155,7 @@ def test_an_interrupted_lease_call_leaves_nothing_leased(
     main = threading.get_ident()
 
     def signal_it() -> None:
-        until_waiting(stranger, driver)
+        wait_for_pull(plain_client, driver)
         signal.pthread_kill(main, signal.SIGUSR1)
 
     before = signal.signal(signal.SIGUSR1, interrupt)
@@ -162,24 +168,24 @@ def test_an_interrupted_lease_call_leaves_nothing_leased(
         signal.signal(signal.SIGUSR1, before)
         thread.join(10)
     driver.put([outgoing(b"1")])
-    assert bodies(opened().lease([("q", 9)], 4)) == [b"1"]  # well before the lease expires
+    assert bodies(open_driver().lease([("q", 9)], 4)) == [b"1"]  # well before the lease expires
     assert driver.lease([("q", 9)], 0) == []
 
 
-def test_closing_ends_a_waiting_lease_call(driver: NatsDriver, stranger: Stranger) -> None:
-    thread, got = begin(driver, [("q", 9)], 60)
-    until_waiting(stranger, driver)
+def test_closing_ends_a_waiting_lease_call(driver: NatsDriver, plain_client: PlainClient) -> None:
+    thread, got = lease_in_thread(driver, [("q", 9)], 60)
+    wait_for_pull(plain_client, driver)
     driver.close()
     thread.join(10)
     assert [type(each) for each in got] == [DriverError]
 
 
 def test_deleting_a_queue_ends_the_lease_call_and_redeclaring_restores_it(
-    driver: NatsDriver, opened: Opened, stranger: Stranger
+    driver: NatsDriver, open_driver: OpenDriver, plain_client: PlainClient
 ) -> None:
-    other = opened()
-    thread, got = begin(driver, [("q", 9)], 60)
-    until_waiting(stranger, driver)
+    other = open_driver()
+    thread, got = lease_in_thread(driver, [("q", 9)], 60)
+    wait_for_pull(plain_client, driver)
     other.delete("q")
     thread.join(10)
     assert got == []
@@ -189,9 +195,11 @@ def test_deleting_a_queue_ends_the_lease_call_and_redeclaring_restores_it(
     assert bodies(driver.lease([("q", 9)], 10)) == [b"1"]
 
 
-def test_a_deleted_jetstream_consumer_is_recreated(driver: NatsDriver, stranger: Stranger) -> None:
+def test_a_deleted_jetstream_consumer_is_recreated(
+    driver: NatsDriver, plain_client: PlainClient
+) -> None:
     assert driver.lease([("q", 9)], 0) == []
-    stranger.call(stranger.stream.delete_consumer(f"{driver.prefix}+q", CONSUMER))
+    plain_client.call(plain_client.stream.delete_consumer(f"{driver.prefix}+q", CONSUMER))
     driver.put([outgoing(b"1")])
     assert driver.lease([("q", 9)], 0.01) == []
     assert bodies(driver.lease([("q", 9)], 10)) == [b"1"]
@@ -213,12 +221,12 @@ def test_late_messages_are_requeued_in_their_original_position(driver: NatsDrive
 
 
 def test_messages_requeued_after_a_cancelled_pull_keep_their_order(
-    driver: NatsDriver, stranger: Stranger
+    driver: NatsDriver, plain_client: PlainClient
 ) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(4)])
     leased = driver.lease([("q", 4)], 0)
-    thread, _ = begin(driver, [("q", 9)], 60)
-    until_waiting(stranger, driver)
+    thread, _ = lease_in_thread(driver, [("q", 9)], 60)
+    wait_for_pull(plain_client, driver)
     driver.interrupt()
     thread.join(10)
     driver.nack(leased)
@@ -230,17 +238,17 @@ def test_messages_requeued_after_a_cancelled_pull_keep_their_order(
     ]
 
 
-def stays_on_its_way(driver: NatsDriver, body: bytes) -> threading.Event:
+def hold_in_transit(driver: NatsDriver, body: bytes) -> threading.Event:
     """Hold back a message until the next one, so that a PONG overtakes it, as a server's may."""
-    process, on_its_way, sent = driver._client._process_msg, [], threading.Event()
+    process, in_transit, sent = driver._client._process_msg, [], threading.Event()
 
     async def hold_back(*parts: Any) -> None:
         if not sent.is_set() and parts[3] == body:
-            on_its_way.append(parts)
+            in_transit.append(parts)
             sent.set()
             return
-        while on_its_way:
-            await process(*on_its_way.pop())
+        while in_transit:
+            await process(*in_transit.pop())
         await process(*parts)
 
     driver._client._process_msg = hold_back
@@ -249,13 +257,13 @@ def stays_on_its_way(driver: NatsDriver, body: bytes) -> threading.Event:
 
 @pytest.mark.parametrize("queues", [["q"], ["q", "other"]])
 def test_a_message_in_transit_during_a_cancelled_pull_is_not_stranded(
-    driver: NatsDriver, opened: Opened, stranger: Stranger, queues: list[str]
+    driver: NatsDriver, open_driver: OpenDriver, plain_client: PlainClient, queues: list[str]
 ) -> None:
     declare(driver, "other")
-    thread, got = begin(driver, [(queue, 1) for queue in queues], 60)
-    until_waiting(stranger, driver)
-    sent = stays_on_its_way(driver, b"1")
-    opened().put([outgoing(b"1")])
+    thread, got = lease_in_thread(driver, [(queue, 1) for queue in queues], 60)
+    wait_for_pull(plain_client, driver)
+    sent = hold_in_transit(driver, b"1")
+    open_driver().put([outgoing(b"1")])
     assert sent.wait(10)
     late = driver.interrupt()
     thread.join(10)
@@ -263,15 +271,15 @@ def test_a_message_in_transit_during_a_cancelled_pull_is_not_stranded(
 
 
 def test_a_message_in_transit_during_close_is_requeued_immediately(
-    driver: NatsDriver, opened: Opened, stranger: Stranger
+    driver: NatsDriver, open_driver: OpenDriver, plain_client: PlainClient
 ) -> None:
     declare(driver, "other")
-    connection, publisher = RemoteConnection(driver, "/"), opened()
-    thread, _ = begin(driver, [("q", 1), ("other", 1)], 60)
-    until_waiting(stranger, driver)
+    connection, publisher = RemoteConnection(driver, "/"), open_driver()
+    thread, _ = lease_in_thread(driver, [("q", 1), ("other", 1)], 60)
+    wait_for_pull(plain_client, driver)
     publisher.put([outgoing(b"ends the wait", "other")])
     thread.join(10)  # the pull of q stays open
-    sent = stays_on_its_way(driver, b"1")
+    sent = hold_in_transit(driver, b"1")
     publisher.put([outgoing(b"1")])
     assert sent.wait(10)
     connection.close()
@@ -279,23 +287,23 @@ def test_a_message_in_transit_during_close_is_requeued_immediately(
 
 
 def test_a_closed_channels_pull_does_not_take_its_requeued_messages(
-    driver: NatsDriver, address: Address, stranger: Stranger
+    driver: NatsDriver, address: Address, plain_client: PlainClient
 ) -> None:
     declare(driver, "other")
-    side = Side(transport, address)
+    client = TransportClient(transport, address)
     for queue in ("q", "other"):
-        side.channel.call(QueueDeclare(queue))
-        side.channel.consume(queue, side.deliveries.append)
+        client.channel.call(QueueDeclare(queue))
+        client.channel.consume(queue, client.deliveries.append)
     driver.put([outgoing(b"1")])
-    side.drain_until(lambda: side.deliveries)
-    thread = threading.Thread(target=side.connection.remote.fetch, args=(60,))
+    client.drain_until(lambda: client.deliveries)
+    thread = threading.Thread(target=client.connection.remote.fetch, args=(60,))
     thread.start()
-    until_waiting(stranger, driver)
+    wait_for_pull(plain_client, driver)
     driver.put([outgoing(b"ends the wait", "other")])
     thread.join(10)  # the pull of q stays open
-    side.channel.close()
+    client.channel.close()
     try:
-        assert waiting_pulls(stranger, driver) == 0
+        assert waiting_pulls(plain_client, driver) == 0
         assert bodies(driver.lease([("q", 1)], 0)) == [b"1"]
     finally:
-        side.connection.close()
+        client.connection.close()

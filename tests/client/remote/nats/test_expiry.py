@@ -11,7 +11,7 @@ from ..drivers import bodies, declare, lease, outgoing
 if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver
 
-    from .conftest import Opened, Stranger
+    from .conftest import OpenDriver, PlainClient
 
 NOW, LATER = 100, 200
 
@@ -33,10 +33,10 @@ def test_only_the_expired_messages_at_the_head_are_leased(driver: NatsDriver) ->
 
 
 def test_a_message_without_an_expiry_time_ends_the_sweep(
-    driver: NatsDriver, stranger: Stranger
+    driver: NatsDriver, plain_client: PlainClient
 ) -> None:
     declare(driver, "foreign")
-    stranger.publish(f"{driver.prefix}.foreign", b"", {"expires": "1"})
+    plain_client.publish(f"{driver.prefix}.foreign", b"", {"expires": "1"})
     put_expiring(driver, None, 1)
     for queue in ("q", "foreign", "missing"):
         assert driver.lease_expired(queue, 9, NOW) == ([], None)
@@ -58,10 +58,10 @@ def test_an_unexpired_requeued_message_is_not_delivered(driver: NatsDriver) -> N
 
 
 def test_concurrent_sweeps_lease_each_expired_message_once(
-    driver: NatsDriver, opened: Opened
+    driver: NatsDriver, open_driver: OpenDriver
 ) -> None:
     put_expiring(driver, *[1] * 12, *[LATER] * 3)
-    sweepers, start = [opened() for _ in range(4)], threading.Barrier(4)
+    sweepers, start = [open_driver() for _ in range(4)], threading.Barrier(4)
 
     def sweep(sweeper: NatsDriver) -> list[bytes]:
         start.wait(30)

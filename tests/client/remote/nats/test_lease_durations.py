@@ -15,7 +15,7 @@ from ..drivers import bodies, declare, lease, put
 if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
 def record_acks(driver: NatsDriver) -> list[bytes]:
@@ -33,9 +33,9 @@ def record_acks(driver: NatsDriver) -> list[bytes]:
 
 @pytest.mark.parametrize("renewed", [False, True])
 def test_a_short_lease_expires_although_the_queues_creator_has_a_long_one(
-    opened: Opened, renewed: bool
+    open_driver: OpenDriver, renewed: bool
 ) -> None:
-    creator, holder = opened(lease=600), opened(lease=0.5)
+    creator, holder = open_driver(lease=600), open_driver(lease=0.5)
     declare(creator)
     put(creator, b"job")
     held = lease(holder)
@@ -46,9 +46,9 @@ def test_a_short_lease_expires_although_the_queues_creator_has_a_long_one(
 
 @pytest.mark.parametrize("renewed", [False, True])
 def test_a_long_lease_lasts_although_the_queues_creator_has_a_short_one(
-    opened: Opened, renewed: bool
+    open_driver: OpenDriver, renewed: bool
 ) -> None:
-    creator, holder = opened(lease=0.5), opened(lease=600)
+    creator, holder = open_driver(lease=0.5), open_driver(lease=600)
     declare(creator)
     put(creator, b"job")
     held = holder.lease([("q", 1)], 8)
@@ -68,10 +68,10 @@ def test_equal_leases_cost_no_extra_acknowledgement(driver: NatsDriver) -> None:
 
 
 def test_a_queue_recreated_with_another_lease_is_detected(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_driver: OpenDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(streams, "ACK_WAIT_CACHE_SECONDS", 0)
-    holder, other = opened(lease=600), opened(lease=30)
+    holder, other = open_driver(lease=600), open_driver(lease=30)
     declare(holder)
     other.delete("q")
     declare(other)
@@ -82,9 +82,9 @@ def test_a_queue_recreated_with_another_lease_is_detected(
 
 
 def test_a_late_renewal_does_not_hide_a_requeued_message(
-    driver: NatsDriver, opened: Opened
+    driver: NatsDriver, open_driver: OpenDriver
 ) -> None:
-    holder = opened(lease=600)
+    holder = open_driver(lease=600)
     put(driver, b"1", b"2")
     held = lease(holder)
     holder.nack(held)
@@ -95,12 +95,12 @@ def test_a_late_renewal_does_not_hide_a_requeued_message(
 @pytest.mark.parametrize(("millisecond", "pauses"), [(10, [0.03]), (40, []), (999, [])])
 def test_no_lease_starts_with_a_nak_in_the_quiet_period(
     driver: NatsDriver,
-    opened: Opened,
+    open_driver: OpenDriver,
     monkeypatch: pytest.MonkeyPatch,
     millisecond: int,
     pauses: list[float],
 ) -> None:
-    holder, sleep, slept = opened(lease=600), asyncio.sleep, []
+    holder, sleep, slept = open_driver(lease=600), asyncio.sleep, []
     put(driver, b"job")
     monkeypatch.setattr(leases, "wall_clock", lambda: 5000 + millisecond)
     monkeypatch.setattr(asyncio, "sleep", lambda seconds: slept.append(seconds) or sleep(0))
@@ -108,8 +108,10 @@ def test_no_lease_starts_with_a_nak_in_the_quiet_period(
     assert [each for each in slept if each] == pauses
 
 
-def test_a_message_whose_lease_expired_before_it_was_read_is_not_returned(opened: Opened) -> None:
-    driver = opened(lease=0.1)
+def test_a_message_whose_lease_expired_before_it_was_read_is_not_returned(
+    open_driver: OpenDriver,
+) -> None:
+    driver = open_driver(lease=0.1)
     declare(driver)
     put(driver, b"job")
     process = driver._client._process_msg

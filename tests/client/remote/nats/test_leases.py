@@ -19,9 +19,22 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened, Stranger
+    from .conftest import OpenDriver, PlainClient
 
-ODD = ["a.b", "a b", "a*", ">", "/etc", "..", "a\\b", "\n\t\0", "é€", "_", "q+later", "x" * 255]
+UNUSUAL_NAMES = [
+    "a.b",
+    "a b",
+    "a*",
+    ">",
+    "/etc",
+    "..",
+    "a\\b",
+    "\n\t\0",
+    "é€",
+    "_",
+    "q+later",
+    "x" * 255,
+]
 
 
 def leased_within(driver: NatsDriver, seconds: float) -> list[Any]:
@@ -37,9 +50,9 @@ def leased_within(driver: NatsDriver, seconds: float) -> list[Any]:
     return []
 
 
-def test_foreign_messages_are_delivered(driver: NatsDriver, stranger: Stranger) -> None:
+def test_foreign_messages_are_delivered(driver: NatsDriver, plain_client: PlainClient) -> None:
     headers = {"Content-Type": "application/json", "colour": "red"}
-    stranger.publish(f"{driver.prefix}.q", b"{}", headers)
+    plain_client.publish(f"{driver.prefix}.q", b"{}", headers)
     [leased] = driver.lease([("q", 9)], 1)
     assert leased.message.body == b"{}"
     assert leased.message.properties.content_type == "application/json"
@@ -48,10 +61,10 @@ def test_foreign_messages_are_delivered(driver: NatsDriver, stranger: Stranger) 
 
 
 def test_other_programs_can_read_a_message_in_the_stream(
-    driver: NatsDriver, stranger: Stranger
+    driver: NatsDriver, plain_client: PlainClient
 ) -> None:
     driver.put([outgoing(b"\0\r\n", content_type="text/plain", headers={"a": "b\r\nc"})])
-    found = stranger.get(f"{driver.prefix}+q", 1)
+    found = plain_client.get(f"{driver.prefix}+q", 1)
     assert (found.subject, found.data) == (f"{driver.prefix}.q", b"\0\r\n")
     expected = {"routing_key": "q", "content_type": "text/plain", "headers": '{"a": "b\\r\\nc"}'}
     assert found.headers == expected
@@ -65,19 +78,19 @@ def test_properties_may_contain_any_string(driver: NatsDriver, text: str) -> Non
     assert leased.message.properties == sent.message.properties
 
 
-def test_unusual_names_are_separate_queues(opened: Opened) -> None:
-    driver = opened(prefix=f"{opened().prefix} .*é")
-    for name in ODD:
+def test_unusual_names_are_separate_queues(open_driver: OpenDriver) -> None:
+    driver = open_driver(prefix=f"{open_driver().prefix} .*é")
+    for name in UNUSUAL_NAMES:
         declare(driver, name)
-    assert driver.put([outgoing(name.encode(), name) for name in ODD]).refused == []
+    assert driver.put([outgoing(name.encode(), name) for name in UNUSUAL_NAMES]).refused == []
     leased: list[Any] = []
-    while len(leased) < len(ODD):
-        leased += driver.lease([(name, 9) for name in ODD], 1)
+    while len(leased) < len(UNUSUAL_NAMES):
+        leased += driver.lease([(name, 9) for name in UNUSUAL_NAMES], 1)
     assert {each.queue: each.message.body for each in leased} == {
-        name: name.encode() for name in ODD
+        name: name.encode() for name in UNUSUAL_NAMES
     }
     assert driver.ack(leased) == []
-    for name in ODD:
+    for name in UNUSUAL_NAMES:
         driver.delete(name)
         driver.delete(name)
 
@@ -102,20 +115,20 @@ def test_killing_the_server_raises_and_a_new_connection_resumes(
         driver = NatsDriver(address)
         declare(driver, "q")
         driver.topology.add("k", "v")
-        kept: list[bytes] = []
+        confirmed: list[bytes] = []
 
-        def go_on_until_it_is_lost() -> None:
+        def publish_until_disconnected() -> None:
             while True:
-                batch = [outgoing(b"%d" % (len(kept) + number)) for number in range(50)]
+                batch = [outgoing(b"%d" % (len(confirmed) + number)) for number in range(50)]
                 driver.put(batch)
-                kept.extend(each.message.body for each in batch)
+                confirmed.extend(each.message.body for each in batch)
                 driver.lease([("q", 1)], 0)
-                if len(kept) == 500:
+                if len(confirmed) == 500:
                     driver.put([outgoing(b"later")._replace(delay=1000)])
                     server.kill()
 
         with pytest.raises(DriverError, match="NATS: "):
-            go_on_until_it_is_lost()
+            publish_until_disconnected()
         calls = (
             driver.topology.version,
             lambda: driver.lease([("q", 1)], 1),
@@ -128,16 +141,16 @@ def test_killing_the_server_raises_and_a_new_connection_resumes(
         server.start()
         again = NatsDriver(address)
         assert again.topology.load() == {"k": "v"}
-        there: set[bytes] = set()
-        while not there >= {*kept, b"later"}:
+        received: set[bytes] = set()
+        while not received >= {*confirmed, b"later"}:
             leased = again.lease([("q", 100)], 2)
             assert again.ack(leased) == []
-            there |= set(bodies(leased))
+            received |= set(bodies(leased))
         again.close()
 
 
-def test_a_locally_expired_lease_is_not_settled(opened: Opened) -> None:
-    one, other = opened(lease=0.2), opened(lease=2)
+def test_a_locally_expired_lease_is_not_settled(open_driver: OpenDriver) -> None:
+    one, other = open_driver(lease=0.2), open_driver(lease=2)
     declare(one, "q")
     one.put([outgoing()])
     late = one.lease([("q", 9)], 1)
@@ -150,8 +163,8 @@ def test_a_locally_expired_lease_is_not_settled(opened: Opened) -> None:
     assert other.ack([again]) == []
 
 
-def test_a_renewed_lease_does_not_expire(opened: Opened) -> None:
-    driver = opened(lease=3)  # a busy machine may stall for most of the lease
+def test_a_renewed_lease_does_not_expire(open_driver: OpenDriver) -> None:
+    driver = open_driver(lease=3)  # a busy machine may stall for most of the lease
     declare(driver, "q")
     driver.put([outgoing()])
     leased = driver.lease([("q", 9)], 1)
@@ -173,24 +186,26 @@ def test_requeued_messages_are_redelivered_in_queue_order(driver: NatsDriver) ->
 
 def test_a_message_requeued_with_a_delay_is_redelivered_later(driver: NatsDriver) -> None:
     driver.put([outgoing()])
-    begun = time.monotonic()
+    start_time = time.monotonic()
     driver.nack(driver.lease([("q", 9)], 1), 300)
     assert driver.lease([("q", 9)], 0.05) == []
     assert bodies(driver.lease([("q", 9)], 4)) == [b"hello"]
-    assert time.monotonic() - begun >= 0.3
+    assert time.monotonic() - start_time >= 0.3
 
 
 @pytest.mark.parametrize("holds", [True, False])
 def test_a_delayed_message_is_delivered_when_due(
-    opened: Opened, stranger: Stranger, holds: bool
+    open_driver: OpenDriver, plain_client: PlainClient, holds: bool
 ) -> None:
-    driver = opened()
+    driver = open_driver()
     if not holds:  # the stream as older servers create it
         stream, subject = f"{driver.prefix}+q", f"{driver.prefix}.q"
-        made = stranger.stream.add_stream(name=stream, subjects=[subject], retention="workqueue")
-        stranger.call(made)
+        creation = plain_client.stream.add_stream(
+            name=stream, subjects=[subject], retention="workqueue"
+        )
+        plain_client.call(creation)
     declare(driver, "q")
-    begun = time.monotonic()
+    start_time = time.monotonic()
     delayed = outgoing(b"later", message_id="1", headers={"a": 1})._replace(delay=400)
     driver.put([delayed, outgoing(b"now")])
     if holds:
@@ -199,7 +214,7 @@ def test_a_delayed_message_is_delivered_when_due(
     else:
         assert driver.purge("q") == 1
     [leased] = leased_within(driver, 4)
-    assert time.monotonic() - begun >= 0.4
+    assert time.monotonic() - start_time >= 0.4
     assert leased.message.properties == delayed.message.properties
     assert (leased.deliveries == 0) == holds
     assert driver.ack([leased]) == []
@@ -231,17 +246,17 @@ def test_an_ack_for_a_deleted_queue_is_not_a_lost_lease(driver: NatsDriver) -> N
 
 @pytest.mark.parametrize(("deduplicate", "count"), [(False, 2), (True, 1)])
 def test_duplicates_are_dropped_only_with_the_deduplicate_option(
-    opened: Opened, deduplicate: bool, count: int
+    open_driver: OpenDriver, deduplicate: bool, count: int
 ) -> None:
-    driver = opened(deduplicate=deduplicate)
+    driver = open_driver(deduplicate=deduplicate)
     declare(driver, "q")
     twice = Outgoing("q", message(message_id=secrets.token_hex(8)))
     assert driver.put([twice, twice]).refused == []
     assert driver.size("q") == count
 
 
-def test_a_message_that_reenters_its_queue_is_not_a_duplicate(opened: Opened) -> None:
-    driver = opened(deduplicate=True)
+def test_a_message_that_reenters_its_queue_is_not_a_duplicate(open_driver: OpenDriver) -> None:
+    driver = open_driver(deduplicate=True)
     declare(driver, "q")
     name = secrets.token_hex(8)
     dead = Outgoing("q", message(message_id=name, headers={"x-death": []}))

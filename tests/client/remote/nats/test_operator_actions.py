@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened, Stranger
+    from .conftest import OpenDriver, PlainClient
 
 each_call = pytest.mark.parametrize(
     "call",
@@ -39,9 +39,11 @@ def test_declare_recreates_a_deleted_stream(driver: NatsDriver, address: Address
     assert bodies(lease(driver)) == [b"job"]
 
 
-def test_declare_recreates_a_deleted_consumer(driver: NatsDriver, stranger: Stranger) -> None:
+def test_declare_recreates_a_deleted_consumer(
+    driver: NatsDriver, plain_client: PlainClient
+) -> None:
     put(driver, b"job")
-    stranger.call(stranger.stream.delete_consumer(f"{driver.prefix}+q", CONSUMER))
+    plain_client.call(plain_client.stream.delete_consumer(f"{driver.prefix}+q", CONSUMER))
     assert (driver.size("q"), driver.is_empty("q")) == (1, False)
     declare(driver)
     assert bodies(lease(driver)) == [b"job"]
@@ -59,12 +61,12 @@ def test_erased_data_is_detected(
 
 @each_call
 def test_a_recreated_bucket_is_detected(
-    driver: NatsDriver, opened: Opened, stranger: Stranger, call: Callable[..., Any]
+    driver: NatsDriver, open_driver: OpenDriver, plain_client: PlainClient, call: Callable[..., Any]
 ) -> None:
     driver.topology.add("k", "v")
     call(driver)
-    stranger.call(stranger.stream.delete_stream(bucket_stream(driver)))
-    opened().topology.add("other", "v")
+    plain_client.call(plain_client.stream.delete_stream(bucket_stream(driver)))
+    open_driver().topology.add("other", "v")
     with pytest.raises(DriverError, match="was recreated"):
         call(driver)
 
@@ -72,24 +74,24 @@ def test_a_recreated_bucket_is_detected(
 @each_call
 def test_a_purged_bucket_is_detected(
     driver: NatsDriver,
-    stranger: Stranger,
+    plain_client: PlainClient,
     monkeypatch: pytest.MonkeyPatch,
     call: Callable[..., Any],
 ) -> None:
     monkeypatch.setattr(bucket, "VERIFY_INTERVAL", 0)
     driver.topology.add("k", "v")
-    stranger.call(stranger.stream.purge_stream(bucket_stream(driver)))
+    plain_client.call(plain_client.stream.purge_stream(bucket_stream(driver)))
     driver.registry.register("1" * 16, "", 60)
     with pytest.raises(DriverError, match="was purged"):
         call(driver)
 
 
 def test_removing_all_entries_and_their_markers_is_not_a_loss(
-    driver: NatsDriver, opened: Opened, stranger: Stranger
+    driver: NatsDriver, open_driver: OpenDriver, plain_client: PlainClient
 ) -> None:
     driver.topology.add("k", "v")
-    opened().topology.remove(["k"])
+    open_driver().topology.remove(["k"])
     driver.topology.version()
-    stranger.call(stranger.stream.purge_stream(bucket_stream(driver)))
+    plain_client.call(plain_client.stream.purge_stream(bucket_stream(driver)))
     driver.topology.version()
     assert driver.topology.add("k", "w") == "w"

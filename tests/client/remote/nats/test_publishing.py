@@ -13,7 +13,7 @@ from ..drivers import declare, outgoing
 if TYPE_CHECKING:
     from minibroker_client.remote.nats import NatsDriver
 
-    from .conftest import Stranger
+    from .conftest import PlainClient
 
 
 def test_rejected_messages_do_not_affect_the_rest_of_the_batch(
@@ -36,10 +36,12 @@ def test_put_returns_the_current_topology_version(
     assert driver.put([outgoing()]).version == driver.topology.version() != before
 
 
-def test_a_full_stream_rejects_messages_temporarily(driver: NatsDriver, stranger: Stranger) -> None:
+def test_a_full_stream_rejects_messages_temporarily(
+    driver: NatsDriver, plain_client: PlainClient
+) -> None:
     names = stream_names("small", driver.prefix)
     settings = {"subjects": [names.subject], "retention": "workqueue", "max_msgs": 1}
-    stranger.call(stranger.stream.add_stream(name=names.stream, discard="new", **settings))
+    plain_client.call(plain_client.stream.add_stream(name=names.stream, discard="new", **settings))
     declare(driver, "small")
     [refused] = driver.put([outgoing(b"1", "small"), outgoing(b"2", "small")]).refused
     assert (refused.place, refused.full) == (1, True)
@@ -47,11 +49,11 @@ def test_a_full_stream_rejects_messages_temporarily(driver: NatsDriver, stranger
 
 
 def test_a_delay_longer_than_the_retention_is_rejected(
-    driver: NatsDriver, stranger: Stranger
+    driver: NatsDriver, plain_client: PlainClient
 ) -> None:
     names = stream_names("short", driver.prefix)
     settings = {"subjects": [names.subject], "retention": "workqueue", "max_age": 60}
-    stranger.call(stranger.stream.add_stream(name=names.stream, **settings))
+    plain_client.call(plain_client.stream.add_stream(name=names.stream, **settings))
     declare(driver, "short")
     batch = [outgoing(queue="short")._replace(delay=delay) for delay in (0, 59_999, 60_000)]
     [refused] = driver.put(batch).refused
@@ -67,12 +69,12 @@ def test_a_publish_is_retried_during_a_leader_change(
     wire = driver._wire
     ask, left = wire.request_all, [silent]
 
-    async def answered(questions: Any) -> Any:
-        if questions[0][0].startswith("$JS") or not left[0]:
-            return await ask(questions)
+    async def answered(requests: Any) -> Any:
+        if requests[0][0].startswith("$JS") or not left[0]:
+            return await ask(requests)
         left[0] -= 1
-        nobody = SimpleNamespace(headers={"Status": "503"}, reply="", data=b"")
-        return [nobody for _ in questions]
+        no_responders = SimpleNamespace(headers={"Status": "503"}, reply="", data=b"")
+        return [no_responders for _ in requests]
 
     monkeypatch.setattr(wire, "request_all", answered)
     refused = driver.put([outgoing(b"1")]).refused

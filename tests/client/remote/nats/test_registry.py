@@ -19,23 +19,23 @@ from .conftest import address_at
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
 
-    from .conftest import ConfiguredServer, Opened, Stranger
+    from .conftest import ConfiguredServer, OpenDriver, PlainClient
 
 ONE, OTHER = "1" * 16, "2" * 16
 
 
-def test_records_are_shared_replaced_and_removed(opened: Opened) -> None:
-    writer, reader = opened().registry, opened().registry
+def test_records_are_shared_replaced_and_removed(open_driver: OpenDriver) -> None:
+    writer, reader = open_driver().registry, open_driver().registry
     writer.register(ONE, "old", 60)
     writer.register(ONE, "new", 60)
     writer.register(OTHER, "", 60)
-    assert reader.load() == opened().registry.load() == {ONE: "new", OTHER: ""}
+    assert reader.load() == open_driver().registry.load() == {ONE: "new", OTHER: ""}
     writer.unregister(ONE)
     assert reader.load() == {OTHER: ""}
 
 
-def test_a_record_expires_after_its_own_lifetime(opened: Opened) -> None:
-    writer, reader = opened().registry, opened(lease=0.001).registry
+def test_a_record_expires_after_its_own_lifetime(open_driver: OpenDriver) -> None:
+    writer, reader = open_driver().registry, open_driver(lease=0.001).registry
     writer.register(ONE, "", 600)
     writer.register(OTHER, "", 0.01)
     wait_until(lambda: OTHER not in reader.load())
@@ -44,25 +44,27 @@ def test_a_record_expires_after_its_own_lifetime(opened: Opened) -> None:
 
 @pytest.mark.parametrize("seconds", [0, 30])
 def test_a_record_has_a_ttl_and_is_not_a_topology_change(
-    driver: NatsDriver, stranger: Stranger, seconds: int
+    driver: NatsDriver, plain_client: PlainClient, seconds: int
 ) -> None:
     version = driver.topology.version()
     driver.registry.register(ONE, "", seconds)
     assert (driver.topology.version(), driver.topology.load()) == (version, {})
-    stored = stranger.get(f"KV_{bucket_name(driver.prefix)}", 1)
+    stored = plain_client.get(f"KV_{bucket_name(driver.prefix)}", 1)
     assert stored.headers == {"Nats-TTL": str(seconds + 60)}
     with pytest.raises(json.JSONDecodeError):  # released clients skip such values
         json.loads(stored.data)
 
 
 def test_a_bucket_without_ttls_has_no_registry_but_stores_the_topology(
-    opened: Opened, stranger: Stranger, address: Address
+    open_driver: OpenDriver, plain_client: PlainClient, address: Address
 ) -> None:
     bucket = bucket_name(address.options["prefix"])
     settings = {"max_msgs_per_subject": 1, "allow_rollup_hdrs": True}
     subjects = [f"$KV.{bucket}.>"]
-    stranger.call(stranger.stream.add_stream(name=f"KV_{bucket}", subjects=subjects, **settings))
-    driver = opened()
+    plain_client.call(
+        plain_client.stream.add_stream(name=f"KV_{bucket}", subjects=subjects, **settings)
+    )
+    driver = open_driver()
     with pytest.raises(RegistryUnavailable, match="does not allow message TTLs"):
         driver.registry.register(ONE, "", 60)
     driver.topology.add("k", "v")
@@ -70,9 +72,9 @@ def test_a_bucket_without_ttls_has_no_registry_but_stores_the_topology(
     assert driver.topology.load() == {}
 
 
-def test_a_full_bucket_makes_the_registry_unavailable(opened: Opened) -> None:
+def test_a_full_bucket_makes_the_registry_unavailable(open_driver: OpenDriver) -> None:
     with pytest.raises(RegistryUnavailable, match="maximum bytes exceeded"):
-        opened(max_bytes=200).registry.register(ONE, "x" * 200, 60)
+        open_driver(max_bytes=200).registry.register(ONE, "x" * 200, 60)
 
 
 def test_users_with_narrow_permissions_keep_working(server: ConfiguredServer) -> None:

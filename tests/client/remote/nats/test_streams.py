@@ -17,33 +17,35 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
     from pathlib import Path
 
-    from .conftest import Opened, Stranger
+    from .conftest import OpenDriver, PlainClient
 
 
 def test_the_consumers_ack_wait_is_the_lease_of_its_creator(
-    opened: Opened, stranger: Stranger
+    open_driver: OpenDriver, plain_client: PlainClient
 ) -> None:
     seconds = []
     for duration in (2, 5, 3):
-        driver = opened(lease=duration)
+        driver = open_driver(lease=duration)
         declare(driver, "q")
-        info = stranger.call(stranger.stream.consumer_info(f"{driver.prefix}+q", CONSUMER))
+        info = plain_client.call(plain_client.stream.consumer_info(f"{driver.prefix}+q", CONSUMER))
         seconds.append(info.config.ack_wait)
     assert seconds == [2, 2, 2]
 
 
-def test_a_streams_rejection_includes_the_reason(opened: Opened, stranger: Stranger) -> None:
-    driver = opened()
+def test_a_streams_rejection_includes_the_reason(
+    open_driver: OpenDriver, plain_client: PlainClient
+) -> None:
+    driver = open_driver()
     names = {"name": f"{driver.prefix}+q", "subjects": [f"{driver.prefix}.q"]}
     limited = {"max_msgs": 1, "discard": "new", "retention": "workqueue"}
-    stranger.call(stranger.stream.add_stream(**names, **limited))
+    plain_client.call(plain_client.stream.add_stream(**names, **limited))
     declare(driver, "q")  # keeps the administrator's settings
     [refused] = driver.put([outgoing(), outgoing()]).refused
     assert "maximum messages exceeded" in refused.reason
 
 
-def test_the_size_is_exact_while_nothing_is_requeued(opened: Opened) -> None:
-    driver = opened()
+def test_the_size_is_exact_while_nothing_is_requeued(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, "q")
     for _ in range(50):
         driver.put([outgoing()] * 3)
@@ -55,21 +57,21 @@ def test_the_size_is_exact_while_nothing_is_requeued(opened: Opened) -> None:
 
 
 def test_the_size_includes_messages_that_this_client_has_requeued(
-    driver: NatsDriver, opened: Opened
+    driver: NatsDriver, open_driver: OpenDriver
 ) -> None:
     driver.put([outgoing()] * 5)
     driver.nack(lease(driver, 4)[:3])
     assert driver.size("q") == 4
-    lease(opened(), 2)
+    lease(open_driver(), 2)
     assert driver.size("q") == 2
     driver.nack(lease(driver, 1), 60_000)
     assert driver.size("q") == 1
 
 
 def test_a_queue_is_empty_with_a_held_message_but_not_with_a_requeued_one(
-    driver: NatsDriver, opened: Opened
+    driver: NatsDriver, open_driver: OpenDriver
 ) -> None:
-    other = opened()
+    other = open_driver()
     driver.put([outgoing()])
     assert not other.is_empty("q")
     held = lease(driver)
@@ -79,16 +81,16 @@ def test_a_queue_is_empty_with_a_held_message_but_not_with_a_requeued_one(
     assert [each.deliveries for each in lease(other)] == [1]
 
 
-def test_a_queue_is_not_empty_after_a_lease_has_expired(opened: Opened) -> None:
-    driver = opened(lease=0.05)
+def test_a_queue_is_not_empty_after_a_lease_has_expired(open_driver: OpenDriver) -> None:
+    driver = open_driver(lease=0.05)
     declare(driver)
     driver.put([outgoing()])
     lease(driver)
     wait_until(lambda: not driver.is_empty("q"))
 
 
-def test_declare_and_delete_are_idempotent(opened: Opened) -> None:
-    driver = opened()
+def test_declare_and_delete_are_idempotent(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, "q")
     driver.put([outgoing()])
     declare(driver, "q")

@@ -8,47 +8,49 @@ import pytest
 from minibroker_client.remote.nats.streams import bucket_name
 
 if TYPE_CHECKING:
-    from .conftest import Opened, Stranger
+    from .conftest import OpenDriver, PlainClient
 
 
-def test_the_first_entry_for_a_key_wins(opened: Opened) -> None:
-    one, other = opened().topology, opened().topology
+def test_the_first_entry_for_a_key_wins(open_driver: OpenDriver) -> None:
+    one, other = open_driver().topology, open_driver().topology
     assert one.add("k", "first") == "first"
     assert other.add("k", "second") == "first"
     assert one.load() == other.load() == {"k": "first"}
 
 
-def test_a_new_connection_loads_existing_entries(opened: Opened) -> None:
+def test_a_new_connection_loads_existing_entries(open_driver: OpenDriver) -> None:
     long = "é" * 3000
-    opened().topology.add(long, "x" * 100_000)
-    assert opened().topology.load() == {long: "x" * 100_000}
+    open_driver().topology.add(long, "x" * 100_000)
+    assert open_driver().topology.load() == {long: "x" * 100_000}
 
 
 def test_a_new_connection_waits_for_entries_that_follow_the_end_marker(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_driver: OpenDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """nats-py can yield its end marker before the first entry."""
     watcher = pytest.importorskip("nats.js.kv").KeyValue.KeyWatcher
-    updates, told = watcher.updates, set()
+    updates, notified = watcher.updates, set()
 
-    async def overtaken(self: Any, patience: float | None) -> Any:
-        if self not in told:
-            told.add(self)
+    async def overtaken(self: Any, seconds: float | None) -> Any:
+        if self not in notified:
+            notified.add(self)
             return None
         for _ in range(50):
             await self._sub._conn.flush()
-        while (entry := await updates(self, patience)) is None:
+        while (entry := await updates(self, seconds)) is None:
             pass
         return entry
 
-    first = opened().topology
-    facts = {key: first.add(key, "v") for key in "abc"}
+    first = open_driver().topology
+    topology = {key: first.add(key, "v") for key in "abc"}
     monkeypatch.setattr(watcher, "updates", overtaken)
-    assert opened().topology.load() == facts
+    assert open_driver().topology.load() == topology
 
 
-def test_the_version_changes_only_when_another_client_changes_entries(opened: Opened) -> None:
-    one, other = opened().topology, opened().topology
+def test_the_version_changes_only_when_another_client_changes_entries(
+    open_driver: OpenDriver,
+) -> None:
+    one, other = open_driver().topology, open_driver().topology
     versions = [other.version()]
     one.add("k", "v")
     versions.append(other.version())
@@ -60,14 +62,14 @@ def test_the_version_changes_only_when_another_client_changes_entries(opened: Op
     assert other.version() == versions[-1]
 
 
-def test_put_returns_the_version(opened: Opened) -> None:
-    driver = opened()
+def test_put_returns_the_version(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     driver.topology.add("k", "v")
     assert driver.put([]).version == driver.topology.version()
 
 
-def test_a_removed_entry_can_be_added_again(opened: Opened) -> None:
-    one, other = opened().topology, opened().topology
+def test_a_removed_entry_can_be_added_again(open_driver: OpenDriver) -> None:
+    one, other = open_driver().topology, open_driver().topology
     one.add("k", "v")
     other.version()
     other.remove(["k"])
@@ -78,12 +80,12 @@ def test_a_removed_entry_can_be_added_again(opened: Opened) -> None:
 
 
 def test_a_value_that_is_not_a_topology_entry_is_ignored(
-    opened: Opened, stranger: Stranger, address: Any
+    open_driver: OpenDriver, plain_client: PlainClient, address: Any
 ) -> None:
-    driver = opened()
+    driver = open_driver()
     before = driver.topology.version()
     bucket = bucket_name(address.options["prefix"])
-    stranger.publish(f"$KV.{bucket}.strange", b"text")
-    stranger.publish(f"$KV.{bucket}.stranger", json.dumps(["k", "v"]).encode())
+    plain_client.publish(f"$KV.{bucket}.strange", b"text")
+    plain_client.publish(f"$KV.{bucket}.stranger", json.dumps(["k", "v"]).encode())
     assert driver.topology.version() != before
     assert driver.topology.load() == {"k": "v"}

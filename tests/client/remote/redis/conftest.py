@@ -11,7 +11,7 @@ import pytest
 from minibroker_client.remote.redis import RedisDriver
 
 from ....support.servers.shared import shared_server
-from ..drivers import declare, drivers_at
+from ..drivers import declare, driver_factory
 from ..places import address_of, url_of
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from minibroker_client.remote.driver import Leased
     from minibroker_client.transport.base import Address
 
-    Opened = Callable[..., RedisDriver]
+    OpenDriver = Callable[..., RedisDriver]
 
 
 @pytest.fixture
@@ -29,10 +29,10 @@ def address(other_programs: None) -> Address:
 
 
 @pytest.fixture
-def opened(address: Address) -> Iterator[Opened]:
-    with drivers_at(address, RedisDriver) as opened:
-        yield opened
-        empty(opened())
+def open_driver(address: Address) -> Iterator[OpenDriver]:
+    with driver_factory(address, RedisDriver) as open_driver:
+        yield open_driver
+        delete_keys(open_driver())
 
 
 @pytest.fixture(params=["stream", "sorted"])
@@ -42,22 +42,24 @@ def layout(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def pair(opened: Opened, layout: str) -> tuple[RedisDriver, RedisDriver]:
+def pair(open_driver: OpenDriver, layout: str) -> tuple[RedisDriver, RedisDriver]:
     """Return two drivers that have declared the queue `q`, for each layout."""
-    one, other = opened(), opened()
+    one, other = open_driver(), open_driver()
     for each in (one, other):
         declare(each, arguments={"x-redis-layout": layout})
     return one, other
 
 
 @pytest.fixture(params=["stream", "sorted", "kombu"])
-def with_queue(opened: Opened, address: Address, request: pytest.FixtureRequest) -> Opened:
+def with_queue(
+    open_driver: OpenDriver, address: Address, request: pytest.FixtureRequest
+) -> OpenDriver:
     """Open clients that have declared the queue `q`, in each of the three layouts."""
     is_list = request.param == "kombu"
     kombu = {"envelope": "kombu", "global_keyprefix": f"{address.options['prefix']}:"}
 
     def with_queue(**options: object) -> RedisDriver:
-        driver = opened(**(kombu if is_list else {}), **options)
+        driver = open_driver(**(kombu if is_list else {}), **options)
         declare(driver, arguments={} if is_list else {"x-redis-layout": request.param})
         return driver
 
@@ -65,19 +67,19 @@ def with_queue(opened: Opened, address: Address, request: pytest.FixtureRequest)
 
 
 @contextmanager
-def limited_user(admin: RedisDriver, address: Address, rules: str) -> Iterator[Opened]:
+def limited_user(admin: RedisDriver, address: Address, rules: str) -> Iterator[OpenDriver]:
     """Open clients as a user with all commands and then `rules`, in which `{0}` is the prefix."""
     name = address.options["prefix"]
     admin.client.execute_command(f"ACL SETUSER {name} on >x +@all {rules.format(name)}")
-    with drivers_at(replace(address, userid=name, password="x"), RedisDriver) as opened:
-        yield opened
+    with driver_factory(replace(address, userid=name, password="x"), RedisDriver) as open_driver:
+        yield open_driver
     admin.client.acl_deluser(name)
 
 
-def lease(driver: RedisDriver, most: int = 100) -> list[Leased]:
+def lease(driver: RedisDriver, limit: int = 100) -> list[Leased]:
     """Lease the available messages, including messages whose leases have expired."""
     driver.layouts["q"].last_expiry_check = 0.0
-    return driver.lease([("q", most)], 0)
+    return driver.lease([("q", limit)], 0)
 
 
 def key(driver: RedisDriver, part: str = "") -> str:
@@ -85,7 +87,7 @@ def key(driver: RedisDriver, part: str = "") -> str:
     return f"{driver.prefix}:{{q}}{part}"
 
 
-def end_leases(driver: RedisDriver) -> None:
+def expire_leases(driver: RedisDriver) -> None:
     """Expire all of the queue's leases on the server."""
     client = driver.client
     if client.exists(key(driver)):
@@ -97,7 +99,7 @@ def end_leases(driver: RedisDriver) -> None:
         client.zadd(key(driver, ":leases"), {entry: 1})
 
 
-def empty(driver: RedisDriver) -> None:
+def delete_keys(driver: RedisDriver) -> None:
     """Delete every key under the driver's prefix."""
     found = list(driver.client.scan_iter(f"{driver.prefix}:*"))
     if found:

@@ -15,13 +15,13 @@ from minibroker_client.remote.redis.acks import AckConnection, AckTarget
 from ....support.forking import FORKS, in_a_child
 from ....support.waiting import wait_until
 from ..drivers import bodies, declare, outgoing, put
-from .conftest import empty, end_leases, key, lease, limited_user
+from .conftest import delete_keys, expire_leases, key, lease, limited_user
 
 if TYPE_CHECKING:
     from minibroker_client.remote.redis import RedisDriver
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 Pair = tuple["RedisDriver", "RedisDriver"]
 pytestmark = FORKS
@@ -59,7 +59,7 @@ def test_a_late_ack_is_reported_by_the_next_ack_and_settles_nothing(pair: Pair) 
     late, other = pair
     put(late, b"1", b"2")
     first, second = lease(late)
-    end_leases(late)
+    expire_leases(late)
     again = lease(other)
     lost = late.write_ack([first]) + late.write_ack([second]) + late.ack([])
     assert lost == [first, second]
@@ -74,7 +74,7 @@ def test_an_ack_is_applied_after_the_script_cache_was_flushed(pair: Pair) -> Non
     driver.client.script_flush()
     driver.write_ack([second])
     assert driver.ack([]) == []
-    end_leases(driver)
+    expire_leases(driver)
     assert bodies(lease(driver)) == [b"3"]
 
 
@@ -84,7 +84,7 @@ def test_an_ack_after_a_flush_is_a_lost_lease_not_a_lost_connection(
     driver, _ = pair
     put(driver, b"lost")
     held = lease(driver)
-    empty(driver)
+    delete_keys(driver)
     assert driver.write_ack(held) + driver.ack([]) == held
     put(driver, b"new")
     assert bodies(lease(driver)) == [b"new"]
@@ -111,7 +111,7 @@ def test_exactly_the_lost_leases_of_many_acks_are_reported(pair: Pair) -> None:
     lost = [found for each in leased for found in driver.write_ack([each])]
     assert lost + driver.ack([]) == leased[2::3]
     assert driver.client.keys(key(driver, ":acks:*")) == []
-    end_leases(driver)
+    expire_leases(driver)
     assert lease(driver) == []
 
 
@@ -129,9 +129,9 @@ def test_a_consumer_that_slows_down_learns_of_a_lost_lease_from_its_acks(
 
 @pytest.mark.parametrize("rules", ["~* -client|reply", "~* -append", "~* -eval", "~* -getdel"])
 def test_acks_work_without_the_commands_for_silent_acks(
-    opened: Opened, address: Address, rules: str
+    open_driver: OpenDriver, address: Address, rules: str
 ) -> None:
-    with limited_user(opened(), address, rules) as limited:
+    with limited_user(open_driver(), address, rules) as limited:
         driver = limited()
         declare(driver)
         put(driver, b"1", b"2", b"3")
@@ -139,8 +139,10 @@ def test_acks_work_without_the_commands_for_silent_acks(
         assert (driver.ack([]), driver.client.xlen(key(driver))) == ([], 0)
 
 
-def test_an_ack_that_the_server_rejects_raises_later(opened: Opened, address: Address) -> None:
-    admin = opened()
+def test_an_ack_that_the_server_rejects_raises_later(
+    open_driver: OpenDriver, address: Address
+) -> None:
+    admin = open_driver()
     with limited_user(admin, address, "~*") as limited:
         driver = limited()
         declare(driver)
@@ -155,13 +157,13 @@ def test_an_ack_that_the_server_rejects_raises_later(opened: Opened, address: Ad
             driver.ack([])
 
 
-class Gone:
+class ResetConnection:
     """A stub client, pool and connection in one. The connection is reset before the first reply."""
 
     def __init__(self) -> None:
         self.connection_pool = self
 
-    def get_connection(self) -> Gone:
+    def get_connection(self) -> ResetConnection:
         return self
 
     def script_load(self, _: str) -> None: ...
@@ -176,20 +178,20 @@ class Gone:
 
 
 def test_an_outstanding_reply_on_a_lost_connection_is_awaited_only_once() -> None:
-    acks = AckConnection(Gone(), redis.exceptions)
+    acks = AckConnection(ResetConnection(), redis.exceptions)
     acks.write(TARGET, LEASE)
     with pytest.raises(ConnectionResetError):
         acks.finish()
     acks.finish()
 
 
-def test_pipelined_acks_survive_the_process_exit(opened: Opened) -> None:
-    driver = opened()
+def test_pipelined_acks_survive_the_process_exit(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     put(driver, *(b"%d" % number for number in range(300)))
 
     def ack() -> None:
-        mine = opened()
+        mine = open_driver()
         declare(mine)
         for each in lease(mine, 250):
             mine.write_ack([each])
@@ -201,5 +203,5 @@ def test_pipelined_acks_survive_the_process_exit(opened: Opened) -> None:
     before = clients()
     assert in_a_child(ack) == ""
     wait_until(lambda: clients() <= before, "the server to read all of the child's acks")
-    end_leases(driver)
+    expire_leases(driver)
     assert len(lease(driver, 300)) == 50

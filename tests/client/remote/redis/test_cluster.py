@@ -47,13 +47,13 @@ def cluster(other_programs: None, tmp_path_factory: pytest.TempPathFactory) -> I
         first.execute_command("CLUSTER MEET", nodes[1].host, nodes[1].port, nodes[1].bus)
         first.execute_command("CLUSTER ADDSLOTSRANGE", 0, SLOTS // 2)
         second.execute_command("CLUSTER ADDSLOTSRANGE", SLOTS // 2 + 1, SLOTS - 1)
-        wait_until(lambda: all(map(_is_whole, clients)), "the cluster to form")
+        wait_until(lambda: all(map(_cluster_is_ready, clients)), "the cluster to form")
         yield nodes
 
 
-def _is_whole(client: Any) -> bool:
-    said = client.execute_command("CLUSTER INFO")
-    text = said.decode() if isinstance(said, bytes) else str(said)
+def _cluster_is_ready(client: Any) -> bool:
+    info = client.execute_command("CLUSTER INFO")
+    text = info.decode() if isinstance(info, bytes) else str(info)
     return "cluster_state:ok" in text.replace("': '", ":") and "2" in text
 
 

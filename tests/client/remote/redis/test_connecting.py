@@ -27,24 +27,24 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
 @pytest.fixture
-def said(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+def client_arguments(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """Record the arguments passed to redis-py, and prevent it from connecting."""
-    told: dict[str, Any] = {}
+    recorded: dict[str, Any] = {}
 
     class Recorder(redis.Redis):
         def __init__(self, **named: Any) -> None:
-            told.update(named)
+            recorded.update(named)
             super().__init__(**named)
 
         def execute_command(self, *_: Any, **__: Any) -> Any:
             return {}
 
     monkeypatch.setattr(redis, "Redis", Recorder)
-    return told
+    return recorded
 
 
 class SocketRedis(RedisServer):
@@ -80,7 +80,7 @@ def server(other_programs: None, tmp_path: Path) -> Iterator[SocketRedis]:
         yield server
 
 
-def there_and_back(url: str, **options: Any) -> Any:
+def round_trip(url: str, **options: Any) -> Any:
     """Publish and consume a message, and return its payload."""
     with Connection(url, transport_options=options) as connection:
         queue = connection.SimpleQueue("q")
@@ -98,10 +98,10 @@ def test_both_schemes_select_this_transport() -> None:
 
 @pytest.mark.parametrize(("virtual_host", "number"), [("/", 0), ("", 0), ("3", 3), ("/3", 3)])
 def test_the_virtual_host_is_the_number_of_the_database(
-    address: Address, said: dict[str, Any], virtual_host: str, number: int
+    address: Address, client_arguments: dict[str, Any], virtual_host: str, number: int
 ) -> None:
     RedisDriver(replace(address, virtual_host=virtual_host)).close()
-    assert said["db"] == number
+    assert client_arguments["db"] == number
 
 
 @pytest.mark.parametrize("name", ["orders", "-1", "1.5"])
@@ -110,8 +110,8 @@ def test_a_non_numeric_virtual_host_is_rejected_by_name(address: Address, name: 
         RedisDriver(replace(address, virtual_host=name))
 
 
-def test_databases_are_isolated(address: Address, opened: Opened) -> None:
-    first = opened()
+def test_databases_are_isolated(address: Address, open_driver: OpenDriver) -> None:
+    first = open_driver()
     declare(first)
     other = RedisDriver(replace(address, virtual_host="1"))
     declare(other)
@@ -123,12 +123,12 @@ def test_databases_are_isolated(address: Address, opened: Opened) -> None:
 
 
 def test_credentials_and_connect_timeout_are_passed_to_redis_py(
-    address: Address, said: dict[str, Any]
+    address: Address, client_arguments: dict[str, Any]
 ) -> None:
     RedisDriver(replace(address, userid="me", password="secret", connect_timeout=7)).close()
-    assert (said["username"], said["password"]) == ("me", "secret")
-    assert said["socket_connect_timeout"] == 7
-    assert "ssl" not in said
+    assert (client_arguments["username"], client_arguments["password"]) == ("me", "secret")
+    assert client_arguments["socket_connect_timeout"] == 7
+    assert "ssl" not in client_arguments
 
 
 @pytest.mark.parametrize(
@@ -146,16 +146,22 @@ def test_credentials_and_connect_timeout_are_passed_to_redis_py(
     ],
 )
 def test_tls_is_enabled_by_the_scheme_or_the_option_and_accepts_settings(
-    address: Address, said: dict[str, Any], scheme: str, ssl: Any, expected: dict[str, Any]
+    address: Address,
+    client_arguments: dict[str, Any],
+    scheme: str,
+    ssl: Any,
+    expected: dict[str, Any],
 ) -> None:
     RedisDriver(replace(address, transport=scheme, ssl=ssl)).close()
-    assert {name: value for name, value in said.items() if name.startswith("ssl")} == expected
+    assert {
+        name: value for name, value in client_arguments.items() if name.startswith("ssl")
+    } == expected
 
 
-def test_the_lease_and_prefix_options_are_applied(opened: Opened) -> None:
-    driver = opened(lease="2.5")
+def test_the_lease_and_prefix_options_are_applied(open_driver: OpenDriver) -> None:
+    driver = open_driver(lease="2.5")
     assert driver.lease_seconds == 2.5
-    assert opened().lease_seconds == 30
+    assert open_driver().lease_seconds == 30
     declare(driver)
     assert driver.client.exists(f"{driver.prefix}:{{q}}")
 
@@ -172,7 +178,7 @@ def test_an_unreachable_server_raises_driver_error(address: Address) -> None:
 def test_a_unix_socket_url_may_use_celerys_or_redis_pys_form(server: SocketRedis) -> None:
     path = os.path.relpath(server.directory / "r.sock", "/")
     for form in ("redis+socket:///{}?virtual_host=3", "unix:///{}?db=3", "redis+unix:///{}?db=3"):
-        assert there_and_back(form.format(path)) == "hello"
+        assert round_trip(form.format(path)) == "hello"
     redis = pytest.importorskip("redis")
     with redis.Redis(host=server.host, port=server.port, db=3) as client:
         assert client.dbsize() > 0
@@ -181,16 +187,16 @@ def test_a_unix_socket_url_may_use_celerys_or_redis_pys_form(server: SocketRedis
 def test_sentinel_selects_the_master(server: SocketRedis, tmp_path: Path) -> None:
     with Sentinel(tmp_path / "one", main=server.port) as one:
         url = f"sentinel://{one.host}:{one.port}"
-        assert there_and_back(f"{url}/3") == "hello"
-        assert there_and_back(url, master_name="main", sentinel_kwargs={}) == "hello"
+        assert round_trip(f"{url}/3") == "hello"
+        assert round_trip(url, master_name="main", sentinel_kwargs={}) == "hello"
         # If a Sentinel does not respond, the client tries the next one.
-        assert there_and_back(f"sentinel://{one.host}:1;{url}") == "hello"
+        assert round_trip(f"sentinel://{one.host}:1;{url}") == "hello"
         with pytest.raises(OperationalError, match="No master found for 'other'"):
-            there_and_back(url, master_name="other", max_retries=0)
+            round_trip(url, master_name="other", max_retries=0)
     with Sentinel(tmp_path / "two", a=server.port, b=server.port + 1) as two:
         with pytest.raises(ValueError, match="monitors a, b: select a master with .*'master_name'"):
-            there_and_back(f"sentinel://{two.host}:{two.port}")
-        assert there_and_back(f"sentinel://{two.host}:{two.port}", master_name="a") == "hello"
+            round_trip(f"sentinel://{two.host}:{two.port}")
+        assert round_trip(f"sentinel://{two.host}:{two.port}", master_name="a") == "hello"
 
 
 def test_the_publish_timeout_covers_connecting_to_a_server_that_does_not_reply(

@@ -15,7 +15,7 @@ from minibroker_client.remote.topology import entity_key
 
 from ....support.servers.backends import RedisServer
 from ....support.servers.shared import shared_server
-from ..drivers import bodies, declare, drivers_at, outgoing, put
+from ..drivers import bodies, declare, driver_factory, outgoing, put
 from ..places import address_of
 from .admin import delete_queue, erase
 from .conftest import lease, limited_user
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 CALLS: dict[str, Callable[[RedisDriver], object]] = {
     "put": lambda driver: driver.put([outgoing()]),
@@ -69,7 +69,7 @@ def assert_all_calls_fail(driver: RedisDriver) -> None:
 @pytest.mark.parametrize("later_changes", [0, 1, 2, 3])
 @pytest.mark.parametrize("author", ["itself", "another"])
 def test_a_rollback_is_detected_wherever_the_counter_is_now(
-    with_queue: Opened, address: Address, author: str, later_changes: int
+    with_queue: OpenDriver, address: Address, author: str, later_changes: int
 ) -> None:
     driver = with_queue()
     change(driver)
@@ -86,7 +86,7 @@ def test_a_rollback_is_detected_wherever_the_counter_is_now(
 
 
 @pytest.mark.parametrize("later_changes", [0, 1, MAX_CHANGES + 1])
-def test_a_flush_is_detected(with_queue: Opened, address: Address, later_changes: int) -> None:
+def test_a_flush_is_detected(with_queue: OpenDriver, address: Address, later_changes: int) -> None:
     driver = with_queue()
     change(driver)
     erase(address)
@@ -95,11 +95,13 @@ def test_a_flush_is_detected(with_queue: Opened, address: Address, later_changes
 
 
 @pytest.mark.parametrize("later_changes", [0, 1])
-def test_the_loss_of_only_the_entries_is_detected(opened: Opened, later_changes: int) -> None:
-    driver = opened()
+def test_the_loss_of_only_the_entries_is_detected(
+    open_driver: OpenDriver, later_changes: int
+) -> None:
+    driver = open_driver()
     change(driver, 2)
     driver.client.delete(f"{driver.prefix}:facts")
-    change(opened(), later_changes)
+    change(open_driver(), later_changes)
     with pytest.raises(DriverError, match="lost declarations"):
         driver.topology.version()
 
@@ -107,9 +109,9 @@ def test_the_loss_of_only_the_entries_is_detected(opened: Opened, later_changes:
 @pytest.mark.parametrize("rules", ["~*", "~* -xrange", "~* -info -hlen -hmget"])
 @pytest.mark.parametrize("later_changes", [0, MAX_CHANGES + 1])
 def test_another_clients_deletions_are_not_a_loss(
-    opened: Opened, address: Address, rules: str, later_changes: int
+    open_driver: OpenDriver, address: Address, rules: str, later_changes: int
 ) -> None:
-    other = opened()
+    other = open_driver()
     with limited_user(other, address, rules) as limited:
         drivers = [limited() for _ in CALLS]
         for driver in drivers:
@@ -143,8 +145,8 @@ def test_a_restart_is_a_loss_only_from_an_older_snapshot(
     server: RedisServer, rules: str, later_changes: int, is_intact: bool
 ) -> None:
     address = address_of(server.url, {})
-    with drivers_at(address, RedisDriver) as opened:
-        admin = opened()
+    with driver_factory(address, RedisDriver) as open_driver:
+        admin = open_driver()
         change(admin)
         admin.client.save()
         with limited_user(admin, address, rules) as limited:
@@ -154,8 +156,8 @@ def test_a_restart_is_a_loss_only_from_an_older_snapshot(
             if is_intact:
                 admin.client.save()
             server.restart()
-            with limited_user(opened(), address, rules):  # users are not in the snapshot
-                change(opened(), later_changes)
+            with limited_user(open_driver(), address, rules):  # users are not in the snapshot
+                change(open_driver(), later_changes)
                 if is_intact:
                     put(driver, b"stored")
                 else:
@@ -163,7 +165,9 @@ def test_a_restart_is_a_loss_only_from_an_older_snapshot(
                         put(driver, b"unroutable")
 
 
-def test_a_retrying_publisher_redeclares_after_a_flush(opened: Opened, address: Address) -> None:
+def test_a_retrying_publisher_redeclares_after_a_flush(
+    open_driver: OpenDriver, address: Address
+) -> None:
     queue = Queue("q")
     with Connection(
         shared_server("redis").url, transport_options=dict(address.options)
@@ -173,16 +177,16 @@ def test_a_retrying_publisher_redeclares_after_a_flush(opened: Opened, address: 
         erase(address)
         for body in "ab":
             producer.publish(body, routing_key="q", declare=[queue], retry=True)
-    reader = opened()
+    reader = open_driver()
     declare(reader)
     assert bodies(lease(reader)) == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("first", ["put", "lease"])
 def test_a_missing_stream_is_recreated_with_a_warning(
-    opened: Opened, address: Address, first: str, caplog: pytest.LogCaptureFixture
+    open_driver: OpenDriver, address: Address, first: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    driver = opened()
+    driver = open_driver()
     declare(driver)
     driver.topology.add(entity_key("q", "q"), "{}")
     delete_queue(address, "q")
@@ -193,7 +197,7 @@ def test_a_missing_stream_is_recreated_with_a_warning(
 
 
 def test_a_lease_from_before_a_queues_keys_were_deleted_settles_no_new_message(
-    with_queue: Opened,
+    with_queue: OpenDriver,
 ) -> None:
     driver = with_queue()
     put(driver, b"old")

@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING
 import pytest
 
 from ..drivers import bodies, declare, outgoing, put
-from .conftest import end_leases, key, lease
+from .conftest import expire_leases, key, lease
 
 if TYPE_CHECKING:
     from minibroker_client.remote.redis import RedisDriver
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 NOW = 1_800_000_000_000
 
@@ -27,7 +27,7 @@ def put_expiring(driver: RedisDriver, *offsets: int | None) -> None:
 @pytest.mark.parametrize("requeued", [0, 1, 3])
 @pytest.mark.parametrize("head", [7, None])
 def test_a_sweep_leases_only_the_expired_head_and_counts_no_other_delivery(
-    with_queue: Opened, head: int | None, requeued: int
+    with_queue: OpenDriver, head: int | None, requeued: int
 ) -> None:
     one, other = with_queue(), with_queue()
     put_expiring(one, -1, 0, head, -2)
@@ -41,27 +41,27 @@ def test_a_sweep_leases_only_the_expired_head_and_counts_no_other_delivery(
     assert [each.deliveries for each in lease(one)] == [requeued // 3, 0]
 
 
-def test_a_sweep_of_an_empty_or_unknown_queue_finds_nothing(with_queue: Opened) -> None:
+def test_a_sweep_of_an_empty_or_unknown_queue_finds_nothing(with_queue: OpenDriver) -> None:
     driver = with_queue()
     assert driver.lease_expired("q", 9, NOW) == driver.lease_expired("other", 9, NOW) == ([], None)
 
 
-def test_a_sweep_finds_the_messages_of_a_dead_consumer(with_queue: Opened) -> None:
+def test_a_sweep_finds_the_messages_of_a_dead_consumer(with_queue: OpenDriver) -> None:
     dead, other = with_queue(), with_queue()
     put_expiring(dead, 0, 1)
     lease(dead)
-    end_leases(dead)
+    expire_leases(dead)
     assert bodies(other.lease_expired("q", 9, NOW).leased) == [b"0"]
     assert [each.deliveries for each in lease(other)] == [1]
 
 
-def test_size_and_purge_include_expired_leases_and_due_messages(with_queue: Opened) -> None:
+def test_size_and_purge_include_expired_leases_and_due_messages(with_queue: OpenDriver) -> None:
     one, other = with_queue(), with_queue()
     put(one, b"expired")
     lease(one)
     one.put([outgoing(b"due", delay=3_600_000)])
     assert other.size("q") == 0
-    end_leases(one)
+    expire_leases(one)
     [member] = one.client.zrange(key(one, ":delayed"), 0, -1)
     one.client.zadd(key(one, ":delayed"), {member: 1})
     assert other.size("q") == other.purge("q") == 2
@@ -81,9 +81,9 @@ def test_size_and_purge_include_expired_leases_and_due_messages(with_queue: Open
     ],
 )
 def test_a_lease_in_a_stream_lasts_as_long_as_its_holder_asked(
-    opened: Opened, holder_lease: int | None, taker_lease: int, idle: int, is_expired: bool
+    open_driver: OpenDriver, holder_lease: int | None, taker_lease: int, idle: int, is_expired: bool
 ) -> None:
-    holder, taker = opened(lease=holder_lease or 30), opened(lease=taker_lease)
+    holder, taker = open_driver(lease=holder_lease or 30), open_driver(lease=taker_lease)
     for driver in (holder, taker):
         declare(driver)
     put(holder, b"held")

@@ -23,25 +23,25 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.driver import Leased
 
-    Opened = Callable[..., RedisDriver]
+    OpenDriver = Callable[..., RedisDriver]
 Q = "q"
 
 
 @pytest.fixture
-def opened(other_programs: None) -> Iterator[Opened]:
+def open_driver(other_programs: None) -> Iterator[OpenDriver]:
     url, prefix = shared_server("redis").url, f"t{secrets.token_hex(4)}:"
-    made: list[RedisDriver] = []
+    drivers: list[RedisDriver] = []
 
-    def opened(lease: float = 30) -> RedisDriver:
+    def open_driver(lease: float = 30) -> RedisDriver:
         options = {"envelope": "kombu", "global_keyprefix": prefix, "lease": lease}
         driver = RedisDriver(Parameters().with_url(url).address(options))
         driver.register_queue(QueueInfo(Q, {"x-redis-layout": "sorted"}))
         driver.declare(QueueInfo(Q, {}))
-        made.append(driver)
+        drivers.append(driver)
         return driver
 
-    yield opened
-    for driver in made:
+    yield open_driver
+    for driver in drivers:
         driver.close()
 
 
@@ -51,11 +51,11 @@ def put(driver: RedisDriver, *bodies: bytes, delay: int = 0, priority: int | Non
     assert not answer.refused
 
 
-def lease(driver: RedisDriver, most: int = 100, wait: float = 0) -> list[Leased]:
-    return driver.lease([(Q, most)], wait)
+def lease(driver: RedisDriver, limit: int = 100, wait: float = 0) -> list[Leased]:
+    return driver.lease([(Q, limit)], wait)
 
 
-def ended(driver: RedisDriver) -> None:
+def expire_leases(driver: RedisDriver) -> None:
     layout = driver.layouts[Q]
     leases = layout.keys[-4]
     for member in driver.client.zrange(leases, 0, -1):
@@ -64,8 +64,8 @@ def ended(driver: RedisDriver) -> None:
         layout.last_expiry_check = 0.0
 
 
-def test_messages_are_leased_in_order(opened: Opened) -> None:
-    driver = opened()
+def test_messages_are_leased_in_order(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     put(driver, b"1", b"2", b"3")
     assert driver.size(Q) == 3
     assert bodies(lease(driver, 2)) == [b"1", b"2"]
@@ -73,8 +73,8 @@ def test_messages_are_leased_in_order(opened: Opened) -> None:
     assert driver.size(Q) == 0
 
 
-def test_a_leased_message_is_hidden_from_other_clients(opened: Opened) -> None:
-    one, other = opened(), opened()
+def test_a_leased_message_is_hidden_from_other_clients(open_driver: OpenDriver) -> None:
+    one, other = open_driver(), open_driver()
     put(one, b"1")
     [mine] = lease(one)
     assert lease(other) == []
@@ -82,8 +82,8 @@ def test_a_leased_message_is_hidden_from_other_clients(opened: Opened) -> None:
     assert one.ack([mine]) == [mine]
 
 
-def test_requeued_messages_keep_their_order_ahead_of_ready_ones(opened: Opened) -> None:
-    driver = opened()
+def test_requeued_messages_keep_their_order_ahead_of_ready_ones(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     put(driver, b"1", b"2", b"3", b"4")
     first = lease(driver, 3)
     driver.nack([first[0], first[2], first[1]])
@@ -93,12 +93,14 @@ def test_requeued_messages_keep_their_order_ahead_of_ready_ones(opened: Opened) 
 
 
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0), (1, 2, 0), (0, 2, 1)])
-def test_messages_requeued_one_by_one_keep_their_position(opened: Opened, order: list[int]) -> None:
-    driver = opened()
+def test_messages_requeued_one_by_one_keep_their_position(
+    open_driver: OpenDriver, order: list[int]
+) -> None:
+    driver = open_driver()
     put(driver, b"1", b"2", b"3", b"4")
     first = lease(driver, 3)
-    for place in order:
-        driver.nack([first[place]])
+    for index in order:
+        driver.nack([first[index]])
     [again] = lease(driver, 1)
     assert again.message.body == b"1"
     driver.nack([again])
@@ -108,11 +110,11 @@ def test_messages_requeued_one_by_one_keep_their_position(opened: Opened, order:
     assert not driver.client.keys(f"{driver.layouts[Q].keys[-2]}:*")
 
 
-def test_an_expired_lease_is_lost_to_its_owner(opened: Opened) -> None:
-    late, other = opened(), opened()
+def test_an_expired_lease_is_lost_to_its_owner(open_driver: OpenDriver) -> None:
+    late, other = open_driver(), open_driver()
     put(late, b"1", b"2")
     mine = lease(late)
-    ended(late)
+    expire_leases(late)
     assert late.size(Q) == 2
     theirs = lease(other)
     assert bodies(theirs) == [b"1", b"2"]
@@ -124,18 +126,20 @@ def test_an_expired_lease_is_lost_to_its_owner(opened: Opened) -> None:
     assert lease(late) == []
 
 
-def test_a_renewed_lease_does_not_expire(opened: Opened) -> None:
-    driver = opened()
+def test_a_renewed_lease_does_not_expire(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     put(driver, b"1")
     mine = lease(driver)
-    ended(driver)
+    expire_leases(driver)
     assert driver.renew(mine) == []
     assert lease(driver) == []
     assert driver.ack(mine) == []
 
 
-def test_a_delayed_requeue_ends_the_lease_and_hides_the_message_until_due(opened: Opened) -> None:
-    driver = opened()
+def test_a_delayed_requeue_ends_the_lease_and_hides_the_message_until_due(
+    open_driver: OpenDriver,
+) -> None:
+    driver = open_driver()
     put(driver, b"1")
     mine = lease(driver)
     driver.nack(mine, 60_000)
@@ -146,8 +150,8 @@ def test_a_delayed_requeue_ends_the_lease_and_hides_the_message_until_due(opened
     assert bodies(lease(driver)) == [b"1", b"2"]
 
 
-def test_a_delayed_message_joins_the_back_of_the_queue(opened: Opened) -> None:
-    driver = opened()
+def test_a_delayed_message_joins_the_back_of_the_queue(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     put(driver, b"late", delay=1)
     put(driver, b"early")
     found: list[bytes] = []
@@ -156,8 +160,8 @@ def test_a_delayed_message_joins_the_back_of_the_queue(opened: Opened) -> None:
     assert found == [b"early", b"late"]
 
 
-def test_a_priority_is_preserved_across_a_delay_and_a_lease(opened: Opened) -> None:
-    driver = opened()
+def test_a_priority_is_preserved_across_a_delay_and_a_lease(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     put(driver, b"nine", priority=9, delay=1)
     found: list[Leased] = []
     while not found:
@@ -167,8 +171,8 @@ def test_a_priority_is_preserved_across_a_delay_and_a_lease(opened: Opened) -> N
     assert bodies(lease(driver)) == [b"zero", b"nine"]
 
 
-def test_purge_deletes_ready_messages_and_keeps_leased_ones(opened: Opened) -> None:
-    driver = opened()
+def test_purge_deletes_ready_messages_and_keeps_leased_ones(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     put(driver, b"1")
     put(driver, b"2", priority=9)
     put(driver, b"3")
@@ -177,8 +181,8 @@ def test_purge_deletes_ready_messages_and_keeps_leased_ones(opened: Opened) -> N
     assert driver.ack([mine]) == []
 
 
-def test_data_without_an_envelope_is_read_as_a_foreign_message(opened: Opened) -> None:
-    driver = opened()
+def test_data_without_an_envelope_is_read_as_a_foreign_message(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     key = driver.layouts[Q].keys[0]
     driver.client.lpush(key, b'{"a": 1}', b"\xff")
     found = lease(driver)
@@ -204,8 +208,8 @@ def test_kombus_redelivered_flag_counts_as_a_delivery() -> None:
     assert layout.decode([[b"1:1:c", text.encode(), 3]], "c")[0].deliveries == 3
 
 
-def test_abandon_requeues_only_its_own_leases_in_order(opened: Opened) -> None:
-    one, other = opened(), opened()
+def test_abandon_requeues_only_its_own_leases_in_order(open_driver: OpenDriver) -> None:
+    one, other = open_driver(), open_driver()
     put(one, b"0", b"1", b"2", b"3")
     kept = lease(other, 1)
     lease(one, 2)

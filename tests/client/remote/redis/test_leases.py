@@ -18,7 +18,7 @@ from minibroker_client.transport.base import Listener
 from ....support.servers.shared import shared_server
 from ..drivers import bodies, declare, outgoing, put
 from ..leases_contract import LeasesContract
-from .conftest import empty, end_leases, key, lease
+from .conftest import delete_keys, expire_leases, key, lease
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from minibroker_client.remote.redis import RedisDriver
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
     Pair = tuple[RedisDriver, RedisDriver]
 
@@ -41,7 +41,7 @@ class TestLeasesInRedis(LeasesContract):
     """The lease contract, on Redis."""
 
     lease = staticmethod(lease)
-    end_leases = staticmethod(end_leases)
+    expire_leases = staticmethod(expire_leases)
 
 
 def test_one_reply_contains_a_limited_number_of_large_bodies(pair: Pair) -> None:
@@ -116,7 +116,7 @@ def test_an_acked_message_leaves_nothing_behind(pair: Pair) -> None:
     one, _ = pair
     put(one, b"0", b"1")
     assert one.ack(lease(one)) == []
-    end_leases(one)
+    expire_leases(one)
     assert lease(one) == []
     client = one.client
     left = [each for each in client.scan_iter(f"{one.prefix}:*") if client.type(each) == b"hash"]
@@ -139,13 +139,13 @@ def test_a_queue_keeps_working_after_a_flush(pair: Pair) -> None:
     one, other = pair
     put(one, b"lost")
     held = lease(one)
-    empty(one)
+    delete_keys(one)
     assert one.ack(held) == held
     assert other.size("q") == 0
-    empty(one)
+    delete_keys(one)
     put(one, b"new")
     assert bodies(lease(other)) == [b"new"]
-    empty(one)
+    delete_keys(one)
     assert other.purge("q") == 0
 
 
@@ -158,8 +158,8 @@ def test_a_deleted_queue_is_gone_with_all_its_keys(pair: Pair) -> None:
     assert list(one.client.scan_iter(f"{one.prefix}:*")) == []
 
 
-def test_higher_priorities_come_first_also_after_a_requeue(opened: Opened) -> None:
-    driver = opened()
+def test_higher_priorities_come_first_also_after_a_requeue(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, arguments={"x-max-priority": 9})
     driver.put([outgoing(b"%d" % priority, priority=priority) for priority in (1, 9, 5, 9)])
     leased = lease(driver, 2)
@@ -168,8 +168,8 @@ def test_higher_priorities_come_first_also_after_a_requeue(opened: Opened) -> No
     assert bodies(lease(driver)) == [b"9", b"5", b"1"]
 
 
-def test_an_entry_of_another_program_is_leased_from_a_stream(opened: Opened) -> None:
-    driver = opened()
+def test_an_entry_of_another_program_is_leased_from_a_stream(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     driver.client.xadd(key(driver), {"user": "7", "name": "Ann"})
     driver.client.xadd(key(driver), {"body": b"text", "content_type": "text/plain"})
@@ -179,10 +179,10 @@ def test_an_entry_of_another_program_is_leased_from_a_stream(opened: Opened) -> 
     assert driver.ack([first, second]) == []
 
 
-def test_entries_that_are_leased_together_keep_their_own_fields(opened: Opened) -> None:
-    driver = opened()
+def test_entries_that_are_leased_together_keep_their_own_fields(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
-    driver.put([outgoing(b"%d" % place, type=kind) for place, kind in enumerate("aab")])
+    driver.put([outgoing(b"%d" % index, type=kind) for index, kind in enumerate("aab")])
     for fields in ({"other": "x", "routing_key": "q", "type": "b"}, {"other": "y"}, {"body": "3"}):
         driver.client.xadd(key(driver), fields)
     driver.put([outgoing(b"", type="b")] * 2)
@@ -192,8 +192,10 @@ def test_entries_that_are_leased_together_keep_their_own_fields(opened: Opened) 
     assert found[3:] == [foreign, foreign, (b"3", None), (b"", "b"), (b"", "b")]
 
 
-def test_an_entry_deleted_by_another_program_is_not_delivered_or_counted(opened: Opened) -> None:
-    driver = opened()
+def test_an_entry_deleted_by_another_program_is_not_delivered_or_counted(
+    open_driver: OpenDriver,
+) -> None:
+    driver = open_driver()
     declare(driver)
     put(driver, b"1", b"2", b"3")
     leased = lease(driver, 2)
@@ -205,8 +207,8 @@ def test_an_entry_deleted_by_another_program_is_not_delivered_or_counted(opened:
     assert (driver.size("q"), bodies(lease(driver))) == (1, [b"4"])
 
 
-def test_a_requeued_entry_claimed_by_another_program_is_not_leased(opened: Opened) -> None:
-    driver = opened()
+def test_a_requeued_entry_claimed_by_another_program_is_not_leased(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     put(driver, b"claimed", b"back")
     leased = lease(driver)
@@ -215,16 +217,16 @@ def test_a_requeued_entry_claimed_by_another_program_is_not_leased(opened: Opene
     assert bodies(lease(driver)) == [b"back"]
 
 
-def test_entries_added_before_the_declaration_are_leased(opened: Opened) -> None:
-    driver = opened()
+def test_entries_added_before_the_declaration_are_leased(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     driver.client.xadd(key(driver), {"body": b"early"})
     declare(driver)
     declare(driver)
     assert bodies(lease(driver)) == [b"early"]
 
 
-def test_other_programs_read_the_stream_field_by_field(opened: Opened) -> None:
-    driver = opened()
+def test_other_programs_read_the_stream_field_by_field(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     driver.put([outgoing(b'{"n": 1}', content_type="application/json", headers={"a": [1]})])
     [(_, fields)] = driver.client.xrange(key(driver))
@@ -236,8 +238,8 @@ def test_other_programs_read_the_stream_field_by_field(opened: Opened) -> None:
     }
 
 
-def test_a_client_that_closes_leaves_no_consumer_in_the_group(opened: Opened) -> None:
-    stays, *others = (opened() for _ in range(4))
+def test_a_client_that_closes_leaves_no_consumer_in_the_group(open_driver: OpenDriver) -> None:
+    stays, *others = (open_driver() for _ in range(4))
     for driver in (stays, *others):
         declare(driver)
         put(driver, b"x")
@@ -248,16 +250,16 @@ def test_a_client_that_closes_leaves_no_consumer_in_the_group(opened: Opened) ->
 
 
 def test_killed_clients_consumers_are_deleted_once_they_have_no_pending_entries(
-    opened: Opened, monkeypatch: pytest.MonkeyPatch
+    open_driver: OpenDriver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.remote.redis.redis_driver.IDLE_CONSUMER_TIMEOUT_MS", 0)
-    killed, works, latest = opened(), opened(), opened()
+    killed, works, latest = open_driver(), open_driver(), open_driver()
     for driver in (killed, works, latest):
         declare(driver)
     put(killed, b"1", b"2")
     assert bodies(lease(killed, 1) + lease(works, 1)) == [b"1", b"2"]
     assert consumers(works) == {killed.consumer.encode(), works.consumer.encode()}
-    end_leases(works)
+    expire_leases(works)
     assert bodies(lease(works)) == [b"1", b"2"]
     assert lease(latest) == []
     assert consumers(works) == {works.consumer.encode()}
@@ -279,22 +281,22 @@ def test_a_lease_reports_the_remaining_count(pair: tuple[RedisDriver, RedisDrive
     assert [each.left for _ in range(3) for each in lease(other, 1)] == [2, 1, 0]
 
 
-def test_a_lease_from_kombus_lists_reports_the_remaining_count(opened: Opened) -> None:
-    driver = opened(envelope="kombu", global_keyprefix=f"t{secrets.token_hex(6)}")
+def test_a_lease_from_kombus_lists_reports_the_remaining_count(open_driver: OpenDriver) -> None:
+    driver = open_driver(envelope="kombu", global_keyprefix=f"t{secrets.token_hex(6)}")
     declare(driver)
     put(driver, b"1", b"2")
     assert [each.left for _ in range(2) for each in lease(driver, 1)] == [1, 0]
 
 
-def test_a_key_of_another_type_raises_driver_error(opened: Opened) -> None:
-    driver = opened()
+def test_a_key_of_another_type_raises_driver_error(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     driver.client.set(f"{driver.prefix}:{{q}}", "of another program")
     with pytest.raises(DriverError, match="WRONGTYPE"):
         declare(driver)
 
 
-def test_a_script_missing_from_the_servers_cache_is_resent(opened: Opened) -> None:
-    driver = opened()
+def test_a_script_missing_from_the_servers_cache_is_resent(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     put(driver, b"1")
     lease(driver)
@@ -303,8 +305,8 @@ def test_a_script_missing_from_the_servers_cache_is_resent(opened: Opened) -> No
     assert bodies(lease(driver, 1)) == [b"2"]
 
 
-def test_one_call_leases_from_several_queues(opened: Opened) -> None:
-    driver = opened()
+def test_one_call_leases_from_several_queues(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, "q")
     declare(driver, "r")
     one = outgoing(b"1")
@@ -314,8 +316,8 @@ def test_one_call_leases_from_several_queues(opened: Opened) -> None:
     assert driver.ack(leased) == []
 
 
-def test_settling_a_message_of_a_deleted_queue_does_nothing(opened: Opened) -> None:
-    driver = opened()
+def test_settling_a_message_of_a_deleted_queue_does_nothing(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     put(driver, b"1")
     leased = lease(driver)
@@ -325,8 +327,8 @@ def test_settling_a_message_of_a_deleted_queue_does_nothing(opened: Opened) -> N
     assert driver.lease([("q", 1)], 60) == []
 
 
-def test_a_large_binary_body_round_trips(opened: Opened) -> None:
-    driver = opened()
+def test_a_large_binary_body_round_trips(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     body = bytes(range(256)) * 4096 * 8
     driver.put([outgoing(body)])
@@ -334,8 +336,8 @@ def test_a_large_binary_body_round_trips(opened: Opened) -> None:
     assert FEATURES.max_message_size > len(body)
 
 
-def test_leases_survive_a_server_restart(opened: Opened) -> None:
-    driver = opened()
+def test_leases_survive_a_server_restart(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver)
     put(driver, b"held", b"ready")
     leased = lease(driver, 1)

@@ -15,23 +15,23 @@ from .conftest import lease, limited_user
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 ONLY_Q = "~{0}:facts ~{0}:version ~{0}:{{q}}*"
 
 
 @pytest.mark.parametrize("rules", [ONLY_Q, "~* -zrangebyscore"])
 def test_the_registry_is_unavailable_without_permission(
-    opened: Opened, address: Address, rules: str
+    open_driver: OpenDriver, address: Address, rules: str
 ) -> None:
-    with limited_user(opened(), address, rules) as limited, pytest.raises(RegistryUnavailable):
+    with limited_user(open_driver(), address, rules) as limited, pytest.raises(RegistryUnavailable):
         limited().registry.register("a", "", 60)
 
 
 def test_a_publisher_that_may_not_run_scripts_can_redeclare_and_publish(
-    opened: Opened, address: Address
+    open_driver: OpenDriver, address: Address
 ) -> None:
-    admin = opened()
+    admin = open_driver()
     declare(admin)
     admin.topology.add(entity_key("q", "q"), "{}")
     with limited_user(admin, address, "~* -@all +get +hgetall +xadd") as limited:
@@ -46,9 +46,9 @@ def test_a_publisher_that_may_not_run_scripts_can_redeclare_and_publish(
 
 @pytest.mark.parametrize("problem", ["forbidden", "wrong type"])
 def test_a_message_for_an_unusable_key_is_rejected_and_the_others_are_stored(
-    opened: Opened, address: Address, layout: str, problem: str
+    open_driver: OpenDriver, address: Address, layout: str, problem: str
 ) -> None:
-    admin = opened()
+    admin = open_driver()
     with limited_user(admin, address, ONLY_Q if problem == "forbidden" else "~*") as limited:
         driver = limited()
         declare(driver)

@@ -8,7 +8,7 @@ from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client.remote.topology import entity_key
 
 from ..drivers import declare, outgoing
-from ..places import one_place
+from ..places import clients_in_namespace
 from ..topology_contract import TopologyContract
 from .conftest import limited_user
 
@@ -17,30 +17,30 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
 class TestTopologyInRedis(TopologyContract):
     """The topology contract, on Redis."""
 
 
-def test_put_returns_the_same_version(opened: Opened) -> None:
-    one, other = opened(), opened()
+def test_put_returns_the_same_version(open_driver: OpenDriver) -> None:
+    one, other = open_driver(), open_driver()
     declare(one)
     assert one.put([outgoing()]).version == one.topology.version()
     other.topology.add("k", "v")
     assert one.put([outgoing(), outgoing()]).version == one.topology.version() != b""
 
 
-def test_different_prefixes_are_isolated(opened: Opened) -> None:
-    one = opened()
-    other = opened(prefix=f"{one.prefix}:more")
+def test_different_prefixes_are_isolated(open_driver: OpenDriver) -> None:
+    one = open_driver()
+    other = open_driver(prefix=f"{one.prefix}:more")
     one.topology.add("k", "v")
     assert other.topology.load() == {}
 
 
-def test_only_changed_entries_are_reloaded(opened: Opened) -> None:
-    one, other = opened(), opened()
+def test_only_changed_entries_are_reloaded(open_driver: OpenDriver) -> None:
+    one, other = open_driver(), open_driver()
     for key in "abc":
         one.topology.add(key, "old")
     other.topology.load()
@@ -53,9 +53,9 @@ def test_only_changed_entries_are_reloaded(opened: Opened) -> None:
 
 @pytest.mark.parametrize("later", [0, 1])
 def test_a_change_by_an_older_client_without_a_change_record_is_loaded(
-    opened: Opened, later: int
+    open_driver: OpenDriver, later: int
 ) -> None:
-    one, other = opened(), opened()
+    one, other = open_driver(), open_driver()
     one.topology.add("a", "")
     other.topology.load()
     one.client.hset(f"{one.prefix}:facts", "b", "")
@@ -65,8 +65,8 @@ def test_a_change_by_an_older_client_without_a_change_record_is_loaded(
     assert sorted(other.topology.load()) == ["a", "b", "c"][: 2 + later]
 
 
-def test_more_changes_than_the_stream_retains_are_loaded(opened: Opened) -> None:
-    one, other = opened(), opened()
+def test_more_changes_than_the_stream_retains_are_loaded(open_driver: OpenDriver) -> None:
+    one, other = open_driver(), open_driver()
     one.topology.add("first", "")
     other.topology.load()
     for number in range(150):
@@ -77,17 +77,17 @@ def test_more_changes_than_the_stream_retains_are_loaded(opened: Opened) -> None
 
 @pytest.mark.parametrize("rules", ["~{0}:facts ~{0}:version", "~* -xrange -xadd", "~* -hmget"])
 def test_a_user_without_access_to_the_change_stream_still_works(
-    opened: Opened, address: Address, rules: str
+    open_driver: OpenDriver, address: Address, rules: str
 ) -> None:
-    one = opened()
+    one = open_driver()
     with limited_user(one, address, rules) as limited:
-        facts = limited().topology
+        topology = limited().topology
         for key in "ab":
             one.topology.add(key, "")
-            assert facts.load() == one.topology.load()
-        facts.add("c", "")
-        facts.remove(["a"])
-        assert facts.load() == one.topology.load() == {"b": "", "c": ""}
+            assert topology.load() == one.topology.load()
+        topology.add("c", "")
+        topology.remove(["a"])
+        assert topology.load() == one.topology.load() == {"b": "", "c": ""}
 
 
 @pytest.mark.usefixtures("other_programs")
@@ -96,12 +96,12 @@ def test_a_user_without_access_to_the_change_stream_still_works(
 def test_a_queue_recreated_by_another_client_gets_a_message_once_in_any_layout(
     tmp_path: Path, before: dict[str, Any], after: dict[str, Any]
 ) -> None:
-    with one_place("redis", tmp_path) as opened:
-        side, other = opened(), opened()
-        side.channel.call(QueueDeclare("q", arguments=before))
+    with clients_in_namespace("redis", tmp_path) as open_driver:
+        client, other = open_driver(), open_driver()
+        client.channel.call(QueueDeclare("q", arguments=before))
         other.channel.call(QueueDelete("q"))
         other.channel.call(QueueDeclare("q", arguments=after))
-        side.publish("q", b"1")
+        client.publish("q", b"1")
         assert other.channel.call(QueueDeclare("q", passive=True)).message_count == 1
 
 
@@ -109,18 +109,18 @@ def test_messages_put_into_a_queue_deleted_by_another_client_are_removed(
     tmp_path: Path, layout: str, other_programs: None
 ) -> None:
     method = QueueDeclare("q", arguments={"x-redis-layout": layout})
-    with one_place("redis", tmp_path) as opened:
-        side, other = opened(), opened()
-        side.channel.call(method)
+    with clients_in_namespace("redis", tmp_path) as open_driver:
+        client, other = open_driver(), open_driver()
+        client.channel.call(method)
         other.channel.call(QueueDelete("q"))
-        side.publish("q", b"late")
+        client.publish("q", b"late")
         assert other.channel.call(method).message_count == 0
 
 
 def test_a_consumer_leaves_no_stream_for_a_queue_that_another_client_deleted(
-    opened: Opened,
+    open_driver: OpenDriver,
 ) -> None:
-    one, other = opened(), opened()
+    one, other = open_driver(), open_driver()
     for each in (one, other):
         declare(each)
     other.delete("q")
@@ -129,8 +129,8 @@ def test_a_consumer_leaves_no_stream_for_a_queue_that_another_client_deleted(
     assert one.client.keys(f"{one.prefix}:{{q}}*") == []
 
 
-def test_forget_drops_local_state_and_keeps_the_stored_messages(opened: Opened) -> None:
-    one, other = opened(), opened()
+def test_forget_drops_local_state_and_keeps_the_stored_messages(open_driver: OpenDriver) -> None:
+    one, other = open_driver(), open_driver()
     for each in (one, other):
         declare(each)
     other.topology.add(entity_key("q", "q"), "{}")  # it is declared again

@@ -27,13 +27,13 @@ def message(body: bytes = b"body", headers: Any = None, **values: Any) -> Messag
     return Message("", "q", Properties(headers=headers, **values), body)
 
 
-class Place:
+class Sandbox:
     """A queue name prefix on a server that no other test uses, with its open clients."""
 
     def __init__(self, server: ServiceBusServer) -> None:
         self.server = server
         self.prefix = f"t{secrets.token_hex(6)}"
-        self.ends: list[Any] = []
+        self.clients: list[Any] = []
 
     def address(self, **options: Any) -> Address:
         query = "UseDevelopmentEmulator=true"
@@ -42,8 +42,8 @@ class Place:
         return Address("azureservicebus", host, port, "test", "test", query=query, options=options)
 
     def driver(self, **options: Any) -> ServiceBusDriver:
-        self.ends.append(ServiceBusDriver(self.address(**options)))
-        driver: ServiceBusDriver = self.ends[-1]
+        self.clients.append(ServiceBusDriver(self.address(**options)))
+        driver: ServiceBusDriver = self.clients[-1]
         return driver
 
     def managing_driver(self, **options: Any) -> ServiceBusDriver:
@@ -54,8 +54,8 @@ class Place:
 
     def management(self) -> Any:
         """Return the library's management client."""
-        self.ends.append(management_client(self.address()))
-        return self.ends[-1]
+        self.clients.append(management_client(self.address()))
+        return self.clients[-1]
 
     def name(self, queue: str) -> str:
         """Return a queue's name in Service Bus."""
@@ -64,10 +64,10 @@ class Place:
     def sdk(self) -> Any:
         """Return a plain Azure SDK client."""
         bus = pytest.importorskip("azure.servicebus")
-        self.ends.append(bus.ServiceBusClient.from_connection_string(self.server.url))
-        return self.ends[-1]
+        self.clients.append(bus.ServiceBusClient.from_connection_string(self.server.url))
+        return self.clients[-1]
 
-    def foreign(self, queue: str = "q", **options: Any) -> Any:
+    def sdk_receiver(self, queue: str = "q", **options: Any) -> Any:
         """Return an Azure SDK receiver for a queue."""
         return self.sdk().get_queue_receiver(self.name(queue), **options)
 
@@ -77,8 +77,8 @@ class Place:
             sender.send_messages(list(messages))
 
     def close(self) -> None:
-        for end in self.ends:
-            end.close()
+        for client in self.clients:
+            client.close()
 
 
 @pytest.fixture(scope="session")
@@ -91,31 +91,31 @@ def emulator(
 
 
 @pytest.fixture
-def place(emulator: ServiceBusServer) -> Iterator[Place]:
-    place = Place(emulator)
-    yield place
-    place.close()
+def sandbox(emulator: ServiceBusServer) -> Iterator[Sandbox]:
+    sandbox = Sandbox(emulator)
+    yield sandbox
+    sandbox.close()
 
 
 @pytest.fixture
-def driver(place: Place) -> ServiceBusDriver:
-    return place.driver()
+def driver(sandbox: Sandbox) -> ServiceBusDriver:
+    return sandbox.driver()
 
 
 @pytest.fixture
-def own_place(other_programs: None, tmp_path: Path) -> Iterator[Callable[..., Place]]:
+def dedicated_sandbox(other_programs: None, tmp_path: Path) -> Iterator[Callable[..., Sandbox]]:
     """Yield a function that creates a sandbox on a dedicated server, which the test may kill."""
     pytest.importorskip("azure.servicebus")
 
-    def close(place: Place) -> None:
-        if place.server.running is not None:
-            place.server.resume()
-        place.close()
+    def close(sandbox: Sandbox) -> None:
+        if sandbox.server.running is not None:
+            sandbox.server.resume()
+        sandbox.close()
 
-    def create(**options: Any) -> Place:
-        place = Place(stack.enter_context(ServiceBusServer(tmp_path, **options)))
-        stack.callback(close, place)
-        return place
+    def create(**options: Any) -> Sandbox:
+        sandbox = Sandbox(stack.enter_context(ServiceBusServer(tmp_path, **options)))
+        stack.callback(close, sandbox)
+        return sandbox
 
     with ExitStack() as stack:
         yield create

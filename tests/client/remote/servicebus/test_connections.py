@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 WAIT = 5.0
 
@@ -63,13 +63,13 @@ def test_a_broken_link_is_reopened_by_the_call_after_the_error(
 
 
 def test_a_server_that_is_killed_in_mid_traffic_ends_the_connection(
-    own_place: Callable[..., Place],
+    dedicated_sandbox: Callable[..., Sandbox],
 ) -> None:
-    place = own_place(lock=30)
-    driver = place.driver()
+    sandbox = dedicated_sandbox(lock=30)
+    driver = sandbox.driver()
     put(driver, b"1", b"2")
     [first] = driver.lease([("q", 1)], WAIT)
-    place.server.kill()
+    sandbox.server.kill()
     calls: list[Callable[[], Any]] = [
         lambda: driver.ack([first]),
         lambda: driver.renew([first]),
@@ -82,20 +82,20 @@ def test_a_server_that_is_killed_in_mid_traffic_ends_the_connection(
     for call in calls:
         with pytest.raises(DriverError, match="Service Bus"):
             call()
-    place.server.start()
-    again = place.driver()
+    sandbox.server.start()
+    again = sandbox.driver()
     assert bodies_of(again.lease([("q", 10)], WAIT)) == [b"2"]
 
 
 def test_an_unresponsive_server_ends_the_connection(
-    own_place: Callable[..., Place], monkeypatch: pytest.MonkeyPatch
+    dedicated_sandbox: Callable[..., Sandbox], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place = own_place(lock=30)
-    driver = place.driver()
+    sandbox = dedicated_sandbox(lock=30)
+    driver = sandbox.driver()
     put(driver, b"1")
     [first] = driver.lease([("q", 1)], WAIT)
     monkeypatch.setattr(links, "REQUEST_TIMEOUT", 0.2)
-    place.server.pause()
+    sandbox.server.pause()
     calls: list[Callable[[], Any]] = [
         lambda: driver.put([Outgoing("q", message())]),
         lambda: driver.ack([first]),
@@ -106,11 +106,11 @@ def test_an_unresponsive_server_ends_the_connection(
             call()
 
 
-def test_connecting_fails_without_a_server(own_place: Callable[..., Place]) -> None:
-    place = own_place()
-    place.server.kill()
+def test_connecting_fails_without_a_server(dedicated_sandbox: Callable[..., Sandbox]) -> None:
+    sandbox = dedicated_sandbox()
+    sandbox.server.kill()
     with pytest.raises(DriverError):
-        place.driver().topology.version()
+        sandbox.driver().topology.version()
 
 
 def test_an_older_library_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -13,20 +13,20 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 WAIT = 60.0
 
 
 def test_an_empty_queue_is_detected_immediately_and_leaves_no_credit(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
-    begun = time.monotonic()
+    start_time = time.monotonic()
     for _ in range(10):
         assert driver.lease([("q", 10), ("other", 10)], 0) == []
-    assert time.monotonic() - begun < WAIT
+    assert time.monotonic() - start_time < WAIT
     put(driver, b"1")
-    [found] = place.foreign().receive_messages(1, max_wait_time=WAIT)
+    [found] = sandbox.sdk_receiver().receive_messages(1, max_wait_time=WAIT)
     assert b"".join(found.body) == b"1"
     assert not found.delivery_count
 
@@ -40,9 +40,9 @@ def test_credit_after_a_drain_equals_the_requested_amount(driver: ServiceBusDriv
 
 
 def test_lease_blocks_until_one_of_its_queues_has_a_message(
-    place: Place, driver: ServiceBusDriver
+    sandbox: Sandbox, driver: ServiceBusDriver
 ) -> None:
-    other = place.driver()
+    other = sandbox.driver()
     waiting = threading.Event()
 
     def later() -> None:
@@ -53,12 +53,12 @@ def test_lease_blocks_until_one_of_its_queues_has_a_message(
     timer.start()
     put(other, b"0", queue="b")
     assert len(driver.lease([("b", 1)], WAIT)) == 1
-    begun = time.monotonic()
+    start_time = time.monotonic()
     waiting.set()
     [leased] = driver.lease([("a", 1), ("b", 1)], WAIT)
     timer.join()
     assert leased.queue == "b"
-    assert time.monotonic() - begun < WAIT
+    assert time.monotonic() - start_time < WAIT
 
 
 def test_other_threads_settle_and_renew_while_lease_waits(driver: ServiceBusDriver) -> None:
@@ -80,12 +80,12 @@ def test_other_threads_settle_and_renew_while_lease_waits(driver: ServiceBusDriv
 
 
 def test_a_lost_lock_is_reported_by_ack_and_renew_and_settles_nothing(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
     put(driver, b"1", b"2")
     first, second = driver.lease([("q", 2)], WAIT)
     assert driver.renew([second]) == []
-    other = place.driver()
+    other = sandbox.driver()
     end = time.monotonic() + 3 * LOCK
     while not (again := other.lease([("q", 2)], 0.1)) and time.monotonic() < end:
         assert driver.renew([second]) == []

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 WAIT = 5.0
 LOG = "minibroker-facts"
@@ -29,14 +29,14 @@ CALLS: dict[str, Callable[[ServiceBusDriver], Any]] = {
 
 
 def test_a_deleted_queue_rejects_messages_until_any_client_declares_it(
-    own_place: Callable[..., Place],
+    dedicated_sandbox: Callable[..., Sandbox],
 ) -> None:
-    place = own_place(queues=["other"])
-    driver, other = place.managing_driver(create=False), place.managing_driver(create=False)
+    sandbox = dedicated_sandbox(queues=["other"])
+    driver, other = sandbox.managing_driver(create=False), sandbox.managing_driver(create=False)
     driver.declare(QueueInfo("q", {}))
     put(driver, b"1")
     held = driver.lease([("q", 1)], WAIT)
-    delete_queue(place.address(), "q")
+    delete_queue(sandbox.address(), "q")
     assert len(driver.put([Outgoing("q", message())]).refused) == 1
     assert driver.lease([("q", 1)], 0) == []
     assert driver.is_empty("q")
@@ -48,14 +48,16 @@ def test_a_deleted_queue_rejects_messages_until_any_client_declares_it(
         assert driver.size("q") == 1
         leases = driver.lease([("q", 1)], WAIT)
         assert (bodies_of(leases), driver.ack(leases)) == ([b"2"], [])
-        delete_queue(place.address(), "q")
+        delete_queue(sandbox.address(), "q")
 
 
 def test_a_waiting_consumer_survives_the_deletion_of_its_queue(
-    driver: ServiceBusDriver, place: Place, monkeypatch: pytest.MonkeyPatch
+    driver: ServiceBusDriver, sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr(servicebus_driver, "readable", lambda *_: delete_queue(place.address(), "q"))
+        patch.setattr(
+            servicebus_driver, "readable", lambda *_: delete_queue(sandbox.address(), "q")
+        )
         assert driver.lease([("q", 1)], WAIT) == []
     put(driver, b"1")
     assert bodies_of(driver.lease([("q", 1)], WAIT)) == [b"1"]
@@ -64,12 +66,12 @@ def test_a_waiting_consumer_survives_the_deletion_of_its_queue(
 @pytest.mark.parametrize("call", CALLS)
 @pytest.mark.parametrize("new_records", [0, 3])
 def test_a_recreated_topology_queue_ends_the_connection(
-    driver: ServiceBusDriver, place: Place, call: str, new_records: int
+    driver: ServiceBusDriver, sandbox: Sandbox, call: str, new_records: int
 ) -> None:
     driver.topology.add("a", "1")
     driver.topology.add("b", "1")
-    delete_queue(place.address(), LOG)
-    other = place.driver()
+    delete_queue(sandbox.address(), LOG)
+    other = sandbox.driver()
     other.topology.version()
     for key in "abc"[:new_records]:
         other.topology.add(key, "1")
@@ -78,10 +80,10 @@ def test_a_recreated_topology_queue_ends_the_connection(
 
 
 def test_a_purged_topology_queue_ends_the_connection(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
     driver.topology.add("a", "1")
-    other = place.driver()
+    other = sandbox.driver()
     other.purge(LOG)
     other.topology.add("b", "1")
     with pytest.raises(DriverError, match="lost"):
@@ -89,12 +91,12 @@ def test_a_purged_topology_queue_ends_the_connection(
 
 
 def test_a_rolled_back_topology_queue_ends_the_connection(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
     driver.topology.add("a", "1")
     driver.topology.compact()
     driver.topology.add("b", "1")
-    receiver = place.driver().namespace.receiver(LOG)
+    receiver = sandbox.driver().namespace.receiver(LOG)
     receiver.complete(receiver.take(9)[-1:])
     with pytest.raises(DriverError, match="lost"):
         driver.topology.version()
@@ -102,12 +104,12 @@ def test_a_rolled_back_topology_queue_ends_the_connection(
 
 @pytest.mark.parametrize("remaining", [{}, {"stays": "1"}])
 def test_a_client_that_missed_a_removal_and_its_compaction_catches_up(
-    driver: ServiceBusDriver, place: Place, remaining: dict[str, str]
+    driver: ServiceBusDriver, sandbox: Sandbox, remaining: dict[str, str]
 ) -> None:
     for key in [*remaining, "removed"]:
         driver.topology.add(key, "1")
     before = driver.topology.version()
-    other = place.driver()
+    other = sandbox.driver()
     other.topology.remove(["removed"])
     for _ in range(3):
         other.topology.compact()

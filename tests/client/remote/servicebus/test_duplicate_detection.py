@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 WAIT = 5.0
 
 
-def detect_duplicates(place: Place, queue: str = "q") -> None:
-    place.management().create_queue(place.name(queue), requires_duplicate_detection=True)
+def detect_duplicates(sandbox: Sandbox, queue: str = "q") -> None:
+    sandbox.management().create_queue(sandbox.name(queue), requires_duplicate_detection=True)
 
 
 def publish_and_lease(driver: ServiceBusDriver) -> Leased:
@@ -52,10 +52,10 @@ def dead_letter(driver: ServiceBusDriver, leased: Leased) -> None:
 @pytest.mark.parametrize("can_manage", [False, True])
 @pytest.mark.parametrize("retry", [requeue_with_delay, republish, dead_letter])
 def test_a_retry_is_delivered_with_its_original_message_id(
-    place: Place, retry: Callable[..., None], can_manage: bool
+    sandbox: Sandbox, retry: Callable[..., None], can_manage: bool
 ) -> None:
-    detect_duplicates(place)
-    driver = place.managing_driver() if can_manage else place.driver()
+    detect_duplicates(sandbox)
+    driver = sandbox.managing_driver() if can_manage else sandbox.driver()
     leased = publish_and_lease(driver)
     original = leased.message.properties.message_id
     for _ in range(2):
@@ -64,9 +64,9 @@ def test_a_retry_is_delivered_with_its_original_message_id(
         assert leased.message.properties.message_id == original
 
 
-def test_a_repeated_publish_is_dropped_only_if_it_has_a_message_id(place: Place) -> None:
-    detect_duplicates(place)
-    driver = place.driver()
+def test_a_repeated_publish_is_dropped_only_if_it_has_a_message_id(sandbox: Sandbox) -> None:
+    detect_duplicates(sandbox)
+    driver = sandbox.driver()
     name = secrets.token_hex(8)
     for _ in range(2):
         driver.put([Outgoing("q", message(message_id=name)), Outgoing("q", message())])
@@ -75,24 +75,24 @@ def test_a_repeated_publish_is_dropped_only_if_it_has_a_message_id(place: Place)
 
 
 def test_a_retry_keeps_its_native_id_until_the_queue_is_recreated_with_detection(
-    place: Place,
+    sandbox: Sandbox,
 ) -> None:
-    driver = place.managing_driver()
+    driver = sandbox.managing_driver()
     leased = publish_and_lease(driver)
     republish(driver, leased)
     [stored] = driver.namespace.receiver("q").peek(1, 9)
     assert stored.message_id == leased.message.properties.message_id
-    delete_queue(place.address(), "q")
-    detect_duplicates(place)
+    delete_queue(sandbox.address(), "q")
+    detect_duplicates(sandbox)
     republish(driver, publish_and_lease(driver))
     assert len(driver.lease([("q", 9)], 0)) == 1
 
 
 def test_a_retry_survives_if_the_queues_properties_cannot_be_read(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    detect_duplicates(place)
-    driver = place.managing_driver()
+    detect_duplicates(sandbox)
+    driver = sandbox.managing_driver()
 
     def get_queue(_: str) -> Any:
         raise driver.namespace.azure.core.HttpResponseError("forbidden")
@@ -103,12 +103,12 @@ def test_a_retry_survives_if_the_queues_properties_cannot_be_read(
 
 
 def test_repeated_topology_and_registry_records_are_not_duplicates(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    detect_duplicates(place, "minibroker-facts")
-    detect_duplicates(place, "minibroker-clients")
+    detect_duplicates(sandbox, "minibroker-facts")
+    detect_duplicates(sandbox, "minibroker-clients")
     monkeypatch.setattr(topology_log, "READ_BACK_TIMEOUT", 0)
-    driver = place.driver()
+    driver = sandbox.driver()
     for _ in range(2):
         driver.topology.remove(["k"])
         driver.topology.add("k", "1")
@@ -116,5 +116,5 @@ def test_repeated_topology_and_registry_records_are_not_duplicates(
         driver.registry.register("a", "1", 60)
     for _ in range(2):
         driver.topology.compact()
-    other = place.driver()
+    other = sandbox.driver()
     assert (other.topology.load(), other.registry.load()) == ({"k": "1"}, {"a": "1"})

@@ -15,15 +15,15 @@ from .conftest import bodies_of, put
 if TYPE_CHECKING:
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 NOW = 1_000
 WAIT = 5.0
 
 
 @pytest.fixture
-def driver(place: Place) -> ServiceBusDriver:
-    driver = place.driver()
+def driver(sandbox: Sandbox) -> ServiceBusDriver:
+    driver = sandbox.driver()
     driver.register_queue(QueueInfo("q", {"x-dead-letter-exchange": ""}))
     return driver
 
@@ -45,11 +45,11 @@ def test_only_the_expired_head_is_leased(driver: ServiceBusDriver) -> None:
 
 
 def test_a_sweep_that_loses_the_race_does_not_count_as_a_delivery(
-    driver: ServiceBusDriver, place: Place, monkeypatch: pytest.MonkeyPatch
+    driver: ServiceBusDriver, sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     put(driver, b"1", expires=NOW)
     put(driver, b"2", expires=NOW + 1)
-    other, receiver = place.driver(), driver.namespace.receiver("q")
+    other, receiver = sandbox.driver(), driver.namespace.receiver("q")
     peek = receiver.peek
 
     def peek_then_lose(*arguments: int) -> list[Any]:
@@ -81,8 +81,10 @@ def test_a_queue_with_a_ready_or_requeued_message_is_not_empty(driver: ServiceBu
     assert not driver.is_empty("q")
 
 
-def test_a_queue_with_an_expired_lease_is_not_empty(driver: ServiceBusDriver, place: Place) -> None:
-    place.management().create_queue(place.name("q"), lock_duration=timedelta(milliseconds=1))
+def test_a_queue_with_an_expired_lease_is_not_empty(
+    driver: ServiceBusDriver, sandbox: Sandbox
+) -> None:
+    sandbox.management().create_queue(sandbox.name("q"), lock_duration=timedelta(milliseconds=1))
     put(driver, b"1")
     driver.lease([("q", 1)], WAIT)
     wait_until(lambda: driver.namespace.receiver("q").peek(1, 1)[0].delivery_count, timeout=WAIT)

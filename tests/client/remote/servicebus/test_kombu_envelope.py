@@ -20,20 +20,20 @@ from minibroker_client.remote.servicebus.messages import (
 
 from ....support.installed import require_module
 from ....support.servers.shared import shared_server
-from ..kombu_peers import Contract, Peers
+from ..kombu_peers import KombuContract, Peers
 from ..places import url_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-theirs = require_module("kombu.transport.azureservicebus")
+kombu_transport = require_module("kombu.transport.azureservicebus")
 kombu_json = require_module("kombu.utils.json")
 MESSAGE = Message("x", "k", Properties(content_type="text/plain", headers={"h": 1}), b"\xffbody")
 
 
 @given(st.text(), st.text())
 def test_a_queue_has_the_name_that_kombu_gives_it(name: str, prefix: str) -> None:
-    channel: Any = object.__new__(theirs.Channel)
+    channel: Any = object.__new__(kombu_transport.Channel)
     assert kombu_queue_name(name, prefix) == channel.entity_name(prefix + name)
 
 
@@ -70,7 +70,7 @@ class Management:
 @pytest.fixture
 def peers(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Peers]:
     server = shared_server("azureservicebus")
-    url, channel = url_of(server), theirs.Channel
+    url, channel = url_of(server), kombu_transport.Channel
 
     def connects(self: Any) -> None:
         self._connection_string = server.url
@@ -80,11 +80,11 @@ def peers(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Pee
     monkeypatch.setattr(channel, "_size", lambda *_: 0)
     prefix = {"queue_name_prefix": f"t{secrets.token_hex(4)}!"}
     options = {**prefix, "wait_time_seconds": 1}
-    made = Peers(url, "azureservicebus://test:test@localhost", {**prefix, "lease": 5}, options)
-    yield made
-    made.close()
+    peers = Peers(url, "azureservicebus://test:test@localhost", {**prefix, "lease": 5}, options)
+    yield peers
+    peers.close()
 
 
 @pytest.mark.filterwarnings("default")  # Kombu's warnings
-class TestOnServiceBus(Contract):
+class TestOnServiceBus(KombuContract):
     """The Kombu interoperability tests, on Service Bus."""

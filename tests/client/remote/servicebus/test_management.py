@@ -12,7 +12,7 @@ from minibroker_client.transport.base import Address
 from .conftest import put
 
 if TYPE_CHECKING:
-    from .conftest import Place
+    from .conftest import Sandbox
 
 
 class Management:
@@ -53,12 +53,12 @@ class Management:
 
 
 def test_queues_are_created_and_deleted_if_permitted(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
     management = driver.namespace.admin = Management()
     driver.declare(QueueInfo("q", {}))
     driver.declare(QueueInfo("q", {}))
-    options = management.queues[place.name("q")]
+    options = management.queues[sandbox.name("q")]
     assert (options["lock_duration"].total_seconds(), options["max_delivery_count"]) == (5, 2000)
     assert driver.size("q") == 7
     driver.delete("q")
@@ -69,15 +69,15 @@ def test_queues_are_created_and_deleted_if_permitted(
 
 
 def test_dead_lettering_on_expiry_is_also_enabled_on_an_existing_queue(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
     management = driver.namespace.admin = Management()
     keeps = "dead_lettering_on_message_expiration"
     driver.namespace.create("q")
-    assert not management.queues[place.name("q")][keeps]
+    assert not management.queues[sandbox.name("q")][keeps]
     for queue in ("q", "new", "new"):
         driver.namespace.create(queue, dead_letter_expired=True)
-        assert management.queues[place.name(queue)][keeps]
+        assert management.queues[sandbox.name(queue)][keeps]
 
 
 @pytest.mark.parametrize(("status", "goes_on"), [(401, True), (403, True), (500, False)])
@@ -125,8 +125,8 @@ def test_unused_links_are_closed(driver: ServiceBusDriver, monkeypatch: pytest.M
 
 def test_the_management_api_is_not_used_with_an_emulator() -> None:
     address = Address("azureservicebus", "name.servicebus.windows.net", None, "policy", "a2V5")
-    made = namespace.Namespace(address, "p-", True, 30)
-    assert made.admin is not None
-    assert made.name("q") == "p-q"
-    made.close()
+    clients = namespace.Namespace(address, "p-", True, 30)
+    assert clients.admin is not None
+    assert clients.name("q") == "p-q"
+    clients.close()
     assert namespace.Namespace(address, "", False, 30).admin is None

@@ -27,20 +27,20 @@ from .conftest import message
 if TYPE_CHECKING:
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 WAIT = 5.0
 
 
-def there_and_back(driver: ServiceBusDriver, sent: Message) -> Message:
+def round_trip(driver: ServiceBusDriver, sent: Message) -> Message:
     assert not driver.put([Outgoing("q", sent)]).refused
     [leased] = driver.lease([("q", 1)], WAIT)
     assert driver.ack([leased]) == []
     return leased.message
 
 
-def received(place: Place, queue: str = "q") -> Any:
-    [found] = place.foreign(queue).receive_messages(1, max_wait_time=WAIT)
+def received(sandbox: Sandbox, queue: str = "q") -> Any:
+    [found] = sandbox.sdk_receiver(queue).receive_messages(1, max_wait_time=WAIT)
     return found
 
 
@@ -74,7 +74,7 @@ def test_all_properties_round_trip(driver: ServiceBusDriver) -> None:
         timestamp=datetime(2026, 11, 27, 7, 0, tzinfo=UTC), type="t", user_id="u", app_id="app",
     )  # fmt: skip
     sent = Message("exchange", "routing.key", properties, bytes(range(256)))
-    found = there_and_back(driver, sent)
+    found = round_trip(driver, sent)
     assert (found.exchange, found.routing_key, found.body) == (
         "exchange",
         "routing.key",
@@ -84,7 +84,7 @@ def test_all_properties_round_trip(driver: ServiceBusDriver) -> None:
 
 
 def test_unset_properties_stay_unset(driver: ServiceBusDriver) -> None:
-    found = there_and_back(driver, Message("", "q", Properties(), b""))
+    found = round_trip(driver, Message("", "q", Properties(), b""))
     assert (found.body, found.properties.as_dict()) == (b"", Properties().as_dict())
 
 
@@ -97,18 +97,18 @@ HEADERS = {
 
 
 def test_headers_of_all_types_round_trip(driver: ServiceBusDriver) -> None:
-    found = there_and_back(driver, message(headers=HEADERS))
+    found = round_trip(driver, message(headers=HEADERS))
     assert found.headers == HEADERS
     assert found.headers["yes"] is True
 
 
-def test_another_program_reads_our_messages(driver: ServiceBusDriver, place: Place) -> None:
+def test_another_program_reads_our_messages(driver: ServiceBusDriver, sandbox: Sandbox) -> None:
     sent = message(
         b'{"a": 1}', {"tenant": "blue", "retry": 3, "path": ["a"]}, content_type="application/json",
         correlation_id="c", message_id="m", reply_to="r", type="order", priority=7,
     )  # fmt: skip
     driver.put([Outgoing("q", sent)])
-    found = received(place)
+    found = received(sandbox)
     assert b"".join(found.body) == b'{"a": 1}'
     assert (found.content_type, found.correlation_id, found.message_id) == (
         "application/json",
@@ -126,14 +126,14 @@ def test_another_program_reads_our_messages(driver: ServiceBusDriver, place: Pla
     assert given[b"x-minibroker-routing_key"] == b"q"
 
 
-def test_we_read_messages_of_another_program(driver: ServiceBusDriver, place: Place) -> None:
+def test_we_read_messages_of_another_program(driver: ServiceBusDriver, sandbox: Sandbox) -> None:
     bus = pytest.importorskip("azure.servicebus")
     properties = {"tenant": "blue", "n": 1, "f": 0.5, "ok": True}
     sent = bus.ServiceBusMessage(
         "hello", application_properties=properties, content_type="text/plain", subject="order",
         message_id="m", correlation_id="c", reply_to="r",
     )  # fmt: skip
-    place.send(sent)
+    sandbox.send(sent)
     [leased] = driver.lease([("q", 1)], WAIT)
     found = leased.message
     assert (found.exchange, found.routing_key, found.body) == ("", "q", b"hello")
@@ -172,10 +172,10 @@ def test_application_properties_of_all_kinds_become_headers() -> None:
 
 
 def test_native_amqp_1_0_properties_of_a_foreign_message_are_read(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
     amqp = pytest.importorskip("azure.servicebus.amqp")
-    place.send(
+    sandbox.send(
         amqp.AmqpAnnotatedMessage(
             data_body=b"x",
             header={"priority": 7, "time_to_live": 60_000},
@@ -191,11 +191,11 @@ def test_native_amqp_1_0_properties_of_a_foreign_message_are_read(
 
 
 def test_unreadable_minibroker_properties_do_not_fail_decoding(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
     bus = pytest.importorskip("azure.servicebus")
     odd = {"x-minibroker-headers": "[", "x-minibroker-expires": "soon"}
-    place.send(bus.ServiceBusMessage("x", application_properties=odd))
+    sandbox.send(bus.ServiceBusMessage("x", application_properties=odd))
     [leased] = driver.lease([("q", 1)], WAIT)
     assert leased.message.headers == {"x-minibroker-headers": "["}
     assert leased.expires is None
@@ -204,18 +204,18 @@ def test_unreadable_minibroker_properties_do_not_fail_decoding(
 def test_a_ttl_under_a_second_is_passed_to_the_service() -> None:
     bus = pytest.importorskip("azure.servicebus")
     now = 1_700_000_000_000
-    made = encode_message(Outgoing("q", message(), now + 600), bus.ServiceBusMessage, now, True)
-    assert made.raw_amqp_message.header.time_to_live == 600
+    encoded = encode_message(Outgoing("q", message(), now + 600), bus.ServiceBusMessage, now, True)
+    assert encoded.raw_amqp_message.header.time_to_live == 600
 
 
 def test_an_expired_message_moves_to_the_services_dead_letter_queue(
-    driver: ServiceBusDriver, place: Place
+    driver: ServiceBusDriver, sandbox: Sandbox
 ) -> None:
-    place.management().create_queue(place.name("q"), dead_lettering_on_message_expiration=True)
+    sandbox.management().create_queue(sandbox.name("q"), dead_lettering_on_message_expiration=True)
     driver.put([Outgoing("q", message(b"late"), int(time.time() * 1000) + 1)])
     driver.namespace.receiver("q").peek(1, 1)  # opening the link takes longer than the TTL
     driver.lease([("q", 1)], 0)  # the service removes an expired message on a receive
-    dead = place.foreign(sub_queue="deadletter")
+    dead = sandbox.sdk_receiver(sub_queue="deadletter")
     [found] = dead.receive_messages(1, max_wait_time=WAIT)
     assert (b"".join(found.body), found.dead_letter_reason) == (b"late", "TTLExpiredException")
 

@@ -15,37 +15,37 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 WAIT = 60.0
 
 
 def test_a_requeued_message_is_redelivered_immediately(driver: ServiceBusDriver) -> None:
     put(driver, b"1", b"2")
-    begun = time.monotonic()
+    start_time = time.monotonic()
     driver.nack(driver.lease([("q", 1)], WAIT))
     [again] = driver.lease([("q", 1)], WAIT)
     assert (again.message.body, again.deliveries) == (b"1", 1)
-    assert time.monotonic() - begun < WAIT
+    assert time.monotonic() - start_time < WAIT
 
 
-def test_reject_and_expiration_work_unlike_in_kombu(place: Place) -> None:
-    host, port, prefix = place.server.host, place.server.port, place.prefix
+def test_reject_and_expiration_work_unlike_in_kombu(sandbox: Sandbox) -> None:
+    host, port, prefix = sandbox.server.host, sandbox.server.port, sandbox.prefix
     url = f"azureservicebus://test:test@{host}:{port}/?UseDevelopmentEmulator=true"
     with Connection(url, transport_options={"prefix": prefix, "lease": 2}) as connection:
         queue = connection.SimpleQueue("q")
         queue.put("rejected")
         found = queue.get(timeout=WAIT)
-        begun = time.monotonic()
+        start_time = time.monotonic()
         found.reject(requeue=False)
         queue.put("late", expiration=0.001)
         queue.put("last", expiration=60)
         last = queue.get(timeout=WAIT)
         assert last.payload == "last"
         last.ack()
-        assert time.monotonic() - begun < WAIT
+        assert time.monotonic() - start_time < WAIT
         queue.close()
-    assert place.foreign().peek_messages(10) == []
+    assert sandbox.sdk_receiver().peek_messages(10) == []
 
 
 def test_a_message_requeued_with_a_delay_is_redelivered_later_and_keeps_its_count(
@@ -55,11 +55,11 @@ def test_a_message_requeued_with_a_delay_is_redelivered_later_and_keeps_its_coun
     driver.nack(driver.lease([("q", 1)], WAIT))
     leases = driver.lease([("q", 1)], WAIT)
     expires = int(time.time() * 1000) + 60_000
-    begun = time.monotonic()
+    start_time = time.monotonic()
     driver.nack([leases[0]._replace(expires=expires)], 300)
     assert driver.size("q") == 0
     [again] = driver.lease([("q", 1)], WAIT)
-    assert time.monotonic() - begun > 0.25
+    assert time.monotonic() - start_time > 0.25
     assert (again.message.body, again.deliveries, again.expires) == (b"1", 2, expires)
 
 
@@ -85,22 +85,22 @@ def test_size_counts_and_purge_deletes_the_ready_messages(driver: ServiceBusDriv
 
 
 def test_a_message_over_max_delivery_count_moves_to_the_services_dead_letter_queue(
-    own_place: Callable[..., Place],
+    dedicated_sandbox: Callable[..., Sandbox],
 ) -> None:
-    place = own_place(max_deliveries=2)
-    driver = place.driver()
+    sandbox = dedicated_sandbox(max_deliveries=2)
+    driver = sandbox.driver()
     put(driver, b"1")
     for _ in range(2):
         driver.nack(driver.lease([("q", 1)], WAIT))
     assert driver.lease([("q", 1)], 0) == []
-    [dead] = place.foreign(sub_queue="deadletter").receive_messages(1, max_wait_time=WAIT)
+    [dead] = sandbox.sdk_receiver(sub_queue="deadletter").receive_messages(1, max_wait_time=WAIT)
     assert dead.dead_letter_reason == "MaxDeliveryCountExceeded"
 
 
 def test_a_missing_queue_is_empty_and_rejects_messages(
-    own_place: Callable[..., Place],
+    dedicated_sandbox: Callable[..., Sandbox],
 ) -> None:
-    driver = own_place(queues=["q"]).driver(create=False, prefix="")
+    driver = dedicated_sandbox(queues=["q"]).driver(create=False, prefix="")
     going = [Outgoing(queue, message()) for queue in ("nowhere", "q", "nowhere")]
     refused = driver.put(going).refused
     assert [each.place for each in refused] == [0, 2]
@@ -111,15 +111,15 @@ def test_a_missing_queue_is_empty_and_rejects_messages(
     assert (driver.size("nowhere"), driver.purge("nowhere")) == (0, 0)
 
 
-def test_without_create_declarations_are_local_to_the_process(place: Place) -> None:
-    first, second = place.driver(create=False), place.driver(create=False)
+def test_without_create_declarations_are_local_to_the_process(sandbox: Sandbox) -> None:
+    first, second = sandbox.driver(create=False), sandbox.driver(create=False)
     assert first.topology.add("k", "1") == "1"
     assert second.topology.add("k", "2") == "1"
     assert second.topology.load() == {"k": "1"}
     assert second.topology.version() == first.topology.version()
     second.topology.remove(["k"])
     assert first.topology.load() == {}
-    assert place.foreign("minibroker-facts").peek_messages(1) == []
+    assert sandbox.sdk_receiver("minibroker-facts").peek_messages(1) == []
 
 
 def test_a_queue_is_deleted_with_its_messages(driver: ServiceBusDriver) -> None:
@@ -132,15 +132,15 @@ def test_a_queue_is_deleted_with_its_messages(driver: ServiceBusDriver) -> None:
 
 
 def test_a_shorter_queue_lock_overrides_the_lease_option(
-    own_place: Callable[..., Place],
+    dedicated_sandbox: Callable[..., Sandbox],
 ) -> None:
-    driver = own_place(lock=8).driver(lease=60)
+    driver = dedicated_sandbox(lock=8).driver(lease=60)
     put(driver, b"1")
     driver.lease([("q", 1)], WAIT)
     assert 7 < driver.lease_seconds <= 8
 
 
-def test_a_lease_outside_the_services_range_is_rejected(place: Place) -> None:
+def test_a_lease_outside_the_services_range_is_rejected(sandbox: Sandbox) -> None:
     for lease in (0, 301):
         with pytest.raises(ValueError, match="lease"):
-            place.driver(lease=lease)
+            sandbox.driver(lease=lease)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 INSTANT = 0.001
 """A lifetime, in seconds, that ends before the next link is open."""
@@ -27,14 +27,14 @@ def stored_records(driver: ServiceBusDriver) -> list[Any]:
     return driver.namespace.receiver("minibroker-clients").peek(1, 250)
 
 
-def test_the_latest_record_of_each_client_counts(place: Place) -> None:
-    writer, reader = place.driver(), place.driver()
+def test_the_latest_record_of_each_client_counts(sandbox: Sandbox) -> None:
+    writer, reader = sandbox.driver(), sandbox.driver()
     version = reader.topology.version()
     for client in "abcd":
         writer.registry.register(client, "old", 60)
     writer.registry.register("a", "", 60)
     writer.registry.register("b", "new", INSTANT)
-    place.driver().registry.unregister("c")
+    sandbox.driver().registry.unregister("c")
     assert reader.registry.load() == {"a": "", "d": "old"}
     assert reader.topology.version() == version
 
@@ -65,16 +65,18 @@ def test_registering_deletes_expired_records(driver: ServiceBusDriver) -> None:
     assert len(stored_records(driver)) == 1
 
 
-def test_foreign_messages_in_the_registry_queue_are_ignored(place: Place) -> None:
+def test_foreign_messages_in_the_registry_queue_are_ignored(sandbox: Sandbox) -> None:
     bus = pytest.importorskip("azure.servicebus")
     texts = ["{", "[]", "{}", '{"client": "a", "value": "", "seconds": null}']
-    place.send(*map(bus.ServiceBusMessage, texts), queue="minibroker-clients")
-    assert place.driver().registry.load() == {}
+    sandbox.send(*map(bus.ServiceBusMessage, texts), queue="minibroker-clients")
+    assert sandbox.driver().registry.load() == {}
 
 
-def test_the_queue_is_created_on_first_use_if_permitted(own_place: Callable[..., Place]) -> None:
-    place = own_place(queues=["minibroker-facts", "q"])
-    restricted, managing = place.driver(prefix=""), place.managing_driver(prefix="")
+def test_the_queue_is_created_on_first_use_if_permitted(
+    dedicated_sandbox: Callable[..., Sandbox],
+) -> None:
+    sandbox = dedicated_sandbox(queues=["minibroker-facts", "q"])
+    restricted, managing = sandbox.driver(prefix=""), sandbox.managing_driver(prefix="")
     put(managing, b"1")
     managing.registry.unregister("a")
     for call in (restricted.registry.load, lambda: restricted.registry.register("a", "", 60)):
@@ -85,9 +87,9 @@ def test_the_queue_is_created_on_first_use_if_permitted(own_place: Callable[...,
 
 
 def test_a_queue_quota_only_disables_the_registry(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    driver = place.managing_driver()
+    driver = sandbox.managing_driver()
     error = driver.namespace.azure.core.HttpResponseError("too many queues")
     error.status_code = 403
     monkeypatch.setattr(driver.namespace.admin, "create_queue", raiser(error))
@@ -124,7 +126,7 @@ def test_missing_rights_are_distinguished_from_a_lost_connection(
         assert caught.type is expected
 
 
-def test_without_create_the_registry_is_local_to_the_process(place: Place) -> None:
-    place.driver(create=False).registry.register("a", "1", 60)
-    assert place.driver(create=False).registry.load() == {"a": "1"}
-    assert place.driver().registry.load() == {}
+def test_without_create_the_registry_is_local_to_the_process(sandbox: Sandbox) -> None:
+    sandbox.driver(create=False).registry.register("a", "1", 60)
+    assert sandbox.driver(create=False).registry.load() == {"a": "1"}
+    assert sandbox.driver().registry.load() == {}

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.remote.servicebus import ServiceBusDriver
 
-    from .conftest import Place
+    from .conftest import Sandbox
 
 KEYS = st.sampled_from("abc")
 CHANGES = st.one_of(
@@ -31,8 +31,8 @@ def test_the_needed_records_give_the_same_topology_with_any_extra_copies(
     changes: list[tuple[Any, Any]], data: st.DataObject
 ) -> None:
     records = [
-        Record(place, None, removed=value) if key is None else Record(place, key, value)
-        for place, (key, value) in enumerate(changes, 1)
+        Record(sandbox, None, removed=value) if key is None else Record(sandbox, key, value)
+        for sandbox, (key, value) in enumerate(changes, 1)
     ]
     needed = needed_records(records)
     some = data.draw(st.lists(st.sampled_from(records))) if records else []
@@ -40,8 +40,8 @@ def test_the_needed_records_give_the_same_topology_with_any_extra_copies(
     assert len(needed) <= 6
 
 
-def test_entries_are_visible_to_all_clients_and_the_first_for_a_key_wins(place: Place) -> None:
-    first, second = place.driver(), place.driver()
+def test_entries_are_visible_to_all_clients_and_the_first_for_a_key_wins(sandbox: Sandbox) -> None:
+    first, second = sandbox.driver(), sandbox.driver()
     assert first.topology.add("k", "1") == "1"
     assert second.topology.add("k", "2") == "1"
     assert first.topology.load() == second.topology.load() == {"k": "1"}
@@ -56,9 +56,9 @@ def test_entries_are_visible_to_all_clients_and_the_first_for_a_key_wins(place: 
 
 
 def test_the_first_in_the_log_wins_a_concurrent_add(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, second = place.driver(), place.driver()
+    first, second = sandbox.driver(), sandbox.driver()
     read = second.topology._read
     reads: list[None] = []
 
@@ -81,38 +81,42 @@ def test_a_sent_record_that_never_appears_is_an_error(
         driver.topology.add("k", "1")
 
 
-def log_of(place: Place) -> list[Any]:
+def topology_records(sandbox: Sandbox) -> list[Any]:
     """Return the records in the topology queue."""
-    found: list[Any] = place.foreign("minibroker-facts").peek_messages(250)
+    found: list[Any] = sandbox.sdk_receiver("minibroker-facts").peek_messages(250)
     return found
 
 
 def test_compaction_shortens_the_log_and_preserves_the_topology(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(topology_log, "COMPACTION_THRESHOLD", 5)
-    driver, other = place.driver(), place.driver()
+    driver, other = sandbox.driver(), sandbox.driver()
     driver.topology.add("stays", "1")
     for number in range(8):
         driver.topology.add(f"k{number}", "1")
     driver.topology.remove([f"k{number}" for number in range(8)])
     other.topology.version()
-    assert len(log_of(place)) == 10
+    assert len(topology_records(sandbox)) == 10
     assert driver.topology.load() == {"stays": "1"}
-    assert len(log_of(place)) == 2  # a removal record stays while its entry's record does
+    assert (
+        len(topology_records(sandbox)) == 2
+    )  # a removal record stays while its entry's record does
     assert (
         driver.topology.load()
         == {"stays": "1"}
         == other.topology.load()
-        == place.driver().topology.load()
+        == sandbox.driver().topology.load()
     )
     driver.topology.remove(["stays"])
-    assert other.topology.load() == place.driver().topology.load() == {}
+    assert other.topology.load() == sandbox.driver().topology.load() == {}
 
 
-def test_concurrent_compaction_loses_nothing(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_compaction_loses_nothing(
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(topology_log, "COMPACTION_BATCH_SIZE", 4)
-    first, second = place.driver(), place.driver()
+    first, second = sandbox.driver(), sandbox.driver()
     for number in range(6):
         first.topology.add(f"k{number}", str(number))
     first.topology.remove(["k0", "k5"])
@@ -124,16 +128,16 @@ def test_concurrent_compaction_loses_nothing(place: Place, monkeypatch: pytest.M
         assert (
             first.topology.load()
             == second.topology.load()
-            == place.driver().topology.load()
+            == sandbox.driver().topology.load()
             == expected
         )
-    assert len(log_of(place)) <= 6
+    assert len(topology_records(sandbox)) <= 6
 
 
-def end_all(place: Place, of: int = 250) -> None:
+def expire_records(sandbox: Sandbox, of: int = 250) -> None:
     """Dead-letter the records in the topology queue, as if their TTL had expired."""
-    with place.foreign("minibroker-facts", max_wait_time=1) as receiver:
-        left = min(of, len(log_of(place)))
+    with sandbox.sdk_receiver("minibroker-facts", max_wait_time=1) as receiver:
+        left = min(of, len(topology_records(sandbox)))
         while left:
             for message in receiver.receive_messages(left, 5):
                 receiver.dead_letter_message(message, reason="TTLExpiredException")
@@ -141,55 +145,55 @@ def end_all(place: Place, of: int = 250) -> None:
 
 
 def test_readers_keep_declarations_from_expiring(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    driver = place.driver()
+    driver = sandbox.driver()
     driver.topology.add("k", "1")
     driver.topology.add("gone", "1")
     driver.topology.remove(["gone"])
-    assert len(log_of(place)) == 3
+    assert len(topology_records(sandbox)) == 3
     driver.topology.version()
-    assert len(log_of(place)) == 3  # the records are still recent
+    assert len(topology_records(sandbox)) == 3  # the records are still recent
     monkeypatch.setattr(topology_log, "RESEND_AGE", -1)
     driver.topology.version()
     monkeypatch.undo()
-    end_all(place, 3)
-    assert driver.topology.load() == place.driver().topology.load() == {"k": "1"}
+    expire_records(sandbox, 3)
+    assert driver.topology.load() == sandbox.driver().topology.load() == {"k": "1"}
 
 
-def test_expired_declarations_are_restored(place: Place) -> None:
-    driver = place.driver()
+def test_expired_declarations_are_restored(sandbox: Sandbox) -> None:
+    driver = sandbox.driver()
     for key in "abc":
         driver.topology.add(key, key)
     driver.topology.remove(["b"])
-    end_all(place)
-    assert log_of(place) == []
-    assert place.driver().topology.load() == {"a": "a", "c": "c"}
-    dead = place.foreign("minibroker-facts", sub_queue="deadletter")
+    expire_records(sandbox)
+    assert topology_records(sandbox) == []
+    assert sandbox.driver().topology.load() == {"a": "a", "c": "c"}
+    dead = sandbox.sdk_receiver("minibroker-facts", sub_queue="deadletter")
     assert dead.peek_messages(9) == []
-    assert place.driver().topology.load() == {"a": "a", "c": "c"}
+    assert sandbox.driver().topology.load() == {"a": "a", "c": "c"}
 
 
 def test_a_client_without_the_send_right_can_load_the_topology(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    sandbox: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place.driver().topology.add("k", "1")
-    drivers = [place.driver() for _ in range(2)]
+    sandbox.driver().topology.add("k", "1")
+    drivers = [sandbox.driver() for _ in range(2)]
     monkeypatch.setattr(topology_log, "RESEND_AGE", -1)
     for driver in drivers:
         monkeypatch.setattr(driver.topology, "_send", raiser(DriverError("Send claim is required")))
         assert driver.topology.load() == {"k": "1"}
-        end_all(place)
+        expire_records(sandbox)
 
 
-def test_foreign_messages_in_the_topology_queue_are_ignored(place: Place) -> None:
+def test_foreign_messages_in_the_topology_queue_are_ignored(sandbox: Sandbox) -> None:
     bus = pytest.importorskip("azure.servicebus")
     texts = ["{", "[]", "{}", '{"remove": 1}']
-    place.send(*map(bus.ServiceBusMessage, texts), queue="minibroker-facts")
-    driver = place.driver()
+    sandbox.send(*map(bus.ServiceBusMessage, texts), queue="minibroker-facts")
+    driver = sandbox.driver()
     assert driver.topology.load() == {}
     driver.topology.add("k", "1")
-    assert place.driver().topology.load() == {"k": "1"}
+    assert sandbox.driver().topology.load() == {"k": "1"}
 
 
 def test_an_oversized_entry_is_an_error(driver: ServiceBusDriver) -> None:
@@ -198,9 +202,9 @@ def test_an_oversized_entry_is_an_error(driver: ServiceBusDriver) -> None:
 
 
 def test_a_missing_topology_queue_gives_an_error_with_advice(
-    own_place: Callable[..., Place],
+    dedicated_sandbox: Callable[..., Sandbox],
 ) -> None:
-    driver = own_place(queues=["other"]).driver()
+    driver = dedicated_sandbox(queues=["other"]).driver()
     for call in (driver.topology.version, lambda: driver.topology.add("k", "1")):
         with pytest.raises(DriverError, match=r"minibroker-facts.*create=False"):
             call()

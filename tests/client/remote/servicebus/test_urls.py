@@ -16,7 +16,7 @@ from minibroker_client.settings.parameters import Parameters
 from .conftest import bodies_of, put
 
 if TYPE_CHECKING:
-    from .conftest import Place
+    from .conftest import Sandbox
 
 pytest.importorskip("azure.servicebus")
 CREDENTIALS = ["DefaultAzureCredential", "ManagedIdentityCredential"]
@@ -88,10 +88,10 @@ def test_a_credential_name_is_case_insensitive(name: str) -> None:
 
 @pytest.mark.parametrize("name", CREDENTIALS)
 def test_a_credential_provides_the_tokens_and_is_closed_with_the_driver(
-    place: Place, name: str
+    sandbox: Sandbox, name: str
 ) -> None:
-    driver = ServiceBusDriver(replace(place.address(), userid=name, password=None))
-    place.ends.append(driver)
+    driver = ServiceBusDriver(replace(sandbox.address(), userid=name, password=None))
+    sandbox.clients.append(driver)
     put(driver, b"1")
     assert bodies_of(driver.lease([("q", 1)], 0)) == [b"1"]
     credential = driver.namespace.client._credential

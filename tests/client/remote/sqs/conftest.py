@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 from minibroker_client.remote.sqs import SQSDriver
 
 from ....support.servers.shared import shared_server
-from ..drivers import declare, drivers_at
+from ..drivers import declare, driver_factory
 from ..places import address_of, url_of
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    Opened = Callable[..., SQSDriver]
+    OpenDriver = Callable[..., SQSDriver]
 
 
 @pytest.fixture
@@ -27,15 +27,15 @@ def address(other_programs: None) -> Address:
 
 
 @pytest.fixture
-def opened(address: Address) -> Iterator[Opened]:
-    with drivers_at(address, SQSDriver) as opened:
-        yield opened
+def open_driver(address: Address) -> Iterator[OpenDriver]:
+    with driver_factory(address, SQSDriver) as open_driver:
+        yield open_driver
 
 
 @pytest.fixture
-def driver(opened: Opened) -> SQSDriver:
+def driver(open_driver: OpenDriver) -> SQSDriver:
     """Return a driver that has declared the queue `q`."""
-    driver = opened()
+    driver = open_driver()
     declare(driver)
     return driver
 

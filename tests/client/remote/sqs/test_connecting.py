@@ -21,7 +21,7 @@ from ..drivers import lease
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
 def test_the_scheme_selects_this_transport() -> None:
@@ -61,11 +61,11 @@ def test_a_missing_region_and_endpoint_give_a_clear_error(
 
 
 @pytest.mark.parametrize("seconds", [0, 0.5, MAX_VISIBILITY_TIMEOUT + 1])
-def test_a_lease_outside_the_sqs_range_is_rejected(opened: Opened, seconds: float) -> None:
+def test_a_lease_outside_the_sqs_range_is_rejected(open_driver: OpenDriver, seconds: float) -> None:
     with pytest.raises(
         ValueError, match=f"lease must be 1 to {MAX_VISIBILITY_TIMEOUT} seconds, not {seconds:g}"
     ):
-        opened(lease=seconds)
+        open_driver(lease=seconds)
 
 
 @pytest.mark.parametrize(

@@ -21,8 +21,8 @@ def put_expiring(driver, *expiries, queue="q"):
 
 
 @pytest.mark.parametrize("options", [{}, {"envelope": "kombu"}])
-def test_unexpired_messages_keep_their_order_and_delivery_count(opened, options):
-    driver = opened(**options)
+def test_unexpired_messages_keep_their_order_and_delivery_count(open_driver, options):
+    driver = open_driver(**options)
     declare(driver)
     put_expiring(driver, NOW, NOW, LATER, LATER + 1, LATER + 2)
     driver.nack(lease(driver, 3))

@@ -13,11 +13,11 @@ from .conftest import requests
 if TYPE_CHECKING:
     from minibroker_client.transport.base import Address
 
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
-def test_a_fifo_queue_keeps_the_order_of_a_routing_key(opened: Opened) -> None:
-    driver = opened()
+def test_a_fifo_queue_keeps_the_order_of_a_routing_key(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, "q.fifo")
     expected = [b"%d" % number for number in range(15)]
     driver.put([outgoing(body, "q.fifo") for body in expected])
@@ -27,11 +27,11 @@ def test_a_fifo_queue_keeps_the_order_of_a_routing_key(opened: Opened) -> None:
     assert bodies(first) + bodies(lease(driver, queue="q.fifo")) == expected
 
 
-def test_a_fifo_queue_accepts_any_message_id_and_drops_duplicates(opened: Opened) -> None:
-    driver = opened()
+def test_a_fifo_queue_accepts_any_message_id_and_drops_duplicates(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, "q.fifo")
     ids = ["a b", "grüß", "x" * 200, "x" * 201, "same", "same"]
-    batch = [outgoing(b"%d" % place, "q.fifo", message_id=name) for place, name in enumerate(ids)]
+    batch = [outgoing(b"%d" % index, "q.fifo", message_id=name) for index, name in enumerate(ids)]
     sent = requests(driver, "SendMessageBatch")
     assert driver.put(batch).refused == []
     tokens = [entry["MessageDeduplicationId"] for entry in sent[0]["Entries"]]
@@ -59,16 +59,16 @@ def test_a_message_that_reenters_a_fifo_queue_is_not_a_duplicate(address: Addres
         assert queue.qsize() == 0
 
 
-def test_deduplication_can_be_disabled(opened: Opened) -> None:
-    driver = opened(deduplicate=False)
+def test_deduplication_can_be_disabled(open_driver: OpenDriver) -> None:
+    driver = open_driver(deduplicate=False)
     declare(driver, "q.fifo")
     name = secrets.token_hex(8)
-    driver.put([outgoing(b"%d" % place, "q.fifo", message_id=name) for place in range(2)])
+    driver.put([outgoing(b"%d" % index, "q.fifo", message_id=name) for index in range(2)])
     assert bodies(lease(driver, queue="q.fifo")) == [b"0", b"1"]
 
 
-def test_a_delayed_message_does_not_hold_up_its_group(opened: Opened) -> None:
-    driver = opened()
+def test_a_delayed_message_does_not_hold_up_its_group(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     declare(driver, "q.fifo")
     driver.put([outgoing(b"later", "q.fifo", delay=60_000), outgoing(b"now", "q.fifo")])
     first = lease(driver, 1, "q.fifo")

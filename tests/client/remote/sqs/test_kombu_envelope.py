@@ -19,7 +19,7 @@ from minibroker_client.remote.kombu import encode_envelope
 from minibroker_client.remote.sqs.messages import KombuFormat, decode_message, parse_envelope
 
 from ....support.servers.shared import shared_server
-from ..kombu_peers import Contract, Peers, next_of
+from ..kombu_peers import KombuContract, Peers, next_delivery
 from ..places import url_of
 
 if TYPE_CHECKING:
@@ -34,29 +34,29 @@ def peers(other_programs: None) -> Iterator[Peers]:
     url = url_of(shared_server("moto"))
     prefix = {"queue_name_prefix": f"t{secrets.token_hex(4)}.", "region": "us-east-1"}
     # Kombu polls without pauses. No test waits for its visibility timeout.
-    made = Peers(url, url, prefix, {**prefix, "wait_time_seconds": 1, "polling_interval": 0})
-    yield made
-    made.close()
+    peers = Peers(url, url, prefix, {**prefix, "wait_time_seconds": 1, "polling_interval": 0})
+    yield peers
+    peers.close()
 
 
-class TestOnSQS(Contract):
+class TestOnSQS(KombuContract):
     """The Kombu interoperability tests, on SQS."""
 
     def test_kombu_may_write_the_envelope_without_base64(self, peers: Peers) -> None:
-        side = peers.side()
+        client = peers.connect()
         peers.theirs["sqs_base64_encoding"] = False
-        peers.kombu_sends("plain")
-        delivery = next_of(side, peers.queue)
+        peers.kombu_publish("plain")
+        delivery = next_delivery(client, peers.queue)
         assert (delivery.message.body, delivery.message.routing_key) == (b"plain", peers.queue)
-        side.channel.ack(delivery.tag)
-        plain = peers.side(sqs_base64_encoding=False)
+        client.channel.ack(delivery.tag)
+        plain = peers.connect(sqs_base64_encoding=False)
         plain.publish(peers.queue, b"back", content_type="text/plain")
         plain.connection.close()
-        assert peers.kombu_gets().payload == "back"
+        assert peers.kombu_receive().payload == "back"
 
     def test_a_new_queue_uses_kombus_visibility_timeout(self, peers: Peers) -> None:
-        side: Any = peers.side(lease=2)
-        driver = side.connection.remote.driver
+        client: Any = peers.connect(lease=2)
+        driver = client.connection.remote.driver
         url = driver.urls[peers.queue]
         asked = {"QueueUrl": url, "AttributeNames": ["VisibilityTimeout"]}
         found = driver.client.get_queue_attributes(**asked)["Attributes"]

@@ -19,7 +19,7 @@ from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests
 
 if TYPE_CHECKING:
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 HOUR = 3600
 
@@ -54,8 +54,8 @@ def test_a_requeued_message_is_redelivered_immediately_and_counted(driver: SQSDr
     assert lease(driver) == []
 
 
-def test_leases_are_renewed_and_settled_in_batches_of_ten(opened: Opened) -> None:
-    driver = opened(lease=40)
+def test_leases_are_renewed_and_settled_in_batches_of_ten(open_driver: OpenDriver) -> None:
+    driver = open_driver(lease=40)
     declare(driver)
     driver.put([outgoing(b"%d" % number) for number in range(12)])
     leased = lease(driver)
@@ -69,8 +69,8 @@ def test_leases_are_renewed_and_settled_in_batches_of_ten(opened: Opened) -> Non
     assert driver.size("q") == 0
 
 
-def test_a_lease_ends_twelve_hours_after_the_message_was_received(opened: Opened) -> None:
-    driver = opened(lease=MAX_VISIBILITY_TIMEOUT)
+def test_a_lease_ends_twelve_hours_after_the_message_was_received(open_driver: OpenDriver) -> None:
+    driver = open_driver(lease=MAX_VISIBILITY_TIMEOUT)
     declare(driver)
     driver.put([outgoing(b"old"), outgoing(b"ended")])
     old, ended = lease(driver)
@@ -113,14 +113,14 @@ def test_a_message_is_hidden_for_at_most_twelve_hours(
 
 
 @pytest.mark.parametrize(
-    ("hours", "first", "looks"),
+    ("hours", "first", "receives"),
     [(None, 0, 0), (1, None, 0), (1, 1, 0), (1, 2, 0), (2, 1, 1), (14, 1, 2), (36, 0, 4)],
 )
 def test_receives_before_the_due_time_do_not_count_as_deliveries(
-    hours: int | None, first: int | None, looks: int
+    hours: int | None, first: int | None, receives: int
 ) -> None:
     due = None if hours is None else hours * HOUR * 1000
-    assert early_receives(due, None if first is None else first * HOUR * 1000) == looks
+    assert early_receives(due, None if first is None else first * HOUR * 1000) == receives
 
 
 def test_a_queue_is_not_empty_while_its_size_lags(driver: SQSDriver) -> None:

@@ -106,9 +106,9 @@ def test_levels_share_the_limit_and_the_highest_comes_first(driver, held):
 @pytest.mark.parametrize("ending", ["interrupt", "close"])
 @pytest.mark.parametrize("arrives_first", [False, True])
 def test_messages_are_put_back_uncounted_after_a_cancel_or_close(
-    driver, opened, held, ending, arrives_first
+    driver, open_driver, held, ending, arrives_first
 ):
-    other = opened()
+    other = open_driver()
     held.start("q")
     put(other, b"x")
     if arrives_first:
@@ -119,12 +119,12 @@ def test_messages_are_put_back_uncounted_after_a_cancel_or_close(
     assert [(each.message.body, each.deliveries) for each in lease(other)] == [(b"x", 0)]
 
 
-def test_messages_that_no_call_takes_are_put_back(driver, opened, held, monkeypatch):
+def test_messages_that_no_call_takes_are_put_back(driver, open_driver, held, monkeypatch):
     monkeypatch.setattr(polls, "HOLD_FRACTION", 0)
     held.start("q")
     put(driver, b"x")
     held.answer().join(TIMEOUT)
-    assert bodies(lease(opened())) == [b"x"]
+    assert bodies(lease(open_driver())) == [b"x"]
 
 
 def test_a_new_consumer_takes_over_an_abandoned_poll(driver, held):

@@ -164,9 +164,9 @@ def test_a_valid_name_is_unchanged(name: str) -> None:
 
 @given(st.text(min_size=1, max_size=100), st.sampled_from(["", "p-", "t" * 60 + "-"]))
 def test_any_name_is_converted_to_a_valid_sqs_name(name: str, prefix: str) -> None:
-    made = queue_name(name, prefix)
-    assert re.fullmatch(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo", made)
-    assert made.endswith(".fifo") == name.endswith(".fifo")
+    encoded = queue_name(name, prefix)
+    assert re.fullmatch(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo", encoded)
+    assert encoded.endswith(".fifo") == name.endswith(".fifo")
 
 
 def test_names_that_differ_only_in_invalid_characters_stay_distinct() -> None:

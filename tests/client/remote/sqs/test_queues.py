@@ -17,7 +17,7 @@ from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests
 
 if TYPE_CHECKING:
-    from .conftest import Opened
+    from .conftest import OpenDriver
 
 
 pytestmark = pytest.mark.usefixtures("no_retries")
@@ -29,17 +29,17 @@ def url_of(driver: SQSDriver, queue: str = "q") -> str:
     return found
 
 
-def test_an_existing_queue_is_unchanged(opened: Opened) -> None:
-    driver = opened(lease=7)
+def test_an_existing_queue_is_unchanged(open_driver: OpenDriver) -> None:
+    driver = open_driver(lease=7)
     declare(driver)
-    declare(opened(lease=9))
+    declare(open_driver(lease=9))
     names = ["VisibilityTimeout", "MessageRetentionPeriod"]
     found = driver.client.get_queue_attributes(QueueUrl=url_of(driver), AttributeNames=names)
     assert found["Attributes"] == {"VisibilityTimeout": "7", "MessageRetentionPeriod": "1209600"}
 
 
-def test_an_invalid_name_is_sanitized(opened: Opened) -> None:
-    driver = opened()
+def test_an_invalid_name_is_sanitized(open_driver: OpenDriver) -> None:
+    driver = open_driver()
     name = "orders.grüß " + "x" * 90
     declare(driver, name)
     assert driver.put([outgoing(queue=name)]).refused == []
@@ -57,11 +57,11 @@ def test_size_and_purge_exclude_leased_messages(driver: SQSDriver) -> None:
 
 
 def test_a_queue_deleted_by_another_client_is_empty_and_rejects_messages(
-    driver: SQSDriver, opened: Opened
+    driver: SQSDriver, open_driver: OpenDriver
 ) -> None:
     driver.put([outgoing()])
     leased = lease(driver)
-    opened().delete("q")
+    open_driver().delete("q")
     assert lease(driver) == []
     assert driver.ack(leased) == []
     assert driver.size("q") == 0
@@ -70,27 +70,27 @@ def test_a_queue_deleted_by_another_client_is_empty_and_rejects_messages(
 
 
 def test_a_queue_just_deleted_by_another_client_has_size_zero(
-    driver: SQSDriver, opened: Opened
+    driver: SQSDriver, open_driver: OpenDriver
 ) -> None:
     driver.put([outgoing()])
-    opened().delete("q")
+    open_driver().delete("q")
     assert driver.size("q") == 0
 
 
 def test_a_put_to_a_queue_just_deleted_by_another_client_is_rejected(
-    driver: SQSDriver, opened: Opened
+    driver: SQSDriver, open_driver: OpenDriver
 ) -> None:
     driver.put([outgoing()])
-    opened().delete("q")
+    open_driver().delete("q")
     [refused] = driver.put([outgoing()]).refused
     assert (refused.place, refused.reason) == (0, "queue 'q' does not exist in SQS")
     assert driver.size("q") == 0
 
 
 def test_without_create_queues_are_used_but_not_created_or_deleted(
-    driver: SQSDriver, opened: Opened
+    driver: SQSDriver, open_driver: OpenDriver
 ) -> None:
-    user = opened(create=False)
+    user = open_driver(create=False)
     declare(user)
     declare(user, "not there")
     assert user.put([outgoing(), outgoing(queue="not there")]).refused == [
@@ -100,11 +100,11 @@ def test_without_create_queues_are_used_but_not_created_or_deleted(
     assert bodies(lease(driver)) == [b"hello"]
 
 
-def test_queues_may_be_given_by_their_urls(opened: Opened) -> None:
-    owner = opened()
+def test_queues_may_be_given_by_their_urls(open_driver: OpenDriver) -> None:
+    owner = open_driver()
     declare(owner)
     key = {"url": owner.urls["q"], "access_key_id": "k", "secret_access_key": "s"}
-    user = opened(prefix="elsewhere", predefined_queues={"mine": key})
+    user = open_driver(prefix="elsewhere", predefined_queues={"mine": key})
     declare(user, "mine")
     user.put([outgoing(b"hello", "mine")])
     assert bodies(lease(user, queue="mine")) == [b"hello"]
@@ -113,8 +113,8 @@ def test_queues_may_be_given_by_their_urls(opened: Opened) -> None:
     assert user.size("mine") == 0
 
 
-def test_without_create_declarations_are_local_to_the_process(opened: Opened) -> None:
-    one, other, creating = opened(create=False), opened(create=False), opened()
+def test_without_create_declarations_are_local_to_the_process(open_driver: OpenDriver) -> None:
+    one, other, creating = open_driver(create=False), open_driver(create=False), open_driver()
     one.topology.add("k", "v")
     assert other.topology.load() == {"k": "v"}
     assert creating.topology.load() == {}
@@ -145,9 +145,9 @@ def test_boto3_reads_body_and_properties(driver: SQSDriver) -> None:
 
 @pytest.mark.parametrize(("kept", "days"), [("1209600", 14), ("86400", 1)])
 def test_a_delay_longer_than_the_retention_is_rejected(
-    opened: Opened, kept: str, days: int
+    open_driver: OpenDriver, kept: str, days: int
 ) -> None:
-    driver = opened()
+    driver = open_driver()
     declare(driver)
     attributes = {"MessageRetentionPeriod": kept}
     driver.client.set_queue_attributes(QueueUrl=url_of(driver), Attributes=attributes)

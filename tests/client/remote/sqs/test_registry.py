@@ -20,8 +20,8 @@ def queue_names(driver):
     return sorted(url.rpartition(driver.prefix)[2] for url in found)
 
 
-def test_records_are_shared_and_kept_apart_from_the_topology(opened):
-    one, other = opened(), opened()
+def test_records_are_shared_and_kept_apart_from_the_topology(open_driver):
+    one, other = open_driver(), open_driver()
     assert other.registry.load() == {}
     assert queue_names(one) == []
     one.registry.register(ONE, "a" * 200, 300)
@@ -39,11 +39,11 @@ def test_a_renewal_is_one_tagging_call(driver):
     assert len(calls) == 1
 
 
-def test_expiry_uses_the_servers_clock(opened, monkeypatch):
-    opened().registry.register(ONE, "", 300)
+def test_expiry_uses_the_servers_clock(open_driver, monkeypatch):
+    open_driver().registry.register(ONE, "", 300)
     monkeypatch.setattr(tag_queues, "time", SimpleNamespace(time=lambda: time.time() + 3600))
-    opened().registry.register(OTHER, "", -10)
-    assert opened().registry.load() == {ONE: ""}
+    open_driver().registry.register(OTHER, "", -10)
+    assert open_driver().registry.load() == {ONE: ""}
 
 
 def test_expired_records_make_room_and_full_queues_overflow(driver, monkeypatch):
@@ -69,8 +69,8 @@ def test_a_record_that_reads_do_not_show_is_not_relied_on(driver, monkeypatch):
         driver.registry.register(ONE, "", 300)
 
 
-def test_without_create_the_registry_is_local(opened):
-    driver = opened(create=False)
+def test_without_create_the_registry_is_local(open_driver):
+    driver = open_driver(create=False)
     driver.registry.register(ONE, "", 300)
-    assert opened(create=False).registry.load() == {ONE: ""}
+    assert open_driver(create=False).registry.load() == {ONE: ""}
     assert queue_names(driver) == []

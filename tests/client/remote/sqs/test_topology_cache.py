@@ -24,15 +24,15 @@ def clock(monkeypatch):
 
 
 @pytest.fixture
-def writer(opened):
-    driver = opened()
+def writer(open_driver):
+    driver = open_driver()
     driver.topology.add("first", "")
     return driver
 
 
 @pytest.fixture
-def reader(opened, writer):
-    driver = opened()
+def reader(open_driver, writer):
+    driver = open_driver()
     assert driver.topology.load() == {"first": ""}
     return driver
 
@@ -101,15 +101,15 @@ def test_without_access_to_the_log_every_check_reads_the_tags(writer, reader):
     assert set(reader.topology.load()) == {"first", "second", "third"}
 
 
-def test_list_queues_is_used_only_if_get_queue_url_is_forbidden(writer, opened):
+def test_list_queues_is_used_only_if_get_queue_url_is_forbidden(writer, open_driver):
     for method in ("list_queues", "get_queue_url"):
-        driver = opened()
+        driver = open_driver()
         fail(driver.client, method, "AccessDenied")
         assert driver.topology.load() == {"first": ""}
 
 
-def test_a_change_is_seen_although_the_tags_lag(writer, opened):
-    late = opened()
+def test_a_change_is_seen_although_the_tags_lag(writer, open_driver):
+    late = open_driver()
     hide_tags(writer)
     hide_tags(late)
     writer.topology.add("second", "")
@@ -139,11 +139,11 @@ def test_a_deleted_change_log_is_created_again(writer, reader):
 
 
 @pytest.mark.parametrize("redeclared", [False, True])
-def test_a_lost_topology_is_an_error(address, opened, reader, redeclared):
+def test_a_lost_topology_is_an_error(address, open_driver, reader, redeclared):
     declare(reader)
     admin.erase(address)
     if redeclared:
-        opened().topology.add("other", "")
+        open_driver().topology.add("other", "")
     for call in (reader.topology.poll_version, lambda: put(reader, b"x"), lambda: lease(reader)):
         with pytest.raises(DriverError, match="stores the declarations"):
             call()
@@ -156,8 +156,8 @@ def test_declare_recreates_a_queue_that_an_operator_has_deleted(address, driver)
     assert len(lease(driver)) == 1
 
 
-def test_declaring_a_recently_deleted_queue_explains_the_wait(opened):
-    driver = opened()
+def test_declaring_a_recently_deleted_queue_explains_the_wait(open_driver):
+    driver = open_driver()
     fail(driver.client, "create_queue", "AWS.SimpleQueueService.QueueDeletedRecently")
     with pytest.raises(DriverError, match="less than 60 seconds ago"):
         declare(driver)

@@ -30,12 +30,12 @@ def memory_by_name() -> Iterator[Address]:
     yield Address("memory", hostname="contract")
 
 
-def memory_of_a_broker() -> Iterator[Address]:
+def memory_by_broker() -> Iterator[Address]:
     with Broker() as broker:
         yield Address("memory", broker=broker)
 
 
-def file_of_a_directory() -> Iterator[Address]:
+def data_directory() -> Iterator[Address]:
     with TemporaryDirectory() as directory:
         yield Address("file", hostname=directory)
 
@@ -66,13 +66,13 @@ def amqp_to_rabbitmq() -> Iterator[Address]:
     request("DELETE")
 
 
-def driver_of_the_documentation() -> Iterator[Address]:
+def documentation_driver() -> Iterator[Address]:
     scheme = howto_driver()
     with TemporaryDirectory() as directory:
         yield Address(scheme, virtual_host=f"{directory}/queues.db", options=OPTIONS)
 
 
-def of_the_released_interface() -> Iterator[Address]:
+def released_interface() -> Iterator[Address]:
     register("released", f"{__package__}.released")
     yield Address("released", hostname="contract")
 
@@ -84,24 +84,24 @@ def external(kind: str) -> Callable[[], Iterator[Address]]:
     return address
 
 
-def of_somebody_else() -> Iterator[Address]:
+def from_environment() -> Iterator[Address]:
     """Yield an address for the transport in the environment. See docs/howto-transport.md."""
     url = os.environ["MINIBROKER_TEST_URL"]
     register(urlsplit(url).scheme, os.environ["MINIBROKER_TEST_TRANSPORT"])
     yield address_of(url, OPTIONS)
 
 
-YOURS = {"yours": of_somebody_else} if "MINIBROKER_TEST_TRANSPORT" in os.environ else {}
+YOURS = {"yours": from_environment} if "MINIBROKER_TEST_TRANSPORT" in os.environ else {}
 OPTIONS = {"lease": 2}
 TRANSPORTS: dict[str, Callable[[], Iterator[Address]]] = {
     "memory://name": memory_by_name,
-    "Broker": memory_of_a_broker,
-    "file:///directory": file_of_a_directory,
+    "Broker": memory_by_broker,
+    "file:///directory": data_directory,
     "amqp://": amqp_to_minibroker,
     "minibroker://": native_to_minibroker,
     "rabbitmq": amqp_to_rabbitmq,
-    "the released interface": of_the_released_interface,
-    "docs/howto-transport.md": driver_of_the_documentation,
+    "the released interface": released_interface,
+    "docs/howto-transport.md": documentation_driver,
     **{kind: external(kind) for kind in KINDS},
     **YOURS,
 }

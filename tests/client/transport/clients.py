@@ -20,13 +20,13 @@ from ...support.waiting import TIMEOUT
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["MOMENT", "Side"]
+__all__ = ["QUIET_PERIOD", "TransportClient"]
 
-MOMENT = 0.02
+QUIET_PERIOD = 0.02
 """Seconds to wait for an unexpected further delivery over a socket."""
 
 
-class Side:
+class TransportClient:
     """A connection with one channel that records deliveries, returns and cancellations."""
 
     def __init__(self, transport: Transport, address: Address) -> None:
@@ -47,9 +47,9 @@ class Side:
         while not is_done():
             self.connection.drain(TIMEOUT)
 
-    def gets(self, *bodies: bytes) -> bool:
+    def received_exactly(self, *bodies: bytes) -> bool:
         """Wait for `len(bodies)` deliveries, and return whether exactly these bodies arrived."""
         self.drain_until(lambda: len(self.deliveries) >= len(bodies))
         with suppress(TimeoutError):
-            self.connection.drain(MOMENT if self.transport.capabilities.heartbeats else 0)
+            self.connection.drain(QUIET_PERIOD if self.transport.capabilities.heartbeats else 0)
         return tuple(delivery.message.body for delivery in self.deliveries) == bodies
