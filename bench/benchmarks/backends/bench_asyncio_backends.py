@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from ...harness.race import Contender, Race
 from ...peers.libraries.asyncio_backend_clients import NatsPy, Ours, RedisPy, run_concurrently
+from ...peers.servers.launchers import create_server, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -22,19 +22,14 @@ CONCURRENCY = 50
 """The number of concurrent tasks."""
 ROUNDS = 7
 PEERS: dict[str, type[AsyncClient]] = {"nats": NatsPy, "redis": RedisPy}
-# `tests` is not a package, but its server launchers are reused here.
-SERVERS: Any = import_module("tests.support.servers.backends")
 
 
 @pytest.fixture(scope="module", params=PEERS)
 def server(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Any]:
-    make = next(each for each in SERVERS.SERVERS if each.kind == request.param)
-    started = make(tmp_path_factory.mktemp("asyncio-system"))
-    started.start()
-    yield started
-    started.close()
+    with create_server(request.param, tmp_path_factory.mktemp("asyncio-backend")) as started:
+        yield started
 
 
 def contender(runner: asyncio.Runner, end: AsyncClient, work: str, number: int) -> Contender:
@@ -77,7 +72,7 @@ def contender(runner: asyncio.Runner, end: AsyncClient, work: str, number: int) 
 )
 def bench_asyncio_backend(server: Any, run_race: RunRace, sized: Sized, work: str) -> None:
     number = max(sized(NUMBER), CONCURRENCY)
-    url = import_module("tests.client.remote.places").url_of(server)
+    url = url_of(server)
     with asyncio.Runner() as runner:
         ours, theirs = Ours(), PEERS[server.kind]()
         for end in (ours, theirs):

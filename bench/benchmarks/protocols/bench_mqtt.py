@@ -7,7 +7,6 @@ keep their state in memory.
 from __future__ import annotations
 
 from contextlib import ExitStack
-from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -16,6 +15,7 @@ from ...harness.mqtt_load import MqttLoad, connected
 from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
 from ...peers.servers import launchers
 from ...peers.servers.amqp_brokers import require_rabbitmq, resident_bytes
+from ...peers.servers.launchers import MosquittoServer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -25,13 +25,12 @@ if TYPE_CHECKING:
 
     from ...conftest import RunRace, Sized
 
-EXTERNAL: Any = import_module("tests.support.servers.backends")
 MESSAGES = 5000
 IDLE = 2000
 ROUNDS = 7
 
 
-class Mosquitto(EXTERNAL.MosquittoServer):  # type: ignore[misc]  # imported as Any
+class Mosquitto(MosquittoServer):  # type: ignore[misc]  # imported as Any
     """Debian's Mosquitto, configured without persistence."""
 
     def _command(self) -> list[str | Path]:
@@ -49,10 +48,8 @@ def closing() -> Iterator[ExitStack]:
 
 def started(closing: ExitStack, server: Any) -> Any:
     """Start a server that is stopped at the end of the benchmark."""
-    closing.callback(server.close)
     server.directory.mkdir(exist_ok=True)
-    server.start()
-    return server
+    return closing.enter_context(server)
 
 
 def minibroker(closing: ExitStack, directory: Path) -> tuple[Any, int]:

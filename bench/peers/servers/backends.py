@@ -19,6 +19,7 @@ from ..libraries.backend_clients import (
     OurClient,
     RedisStreamClient,
 )
+from .launchers import create_server, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,9 +33,6 @@ if TYPE_CHECKING:
     Opens = Callable[[], BackendClient]
 
 __all__ = ["BACKENDS", "Backend", "ClientFactories", "start_backend"]
-
-# `tests` is not a package, but its server launchers are reused here.
-SERVERS: Any = import_module("tests.support.servers.backends")
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +85,7 @@ def start_backend(
 ) -> ClientFactories:
     """Start a backend's server, and return the functions that connect to it."""
     server = _started(backend, directory, closing)
-    url = import_module("tests.client.remote.places").url_of(server)
+    url = url_of(server)
     ours, windowed = partial(OurClient, url), partial(OurClient, url, WINDOW)
     if backend.peer == "redis-py":
         return ClientFactories(ours, windowed, partial(RedisStreamClient, url))
@@ -100,11 +98,9 @@ def start_backend(
 
 
 def _started(backend: Backend, directory: Path, closing: ExitStack) -> Any:
-    make = next(server for server in SERVERS.SERVERS if server.kind == backend.kind)
     # The emulator's locks must outlast a batch that is received at once and acked one by one.
-    server = make(directory, lock=60) if backend.kind == "azureservicebus" else make(directory)
-    closing.callback(server.close)
-    server.start()
+    options = {"lock": 60} if backend.kind == "azureservicebus" else {}
+    server = closing.enter_context(create_server(backend.kind, directory, **options))
     if server.backend == "redis" and not backend.synced and not server.service:
         with import_module("redis").Redis.from_url(server.url) as client:
             client.config_set("appendonly", "no")

@@ -5,4 +5,9 @@ from importlib import import_module
 _rabbitmq = import_module("tests.support.servers.rabbitmq")
 RabbitMQServer, rabbitmq_command = _rabbitmq.RabbitMQServer, _rabbitmq.rabbitmq_command
 MiniBrokerServer = import_module("tests.support.servers.serve").MiniBrokerServer
+_backends = import_module("tests.support.servers.backends")
+BackendServer, MosquittoServer = _backends.BackendServer, _backends.MosquittoServer
+THIRD_PARTY = import_module("tests.support.servers.kinds").THIRD_PARTY
+create_server = import_module("tests.support.servers.kinds").create_server
+url_of = import_module("tests.client.remote.places").url_of
 free_ports = import_module("tests.support.ports").free_ports

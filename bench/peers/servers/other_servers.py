@@ -10,56 +10,32 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 from pathlib import Path
-from typing import Self
 
 import pytest
+
+from .launchers import THIRD_PARTY, BackendServer
 
 __all__ = ["OtherServer", "SocketRelay"]
 
 
-def _free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
-
-
-class OtherServer:
-    """A `redis-server` or `nats-server` process that `with` stops on exit."""
+class OtherServer(BackendServer):
+    """A local `redis-server` without persistence, or a local `nats-server` with JetStream."""
 
     def __init__(self, kind: str, directory: Path) -> None:
-        port = _free_port()
-        beside = Path(sys.executable).parent / f"{kind}-server"
-        command = str(beside) if beside.exists() else shutil.which(f"{kind}-server")
-        if command is None:
-            pytest.skip(f"{kind}-server is not installed")
-        options = {
-            "redis": ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly",
-                      "no", "--dir", str(directory)],
-            "nats": ["-a", "127.0.0.1", "-p", str(port), "-js", "-sd", str(directory)],
-        }  # fmt: skip
-        self._process = subprocess.Popen(
-            [command, *options[kind]], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
-        self.url = f"{kind}://127.0.0.1:{port}"
-        end = time.monotonic() + 20
-        while True:
-            try:
-                socket.create_connection(("127.0.0.1", port), 1).close()
-            except OSError:
-                assert time.monotonic() < end, f"{kind}-server did not start listening"
-                time.sleep(0.02)
-            else:
-                return
+        super().__init__(directory)
+        self.backend = self.kind = kind
+        self.ready = THIRD_PARTY[kind].ready
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._process.terminate()
-        self._process.wait()
+    def _command(self) -> list[str | Path]:
+        name = f"{self.kind}-server"
+        program = shutil.which(name, path=Path(sys.executable).parent) or shutil.which(name)
+        if program is None:
+            pytest.skip(f"{name} is not installed")
+        if self.kind == "nats":
+            return [program, "-a", self.host, "-p", str(self.port), "-js", "-sd", self.directory]
+        address = ["--port", str(self.port), "--bind", self.host]
+        return [program, *address, "--save", "", "--appendonly", "no", "--dir", self.directory]
 
 
 RELAY = """
