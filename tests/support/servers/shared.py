@@ -12,12 +12,16 @@ import secrets
 import shutil
 import tempfile
 import threading
-from contextlib import ExitStack
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
 from multiprocessing.connection import Client, Listener
 from pathlib import Path
 
 import pytest
 
+from ..waiting import TIMEOUT
 from .base import Server
 from .kinds import THIRD_PARTY
 from .rabbitmq import RabbitMQServer
@@ -111,3 +115,21 @@ def shared_server(name: str) -> Server:
     A test must use unique queue and exchange names, and must not stop or reconfigure the server.
     """
     return POOL.get(name)
+
+
+@contextmanager
+def rabbitmq_vhost() -> Iterator[str]:
+    """Yield the URL of a temporary virtual host on a shared RabbitMQ, to isolate fixed names."""
+    server, name = shared_server("rabbitmq-with-plugins"), f"v{secrets.token_hex(4)}"
+    headers = {"Authorization": b"Basic " + b64encode(b"guest:guest")}
+
+    def request(method: str) -> int:
+        with closing(HTTPConnection(server.host, server.api_port, timeout=TIMEOUT)) as connection:
+            connection.request(method, f"/api/vhosts/{name}", headers=headers)
+            return connection.getresponse().status
+
+    assert request("PUT") == 201  # RabbitMQ grants all permissions to the creator
+    try:
+        yield f"{server.url}/{name}"
+    finally:
+        request("DELETE")
