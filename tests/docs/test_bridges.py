@@ -10,7 +10,7 @@ import pytest
 
 from minibroker import Broker
 
-from ..support.servers.shared import shared_server
+from ..support.servers.shared import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -19,15 +19,16 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "bridges.md").read_text(encoding="utf-8")
 (FORWARD,) = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
-OURS = 'CENTRAL = "memory://central"'
-WHERE = ["memory", "file", "minibroker-native", "amqp", "rabbitmq"]
+URL_LINE = 'CENTRAL = "memory://central"'
+TRANSPORTS = ["memory", "file", "minibroker-native", "amqp", "rabbitmq"]
 
 
-@pytest.fixture(params=WHERE)
+@pytest.fixture(params=TRANSPORTS)
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """The URL of a broker that nobody else uses, or of a RabbitMQ."""
+    """Yield the URL of a private broker or RabbitMQ virtual host."""
     if request.param == "rabbitmq":
-        yield shared_server("rabbitmq").url
+        with rabbitmq_vhost() as vhost_url:
+            yield vhost_url
     elif request.param == "file":
         yield f"file://{tmp_path}/central"
     elif request.param == "memory":
@@ -41,8 +42,8 @@ def test_the_example_forwards_to_each_kind_of_broker(
     url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    assert FORWARD.count(OURS) == 1
-    program = FORWARD.replace(OURS, f"CENTRAL = {url!r}")
+    assert FORWARD.count(URL_LINE) == 1
+    program = FORWARD.replace(URL_LINE, f"CENTRAL = {url!r}")
     exec(compile(program, "In process", "exec"), {"__name__": "__main__"})
 
 

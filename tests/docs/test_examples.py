@@ -14,13 +14,12 @@ import pytest
 from packaging.requirements import Requirement
 
 from ..support.installed import missing
+from ..support.waiting import TIMEOUT
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 PROJECTS = sorted(path.parent.name for path in EXAMPLES.glob("*/pyproject.toml"))
 PLUGINS = {"minibroker": "minibroker.testing.plugin", "pytest-asyncio": "pytest_asyncio.plugin"}
 """The pytest plugin that each of these packages provides."""
-TIMEOUT = 100
-"""Timeout for one project's tests, in seconds. They normally take a few."""
 
 
 def requirements(folder: Path) -> list[Requirement]:
@@ -30,9 +29,9 @@ def requirements(folder: Path) -> list[Requirement]:
     return [Requirement(text) for text in texts]
 
 
-def is_installed(wanted: Requirement) -> bool:
+def is_installed(requirement: Requirement) -> bool:
     try:
-        return wanted.specifier.contains(version(wanted.name), prereleases=True)
+        return requirement.specifier.contains(version(requirement.name), prereleases=True)
     except PackageNotFoundError:
         return False
 

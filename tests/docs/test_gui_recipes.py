@@ -78,7 +78,7 @@ def recipe(toolkit: str, url: str) -> str:
 
 @pytest.fixture(scope="module")
 def display() -> Iterator[dict[str, str]]:
-    """The environment variables that give Tk a display."""
+    """Yield the environment variables that give Tk a display."""
     if sys.platform != "linux":
         yield {}
         return
@@ -93,7 +93,7 @@ def display() -> Iterator[dict[str, str]]:
 
 @pytest.fixture(scope="module", params=HOOKS)
 def toolkit(request: pytest.FixtureRequest) -> tuple[str, dict[str, str]]:
-    """A toolkit's name and environment. It is imported only in other processes."""
+    """Return a toolkit's name and environment, without importing it in this process."""
     is_qt = request.param == "PySide6"
     module = "PySide6.QtWidgets" if is_qt else "tkinter"
     probe = subprocess.run(
@@ -107,7 +107,7 @@ def toolkit(request: pytest.FixtureRequest) -> tuple[str, dict[str, str]]:
 
 @pytest.fixture(params=["memory", "shared"])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """With a shared directory, another process publishes."""
+    """Yield the broker URL. With a shared directory, another process publishes."""
     if request.param == "memory":
         yield "memory://"
     else:

@@ -19,8 +19,8 @@ OPTIONS = 'OPTIONS = {"envelope": "kombu"}'
 
 
 @pytest.mark.integration
-@pytest.mark.skipif("redis" not in KINDS, reason="not one of the systems to test")
-@pytest.mark.filterwarnings("default")  # theirs
+@pytest.mark.skipif("redis" not in KINDS, reason="Redis is not among the backends under test")
+@pytest.mark.filterwarnings("default")  # third-party warnings
 def test_celery_tasks_are_received_and_sent(capsys: pytest.CaptureFixture[str]) -> None:
     kombu, celery = require_module("kombu"), require_module("celery")
     url, options = shared_server("redis").url, {"global_keyprefix": f"t{secrets.token_hex(4)}:"}

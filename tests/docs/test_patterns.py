@@ -11,7 +11,7 @@ import pytest
 from minibroker import Broker
 
 from ..client.remote.places import KINDS, place_of
-from ..support.servers.shared import shared_server
+from ..support.servers.shared import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -23,19 +23,20 @@ PROGRAMS = dict(
         r"^## ([^\n]+)\n.*?^```python\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE
     )
 )
-OURS = 'URL = "memory://"'
+URL_LINE = 'URL = "memory://"'
 NEEDS_A_BROKER = {"Direct reply-to", "Replaying a stream"}
-WHERE = ["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS]
+TRANSPORTS = ["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS]
 
 
-@pytest.fixture(params=WHERE)
+@pytest.fixture(params=TRANSPORTS)
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """The URL of a private broker or backend, or of a RabbitMQ server."""
+    """Yield the URL of a private broker, backend namespace or RabbitMQ virtual host."""
     if request.param == "rabbitmq":
-        yield shared_server("rabbitmq").url
+        with rabbitmq_vhost() as vhost_url:
+            yield vhost_url
     elif request.param in KINDS:
-        with place_of(request.param) as place:
-            yield place
+        with place_of(request.param) as backend_url:
+            yield backend_url
     elif request.param == "file":
         yield f"file://{tmp_path}/queues"
     elif request.param == "memory":
@@ -47,7 +48,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
 
 def test_the_page_has_eight_patterns_with_a_replaceable_url() -> None:
     assert len(PROGRAMS) == 8
-    assert all(program.count(OURS) == 1 for program in PROGRAMS.values())
+    assert all(program.count(URL_LINE) == 1 for program in PROGRAMS.values())
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
@@ -56,7 +57,7 @@ def test_a_pattern_runs_on_every_transport(
 ) -> None:
     if request.node.callspec.params["url"] in KINDS and name in NEEDS_A_BROKER:
         return  # Backends reject these; see tests/client/remote/test_unsupported_features.py.
-    program = PROGRAMS[name].replace(OURS, f"URL = {url!r}")
+    program = PROGRAMS[name].replace(URL_LINE, f"URL = {url!r}")
     if name == "Worker pool with NumPy arrays":
         pytest.importorskip("numpy")
     exec(compile(program, name, "exec"), {"__name__": "__main__"})

@@ -29,12 +29,12 @@ def suites() -> dict[str, str]:
     for path in pages():
         for group in blocks_of(path.name, path.read_text(encoding="utf-8")):
             code = "\n".join(line for block in group for line in block.code)
-            if all(block.run for block in group) and wanted(code):
+            if all(block.run for block in group) and fixture_tests(code):
                 found[f"test_{path.stem.replace('-', '_')}_{group[0].line}"] = code
     return found
 
 
-def wanted(code: str) -> list[str]:
+def fixture_tests(code: str) -> list[str]:
     """Return the names of the tests that need pytest's fixtures."""
     return [name for name in WITH_FIXTURES.findall(code) if code.count(name) == 1]
 
@@ -52,6 +52,6 @@ def test_documentation_tests_pass(
 
 
 def test_tests_with_fixtures_are_found() -> None:
-    assert wanted("def test_a(broker):\n    pass\n") == ["test_a"]
-    assert wanted("def test_a():\n    pass\n") == []
-    assert wanted("def test_a(broker):\n    pass\ntest_a(None)\n") == []
+    assert fixture_tests("def test_a(broker):\n    pass\n") == ["test_a"]
+    assert fixture_tests("def test_a():\n    pass\n") == []
+    assert fixture_tests("def test_a(broker):\n    pass\ntest_a(None)\n") == []

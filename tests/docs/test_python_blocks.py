@@ -26,14 +26,14 @@ ROOT = Path(__file__).resolve().parents[2]
 
 FENCE = re.compile(r"^( *)```python\s*$")
 SERVED = "<!-- served -->"
-LEAVES_SOCKETS = re.compile(r"pika\.Connection|import Celery")
-"""What leaves some to the collector, and another test would fail for the warning."""
+LEAKS_SOCKETS = re.compile(r"pika\.Connection|import Celery")
+"""Matches code that leaks sockets, whose `ResourceWarning` would fail a later test."""
 NOT_RUN = re.compile(r"<!-- not run: \S.* -->")
 
 
 @dataclass(slots=True)
 class Block:
-    """One block of a page: the line of its first statement, its code, whether it is run."""
+    """A code block. `line` is the line number of its first statement."""
 
     page: str
     line: int
@@ -42,13 +42,13 @@ class Block:
     code: list[str] = field(default_factory=list)
 
     def compiled(self) -> CodeType:
-        """Its code, with the line numbers of the page. Raises SyntaxError."""
+        """Compile the code with the Markdown file's line numbers."""
         source = "\n" * (self.line - 1) + "\n".join(self.code)
         return compile(source, self.page, "exec")
 
 
 def blocks_of(page: str, text: str) -> list[list[Block]]:
-    """The blocks of a page, grouped by the namespace they share.
+    """Return a document's code blocks, grouped by shared namespace.
 
     Raises ValueError if a block is not closed.
     """
@@ -82,7 +82,7 @@ def run(group: list[Block]) -> None:
             run_served(block, namespace)
         elif block.run:
             exec(code, namespace)
-    if any(LEAVES_SOCKETS.search("\n".join(block.code)) for block in group):
+    if any(LEAKS_SOCKETS.search("\n".join(block.code)) for block in group):
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", ResourceWarning)
             namespace.clear()
@@ -90,7 +90,7 @@ def run(group: list[Block]) -> None:
 
 
 def run_served(block: Block, namespace: dict[str, object]) -> None:
-    """Run a block that needs `minibroker serve`, on a port of its own."""
+    """Run a block that needs `minibroker serve` against a broker on a free port."""
     pytest.importorskip("pika")
     with Broker() as broker, broker.listen(port=0) as server:
         code = [
@@ -103,7 +103,7 @@ def run_served(block: Block, namespace: dict[str, object]) -> None:
 
 
 def pages() -> list[Path]:
-    """README.md and what is below docs/."""
+    """Return README.md and the Markdown files in docs/."""
     return [
         path for path in (ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))) if path.exists()
     ]

@@ -14,6 +14,7 @@ import pytest
 from minibroker.testing.control import routes
 
 from ..support.installed import missing, require_command
+from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -21,13 +22,11 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.integration
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "testing-other-languages.md"
 FILES = re.compile(r"^```(?:js|ruby|go) (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-PROGRAM_TIMEOUT = 100
-"""Seconds for a program: where it fails it says so much sooner."""
 
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """A folder with the files of the page."""
+    """Return a folder that contains the guide's example files."""
     for name, content in FILES.findall(PAGE.read_text()):
         (tmp_path / name).write_text(content)
     return tmp_path
@@ -43,7 +42,7 @@ def run(folder: Path, command: Sequence[str], **variables: str) -> str:
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PROGRAM_TIMEOUT,
+        timeout=TIMEOUT,
         check=False,
     )
     assert done.returncode == 0, f"{done.stdout[-3000:]}\n{done.stderr[-3000:]}"
@@ -51,7 +50,7 @@ def run(folder: Path, command: Sequence[str], **variables: str) -> str:
 
 
 def test_the_tests_in_javascript_pass(folder: Path) -> None:
-    """With amqplib, from where npm is set up to get it."""
+    """Use amqplib from the configured npm registry."""
     require_command("node")
     (folder / "package.json").write_text('{"private": true, "dependencies": {"amqplib": "^2.0.0"}}')
     install = ["npm", "install", "--no-audit", "--no-fund", "--no-package-lock"]
@@ -62,7 +61,7 @@ def test_the_tests_in_javascript_pass(folder: Path) -> None:
 
 
 def test_the_tests_in_ruby_pass(folder: Path) -> None:
-    """With Debian's package of Bunny."""
+    """Use Debian's Bunny package."""
     ruby = require_command("ruby")
     if subprocess.run([ruby, "-e", "require 'bunny'"], capture_output=True, check=False).returncode:
         missing("Debian's package ruby-bunny")
@@ -72,7 +71,7 @@ def test_the_tests_in_ruby_pass(folder: Path) -> None:
 
 
 def test_the_tests_in_go_pass(folder: Path) -> None:
-    """With Debian's package of amqp091-go."""
+    """Use Debian's amqp091-go package."""
     go = require_command("go")
     sources = Path("/usr/share/gocode")
     if not (sources / "src/github.com/rabbitmq/amqp091-go").exists():

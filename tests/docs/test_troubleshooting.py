@@ -18,50 +18,56 @@ QUOTED = [
     for line in re.findall(r"^### (.*)$", PAGE, re.MULTILINE)
     for text in re.findall(r"`([^`]+)`", line)
 ]
-OF_OTHERS = {
+THIRD_PARTY_MESSAGES = {
     "Connection refused",
     "WRONG_VERSION_NUMBER",
     "fixture 'broker' not found",
     "module 'pika' has no attribute 'Connection'",
 }
-"""What the operating system, OpenSSL, pytest and Python say."""
-ANYTHING = "…"
-MESSAGES = [each for each in QUOTED if each not in OF_OTHERS]
+"""Messages from the operating system, OpenSSL, pytest and Python."""
+PLACEHOLDER = "…"
+MESSAGES = [each for each in QUOTED if each not in THIRD_PARTY_MESSAGES]
 
 
-def said(tree: ast.AST) -> list[str]:
-    """The texts of a module, with `…` for each value in them."""
+def string_literals(tree: ast.AST) -> list[str]:
+    """Return a module's string literals, with `…` for each interpolated value."""
     found = []
     for node in ast.walk(tree):
         if isinstance(node, ast.JoinedStr):
             parts = (
-                str(getattr(each, "value", "")) if isinstance(each, ast.Constant) else ANYTHING
+                str(getattr(each, "value", "")) if isinstance(each, ast.Constant) else PLACEHOLDER
                 for each in node.values
             )
             found.append("".join(parts))
         elif isinstance(node, ast.Constant) and isinstance(node.value, str):
-            found.append(re.sub(r"%[srd]", ANYTHING, node.value))
+            found.append(re.sub(r"%[srd]", PLACEHOLDER, node.value))
     return found
 
 
 @pytest.fixture(scope="module")
 def texts() -> list[str]:
-    """What the broker and the client can say, as far as the page may speak of it."""
-    begins = re.compile("|".join(re.escape(max(parts_of(each), key=len)[:12]) for each in MESSAGES))
-    places = (Path(each.__file__).parent for each in (minibroker, minibroker_client))
-    files = [file for place in places for file in place.rglob("*.py")]
+    """Return the string literals of the source files that may contain a documented message."""
+    prefixes = re.compile(
+        "|".join(re.escape(max(parts_of(each), key=len)[:12]) for each in MESSAGES)
+    )
+    packages = (Path(each.__file__).parent for each in (minibroker, minibroker_client))
+    files = [file for package in packages for file in package.rglob("*.py")]
     sources = [file.read_text(encoding="utf-8") for file in files]
-    return [text for each in sources if begins.search(each) for text in said(ast.parse(each))]
+    return [
+        text
+        for each in sources
+        if prefixes.search(each)
+        for text in string_literals(ast.parse(each))
+    ]
 
 
 def parts_of(message: str) -> list[str]:
-    """What stands between the values of a message."""
+    """Split a message into the literal text between its placeholders."""
     words = re.sub(r"^(?:UsageWarning: |[A-Z_]+ - )", "", message)
-    return [part.strip() for part in words.split(ANYTHING)]
+    return [part.strip() for part in words.split(PLACEHOLDER)]
 
 
-def has_all(text: str, parts: list[str]) -> bool:
-    """Whether these are in a text, in this order."""
+def contains_in_order(text: str, parts: list[str]) -> bool:
     at = 0
     for part in parts:
         at = text.find(part, at)
@@ -72,4 +78,4 @@ def has_all(text: str, parts: list[str]) -> bool:
 
 @pytest.mark.parametrize("message", MESSAGES)
 def test_each_documented_message_exists_in_the_source(message: str, texts: list[str]) -> None:
-    assert any(has_all(text, parts_of(message)) for text in texts), message
+    assert any(contains_in_order(text, parts_of(message)) for text in texts), message

@@ -1,4 +1,4 @@
-"""The files and commands in docs/tutorial.md work as the page describes."""
+"""The files and commands in docs/tutorial.md work as described."""
 
 from __future__ import annotations
 
@@ -7,30 +7,29 @@ import re
 import shlex
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from minibroker import Broker
 
+from ..support.waiting import TIMEOUT, wait_until
+
 PAGE = (Path(__file__).resolve().parents[2] / "docs" / "tutorial.md").read_text(encoding="utf-8")
 FILES = re.compile(r"^```python (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 COMMANDS = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-TIMEOUT = 100
-"""Seconds for each command, which takes a few."""
 
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """The folder of a reader who has done what the page says."""
+    """Return a folder that contains the tutorial's files."""
     for name, content in FILES.findall(PAGE):
         (tmp_path / name).write_text(content, encoding="utf-8")
     return tmp_path
 
 
 def command(program: str) -> list[str]:
-    """The command of the page that begins so, in the environment of this test."""
+    """Return the tutorial's command that starts with `program`, adapted to this interpreter."""
     (line,) = [each for each in COMMANDS.findall(PAGE) if each.startswith(program)]
     name, *arguments = shlex.split(line)
     return [sys.executable, *([] if name == "python" else ["-m", name]), *arguments]
@@ -64,10 +63,7 @@ def test_a_separate_worker_process_charges_an_order(folder: Path) -> None:
             subprocess.run(
                 command("python -c"), cwd=folder, env=settings, timeout=TIMEOUT, check=True
             )
-            end = time.monotonic() + TIMEOUT
-            while "charged A1" not in out.read_text() and time.monotonic() < end:
-                assert worker.poll() is None, out.read_text()
-                time.sleep(0.05)
+            wait_until(lambda: "charged A1" in out.read_text() or worker.poll() is not None)
         finally:
             worker.terminate()
             worker.wait(TIMEOUT)

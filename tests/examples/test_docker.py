@@ -21,18 +21,18 @@ from ..support.servers.process import ServerProcess
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKER = ROOT / "examples" / "docker"
-OURS = re.compile(r"/(?:src|usr/local/bin|etc|var)\b")
-"""Absolute paths, which lie in the container."""
+CONTAINER_PATH = re.compile(r"/(?:src|usr/local/bin|etc|var)\b")
+"""Matches absolute paths inside the container."""
 
 
 class Container:
-    """What the steps of a Dockerfile make, in a directory that stands for the root."""
+    """The result of running a Dockerfile, with a directory as the container's root."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
         self.environment = {
             **{name: value for name, value in os.environ.items() if "MINIBROKER" not in name},
-            # The pip of these tests, which finds what is installed here: no network.
+            # The test environment's pip uses the installed packages and needs no network.
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
             "PIP_TARGET": str(root / "packages"),
             "PYTHONPATH": str(root / "packages"),
@@ -41,12 +41,14 @@ class Container:
             "PIP_NO_INDEX": "1",
         }
         self.command: list[str] = []
-        for place in ("usr/local/bin", "var/lib"):  # which every Linux has
-            (root / place).mkdir(parents=True)
+        for destination in ("usr/local/bin", "var/lib"):  # present in every base image
+            (root / destination).mkdir(parents=True)
         for line in (DOCKER / "Dockerfile").read_text(encoding="utf-8").splitlines():
             word, _, rest = line.partition(" ")
             if word != "#":
-                getattr(self, f"_{word.lower()}")(OURS.sub(lambda path: f"{root}{path[0]}", rest))
+                getattr(self, f"_{word.lower()}")(
+                    CONTAINER_PATH.sub(lambda path: f"{root}{path[0]}", rest)
+                )
 
     def _copy(self, rest: str) -> None:
         *sources, target = rest.split()
@@ -54,9 +56,9 @@ class Container:
             if (ROOT / source).is_dir():
                 shutil.copytree(ROOT / source, target, ignore=shutil.ignore_patterns("__pycache__"))
                 continue
-            place = Path(target) / source if target.endswith("/") else Path(target)
-            place.parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / source, place)
+            destination = Path(target) / source if target.endswith("/") else Path(target)
+            destination.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / source, destination)
 
     def _run(self, rest: str) -> None:
         self.run("sh", "-ec", rest)
@@ -67,10 +69,10 @@ class Container:
     def _cmd(self, rest: str) -> None:
         self.command = json.loads(rest)
 
-    def _nothing(self, rest: str) -> None:
-        """What only Docker can do."""
+    def _skip(self, rest: str) -> None:
+        """Skip an instruction that requires Docker."""
 
-    _from = _volume = _expose = _user = _nothing
+    _from = _volume = _expose = _user = _skip
 
     def run(self, *command: str) -> None:
         subprocess.run(command, env=self.environment, check=True, cwd=self.root)
@@ -80,12 +82,12 @@ class Container:
 def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
     require_module("hatchling")
     service: dict[str, Any] = yaml.safe_load((DOCKER / "compose.yaml").read_text())["services"]
-    said = service["rabbitmq"]["environment"]
+    variables = service["rabbitmq"]["environment"]
     container = Container(tmp_path)
-    (tmp_path / "etc/rabbitmq/rabbitmq.conf").write_text("cluster_name = a\n")  # a mounted one
+    (tmp_path / "etc/rabbitmq/rabbitmq.conf").write_text("cluster_name = a\n")  # as if mounted
     (port,) = free_ports(1)
     container.environment |= {
-        **said,
+        **variables,
         "MINIBROKER_HOST": "127.0.0.1",
         "MINIBROKER_PORT": str(port),
         "PATH": f"{tmp_path}/packages/bin:{tmp_path}/usr/local/bin:{os.environ['PATH']}",
@@ -94,8 +96,10 @@ def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
     server = ServerProcess(container.command, log, container.environment)
     try:
         server.wait_for(r"^ready amqp://", 20)
-        login = pika.PlainCredentials(said["RABBITMQ_DEFAULT_USER"], said["RABBITMQ_DEFAULT_PASS"])
-        vhost = said["RABBITMQ_DEFAULT_VHOST"]
+        login = pika.PlainCredentials(
+            variables["RABBITMQ_DEFAULT_USER"], variables["RABBITMQ_DEFAULT_PASS"]
+        )
+        vhost = variables["RABBITMQ_DEFAULT_VHOST"]
         where = pika.ConnectionParameters("127.0.0.1", port, vhost, login)
         with pika.BlockingConnection(where) as connection:
             connection.channel().queue_declare("jobs", durable=True)

@@ -13,34 +13,35 @@ from minibroker import Broker
 
 from ..cli.served import environment
 from ..client.remote.places import KINDS, place_of
-from ..support.servers.shared import shared_server
+from ..support.servers.shared import rabbitmq_vhost
+from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
 PROGRAM = Path(__file__).resolve().parents[2] / "examples" / "orders.py"
-PRINTED = """\
+EXPECTED_OUTPUT = """\
 billed: cups, kettle, spoons, tea
 shipped: 1 kettle, 12 spoons, 2 cups, 3 tea
 dropped once: cups
 dead-lettered: nothing by shop-billing as rejected
 """
-SECONDS = 120
 
 
 @pytest.fixture(params=["memory", "file", "minibroker-native", "amqp", "rabbitmq", *KINDS])
 def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
-    """The URL of each kind of broker and system."""
+    """Yield the URL of each kind of broker and backend."""
     if request.param == "memory":
         yield "memory://"
     elif request.param == "file":
         yield f"file://{tmp_path}/queues"
     elif request.param == "rabbitmq":
-        yield shared_server("rabbitmq").url
+        with rabbitmq_vhost() as vhost_url:
+            yield vhost_url
     elif request.param in KINDS:
-        with place_of(request.param) as place:
-            yield place
+        with place_of(request.param) as backend_url:
+            yield backend_url
     else:
         with Broker() as broker, broker.listen() as server:
             yield server.url if request.param == "amqp" else server.native_url
@@ -49,6 +50,6 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
 def test_the_example_prints_the_same_on_every_url(url: str) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "error", PROGRAM, url],
-        capture_output=True, text=True, timeout=SECONDS, check=False, env=environment(),
+        capture_output=True, text=True, timeout=TIMEOUT, check=False, env=environment(),
     )  # fmt: skip
-    assert (done.stdout, done.stderr, done.returncode) == (PRINTED, "", 0)
+    assert (done.stdout, done.stderr, done.returncode) == (EXPECTED_OUTPUT, "", 0)

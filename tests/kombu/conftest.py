@@ -19,23 +19,23 @@ pools: Any = import_module("kombu.pools")
 
 
 @pytest.fixture(autouse=True)
-def no_broker_is_left() -> Iterator[None]:
+def _reset_brokers() -> Iterator[None]:
     yield
     pools.reset()
     reset()
 
 
 @pytest.fixture
-def behind_the_url(broker: TestBroker) -> Iterator[TestBroker]:
-    """The broker of the test, with its clock, is the one of `minibroker://`."""
+def default_broker(broker: TestBroker) -> Iterator[TestBroker]:
+    """Make `minibroker://` refer to the test's broker and its clock."""
     with use(broker):
         yield broker
 
 
 @pytest.fixture
-def connection(behind_the_url: TestBroker) -> Iterator[Any]:
-    with kombu.Connection("minibroker://") as made:
-        yield made
+def connection(default_broker: TestBroker) -> Iterator[Any]:
+    with kombu.Connection("minibroker://") as instance:
+        yield instance
 
 
 @pytest.fixture

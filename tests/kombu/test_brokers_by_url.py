@@ -114,7 +114,7 @@ def test_consumer_gets_an_error_when_the_broker_is_replaced() -> None:
 
 
 def forked(brokers: BrokerRegistry, names: SharedNames) -> BrokerRegistry:
-    """What a child has, as far as this process can play one."""
+    """Simulate a fork, and return the registry in the state that a child would have."""
     names.forked(os.getppid())
     brokers.forked()
     return brokers
@@ -144,7 +144,7 @@ def test_forked_child_gets_a_new_broker_after_reset() -> None:
     parents.close()
 
 
-# -- what a URL says
+# -- URL parsing
 
 
 @pytest.mark.parametrize("scheme", ["minibroker", "minibroker+memory"])

@@ -20,7 +20,7 @@ def put(channel: Any, *bodies: str, queue: str = "q", **properties: Any) -> None
 
 
 def drain(connection: Any) -> None:
-    """Deal with everything that is there."""
+    """Process all pending events."""
     with suppress(TimeoutError):
         while True:
             connection.drain_events(timeout=0)
@@ -143,11 +143,11 @@ def test_on_cancel_is_called_when_the_broker_cancels_a_consumer(
     connection: Any, channel: Any
 ) -> None:
     put(channel)
-    told: list[str] = []
-    channel.basic_consume("q", consumer_tag="c", callback=print, on_cancel=told.append)
+    cancelled: list[str] = []
+    channel.basic_consume("q", consumer_tag="c", callback=print, on_cancel=cancelled.append)
     channel.queue_delete("q")
     connection.drain_events(timeout=0)
-    assert told == ["c"]
+    assert cancelled == ["c"]
 
 
 def test_broker_cancel_without_on_cancel_raises_a_recoverable_error(

@@ -18,14 +18,14 @@ from minibroker.kombu import shared_transport
 kombu: Any = import_module("kombu")
 
 
-class Dialled(Exception):
+class ConnectCalled(Exception):
     """Carries the arguments of `shared.connect`."""
 
 
 @pytest.fixture(autouse=True)
 def _record_instead_of_connecting(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     def connect(directory: str, **options: Any) -> None:
-        raise Dialled({"directory": directory, **options})
+        raise ConnectCalled({"directory": directory, **options})
 
     monkeypatch.setattr(shared, "connect", connect)
     monkeypatch.chdir(tmp_path)
@@ -33,8 +33,8 @@ def _record_instead_of_connecting(monkeypatch: pytest.MonkeyPatch, tmp_path: Pat
         monkeypatch.setenv(name, str(tmp_path / "home"))
 
 
-def dialled(connection: Any) -> Any:
-    with pytest.raises(Dialled) as raised:
+def connect_arguments(connection: Any) -> Any:
+    with pytest.raises(ConnectCalled) as raised:
         connection.connect()
     return raised.value.args[0]
 
@@ -65,9 +65,9 @@ def test_every_copy_of_a_connection_uses_the_same_directory(
     written: str, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"minibroker+file://{written.format(root=tmp_path.as_posix())}?fsync=interval:50ms"
-    made = copies(kombu.Connection(url))
+    connections = copies(kombu.Connection(url))
     monkeypatch.chdir(tmp_path.parent)
-    for each in map(dialled, made):
+    for each in map(connect_arguments, connections):
         assert (Path(each["directory"]), each["fsync"]) == (tmp_path / expected, "interval:50ms")
 
 
@@ -76,20 +76,23 @@ def test_windows_drive_is_preserved(path: str, monkeypatch: pytest.MonkeyPatch) 
     parse = partial(file_urls.parse_file_url, windows=True)
     monkeypatch.setattr(shared_transport, "parse_file_url", parse)
     for each in copies(kombu.Connection(f"minibroker+file://{path}")):
-        assert dialled(each)["directory"] == "C:/My Data"
+        assert connect_arguments(each)["directory"] == "C:/My Data"
 
 
 def test_transport_options_override_the_url_and_fsync_defaults_to_always() -> None:
-    assert dialled(kombu.Connection("minibroker+file://./d?shared=true"))["fsync"] == "always"
+    assert (
+        connect_arguments(kombu.Connection("minibroker+file://./d?shared=true"))["fsync"]
+        == "always"
+    )
     options = {"fsync": "never", "compress": "lz4"}
     connection = kombu.Connection("minibroker+file://./d?fsync=always", transport_options=options)
-    assert dialled(connection).items() >= options.items()
+    assert connect_arguments(connection).items() >= options.items()
 
 
 def test_misspelled_option_is_reported() -> None:
     connection = kombu.Connection("minibroker+file://./d", transport_options={"fsinc": "never"})
     with pytest.warns(UsageWarning, match="did you mean 'fsync'"):
-        dialled(connection)
+        connect_arguments(connection)
 
 
 @pytest.mark.parametrize(

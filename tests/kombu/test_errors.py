@@ -26,24 +26,24 @@ BY_CODE = [
 
 @pytest.mark.parametrize("kind", BY_CODE, ids=[kind.__name__ for kind in BY_CODE])
 def test_each_error_has_its_exception_with_code_and_text(kind: type[errors.AMQPError]) -> None:
-    made: Any = as_amqp_error(kind("why"), spec.QueueDeclare)
-    assert made.reply_code == kind.reply_code
-    assert made.reply_text == f"{kind.reply_name} - why"
-    assert made.method_name == "Queue.declare"
+    converted: Any = as_amqp_error(kind("why"), spec.QueueDeclare)
+    assert converted.reply_code == kind.reply_code
+    assert converted.reply_text == f"{kind.reply_name} - why"
+    assert converted.method_name == "Queue.declare"
     soft = issubclass(kind, errors.ChannelException)
-    assert isinstance(made, exceptions.ChannelError if soft else exceptions.ConnectionError)
+    assert isinstance(converted, exceptions.ChannelError if soft else exceptions.ConnectionError)
     if kind.reply_code != 312:
-        assert type(made) is exceptions.ERROR_MAP[kind.reply_code]
+        assert type(converted) is exceptions.ERROR_MAP[kind.reply_code]
 
 
 def test_errors_without_a_reply_code_are_recoverable_for_kombu() -> None:
     for error in (errors.PublisherBlocked("full"), errors.LogError("disk"), None):
-        made = already_closed("connection") if error is None else as_amqp_error(error)
-        assert isinstance(made, transport.recoverable_connection_errors)
+        converted = already_closed("connection") if error is None else as_amqp_error(error)
+        assert isinstance(converted, transport.recoverable_connection_errors)
     assert "timed out: full" in str(as_amqp_error(errors.PublisherBlocked("full")))
 
 
-# -- what an error closes
+# -- channel and connection closure
 
 
 def message(channel: Any, body: str = "1") -> Any:
@@ -108,9 +108,9 @@ def test_consumer_timeout_closes_the_channel(
 
 
 def test_exceeding_the_channel_limit_closes_the_connection_with_a_reason(
-    connection: Any, channel: Any, behind_the_url: Any
+    connection: Any, channel: Any, default_broker: Any
 ) -> None:
-    behind_the_url.add_user("guest", channels=1)
+    default_broker.add_user("guest", channels=1)
     with pytest.raises(exceptions.NotAllowed, match="channels"):
         connection.channel()
     assert not channel.is_open

@@ -25,10 +25,10 @@ def test_a_child_cannot_publish_into_its_copy_of_the_broker() -> None:
     with kombu.Connection("minibroker://") as connection:
         producer = kombu.Producer(connection)
         producer.publish("a", routing_key="q", declare=[kombu.Queue("q")])
-        told = in_a_child(lambda: str(producer.publish("b", routing_key="q")))
-        assert re.match(r"NotAllowed: .*the broker is in the memory of process \d+", told)
-        told = in_a_child(lambda: str(kombu.Connection("minibroker://").connect()))
-        assert re.match(r"NotAllowed: .*the broker is in the memory of process \d+", told)
+        result = in_a_child(lambda: str(producer.publish("b", routing_key="q")))
+        assert re.match(r"NotAllowed: .*the broker is in the memory of process \d+", result)
+        result = in_a_child(lambda: str(kombu.Connection("minibroker://").connect()))
+        assert re.match(r"NotAllowed: .*the broker is in the memory of process \d+", result)
         assert minibroker.kombu.broker().vhosts["/"].queues["q"].message_count == 1
 
 
@@ -46,16 +46,16 @@ def test_child_can_drop_inherited_connections_while_the_lock_is_held() -> None:
         holder.start()
         assert held.wait(10)
         try:
-            told = in_a_child(lambda: f"{connection.collect()}, {connection.connected}")
+            result = in_a_child(lambda: f"{connection.collect()}, {connection.connected}")
         finally:
             end.set()
             holder.join()
-        assert told == "None, False"
+        assert result == "None, False"
         assert connection.connected
 
 
 def test_child_forked_earlier_detects_its_parents_broker() -> None:
-    """As the pool of a Celery worker, which is forked before the worker connects."""
+    """A Celery worker forks its pool like this, before it connects."""
     go, gone = os.pipe()
 
     def connect() -> str:
@@ -63,11 +63,11 @@ def test_child_forked_earlier_detects_its_parents_broker() -> None:
         return str(kombu.Connection("minibroker://later").connect())
 
     with ThreadPoolExecutor(1) as pool:
-        told = pool.submit(in_a_child, connect)
+        child = pool.submit(in_a_child, connect)
         with kombu.Connection("minibroker://later") as connection:
             connection.connect()
             os.write(gone, b"!")
-            assert re.match(r"NotAllowed: .*in the memory of process \d+", told.result(20))
+            assert re.match(r"NotAllowed: .*in the memory of process \d+", child.result(20))
 
 
 def test_a_child_has_brokers_of_its_own_under_names_that_were_free() -> None:
@@ -80,7 +80,7 @@ def test_a_child_has_brokers_of_its_own_under_names_that_were_free() -> None:
     assert in_a_child(say) == "here"
 
 
-# -- the names that children see
+# -- broker names in child processes
 
 
 def test_a_process_does_not_see_its_own_names() -> None:
@@ -119,8 +119,8 @@ def test_names_beyond_the_shared_memory_are_ignored() -> None:
     names = SharedNames()
     for number in range(SIZE // 8 + 1):
         names.add(str(number))
-    told = in_a_child(lambda: [names.process_of(str(n)) is None for n in (0, SIZE // 8)])
-    assert told == "[False, True]"
+    result = in_a_child(lambda: [names.process_of(str(n)) is None for n in (0, SIZE // 8)])
+    assert result == "[False, True]"
 
 
 @pytest.mark.parametrize("name", ["", "a", "shop"])

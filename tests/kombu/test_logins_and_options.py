@@ -70,13 +70,13 @@ def test_qos_semantics_follow_the_emulated_rabbitmq_version(profile: str, matche
         assert connection.qos_semantics_matches_spec is matches
 
 
-def test_transport_is_used_as_a_failover_url(behind_the_url: TestBroker) -> None:
+def test_transport_is_used_as_a_failover_url(default_broker: TestBroker) -> None:
     urls = "minibroker://closed;minibroker://localhost//"
     with Broker() as closed, use(closed, "closed"):
         closed.close()
         with kombu.Connection(urls) as connection:
             connection.ensure_connection(max_retries=3, interval_start=0, interval_step=0)
-            assert connection.connection.broker is behind_the_url
+            assert connection.connection.broker is default_broker
 
 
 def test_transport_opens_and_closes_channels(connection: Any) -> None:
@@ -110,12 +110,12 @@ def test_idle_loop_wakes_regularly_to_check_for_shutdown(connection: Any) -> Non
 
 def test_misspelled_option_warns_but_another_transports_option_does_not() -> None:
     options = {"confirm_publsh": True, "visibility_timeout": 3600, "connect_timeout": 1}
-    with pytest.warns(UsageWarning, match="did you mean 'confirm_publish'") as told:
+    with pytest.warns(UsageWarning, match="did you mean 'confirm_publish'") as caught:
         kombu.Connection("minibroker://", transport_options=options).connect()
-    assert [each.filename for each in told] == [__file__]
+    assert [each.filename for each in caught] == [__file__]
 
 
-# -- looking into the broker
+# -- inspecting the broker
 
 
 def test_all_bindings_are_listed_except_the_default_exchanges(

@@ -23,7 +23,7 @@ amqp: Any = import_module("amqp")
 NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 
 
-def back(record: Properties, body: bytes = b"", auto_decode: bool = True) -> Any:
+def to_py_amqp(record: Properties, body: bytes = b"", auto_decode: bool = True) -> Any:
     return to_amqp_message(Message("", "q", record, body), auto_decode)
 
 
@@ -44,13 +44,13 @@ def test_all_properties_round_trip() -> None:
         "app_id": "app",
         "cluster_id": "east",
     }
-    assert back(to_broker_properties(given)).properties == given
+    assert to_py_amqp(to_broker_properties(given)).properties == given
 
 
 def test_unknown_and_none_properties_are_omitted() -> None:
     record = to_broker_properties({"own": 1, "priority": None})
     assert record.as_dict() == {}
-    assert back(record).properties == {}
+    assert to_py_amqp(record).properties == {}
 
 
 def test_values_arrive_with_py_amqps_types() -> None:
@@ -61,7 +61,7 @@ def test_values_arrive_with_py_amqps_types() -> None:
         "text": "é".encode(),
         "bytes": b"\xff",
     }
-    assert back(to_broker_properties({"application_headers": headers})).headers == {
+    assert to_py_amqp(to_broker_properties({"application_headers": headers})).headers == {
         "naive": NOON.replace(tzinfo=None),
         "aware": NOON.replace(tzinfo=None),
         "tuple": [1, [2]],
@@ -74,18 +74,18 @@ def test_values_arrive_with_py_amqps_types() -> None:
 def test_a_timestamp_beyond_all_dates_stays_a_number(number: int) -> None:
     record = to_broker_properties({"timestamp": number})
     assert isinstance(record.timestamp, FarTimestamp)
-    assert back(record).properties == {"timestamp": number}
+    assert to_py_amqp(record).properties == {"timestamp": number}
     far = Properties(headers={"when": FarTimestamp(1 << 41)})
-    assert back(far).headers == {"when": 1 << 41}
+    assert to_py_amqp(far).headers == {"when": 1 << 41}
 
 
 def test_nothing_is_shared_between_publisher_and_consumers() -> None:
     given = {"deep": {"list": [1]}}
     record = to_broker_properties({"application_headers": given})
     given["deep"]["list"].append(2)
-    first = back(record).headers
+    first = to_py_amqp(record).headers
     first["deep"]["list"].append(3)
-    assert back(record).headers == {"deep": {"list": [1]}}
+    assert to_py_amqp(record).headers == {"deep": {"list": [1]}}
 
 
 @pytest.mark.parametrize(
@@ -115,11 +115,11 @@ def test_string_body_is_encoded_and_sets_the_content_encoding() -> None:
 
 def test_body_is_decoded_according_to_its_content_encoding() -> None:
     record = Properties(content_encoding="utf-8")
-    assert back(record, b"\xc3\xa9").body == "é"
-    assert back(record, b"\xff").body == b"\xff"
-    assert back(record, b"x", auto_decode=False).body == b"x"
-    assert back(Properties(content_encoding="binary"), b"x").body == b"x"
-    assert back(Properties(), b"x").body == b"x"
+    assert to_py_amqp(record, b"\xc3\xa9").body == "é"
+    assert to_py_amqp(record, b"\xff").body == b"\xff"
+    assert to_py_amqp(record, b"x", auto_decode=False).body == b"x"
+    assert to_py_amqp(Properties(content_encoding="binary"), b"x").body == b"x"
+    assert to_py_amqp(Properties(), b"x").body == b"x"
 
 
 def test_missing_table_becomes_an_empty_table() -> None:

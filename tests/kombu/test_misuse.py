@@ -28,16 +28,16 @@ app = Celery("shop", broker="minibroker://")
 
 @pytest.fixture
 def detector(monkeypatch: pytest.MonkeyPatch) -> Iterator[misuse.MisuseDetector]:
-    """A new detector that behaves as it does outside pytest."""
-    made = misuse.MisuseDetector()
+    """Yield a new detector that behaves as it does outside pytest."""
+    instance = misuse.MisuseDetector()
     monkeypatch.setattr(misuse, "_is_test_run", lambda: False)
     monkeypatch.setattr(brokers, "_exposed", set[str]())
     for module in (kombu_channel, transport):
-        monkeypatch.setattr(module, "detector", made)
-    yield made
-    if made._timer is not None:
-        made._timer.cancel()
-        made._timer.join()
+        monkeypatch.setattr(module, "detector", instance)
+    yield instance
+    if instance._timer is not None:
+        instance._timer.cancel()
+        instance._timer.join()
 
 
 def put(queue: str, **options: Any) -> None:

@@ -22,10 +22,10 @@ exceptions: Any = import_module("amqp.exceptions")
 
 
 @pytest.fixture
-def confirming(behind_the_url: TestBroker) -> Iterator[Any]:
+def confirming(default_broker: TestBroker) -> Iterator[Any]:
     options = {"confirm_publish": True}
-    with kombu.Connection("minibroker://", transport_options=options) as made:
-        yield made
+    with kombu.Connection("minibroker://", transport_options=options) as instance:
+        yield instance
 
 
 def message(channel: Any, body: str = "1") -> Any:
@@ -39,7 +39,7 @@ def test_a_publish_is_confirmed_before_it_returns(confirming: Any) -> None:
     assert channel.inner.confirm_mode
     assert channel.queue_declare("q", passive=True).message_count == 1
     with pytest.raises(TimeoutError):
-        confirming.drain_events(timeout=0)  # the confirm was dealt with
+        confirming.drain_events(timeout=0)  # the confirm was already processed
 
 
 def test_a_publish_that_a_full_queue_refuses_raises(confirming: Any) -> None:
@@ -110,15 +110,15 @@ def test_confirm_waits_for_storage(tmp_path: Any) -> None:
 
 def test_callbacks_receive_acks_and_nacks(connection: Any, channel: Any) -> None:
     channel.confirm_select()
-    heard: list[Any] = []
-    channel.events["basic_ack"].add(lambda *what: heard.append(("ack", *what)))
-    channel.events["basic_nack"].add(lambda *what: heard.append(("nack", *what)))
+    notifications: list[Any] = []
+    channel.events["basic_ack"].add(lambda *what: notifications.append(("ack", *what)))
+    channel.events["basic_nack"].add(lambda *what: notifications.append(("nack", *what)))
     full = {"x-max-length": 1, "x-overflow": "reject-publish"}
     channel.queue_declare("q", arguments=full)
     for _ in range(2):
         channel.basic_publish(message(channel), "", "q")
         connection.drain_events(timeout=0)
-    assert heard == [("ack", 1, False), ("nack", 2, False)]
+    assert notifications == [("ack", 1, False), ("nack", 2, False)]
 
 
 def test_unroutable_mandatory_message_is_returned(connection: Any) -> None:

@@ -17,16 +17,16 @@ from minibroker.kombu.transport import Transport
 
 table: Any = import_module("kombu.transport")
 
-HEAD = """
+PREAMBLE = """
 import sys
 sys.meta_path[:] = [each for each in sys.meta_path if type(each).__name__ != "_UntilKombu"]
 """
-"""Python as it starts where the package brought no file of its own: see START."""
+"""Removes the import hook that `PTH_FILE` installs at startup."""
 
 
 def run(code: str) -> str:
     done = subprocess.run(
-        [sys.executable, "-c", HEAD + code],
+        [sys.executable, "-c", PREAMBLE + code],
         capture_output=True,
         text=True,
         timeout=60,
@@ -113,15 +113,15 @@ def test_existing_alias_is_not_overwritten(
     assert [table.TRANSPORT_ALIASES[name] for name in NAMES] == ["mine:Transport", CLASS, CLASS]
 
 
-START = Path(minibroker.kombu.__file__).with_name("minibroker_kombu.pth")
-if not START.exists():  # installed from a wheel
-    START = START.parents[2] / START.name
+PTH_FILE = Path(minibroker.kombu.__file__).with_name("minibroker_kombu.pth")
+if not PTH_FILE.exists():  # installed from a wheel
+    PTH_FILE = PTH_FILE.parents[2] / PTH_FILE.name
 
 
 @pytest.mark.parametrize("first", ["", "import minibroker.kombu\n", "import kombu.serialization\n"])
 def test_program_that_imports_only_connection_finds_the_transport(first: str) -> None:
     code = f"""
-exec(open({str(START)!r}).read())  # as Python does at its start
+exec(open({str(PTH_FILE)!r}).read())  # as Python does at its start
 assert "minibroker" not in sys.modules
 before = len(sys.meta_path)
 {first}from kombu import Connection
@@ -135,7 +135,7 @@ with Connection("minibroker://") as connection:
 
 def test_kombu_works_if_the_package_cannot_be_imported() -> None:
     code = f"""
-exec(open({str(START)!r}).read())
+exec(open({str(PTH_FILE)!r}).read())
 sys.modules["minibroker"] = None
 import kombu.transport
 print("amqp" in kombu.transport.TRANSPORT_ALIASES)
@@ -146,10 +146,10 @@ print("amqp" in kombu.transport.TRANSPORT_ALIASES)
 def test_wheel_installs_the_pth_file() -> None:
     project = Path(__file__).parents[2] / "pyproject.toml"
     wheel = tomllib.loads(project.read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
-    assert wheel["force-include"] == {f"minibroker/kombu/{START.name}": START.name}
+    assert wheel["force-include"] == {f"minibroker/kombu/{PTH_FILE.name}": PTH_FILE.name}
 
 
-# -- the names of the package
+# -- package exports
 
 
 def test_lazy_attributes_are_available() -> None:

@@ -19,11 +19,11 @@ from minibroker import Broker, shared
 from minibroker.errors import LogLocked
 
 from ..support.forking import FORKS, in_a_child
+from ..support.waiting import TIMEOUT
 
 kombu: Any = import_module("kombu")
 exceptions: Any = import_module("amqp.exceptions")
 
-TIMEOUT = 30
 CONFIRMS = pytest.mark.parametrize("confirm", [True, False], ids=["confirms", "round trip"])
 
 
@@ -35,7 +35,7 @@ def url(tmp_path: Path) -> Iterator[str]:
 
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Broker]:
-    """A broker in this process that serves the directory, which is faster to start."""
+    """Serve the directory from an in-process broker, which starts faster than a subprocess."""
     with Broker(data=tmp_path, fsync="never") as broker:
         broker.share()
         yield broker
@@ -43,8 +43,8 @@ def host(tmp_path: Path) -> Iterator[Broker]:
 
 @pytest.fixture
 def connection(host: Broker, url: str) -> Iterator[Any]:
-    with kombu.Connection(url) as made:
-        yield made
+    with kombu.Connection(url) as instance:
+        yield instance
 
 
 def fill(connection: Any, count: int) -> Any:

@@ -25,7 +25,7 @@ exceptions: Any = import_module("amqp.exceptions")
 
 
 def kill(connection: Any) -> None:
-    """As an operator, or the end of the broker, closes a connection."""
+    """Force a connection to close, as an operator or a broker shutdown does."""
     connection.connection.inner.close(ConnectionForced("for a reason"))
 
 
@@ -61,7 +61,7 @@ def test_closing_wakes_a_waiting_thread(connection: Any) -> None:
 
 def test_close_raises_an_error_before_kombu_reconnects(connection: Any, channel: Any) -> None:
     kill(connection)
-    assert connection.connected  # nobody was told
+    assert connection.connected  # the close has not been reported yet
     with pytest.raises(exceptions.RecoverableConnectionError):
         channel.queue_declare("q")
     assert not connection.connected
@@ -92,7 +92,7 @@ def test_a_channel_cannot_be_opened_on_a_connection_that_has_ended(connection: A
 
 
 def test_ensure_recovers_a_consumer_whose_connection_was_killed(
-    connection: Any, behind_the_url: TestBroker
+    connection: Any, default_broker: TestBroker
 ) -> None:
     got: list[Any] = []
     queue = kombu.Queue("q", durable=True)
@@ -111,8 +111,11 @@ def test_ensure_recovers_a_consumer_whose_connection_was_killed(
 
 
 def test_blocked_and_unblocked_callbacks_are_called() -> None:
-    heard: list[Any] = []
-    options = {"on_blocked": heard.append, "on_unblocked": lambda: heard.append("free")}
+    notifications: list[Any] = []
+    options = {
+        "on_blocked": notifications.append,
+        "on_unblocked": lambda: notifications.append("free"),
+    }
     with (
         Broker(memory_limit=100) as small,
         use(small),
@@ -124,7 +127,7 @@ def test_blocked_and_unblocked_callbacks_are_called() -> None:
         connection.drain_events(timeout=0)
         channel.queue_purge("q")
         connection.drain_events(timeout=0)
-    assert heard == ["low on memory", "free"]
+    assert notifications == ["low on memory", "free"]
 
 
 def test_blocking_events_without_callbacks_are_ignored() -> None:
@@ -146,10 +149,10 @@ def test_blocking_events_without_callbacks_are_ignored() -> None:
 
 @pytest.fixture
 def hub() -> Any:
-    made = hubs.Hub()
-    made.call_repeatedly(0.01, lambda: None)  # it sleeps no longer, and so `run_once` returns
-    yield made
-    made.close()
+    instance = hubs.Hub()
+    instance.call_repeatedly(0.01, lambda: None)  # limits how long `run_once` blocks
+    yield instance
+    instance.close()
 
 
 def test_delivery_wakes_the_hub(connection: Any, channel: Any, hub: Any) -> None:
@@ -211,9 +214,9 @@ def test_closing_twice_does_nothing(connection: Any, hub: Any) -> None:
 
 @pytest.fixture
 def pipe() -> Iterator[WakeupPipe]:
-    made = WakeupPipe()
-    yield made
-    made.close()
+    instance = WakeupPipe()
+    yield instance
+    instance.close()
 
 
 def ready(pipe: WakeupPipe) -> bool:
@@ -239,8 +242,8 @@ def test_pipe_never_fills(pipe: WakeupPipe) -> None:
 
 
 def test_pipe_closes_its_descriptors() -> None:
-    made = WakeupPipe()
-    place = made.fileno()
-    made.close()
+    instance = WakeupPipe()
+    descriptor = instance.fileno()
+    instance.close()
     with pytest.raises(OSError, match="Bad file descriptor"):
-        os.fstat(place)
+        os.fstat(descriptor)

@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ...support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from minibroker.testing import TestBroker
 
-TIMEOUT = 100
-"""Seconds: more than anything here takes."""
 
 Work = Any
 
 
 class Application:
-    """A Celery application on the broker of a test, and what its tasks have done."""
+    """A Celery application on the test's broker, with a record of its tasks' activity."""
 
     def __init__(self, broker: TestBroker) -> None:
         celery: Any = pytest.importorskip("celery")
@@ -40,10 +40,10 @@ class Application:
         self._make_tasks()
 
     def task(self, name: str, function: Any, **options: Any) -> Any:
-        """A task of this application alone."""
+        """Register a task with this application only."""
         return self.app.task(name=name, shared=False, **options)(function)
 
-    def _make_tasks(self) -> None:  # Celery takes plain functions alone
+    def _make_tasks(self) -> None:  # Celery accepts only plain functions
         def add(a: int, b: int) -> int:
             return a + b
 
@@ -69,7 +69,7 @@ class Application:
 
     @contextmanager
     def worker(self, pool: str = "solo", **options: Any) -> Iterator[Any]:
-        """A worker in a thread of this process."""
+        """Run a worker in a thread."""
         testing: Any = import_module("celery.contrib.testing.worker")
         options = {"concurrency": 2, "perform_ping_check": False, "loglevel": "ERROR", **options}
         with testing.start_worker(self.app, pool=pool, **options) as started:
@@ -77,23 +77,23 @@ class Application:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _no_sockets_for_others(leaves_sockets: None) -> None:
-    """Celery leaves them to the collector."""
+def _collect_leaked_sockets(leaves_sockets: None) -> None:
+    """Collect Celery's leaked sockets after each module."""
 
 
 @pytest.fixture
-def application(behind_the_url: TestBroker) -> Iterator[Application]:
+def application(default_broker: TestBroker) -> Iterator[Application]:
     state: Any = pytest.importorskip("celery._state")
     pools: Any = import_module("kombu.pools")
-    made = Application(behind_the_url)
-    yield made
-    made.app.close()
-    pools.reset()  # the next application with the same URL would get closed ones
-    state._deregister_app(made.app)
+    instance = Application(default_broker)
+    yield instance
+    instance.app.close()
+    pools.reset()  # the next application with the same URL would get closed pools
+    state._deregister_app(instance.app)
     state._set_current_app(None)
 
 
 @pytest.fixture
 def inspect(application: Application) -> Callable[..., Any]:
-    """Celery's inspector of one worker: it waits for one answer."""
+    """Return a factory for Celery inspectors that wait for one worker's reply."""
     return lambda **options: application.app.control.inspect(limit=1, timeout=TIMEOUT, **options)

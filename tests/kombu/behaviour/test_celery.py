@@ -10,6 +10,8 @@ import pytest
 from minibroker.errors import ConnectionForced
 from minibroker.testing.celery import follow_clock
 
+from ...support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from minibroker import ManualClock
     from minibroker.testing import TestBroker
@@ -19,9 +21,8 @@ if TYPE_CHECKING:
 celery: Any = pytest.importorskip("celery")
 exceptions: Any = import_module("celery.exceptions")
 
-TIMEOUT = 100
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # third-party warnings
 
 
 @pytest.mark.parametrize("pool", ["solo", "threads"])
@@ -83,7 +84,7 @@ def test_late_ack_follows_the_task_and_a_normal_ack_precedes_it(application: App
         application.started.clear()
         result = application.slow.delay()
         assert application.started.wait(TIMEOUT)
-        application.broker.settle()  # the loop of the worker acks, and not the thread of the task
+        application.broker.settle()  # the worker's loop sends the ack, not the task's thread
         application.broker.assert_queue("celery", ready=0, unacked=0)
         application.gate.set()
         assert result.get(timeout=TIMEOUT) == "done"
@@ -135,7 +136,7 @@ def test_task_that_expires_before_a_worker_starts_is_not_run(
 def test_retry_in_half_an_hour_runs_when_the_clock_is_advanced(
     application: Application, broker_clock: ManualClock
 ) -> None:
-    """Celery leaves a countdown to the broker where its queues are quorum queues."""
+    """With quorum queues, Celery delegates the countdown to the broker."""
     kombu: Any = import_module("kombu")
     application.app.conf.update(
         task_queue_max_priority=None,
@@ -173,9 +174,9 @@ def test_worker_reconnects_after_its_connection_is_closed(application: Applicati
 
 
 def test_task_messages_are_visible_to_the_test_kit(
-    application: Application, behind_the_url: TestBroker
+    application: Application, default_broker: TestBroker
 ) -> None:
     with application.worker():
         application.add.delay(1, 1).get(timeout=TIMEOUT)
-    (published,) = behind_the_url.published(routing_key="celery")
+    (published,) = default_broker.published(routing_key="celery")
     assert published.message.headers["task"] == "add"

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ...support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -15,9 +17,8 @@ if TYPE_CHECKING:
 
 exceptions: Any = import_module("celery.exceptions")
 
-TIMEOUT = 100
 
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # third-party warnings
 
 
 def test_workers_answer_to_inspect(application: Application, inspect: Callable[..., Any]) -> None:

@@ -23,7 +23,7 @@ exceptions: Any = import_module("amqp.exceptions")
 
 
 def bodies(connection: Any, queue: str) -> list[Any]:
-    """What is in a queue, which is empty then."""
+    """Empty a queue and return its payloads."""
     bound = kombu.Queue(queue)(connection.default_channel)
     found = []
     while (message := bound.get(no_ack=True)) is not None:
@@ -55,7 +55,7 @@ def test_message_expires_when_the_clock_is_advanced(
 
 
 def test_rejected_message_is_dead_lettered_with_its_history(
-    connection: Any, behind_the_url: TestBroker
+    connection: Any, default_broker: TestBroker
 ) -> None:
     dead = kombu.Queue("dead", kombu.Exchange("dlx", "fanout"))
     dead(connection).declare()
@@ -69,7 +69,7 @@ def test_rejected_message_is_dead_lettered_with_its_history(
     (death,) = message.headers["x-death"]
     assert (death["reason"], death["queue"], death["count"]) == ("rejected", "work", 1)
     assert death["time"].year == 2026
-    behind_the_url.assert_dead_lettered(reason="rejected")
+    default_broker.assert_dead_lettered(reason="rejected")
 
 
 def test_retry_delays_follow_the_clock(connection: Any, broker_clock: ManualClock) -> None:
@@ -128,7 +128,7 @@ def test_simple_queue_puts_and_gets(connection: Any) -> None:
 
 
 class Worker(mixins.ConsumerProducerMixin):  # type: ignore[misc]  # Kombu has no type hints
-    """Doubles what it gets, and stops after `last`."""
+    """Doubles each number that it receives, and stops after `last`."""
 
     def __init__(self, connection: Any, last: int) -> None:
         self.connection = connection
