@@ -15,7 +15,7 @@ from ..support.servers.rabbitmq import RabbitMQServer
 
 
 def shop() -> Broker:
-    """A broker in which there is one of each kind."""
+    """Return a broker with every kind of definition."""
     broker = Broker()
     broker.add_vhost("shop")
     broker.describe_vhost("shop", description="of all orders", tags=["own"])
@@ -42,9 +42,7 @@ def test_rabbitmq_starts_with_exported_definitions(tmp_path: Path, users: bool) 
         definitions = export_definitions(broker)
     (tmp_path / "ours.json").write_text(json.dumps(definitions))
     (tmp_path / "rabbitmq.conf").write_text(f"load_definitions = {tmp_path}/ours.json\n")
-    server = RabbitMQServer(tmp_path)
-    try:
-        server.start()
+    with RabbitMQServer(tmp_path) as server:
         login = pika.PlainCredentials(*(("ann", "secret") if users else ("guest", "guest")))
         where = pika.ConnectionParameters(server.host, server.port, "shop", login)
         with pika.BlockingConnection(where) as connection:
@@ -53,5 +51,3 @@ def test_rabbitmq_starts_with_exported_definitions(tmp_path: Path, users: bool) 
             channel.queue_declare("log", durable=True, arguments={"x-max-priority": 3})
             channel.confirm_delivery()
             channel.basic_publish("orders", "order.new", b"1", mandatory=True)
-    finally:
-        server.close()

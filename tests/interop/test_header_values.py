@@ -27,29 +27,29 @@ def test_each_header_type_matches_values_with_the_same_content(
     amqp_server: AmqpServer, name: Callable[[str], str], mode: str, header: str
 ) -> None:
     exchange = name("exchange")
-    queues = {wanted: name(wanted) for wanted in VALUES}
+    queues = {bound: name(bound) for bound in VALUES}
     with Caller(amqp_server.url) as caller:
         caller.open(1)
         caller.ask(1, spec.ExchangeDeclare(exchange, "headers"), spec.ExchangeDeclareOk)
-        for wanted, queue in queues.items():
+        for bound, queue in queues.items():
             caller.ask(1, spec.QueueDeclare(queue, exclusive=True), spec.QueueDeclareOk)
-            arguments = {"x-match": mode, header: VALUES[wanted]}
+            arguments = {"x-match": mode, header: VALUES[bound]}
             caller.ask(1, spec.QueueBind(queue, exchange, "", False, arguments), spec.QueueBindOk)
-        for there, value in VALUES.items():
+        for published, value in VALUES.items():
             properties = Properties(headers={header: value})
-            caller.send(publishing(1, there.encode(), exchange=exchange, properties=properties))
-        for wanted, queue in queues.items():
-            assert taken(caller, queue) == matching(wanted, amqp_server.version), wanted
+            caller.send(publishing(1, published.encode(), exchange=exchange, properties=properties))
+        for bound, queue in queues.items():
+            assert get_all(caller, queue) == matching(bound, amqp_server.version), bound
         caller.ask(1, spec.ExchangeDelete(exchange), spec.ExchangeDeleteOk)
         caller.goodbye()
 
 
-def taken(caller: Caller, queue: str) -> set[str]:
-    """The bodies that are in a queue."""
+def get_all(caller: Caller, queue: str) -> set[str]:
+    """Empty a queue and return its message bodies."""
     bodies: set[str] = set()
     while True:
         caller.send(method_frame(1, spec.BasicGet(queue, no_ack=True)))
-        (said,) = caller.read(1)
-        if isinstance(said.method, spec.BasicGetEmpty):
+        (reply,) = caller.read(1)
+        if isinstance(reply.method, spec.BasicGetEmpty):
             return bodies
-        bodies.add(said.body.decode())
+        bodies.add(reply.body.decode())

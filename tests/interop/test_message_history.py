@@ -10,9 +10,9 @@ from minibroker import Broker
 from minibroker.management import serve
 from minibroker_client import Connection, Producer
 
-from ..client.bridge.conftest import until
 from ..management.api_client import ApiClient
 from ..support.installed import require_module
+from ..support.waiting import TIMEOUT, wait_until
 from .amqp_1.clients import python
 
 PROTON = """
@@ -28,7 +28,6 @@ receiver.accept()
 connection.close()
 print("null")
 """
-SECONDS = 60
 
 
 @pytest.fixture
@@ -45,22 +44,22 @@ def server(broker):
 
 
 @pytest.fixture
-def ask(broker):
+def api(broker):
     return ApiClient(serve(broker, "127.0.0.1", 0).url)
 
 
-def acked_message(ask):
+def acked_message(api):
     """Wait until the only message is acked, check its journey, and return its details."""
-    until(lambda: ask.get("/history?outcome=acked")["matched"])
-    [row] = ask.get("/history?search=hello")["messages"]
-    found = ask.get(f"/history/%2F/{row['id']}")
+    wait_until(lambda: api.get("/history?outcome=acked")["matched"])
+    [row] = api.get("/history?search=hello")["messages"]
+    found = api.get(f"/history/%2F/{row['id']}")
     assert [step["what"] for step in found["steps"]][:3] == ["published", "entered", "delivered"]
     assert (found["outcomes"], found["publisher"]["user"]) == (["acked"], "guest")
     assert "hello" in found["preview"]
     return found
 
 
-def test_amqp_0_9_1(server, ask):
+def test_amqp_0_9_1(server, api):
     parameters = pika.URLParameters(server.url)
     parameters.client_properties = {"connection_name": "shop"}
     with pika.BlockingConnection(parameters) as connection:
@@ -68,8 +67,8 @@ def test_amqp_0_9_1(server, ask):
         channel.basic_publish("", "q", b"hello")
         method, _, _ = next(channel.consume("q"))
         channel.basic_ack(method.delivery_tag)
-        found = acked_message(ask)
-        [listed] = ask.get("/connections")
+        found = acked_message(api)
+        [listed] = api.get("/connections")
     assert found["publisher"] == {
         "connection": listed["name"], "client": "shop", "user": "guest",
         "protocol": "AMQP 0-9-1", "channel": 1,
@@ -77,13 +76,13 @@ def test_amqp_0_9_1(server, ask):
     assert method.consumer_tag in found["steps"][2]["text"]
 
 
-def test_amqp_1_0(server, ask, tmp_path):
+def test_amqp_1_0(server, api, tmp_path):
     python("proton", PROTON, server.url.replace("//", "//guest:guest@"), tmp_path)
-    assert acked_message(ask)["publisher"]["protocol"] == "AMQP 1-0"
+    assert acked_message(api)["publisher"]["protocol"] == "AMQP 1-0"
 
 
 @pytest.mark.parametrize("qos", [0, 1, 2])
-def test_mqtt(server, ask, qos):
+def test_mqtt(server, api, qos):
     paho, events = require_module("paho.mqtt.client"), Queue()
     client = paho.Client(paho.CallbackAPIVersion.VERSION2, "sensor")
     client.on_subscribe = client.on_message = lambda *event: events.put(event)
@@ -91,10 +90,10 @@ def test_mqtt(server, ask, qos):
     client.loop_start()
     try:
         client.subscribe("room/#", qos)
-        events.get(timeout=SECONDS)
+        events.get(timeout=TIMEOUT)
         client.publish("room/1", b"hello", qos)
-        events.get(timeout=SECONDS)
-        found = acked_message(ask)
+        events.get(timeout=TIMEOUT)
+        found = acked_message(api)
     finally:
         client.disconnect()
         client.loop_stop()
@@ -102,37 +101,37 @@ def test_mqtt(server, ask, qos):
     assert found["publisher"]["protocol"].startswith("MQTT")
 
 
-def test_the_native_protocol(server, ask):
+def test_the_native_protocol(server, api):
     with Connection(server.url.replace("amqp://", "minibroker://")) as connection:
         channel = connection.channel()
         Producer(channel).publish("hello", routing_key="q")
         channel.basic_consume("q", callback=lambda message: message.ack())
-        connection.drain_events(timeout=SECONDS)
-        [listed] = ask.get("/connections")
-        assert acked_message(ask)["publisher"]["protocol"] == listed["protocol"]
+        connection.drain_events(timeout=TIMEOUT)
+        [listed] = api.get("/connections")
+        assert acked_message(api)["publisher"]["protocol"] == listed["protocol"]
 
 
-def test_http(ask):
+def test_http(api):
     message = {"routing_key": "q", "properties": {}, "payload": "hello"}
-    ask("POST", "/exchanges/%2F/amq.default/publish", {**message, "payload_encoding": "string"})
-    ask(
+    api("POST", "/exchanges/%2F/amq.default/publish", {**message, "payload_encoding": "string"})
+    api(
         "POST",
         "/queues/%2F/q/get",
         {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"},
     )
-    acked_message(ask)
+    acked_message(api)
 
 
-def test_a_client_in_the_same_process(broker, ask):
+def test_a_client_in_the_same_process(broker, api):
     with Connection(broker) as connection:
         channel = connection.channel()
         Producer(channel).publish("hello", routing_key="q")
         channel.basic_consume("q", callback=lambda message: message.ack())
-        connection.drain_events(timeout=SECONDS)
-        acked_message(ask)
+        connection.drain_events(timeout=TIMEOUT)
+        acked_message(api)
 
 
-def test_a_direct_reply(server, ask):
+def test_a_direct_reply(server, api):
     with pika.BlockingConnection(pika.URLParameters(server.url)) as connection:
         channel = connection.channel()
         channel.basic_consume("amq.rabbitmq.reply-to", lambda *_: None, auto_ack=True)
@@ -140,4 +139,4 @@ def test_a_direct_reply(server, ask):
         channel.basic_publish("", "q", b"request", request)
         _, properties, _ = channel.basic_get("q")
         channel.basic_publish("", properties.reply_to, b"hello")
-        until(lambda: ask.get("/history?search=hello&outcome=acked")["matched"])
+        wait_until(lambda: api.get("/history?search=hello&outcome=acked")["matched"])

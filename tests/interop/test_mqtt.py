@@ -16,43 +16,39 @@ from minibroker import Broker
 from minibroker.wire.amqp.spec import QueueBind, QueueDelete
 from minibroker_client.bridge import Bridge, BridgeLink
 
-from ..client.bridge.conftest import Side, until
+from ..client.bridge.conftest import Side
 from ..support.installed import require_command, require_module
 from ..support.servers.backends import MosquittoServer
-from ..support.servers.process import ServerProcess
 from ..support.servers.rabbitmq import RabbitMQServer
+from ..support.servers.serve import MiniBrokerServer
+from ..support.waiting import TIMEOUT, wait_until
 from .languages.languages import HERE, run
-from .mqtt_stories import STORIES, Stage
+from .mqtt_scenarios import SCENARIOS, ClientFactory
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-SECONDS = 30
 MESSAGES = 500
 
 
 @contextmanager
-def serving(directory: Path) -> Iterator[tuple[ServerProcess, int]]:
-    """A broker with a log in a process of its own, and its port for MQTT."""
-    command = [sys.executable, "-m", "minibroker", "serve", "--port", "0", "--mqtt", "0"]
-    options = ["--no-management", "--data", directory / "data"]
-    process = ServerProcess([*command, *options], directory / "errors.log")
-    try:
-        yield process, int(process.wait_for(r"mqtt mqtt://.*:(\d+)", SECONDS)[1])
-    finally:
-        process.kill()
+def serving(directory: Path) -> Iterator[tuple[MiniBrokerServer, int]]:
+    """Run a broker process with a data directory, and yield it with its MQTT port."""
+    options = "--mqtt", "0", "--no-management", "--data", str(directory / "data")
+    with MiniBrokerServer(directory, *options) as server:
+        yield server, int(server.running.wait_for(r"mqtt mqtt://.*:(\d+)", TIMEOUT)[1])
 
 
-def client_of_paho(name: str, version: int) -> Any:
-    """A client whose session lasts."""
+def paho_client(name: str, version: int) -> Any:
+    """Create a Paho client with a persistent session."""
     paho = require_module("paho.mqtt.client")
     older: dict[str, Any] = {} if version == 5 else {"clean_session": False}
     return paho.Client(paho.CallbackAPIVersion.VERSION2, name, protocol=version, **older)
 
 
 def connect(client: Any, port: int, version: int) -> None:
-    """Connect, and keep the session for an hour."""
+    """Connect with a session expiry of one hour."""
     more: dict[str, Any] = {}
     if version == 5:
         properties = require_module("paho.mqtt.properties").Properties(1)
@@ -75,26 +71,26 @@ def test_no_confirmed_message_is_lost_when_the_broker_is_killed(
             complete.set()
 
     with serving(tmp_path) as (process, port):
-        reader = client_of_paho("reader", version)
+        reader = paho_client("reader", version)
         reader.on_subscribe = lambda *_: subscribed.set()
         connect(reader, port, version)
         reader.subscribe("sensors/+/temp", 1)
-        assert subscribed.wait(SECONDS)
+        assert subscribed.wait(TIMEOUT)
         reader.disconnect()
         reader.loop_stop()
-        sensor = client_of_paho("sensor", version)
+        sensor = paho_client("sensor", version)
         connect(sensor, port, version)
         sent = [sensor.publish("sensors/7/temp", b"%d" % each, 1) for each in range(MESSAGES)]
         for each in sent:
-            each.wait_for_publish(SECONDS)
+            each.wait_for_publish(TIMEOUT)
             assert each.is_published()
         process.kill()
         sensor.loop_stop()
     with serving(tmp_path) as (_, port):
-        reader = client_of_paho("reader", version)
+        reader = paho_client("reader", version)
         reader.on_message = note
         connect(reader, port, version)
-        assert complete.wait(SECONDS), f"{len(got)} of {MESSAGES} came"
+        assert complete.wait(TIMEOUT), f"{len(got)} of {MESSAGES} messages arrived"
         reader.disconnect()
         reader.loop_stop()
 
@@ -105,58 +101,59 @@ def port_of(url: str | None) -> int:
 
 
 @pytest.fixture(scope="module")
-def ours() -> Iterator[int]:
-    """The port of a broker in this process."""
+def minibroker_port() -> Iterator[int]:
+    """Yield the MQTT port of an in-process broker."""
     with Broker() as broker, broker.listen("127.0.0.1", mqtt=0) as server:
         yield port_of(server.mqtt_url)
 
 
 @pytest.fixture(scope="module")
-def with_plugin(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQServer]:
+def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQServer]:
+    """Yield a dedicated node, because the tests use fixed client IDs and wildcard topics."""
     directory = tmp_path_factory.mktemp("rabbitmq")
     with RabbitMQServer(directory, "rabbitmq_mqtt", version="4.2") as server:
         yield server
 
 
 @pytest.fixture(scope="module")
-def plugin(with_plugin: RabbitMQServer) -> int:
-    """The port of that."""
-    return with_plugin.mqtt_port
+def rabbitmq_port(rabbitmq: RabbitMQServer) -> int:
+    """Return the port of RabbitMQ's MQTT plugin."""
+    return rabbitmq.mqtt_port
 
 
 @pytest.fixture(scope="module")
-def mosquitto(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
-    """That of Debian's Mosquitto."""
-    require_command("mosquitto")
-    server = MosquittoServer(tmp_path_factory.mktemp("mosquitto"))
-    try:
-        server.start()
+def mosquitto_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    """Yield the port of a dedicated Mosquitto, because the tests leave retained messages."""
+    with MosquittoServer(tmp_path_factory.mktemp("mosquitto")) as server:
         yield server.port
-    finally:
-        server.close()
 
 
-EACH = [(server, version) for server in ("ours", "mosquitto", "plugin") for version in (4, 5)]
+@pytest.fixture(params=["minibroker", "mosquitto", "rabbitmq"])
+def mqtt_port(request: pytest.FixtureRequest) -> int:
+    return request.getfixturevalue(f"{request.param}_port")
 
 
-@pytest.fixture(params=EACH, ids=lambda each: "-".join(map(str, each)))
-def spoken(request: pytest.FixtureRequest) -> tuple[str, str]:
-    """A port and a version, as arguments of a program."""
-    server, version = request.param
-    return str(request.getfixturevalue(server)), str(version)
+@pytest.fixture(params=["4", "5"])
+def port_and_version(request: pytest.FixtureRequest, mqtt_port: int) -> tuple[str, str]:
+    """Return a server's port and an MQTT version, as command-line arguments."""
+    return str(mqtt_port), request.param
 
 
 @pytest.mark.parametrize("qos", ["0", "1"])
-def test_mosquittos_programs_publish_and_subscribe(spoken: tuple[str, str], qos: str) -> None:
-    port, version = spoken
+def test_mosquittos_programs_publish_and_subscribe(
+    port_and_version: tuple[str, str], qos: str
+) -> None:
+    port, version = port_and_version
     name = {"4": "mqttv311", "5": "mqttv5"}[version]
     options = ["-h", "127.0.0.1", "-p", port, "-V", name, "-q", qos, "-t", f"door/{version}{qos}"]
     login = ["-u", "guest", "-P", "guest"]
     publish = [require_command("mosquitto_pub"), *options, *login, "-r", "-m", "open"]
     subscribe = [require_command("mosquitto_sub"), *options, *login, "-C", "1", "-F", "%t %p %r"]
-    subprocess.run(publish, check=True, timeout=SECONDS)
-    heard = subprocess.run(subscribe, check=True, timeout=SECONDS, capture_output=True, text=True)
-    assert heard.stdout == f"door/{version}{qos} open 1\n"
+    subprocess.run(publish, check=True, timeout=TIMEOUT)
+    received = subprocess.run(
+        subscribe, check=True, timeout=TIMEOUT, capture_output=True, text=True
+    )
+    assert received.stdout == f"door/{version}{qos} open 1\n"
 
 
 AIOMQTT = """
@@ -190,14 +187,14 @@ client.on("message", (topic, body, packet) => {
 """
 
 
-def test_aiomqtt_receives_its_own_messages(spoken: tuple[str, str]) -> None:
+def test_aiomqtt_receives_its_own_messages(port_and_version: tuple[str, str]) -> None:
     require_module("aiomqtt")
-    assert run([sys.executable, "-c", AIOMQTT, *spoken], HERE) == "answers/42 yes\n"
+    assert run([sys.executable, "-c", AIOMQTT, *port_and_version], HERE) == "answers/42 yes\n"
 
 
 @pytest.fixture(scope="module")
 def mqtt_js(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The directory of MQTT.js."""
+    """Install MQTT.js and return its directory."""
     where = tmp_path_factory.mktemp("mqtt-js")
     quietly = ["--no-audit", "--no-fund", "--no-package-lock"]
     require_command("node")
@@ -205,8 +202,10 @@ def mqtt_js(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return where
 
 
-def test_mqtt_js_receives_its_own_messages(mqtt_js: Path, spoken: tuple[str, str]) -> None:
-    port, version = spoken
+def test_mqtt_js_receives_its_own_messages(
+    mqtt_js: Path, port_and_version: tuple[str, str]
+) -> None:
+    port, version = port_and_version
     command = [require_command("node"), "-e", MQTT_JS, f"mqtt://127.0.0.1:{port}", version]
     assert run(command, mqtt_js) == f"replies/42 yes {'C' if version == '5' else '-'}\n"
 
@@ -219,8 +218,8 @@ def test_mqtt_js_works_over_websocket(mqtt_js: Path) -> None:
         assert run(command, mqtt_js) == "replies/42 yes C\n"
 
 
-class Watched:
-    """A client of 3.1.1 that notes what it gets."""
+class RecordingClient:
+    """An MQTT 3.1.1 client that records its events."""
 
     def __init__(self, name: str, port: int, clean: bool = True, will: str = "") -> None:
         paho = require_module("paho.mqtt.client")
@@ -230,11 +229,11 @@ class Watched:
         self.client.username_pw_set("guest", "guest")
         if will:
             self.client.will_set(will, b"bye", 1)
-        self.heard = heard = Queue[Any]()
-        # None of them refers to this object: a client that is in a circle leaves its sockets open.
-        self.client.on_connect = lambda _, __, flags, *___: heard.put(flags.session_present)
-        self.client.on_subscribe = lambda _, __, ___, codes, ____: heard.put(codes[0].value)
-        self.client.on_message = lambda _, __, it: heard.put(
+        self.received = received = Queue[Any]()
+        # The callbacks avoid `self`, because a client in a reference cycle leaks its sockets.
+        self.client.on_connect = lambda _, __, flags, *___: received.put(flags.session_present)
+        self.client.on_subscribe = lambda _, __, ___, codes, ____: received.put(codes[0].value)
+        self.client.on_message = lambda _, __, it: received.put(
             (it.topic, it.payload, it.qos, it.retain)
         )
         self.client.connect("127.0.0.1", port)
@@ -244,88 +243,90 @@ class Watched:
         self.client.subscribe(topic_filter, qos)
 
     def publish(self, topic: str, body: bytes, qos: int, retain: bool = False) -> None:
-        self.client.publish(topic, body, qos, retain).wait_for_publish(SECONDS)
+        self.client.publish(topic, body, qos, retain).wait_for_publish(TIMEOUT)
 
     def next(self, count: int = 1) -> list[object]:
-        return [self.heard.get(timeout=SECONDS) for _ in range(count)]
+        return [self.received.get(timeout=TIMEOUT) for _ in range(count)]
 
-    def leave(self) -> None:
+    def disconnect(self) -> None:
         self.client.disconnect()
         self.client.loop_stop()
 
-    def vanish(self) -> None:
+    def abort(self) -> None:
         self.client.socket().shutdown(socket.SHUT_RDWR)
         self.client.loop_stop()
 
 
-def story(port: int) -> list[object]:
-    """What clients see of sessions, qualities, retained messages and wills."""
-    reader = Watched("reader", port, clean=False)
+def session_scenario(port: int) -> list[object]:
+    """Exercise sessions, QoS, retained messages and wills, and return the clients' events."""
+    reader = RecordingClient("reader", port, clean=False)
     seen = reader.next()
     for topic_filter, qos in (("a/+/c", 1), ("gone/#", 1)):
         reader.subscribe(topic_filter, qos)
         seen += reader.next()
-    reader.leave()
-    sender = Watched("sender", port, will="gone/sender")
+    reader.disconnect()
+    sender = RecordingClient("sender", port, will="gone/sender")
     seen += sender.next()
     for qos in (1, 1):
         sender.publish("a/b/c", b"away", qos)
     sender.publish("state", b"old", 1, retain=True)
     sender.publish("state", b"new", 1, retain=True)
-    reader = Watched("reader", port, clean=False)
+    reader = RecordingClient("reader", port, clean=False)
     seen += reader.next(3)
     sender.publish("a/x/c", b"there", 0)
     seen += reader.next()
     reader.subscribe("state", 0)
     seen += reader.next(2)
-    sender.vanish()
+    sender.abort()
     seen += reader.next()
-    reader.leave()
-    last = Watched("reader", port)  # which ends the session
+    reader.disconnect()
+    last = RecordingClient("reader", port)  # a clean start deletes the session
     last.next()
-    last.leave()
+    last.disconnect()
     return seen
 
 
-@pytest.mark.parametrize("other", ["mosquitto", "plugin"])
+@pytest.mark.parametrize("other", ["mosquitto", "rabbitmq"])
 def test_clients_get_the_same_results_from_other_servers(
     request: pytest.FixtureRequest, other: str
 ) -> None:
     with Broker() as broker, broker.listen("127.0.0.1", mqtt=0) as server:
-        expected = story(port_of(server.mqtt_url))
-    assert story(request.getfixturevalue(other)) == expected
+        expected = session_scenario(port_of(server.mqtt_url))
+    assert session_scenario(request.getfixturevalue(f"{other}_port")) == expected
 
 
-@pytest.mark.parametrize("told", STORIES, ids=lambda each: each.__name__)
-def test_packets_match_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQServer, told: Any) -> None:
-    with Stage(with_plugin.mqtt_port, with_plugin.url) as stage:
-        expected = list(told(stage))
+@pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda each: each.__name__)
+def test_packets_match_rabbitmqs_mqtt_plugin(rabbitmq: RabbitMQServer, scenario: Any) -> None:
+    with ClientFactory(rabbitmq.mqtt_port, rabbitmq.url) as clients:
+        expected = list(scenario(clients))
     with (
         Broker() as broker,
         broker.listen("127.0.0.1", 0, mqtt=0) as server,
-        Stage(port_of(server.mqtt_url), server.url) as stage,
+        ClientFactory(port_of(server.mqtt_url), server.url) as clients,
     ):
-        assert list(told(stage)) == expected
+        assert list(scenario(clients)) == expected
 
 
-def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(with_plugin: RabbitMQServer) -> None:
-    url = f"mqtt://guest:guest@127.0.0.1:{with_plugin.mqtt_port}/?protocol=5&state_expiry=0"
+def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(rabbitmq: RabbitMQServer) -> None:
+    url = f"mqtt://guest:guest@127.0.0.1:{rabbitmq.mqtt_port}/?protocol=5&state_expiry=0"
     bodies = [b"%d" % number for number in range(50)]
     with Broker() as first, Broker() as last:
-        near, far, middle = Side(first), Side(last), Side(with_plugin.url)
+        near, far, middle = Side(first), Side(last), Side(rabbitmq.url)
         middle.raw.call(QueueBind("q", "amq.topic", "q"))
         out = BridgeLink(name="out", source=url, queue="q", target=last, exchange="")
         up = BridgeLink(name="up", source=first, queue="q", target=url, exchange="")
         down = BridgeLink(
-            name="down", source=with_plugin.url, queue="q", target=last, exchange="",
+            name="down", source=rabbitmq.url, queue="q", target=last, exchange="",
             opposite=["up"],
         )  # fmt: skip
         with near.connection, far.connection, middle.connection, Bridge(out, up, down) as bridge:
-            until(lambda: bridge.health()["out"].state == "running")
+            wait_until(lambda: bridge.health()["out"].state == "running")
             near.publish(*bodies, message_id="m", headers={"unit": "C"})
-            until(lambda: bridge.health()["out"].forwarded == bridge.health()["down"].looped == 50)
-            came = far.take()
+            wait_until(
+                lambda: bridge.health()["out"].forwarded == bridge.health()["down"].looped == 50
+            )
+            forwarded = far.take()
             middle.raw.call(QueueDelete("q"))
-    assert [bytes(each.body) for each in came] == bodies
-    assert came[0].properties.message_id == "m"
-    assert came[0].properties.headers == {"unit": "C", "x-minibroker-bridge": ["up", "out"]}
+    assert [bytes(each.body) for each in forwarded] == bodies
+    assert forwarded[0].properties.message_id == "m"
+    assert forwarded[0].properties.headers == {"unit": "C", "x-minibroker-bridge": ["up", "out"]}

@@ -27,12 +27,8 @@ CONFIG = """[
 @pytest.fixture
 def server(tmp_path):
     (tmp_path / "rabbitmq.config").write_text(CONFIG, encoding="utf-8")
-    server = RabbitMQServer(tmp_path, "rabbitmq_auth_backend_oauth2")
-    try:
-        server.start()
+    with RabbitMQServer(tmp_path, "rabbitmq_auth_backend_oauth2") as server:
         yield server
-    finally:
-        server.close()
 
 
 def token(user, expiry):

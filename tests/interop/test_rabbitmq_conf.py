@@ -95,13 +95,6 @@ def client_context(root, issuer=None, name="ann, é"):
     return context
 
 
-class ConfiguredRabbitMQ(RabbitMQServer):
-    """Runs with the `rabbitmq.conf` in its directory."""
-
-    def __init__(self, directory):
-        super().__init__(directory, "rabbitmq_mqtt", "rabbitmq_auth_mechanism_ssl", version="4.2")
-
-
 @pytest.mark.parametrize("kind", ["minibroker", "rabbitmq"])
 def test_the_same_configuration_admits_the_same_clients(kind, tmp_path):
     root = trustme.CA(path_length=5)
@@ -119,13 +112,15 @@ def test_the_same_configuration_admits_the_same_clients(kind, tmp_path):
     text = SETTINGS.format(amqps=amqps, mqtt=mqtt, mqtts=mqtts, folder=tmp_path)
     (tmp_path / "rabbitmq.conf").write_text(text)
     options = "--config", str(tmp_path), "--no-management"
+    plugins = "rabbitmq_mqtt", "rabbitmq_auth_mechanism_ssl"
     server = (
-        ConfiguredRabbitMQ(tmp_path) if kind == "rabbitmq" else MiniBrokerServer(tmp_path, *options)
+        RabbitMQServer(tmp_path, *plugins, version="4.2")
+        if kind == "rabbitmq"
+        else MiniBrokerServer(tmp_path, *options)
     )
     near = root.create_child_ca()
     external, ann = pika.credentials.ExternalCredentials(), client_context(root, near)
-    try:
-        server.start()
+    with server:
         accepted = {
             "PLAIN": amqp_accepts(server.port, pika.PlainCredentials("bob", "guest")),
             "distinguished name": amqp_accepts(amqps, external, ann),
@@ -139,7 +134,5 @@ def test_the_same_configuration_admits_the_same_clients(kind, tmp_path):
             "MQTT certificate": mqtt_accepts(mqtts, context=ann),
             "MQTT password over TLS": mqtt_accepts(mqtts, ("bob", "guest"), ann),
         }
-    finally:
-        server.close()
     expected = ["distinguished name", "MQTT password", "MQTT password over TLS"]
     assert [name for name, is_accepted in accepted.items() if is_accepted] == expected

@@ -18,7 +18,7 @@ from ..support.servers.rabbitmq import RabbitMQServer, rabbitmq_command
 
 pytestmark = pytest.mark.integration
 VERSION = "4.2"
-"""The version whose output the stand-ins have."""
+"""The version whose output the stand-ins imitate."""
 SCRIPT = """
 add_user app secret
 add_vhost shop --description 'A shop' --tags a,b --default-queue-type quorum
@@ -78,8 +78,8 @@ QUICK_ERLANG = {
 }
 
 
-def use(stack: ExitStack, port: int) -> None:
-    """Create something to list, on a connection that stays open."""
+def populate(stack: ExitStack, port: int) -> None:
+    """Create objects for the list commands, on a connection that stays open."""
     connection = pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", port, heartbeat=0))
     stack.enter_context(suppress(AMQPError))
     channel = stack.enter_context(connection).channel()
@@ -114,8 +114,8 @@ def test_output_and_exit_statuses_are_those_of_rabbitmq(tmp_path, monkeypatch):
         ours = {"port": served.port, "pid": served.process.pid}
         (pid_file,) = (tmp_path / "mnesia").glob("*.pid")
         theirs = {"port": rabbitmq.port, "pid": int(pid_file.read_text())}
-        use(stack, served.port)
-        use(stack, rabbitmq.port)
+        populate(stack, served.port)
+        populate(stack, rabbitmq.port)
 
         def filled(line, values):
             values = {**values, "directory": tmp_path}

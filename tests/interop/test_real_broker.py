@@ -9,7 +9,7 @@ from textwrap import dedent
 
 import pytest
 
-from ..support.servers.base import AmqpServer
+from ..support.servers.rabbitmq import VERSION
 
 pytest_plugins = ["pytester"]
 
@@ -118,17 +118,17 @@ def test_unsettled(broker, channel):
 """
 
 
-@pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
+@pytest.mark.flaky(reruns=2)
 def test_suite_passes_skips_and_fails_as_expected(
-    amqp_server: AmqpServer, pytester: pytest.Pytester
+    rabbitmq_url: str, pytester: pytest.Pytester
 ) -> None:
     pytester.makefile(".ini", pytest=CONFIG)
     pytester.makepyfile(dedent(SUITE))
-    result = pytester.runpytest_subprocess(f"--minibroker-real={amqp_server.url}", "-rs")
+    result = pytester.runpytest_subprocess(f"--minibroker-real={rabbitmq_url}", "-rs")
     result.assert_outcomes(passed=5, skipped=3, failed=2)
     result.stdout.fnmatch_lines(
         [
-            f"minibroker: running tests on RabbitMQ {amqp_server.version}.*",
+            f"minibroker: running tests on RabbitMQ {VERSION}.*",
             "E * queue 'orders' is not as expected",
             "E *  ready: 0, expected 1",
             "*broker activity*",
@@ -145,12 +145,12 @@ ROOT = Path(__file__).resolve().parents[2]
 SKIPPED = "broker_clock.advance: the clock of a real broker cannot be advanced"
 
 
-@pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
+@pytest.mark.flaky(reruns=2)
 def test_order_service_suite_has_the_same_results_as_on_the_test_broker(
-    amqp_server: AmqpServer,
+    rabbitmq_url: str,
 ) -> None:
-    """But for the one test that moves the clock, with each client."""
-    options = ("-q", "-rs", "-p", "no:cacheprovider", f"--minibroker-real={amqp_server.url}")
+    """Only the test that advances the clock is skipped, once per client."""
+    options = ("-q", "-rs", "-p", "no:cacheprovider", f"--minibroker-real={rabbitmq_url}")
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *options, "tests/interop/orders"],
         cwd=ROOT,
@@ -161,4 +161,4 @@ def test_order_service_suite_has_the_same_results_as_on_the_test_broker(
         check=False,
     )
     assert "35 passed, 3 skipped" in done.stdout, f"{done.stdout[-5000:]}\n{done.stderr[-3000:]}"
-    assert done.stdout.count(SKIPPED) == 1  # a line for all of them
+    assert done.stdout.count(SKIPPED) == 1  # pytest groups identical skips

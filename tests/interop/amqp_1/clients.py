@@ -14,7 +14,7 @@ from proton import Message
 from proton.utils import BlockingConnection, LinkDetached
 
 connection = BlockingConnection(sys.argv[1], timeout=60)
-said = {}
+result = {}
 sender = connection.create_sender("/queues/proton%201")
 for number in range(20):
     sender.send(Message(id=number, subject="s", body={"n": number}, properties={"odd": True}))
@@ -25,14 +25,14 @@ for number in range(21):
     message = receiver.receive()
     bodies.append(message.body)
     receiver.accept()
-said["numbers"] = [body["n"] for body in bodies[:-1]]
-said["size"] = len(bodies[-1])
+result["numbers"] = [body["n"] for body in bodies[:-1]]
+result["size"] = len(bodies[-1])
 try:
     connection.create_receiver("/queues/none")
 except LinkDetached as error:
-    said["refused"] = error.condition
+    result["refused"] = error.condition
 connection.close()
-print(json.dumps(said))
+print(json.dumps(result))
 """
 RABBITMQ = """
 import json, sys
@@ -96,14 +96,14 @@ class Done(BaseException):
     pass
 
 class Consumer(AMQPMessagingHandler):
-    def __init__(self, wanted):
+    def __init__(self, expected):
         super().__init__()
-        self.wanted, self.seen, self.reply_to = wanted, [], None
+        self.expected, self.seen, self.reply_to = expected, [], None
 
     def on_amqp_message(self, event):
         self.seen.append(bytes(event.message.body).decode())
         self.reply_to = event.message.reply_to
-        if len(self.seen) == self.wanted:
+        if len(self.seen) == self.expected:
             raise Done
 
 def read(consumer):
@@ -113,9 +113,9 @@ def read(consumer):
         return consumer.handler.seen
 
 def connect():
-    made = Environment(uri=sys.argv[1]).connection()
-    made.dial()
-    return made
+    opened = Environment(uri=sys.argv[1]).connection()
+    opened.dial()
+    return opened
 
 connection, answering = connect(), connect()
 management = connection.management()
@@ -127,30 +127,30 @@ for number in range(10):
     value = {"x-stream-filter-value": "low" if number < 3 else "high"}
     publisher.publish(Message(body=b"%d" % number, subject=subject, annotations=value))
 address = AddressHelper.queue_address
-said = {}
-for name, count, wanted in (
+result = {}
+for name, count, fields in (
     ("odd", 5, {"message_properties": MessageProperties(subject="&p:od")}),
     ("low", 3, {"values": ["low"]}),
     ("sql", 1, {"sql": "p.subject = 'odd' AND p.subject LIKE 'o%'", "values": ["low", "none"]}),
 ):
     options = StreamConsumerOptions(
-        offset_specification=OffsetSpecification.first, filter_options=StreamFilterOptions(**wanted)
+        offset_specification=OffsetSpecification.first, filter_options=StreamFilterOptions(**fields)
     )
     handler = Consumer(count)
     stream = answering.consumer(address("s"), message_handler=handler, consumer_options=options)
-    said[name] = read(stream)
+    result[name] = read(stream)
     stream.close()
 
 options = ConsumerOptions(settle_strategy=ConsumerSettleStrategy.DirectReplyTo)
 replies = connection.consumer(message_handler=Consumer(1), consumer_options=options)
 connection.publisher(address("q")).publish(Message(body=b"ask", reply_to=replies.address))
 asked = answering.consumer(address("q"), message_handler=Consumer(1))
-said["asked"] = read(asked)
+result["asked"] = read(asked)
 answering.publisher().publish(Message(body=b"answer", address=asked.handler.reply_to))
-said["answered"] = read(replies)
+result["answered"] = read(replies)
 connection.close()
 answering.close()
-print(json.dumps(said))
+print(json.dumps(result))
 """
 
 MISSING_VHOST = """
@@ -169,18 +169,18 @@ def python(venv, program, url, directory):
 
 
 def proton_publishes_and_consumes(url, directory):
-    said = python("proton", PROTON, url, directory)
-    assert said == {"numbers": list(range(20)), "size": 300_000, "refused": "amqp:not-found"}
+    result = python("proton", PROTON, url, directory)
+    assert result == {"numbers": list(range(20)), "size": 300_000, "refused": "amqp:not-found"}
 
 
-def rabbitmqs_own_declares_publishes_and_consumes(url, directory):
-    said = python("rabbitmq-amqp", RABBITMQ, url, directory)
-    assert said["ready"] == 10
-    assert sorted(said["seen"]) == sorted([*map(str, range(10)), "1"])
-    assert said["left"] == 0
+def rabbitmq_client_declares_publishes_and_consumes(url, directory):
+    result = python("rabbitmq-amqp", RABBITMQ, url, directory)
+    assert result["ready"] == 10
+    assert sorted(result["seen"]) == sorted([*map(str, range(10)), "1"])
+    assert result["left"] == 0
 
 
-def rabbitmqs_own_filters_a_stream_and_gets_a_reply(url, directory):
+def rabbitmq_client_filters_a_stream_and_gets_a_reply(url, directory):
     assert python("rabbitmq-amqp", STREAM_AND_REPLY, url, directory) == {
         "odd": ["1", "3", "5", "7", "9"],
         "low": ["0", "1", "2"],
@@ -190,7 +190,7 @@ def rabbitmqs_own_filters_a_stream_and_gets_a_reply(url, directory):
     }
 
 
-def rabbitmqs_own_raises_for_a_missing_virtual_host(url, directory):
+def rabbitmq_client_raises_for_a_missing_virtual_host(url, directory):
     assert python("rabbitmq-amqp", MISSING_VHOST, url, directory) == "ConnectionException"
 
 
@@ -207,8 +207,8 @@ def rhea_publishes_and_consumes(url, directory):
 
 CLIENTS = (
     proton_publishes_and_consumes,
-    rabbitmqs_own_declares_publishes_and_consumes,
-    rabbitmqs_own_filters_a_stream_and_gets_a_reply,
-    rabbitmqs_own_raises_for_a_missing_virtual_host,
+    rabbitmq_client_declares_publishes_and_consumes,
+    rabbitmq_client_filters_a_stream_and_gets_a_reply,
+    rabbitmq_client_raises_for_a_missing_virtual_host,
     rhea_publishes_and_consumes,
 )

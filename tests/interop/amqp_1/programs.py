@@ -40,7 +40,7 @@ TEMPORARY, VOLATILE = (Array([Symbol(n)]) for n in ("temporary-queue", "rabbitmq
 
 
 class Peer(Client):
-    """A client on a socket, beside a channel of AMQP 0-9-1; `name` is that of its queue."""
+    """An AMQP 1.0 client over TCP, with an AMQP 0-9-1 channel. `name` is its queue's name."""
 
     def __init__(self, port, channel, name):
         self.port, self.channel, self.name = port, channel, name
@@ -59,7 +59,7 @@ class Peer(Client):
 
     def look(self):
         head = self.file.read(frames.HEADER_SIZE)
-        assert head, f"the server has hung up after {self.said}"
+        assert head, f"the server closed the connection after {self.said}"
         if not head.startswith(b"AMQP"):
             body = self.file.read(int.from_bytes(head[:4]) - frames.HEADER_SIZE)
             if body:
@@ -67,7 +67,7 @@ class Peer(Client):
                 self.said.append(Said(0, record, body[end:]))
 
     def heard(self, kind):
-        """The next record of a kind, as soon as it is there. Others stay."""
+        """Wait for the next record of a type and return it. Other records remain buffered."""
         while not (found := [each for each in self.said if isinstance(each.record, kind)]):
             assert not [each for each in self.said if isinstance(each.record, End)]
             self.look()
@@ -88,21 +88,21 @@ class Peer(Client):
         self.deliveries += 1
         self.send(frames.frame(0, transfer.encoded() + message))
 
-    def fate(self):
-        """The outcome of a message, or why its link was ended."""
-        said = self.heard(Disposition | Detach)
-        if isinstance(said, Detach):
-            return condition(said.error)
-        state = record_of(said.state)
+    def publish_outcome(self):
+        """Return a published message's outcome, or the error that detached its link."""
+        value = self.heard(Disposition | Detach)
+        if isinstance(value, Detach):
+            return condition(value.error)
+        state = record_of(value.state)
         return type(state), getattr(state, "error", None) and condition(state.error)
 
-    def refusal(self, answer):
-        """Why a link was refused; None if it was not."""
+    def attach_error(self, answer):
+        """Return the error condition of a rejected link, or None if the link was attached."""
         end = answer.target if answer.role else answer.source
         return None if end else condition(self.heard(Detach).error)
 
     def message(self):
-        """The sections of the next delivery."""
+        """Return the sections of the next delivery."""
         self.heard(Transfer)
         at, found = 0, []
         while at < len(self.payload):
@@ -115,7 +115,7 @@ class Peer(Client):
         return typed(vars(properties)), body
 
     def drained(self, credit=10):
-        """What a link says when it is drained, and the last bytes of the messages before that."""
+        """Drain the link. Return its flow state and the last byte of each delivered message."""
         self.grant(credit, drain=True)
         while not (flow := self.heard(Flow)).drain:
             pass
@@ -127,8 +127,8 @@ class Peer(Client):
         self.receiver("/management", 9, 100, **pair)
 
     def request(self, method, path, body=None):
-        asked = MessageProperties("id", to=path, subject=method, reply_to="$me")
-        self.put(asked.encoded() + section(VALUE, body), 8, settled=True)
+        requested = MessageProperties("id", to=path, subject=method, reply_to="$me")
+        self.put(requested.encoded() + section(VALUE, body), 8, settled=True)
         self.heard(Transfer)
         answer = sections.read(self.payload)
         value = decode(answer.body)[0].value
@@ -136,7 +136,7 @@ class Peer(Client):
 
 
 def typed(value):
-    """A value with its types, in order, and without times of day and names of nodes."""
+    """Annotate a value with its types, sorting maps and omitting timestamps and node names."""
     if isinstance(value, dict):
         own = {"time", "first-time", "last-time", "leader", "replicas"}
         return sorted((typed(key), typed(value[key])) for key in value if key not in own)
@@ -144,12 +144,12 @@ def typed(value):
     return type(value).__name__, inner
 
 
-def notes(**named):
+def message_annotations(**named):
     return section(ANNOTATIONS, {Symbol(key.replace("_", "-")): named[key] for key in named})
 
 
 def program(*cases):
-    """Enter a program with each of its cases: an argument, or a tuple of them."""
+    """Register a program once per case. A case is an argument or a tuple of arguments."""
 
     def enter(function):
         PROGRAMS.extend((function, each if type(each) is tuple else (each,)) for each in cases)
@@ -168,19 +168,19 @@ def program(*cases):
 )  # fmt: skip
 def address(peer, form):
     peer.queue()
-    said = form and form.format(peer.name)
-    return peer.refusal(peer.sender(said)), peer.refusal(peer.receiver(said, credit=0))
+    value = form and form.format(peer.name)
+    return peer.attach_error(peer.sender(value)), peer.attach_error(peer.receiver(value, credit=0))
 
 
 @program(*product((None, 0, 1), (None, 1), (False, True)))
 def settle_modes(peer, sending, receiving, settled):
     queue, modes = peer.queue(), {"snd_settle_mode": sending, "rcv_settle_mode": receiving}
-    if refusal := peer.refusal(peer.sender(queue, **modes)):
-        return refusal
+    if attach_error := peer.attach_error(peer.sender(queue, **modes)):
+        return attach_error
     answer = peer.receiver(queue, **modes)
     peer.put(BODY, settled=settled)
-    said = peer.heard(Transfer | Detach)
-    return answer.snd_settle_mode, record_of(answer.source), getattr(said, "settled", "detached")
+    value = peer.heard(Transfer | Detach)
+    return answer.snd_settle_mode, record_of(answer.source), getattr(value, "settled", "detached")
 
 
 @program(
@@ -188,22 +188,22 @@ def settle_modes(peer, sending, receiving, settled):
     *(MessageProperties(to=to).encoded() for to in ("q", "/queues/none", "/exchanges/none")),
     MessageProperties(to="/exchanges/amq.rabbitmq.trace").encoded(),
     MessageProperties(to="/exchanges/amq.direct", user_id=b"other").encoded(),
-    notes(x_cc=[1]) + MessageProperties(to="/exchanges/amq.direct").encoded(),
+    message_annotations(x_cc=[1]) + MessageProperties(to="/exchanges/amq.direct").encoded(),
 )
 def own_address(peer, before):
     peer.sender(None)
     peer.put(before + BODY)
-    return peer.fate()
+    return peer.publish_outcome()
 
 
 @program(
     *product((TEMPORARY, VOLATILE), ("link-detach", None), (1, None)), (TEMPORARY[0], None, None)
 )
 def dynamic_source(peer, kind, expiry, mode):
-    asked = Source(dynamic=True, capabilities=kind, expiry_policy=expiry)
-    answers = [peer.receiver(None, n, 0, source=asked, snd_settle_mode=mode) for n in (1, 2)]
-    if refusal := peer.refusal(answers[0]):
-        return refusal
+    requested = Source(dynamic=True, capabilities=kind, expiry_policy=expiry)
+    answers = [peer.receiver(None, n, 0, source=requested, snd_settle_mode=mode) for n in (1, 2)]
+    if attach_error := peer.attach_error(answers[0]):
+        return attach_error
     source = record_of(answers[0].source)
     peer.grant(1, echo=True)
     peer.heard(Flow)
@@ -211,7 +211,11 @@ def dynamic_source(peer, kind, expiry, mode):
         other.sender(source.address)
         other.put(BODY)
         other.manage()
-        seen = other.fate(), peer.message()[1][-1], other.request("GET", source.address)[0]
+        seen = (
+            other.publish_outcome(),
+            peer.message()[1][-1],
+            other.request("GET", source.address)[0],
+        )
     return seen, source.expiry_policy, typed(source.dynamic_node_properties)
 
 
@@ -256,7 +260,7 @@ def link_ends(peer, kind):
     peer.receiver(queue, 2)
     again = peer.message()
     peer.channel.queue_delete(peer.name)
-    return again, peer.fate()
+    return again, peer.publish_outcome()
 
 
 @program(
@@ -273,16 +277,16 @@ def stream_filter(peer, kind, value):
         fields = section(APPLICATION, {"n": number})
         subject = MessageProperties(subject=f"s{number}").encoded()
         peer.publish(b"%d" % number, before=subject + fields)
-        peer.fate()
-    wanted = {Symbol("sql-filter" if "sql" in kind else "f"): Described(Symbol(kind), value)}
+        peer.publish_outcome()
+    filters = {Symbol("sql-filter" if "sql" in kind else "f"): Described(Symbol(kind), value)}
     if "offset" not in kind:
-        wanted[Symbol("from")] = Described(Symbol("rabbitmq:stream-offset-spec"), "first")
-    answer = peer.receiver(None, credit=0, source=Source(queue, filter=wanted))
-    taken = sorted(record_of(answer.source).filter or ())
-    return taken, answer.offered_capabilities, peer.drained()
+        filters[Symbol("from")] = Described(Symbol("rabbitmq:stream-offset-spec"), "first")
+    answer = peer.receiver(None, credit=0, source=Source(queue, filter=filters))
+    accepted = sorted(record_of(answer.source).filter or ())
+    return accepted, answer.offered_capabilities, peer.drained()
 
 
-# -- messages of both protocols
+# -- conversion between the protocols
 
 
 @program(
@@ -299,7 +303,7 @@ def stream_filter(peer, kind, value):
         "symbol": Symbol("s"), "bytes": b"\xff", "text": b"t", "null": None, "flag": True,
         "byte": UnsignedByte(3), "long": UnsignedLong(4), "when": Timestamp(5001), Symbol("s"): 1,
     }) + BODY,
-    notes(
+    message_annotations(
         x_list=[1, "a"], x_map={Symbol("a"): 1}, x_cc=["a"], x_exchange="e", x_routing_key="k",
         x_death="d", x_basic_type="t", x_opt_rabbitmq_received_time=Timestamp(5001),
     ) + BODY,
@@ -309,7 +313,7 @@ def from_1_0(peer, message):
     peer.sender(queue)
     for _ in range(2):
         peer.put(message)
-        peer.fate()
+        peer.publish_outcome()
     old = peer.get()
     peer.receiver(queue)
     return old, peer.message()
@@ -340,11 +344,11 @@ def dead_letter_is_published_again(peer):
     peer.receiver(peer.queue(suffix="-dead"))
     peer.sender(peer.queue(suffix="-first", **dead))
     peer.put(Header(ttl=0).encoded() + BODY)
-    peer.fate()
+    peer.publish_outcome()
     letter, payload = peer.message(), peer.payload
     peer.sender(peer.queue(), 2)
     peer.put(payload, 2)
-    return letter, peer.fate(), peer.get()
+    return letter, peer.publish_outcome(), peer.get()
 
 
 @program(())

@@ -14,8 +14,8 @@ from .programs import PROGRAMS, Peer
 
 
 @contextmanager
-def prepared(url):
-    """A channel of AMQP 0-9-1, and the queues of clients that cannot declare."""
+def setup_channel(url):
+    """Yield an AMQP 0-9-1 channel, after declaring queues for the clients that cannot."""
     with pika.BlockingConnection(pika.URLParameters(f"{url}?heartbeat=0")) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
@@ -33,24 +33,23 @@ def url():
 
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_client_works(client, url, tmp_path):
-    with prepared(url):
+    with setup_channel(url):
         client(url, tmp_path)
 
 
-def seen(url, channel, number, program, arguments):
+def observe(url, channel, number, program, arguments):
     with closing(Peer(urlsplit(url).port, channel, f"q{number}")) as peer:
-        return repr(program(peer, *arguments))  # in which True is not 1
+        return repr(program(peer, *arguments))  # `repr` distinguishes True from 1
 
 
 def test_rabbitmq_does_the_same(url, tmp_path, subtests):
-    """One test, so that RabbitMQ is started once however tests are shared out."""
-    with closing(RabbitMQServer(tmp_path, version="4.2")) as real:
-        real.start()
-        with prepared(url) as ours, prepared(real.url) as theirs:
+    """Run all cases in one test, so that only one pytest-xdist worker starts RabbitMQ 4.2."""
+    with RabbitMQServer(tmp_path, version="4.2") as real:
+        with setup_channel(url) as ours, setup_channel(real.url) as theirs:
             for number, (program, arguments) in enumerate(PROGRAMS):
                 with subtests.test(f"{program.__name__}{arguments!r:.200}"):
                     case = number, program, arguments
-                    assert seen(url, ours, *case) == seen(real.url, theirs, *case)
+                    assert observe(url, ours, *case) == observe(real.url, theirs, *case)
         for client in CLIENTS:
             with subtests.test(client.__name__):
                 client(real.url, tmp_path)

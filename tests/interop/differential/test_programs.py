@@ -18,7 +18,6 @@ from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Program
 from minibroker.testing.differential.raw_connection import Address
 
-from ...support.servers.base import AmqpServer
 from ...support.servers.rabbitmq import VERSION
 
 SAVED = {
@@ -28,7 +27,7 @@ SAVED = {
 
 
 def recorded_on(version: str) -> list[Path]:
-    """The files of a version such as "4.2"."""
+    """Return the programs that were recorded on a version such as "4.2"."""
     return [file for file, saved in SAVED.items() if saved["version"].startswith(f"{version}.")]
 
 
@@ -50,6 +49,6 @@ def test_minibroker_matches_the_recorded_rabbitmq_behaviour(file: Path) -> None:
 
 
 @pytest.mark.parametrize("file", recorded_on(VERSION), ids=lambda file: file.stem)
-@pytest.mark.parametrize("amqp_server", ["rabbitmq"], indirect=True)
-def test_rabbitmq_still_matches_its_record(amqp_server: AmqpServer, file: Path) -> None:
-    check(amqp_server.url, file)
+@pytest.mark.flaky(reruns=2)
+def test_rabbitmq_still_matches_its_record(rabbitmq_url: str, file: Path) -> None:
+    check(rabbitmq_url, file)

@@ -36,24 +36,22 @@ app.conf.update(
 )
 
 
-def note(what: str) -> None:
-    """Append a line to what happened."""
+def note(line: str) -> None:
+    """Append a line to the notes file."""
     with (FILES / "notes").open("a") as file:
-        file.write(f"{what}\n")
+        file.write(f"{line}\n")
 
 
 def add(x: int, y: int) -> int:
-    """The sum."""
     return x + y
 
 
 def total(numbers: list[int]) -> int:
-    """The sum of a list."""
     return sum(numbers)
 
 
 def flaky(self: Any, failures: int) -> int:
-    """Fails so many times, then gives the number of its retries."""
+    """Fail `failures` times, then return the number of retries."""
     retries: int = self.request.retries
     if retries < failures:
         raise self.retry(exc=ValueError(f"attempt {retries}"))
@@ -61,31 +59,30 @@ def flaky(self: Any, failures: int) -> int:
 
 
 def remember(word: str) -> None:
-    """Note a word."""
     note(word)
 
 
-def fragile(word: str) -> str:
-    """Kills its own process the first time."""
+def crash_once(word: str) -> str:
+    """Kill the worker process on the first attempt."""
     note(word)
     if (FILES / "notes").read_text().count(word) == 1:
         os.kill(os.getpid(), signal.SIGKILL)
     return word
 
 
-def patient(word: str) -> str:
-    """Waits for a file that says that it may go on."""
+def blocking(word: str) -> str:
+    """Block until the test creates the file `go`."""
     note(f"{word} {os.getpid()}")
-    until = time.monotonic() + TIMEOUT
-    while not (FILES / "go").exists() and time.monotonic() < until:
+    deadline = time.monotonic() + TIMEOUT
+    while not (FILES / "go").exists() and time.monotonic() < deadline:
         time.sleep(0.02)
     note(f"{word} done")
     return word
 
 
-# Without decorators, which have no types.
+# Celery's decorators are untyped, so the tasks are registered by calls.
 for task in (add, total, remember):
     app.task(task)
 app.task(bind=True, max_retries=5, default_retry_delay=0.1)(flaky)
-app.task(acks_late=True, reject_on_worker_lost=True)(fragile)
-app.task(acks_late=True)(patient)
+app.task(acks_late=True, reject_on_worker_lost=True)(crash_once)
+app.task(acks_late=True)(blocking)

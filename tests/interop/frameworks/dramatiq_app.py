@@ -14,7 +14,7 @@ dramatiq.set_broker(RabbitmqBroker(url=os.environ["BROKER_URL"], max_priority=10
 
 
 def note(text: str) -> int:
-    """Write something down; how often it has been."""
+    """Append a line to the notes file and return how often it occurs there."""
     path = Path(os.environ["NOTES"])
     with path.open("a", encoding="utf-8") as notes:
         notes.write(f"{text}\n")
@@ -34,6 +34,6 @@ def flaky(text: str, failures: int) -> None:
 
 @dramatiq.actor(queue_name=QUEUE)
 def endless(text: str) -> None:
-    """The first time it has no end."""
+    """Hang on the first attempt."""
     if note(text) == 1:
         time.sleep(600)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ...support.servers.process import ServerProcess
+from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -15,14 +16,12 @@ if TYPE_CHECKING:
 __all__ = ["Workers"]
 
 HERE = Path(__file__).parent
-TIMEOUT = 40
 
 
 class Workers:
-    """Processes that all run one program: `python -m` and the rest, until they print `ready`.
+    """Worker processes that run `python -m PROGRAM` and print `ready` once they have started.
 
-    The program finds the broker, a name for its queue and a file for its notes in BROKER_URL,
-    QUEUE and NOTES.
+    BROKER_URL, QUEUE and NOTES pass the broker URL, the queue name and the notes file.
     """
 
     def __init__(
@@ -44,9 +43,9 @@ class Workers:
         self._running: list[ServerProcess] = []
 
     def start(self) -> ServerProcess:
-        """Start one more, and wait until it works."""
+        """Start a worker and wait until it is ready."""
         log = self._directory / f"worker-{len(self._running)}.log"
-        # Their logs go to standard error, and tell when they are ready.
+        # Workers report readiness on standard error.
         command = ["sh", "-c", 'exec "$@" 2>&1', "sh", sys.executable, "-m", *self.program]
         process = ServerProcess(command, log, self._environment)
         self._running.append(process)
@@ -54,10 +53,10 @@ class Workers:
         return process
 
     def notes(self) -> list[str]:
-        """What the tasks have written down."""
+        """Return the lines that the tasks have written."""
         return self._notes.read_text(encoding="utf-8").splitlines()
 
     def close(self) -> None:
-        """End all of them at once."""
+        """Kill all workers."""
         for process in self._running:
             process.kill()

@@ -10,8 +10,8 @@ from taskiq import SimpleRetryMiddleware
 from taskiq_aio_pika import AioPikaBroker, Exchange, Queue, QueueType
 
 
-def made(url: str, name: str) -> AioPikaBroker:
-    """A broker with an exchange and queues of its own; those for delays are quorum queues."""
+def create_broker(url: str, name: str) -> AioPikaBroker:
+    """Create a broker with its own exchange and queues. Delays use quorum queues."""
     return AioPikaBroker(
         url,
         qos=1,
@@ -22,11 +22,11 @@ def made(url: str, name: str) -> AioPikaBroker:
     ).with_middlewares(SimpleRetryMiddleware(default_retry_count=3))
 
 
-broker = made(os.environ["BROKER_URL"], os.environ["QUEUE"])
+broker = create_broker(os.environ["BROKER_URL"], os.environ["QUEUE"])
 
 
 def note(text: str) -> int:
-    """Write something down; how often it has been."""
+    """Append a line to the notes file and return how often it occurs there."""
     path = Path(os.environ["NOTES"])
     with path.open("a", encoding="utf-8") as notes:
         notes.write(f"{text}\n")
@@ -46,6 +46,6 @@ async def flaky(text: str, failures: int) -> None:
 
 @broker.task(task_name="endless")
 async def endless(text: str) -> None:
-    """The first time it has no end."""
+    """Hang on the first attempt."""
     if note(text) == 1:
         await asyncio.sleep(600)

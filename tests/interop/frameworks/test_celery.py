@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ...support.installed import require_module
-from .workers import TIMEOUT, Application, until
+from ...support.waiting import TIMEOUT, wait_until
+from .workers import Application
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -21,16 +22,16 @@ if TYPE_CHECKING:
     from ...support.servers.base import AmqpServer
 
 celery = require_module("celery")
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # third-party warnings
 
 
 @pytest.fixture
 def application(
     amqp_server: AmqpServer, name: Callable[[str], str], tmp_path: Path
 ) -> Iterator[Application]:
-    made = Application(amqp_server.url, name("celery"), tmp_path)
-    yield made
-    made.close()
+    instance = Application(amqp_server.url, name("celery"), tmp_path)
+    yield instance
+    instance.close()
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
@@ -55,14 +56,14 @@ def test_countdown_and_eta_are_waited_for(application: Application) -> None:
 
 def test_task_that_kills_its_process_is_redelivered(application: Application) -> None:
     application.worker("prefork", 1)
-    assert application.send("fragile", "word").get(timeout=TIMEOUT) == "word"
+    assert application.send("crash_once", "word").get(timeout=TIMEOUT) == "word"
     assert application.notes() == ["word", "word"]
 
 
 def test_a_task_of_a_killed_worker_goes_to_another_one(application: Application) -> None:
     first = application.worker("prefork", 1)
-    result = application.send("patient", "job")
-    until(application.notes, "the start of the task")
+    result = application.send("blocking", "job")
+    wait_until(application.notes, "the start of the task")
     os.killpg(first.pid, signal.SIGKILL)
     first.wait()
     (application.files / "go").touch()
@@ -76,12 +77,12 @@ def test_a_task_of_a_killed_worker_goes_to_another_one(application: Application)
 
 def test_higher_priorities_run_first(application: Application) -> None:
     blocker = application.worker("threads", 1)
-    application.send("patient", "blocker")
-    until(application.notes, "the start of the task")
-    for priority in (0, 5, 9, 5, 0):  # the worker may hold one of them by now
+    application.send("blocking", "blocker")
+    wait_until(application.notes, "the start of the task")
+    for priority in (0, 5, 9, 5, 0):  # the worker may prefetch one of these
         application.send("remember", f"p{priority}", priority=priority)
     (application.files / "go").touch()
-    until(lambda: len(application.notes()) == 7, "all tasks")
+    wait_until(lambda: len(application.notes()) == 7, "all tasks")
     order = [line for line in application.notes() if line.startswith("p")]
     assert order in (["p9", "p5", "p5", "p0", "p0"], ["p0", "p9", "p5", "p5", "p0"])
     assert blocker.poll() is None
@@ -90,7 +91,7 @@ def test_higher_priorities_run_first(application: Application) -> None:
 def test_a_chord_joins_its_results(
     amqp_server: AmqpServer, name: Callable[[str], str], tmp_path: Path
 ) -> None:
-    # Celery refuses chords with rpc://: their results are in files here, their messages on AMQP.
+    # Celery rejects chords with rpc://, so results are stored in files. Messages still use AMQP.
     (tmp_path / "results").mkdir()
     backend = f"file://{tmp_path / 'results'}"
     application = Application(amqp_server.url, name("celery"), tmp_path, backend)
@@ -110,8 +111,8 @@ def test_workers_answer_to_inspect_and_obey_control(application: Application) ->
     assert inspect.ping() == {node: {"ok": "pong"}}
     assert "celery_app.add" in inspect.registered()[node]
     assert inspect.stats()[node]["pool"]["max-concurrency"] == 1
-    application.send("patient", "busy")
-    until(application.notes, "the start of the task")
+    application.send("blocking", "busy")
+    wait_until(application.notes, "the start of the task")
     assert [task["args"] for task in inspect.active()[node]] == [["busy"]]
     limited = application.celery.control.rate_limit(
         "celery_app.add", "10/m", reply=True, timeout=10, limit=1
@@ -136,13 +137,13 @@ def test_events_report_the_progress_of_a_task(application: Application) -> None:
         with receiver.consumer_context(wakeup=False) as (own, _, _):
             application.worker("threads", 1)
             result = application.send("add", 1, 1)
-            until(lambda: drained(own) and receiver.should_stop, "the event of its success")
+            wait_until(lambda: drained(own) and receiver.should_stop, "the task-succeeded event")
     kinds = [kind for kind, uuid in seen if uuid == result.id]
     assert kinds == ["task-received", "task-started", "task-succeeded"]
 
 
 def drained(connection: Any) -> bool:
-    """Handle what has come; always true."""
+    """Process pending events and return True, for use in a wait condition."""
     with suppress(TimeoutError):
         connection.drain_events(timeout=0.2)
     return True

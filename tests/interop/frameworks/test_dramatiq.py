@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ...support.installed import require_module
+from ...support.waiting import wait_until
 from .programs import Workers
-from .workers import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 dramatiq = require_module("dramatiq")
 rabbitmq = require_module("dramatiq.brokers.rabbitmq")
 pika = require_module("pika")
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # third-party warnings
 
 
 @pytest.fixture
@@ -28,9 +28,9 @@ def workers(
     amqp_server: AmqpServer, name: Callable[[str], str], tmp_path: Path
 ) -> Iterator[Workers]:
     program = ["dramatiq", "dramatiq_app", "--processes", "1", "--threads", "1"]
-    made = Workers(program, "is ready for action", amqp_server.url, name("dramatiq"), tmp_path)
-    yield made
-    made.close()
+    instance = Workers(program, "is ready for action", amqp_server.url, name("dramatiq"), tmp_path)
+    yield instance
+    instance.close()
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def broker(amqp_server: AmqpServer) -> Iterator[Any]:
 
 @pytest.fixture
 def send(broker: Any, workers: Workers) -> Callable[..., None]:
-    """`send("write", "text")`: call an actor."""
+    """Return a function that calls an actor, as in `send("write", "text")`."""
 
     def send(actor: str, *arguments: Any, delay: int | None = None, **options: Any) -> None:
         message = dramatiq.Message(workers.queue, actor, arguments, {}, options)
@@ -58,7 +58,7 @@ def test_messages_are_processed_in_order(workers: Workers, send: Callable[..., N
     for word in words:
         send("write", word)
     workers.start()
-    until(lambda: len(workers.notes()) == len(words), "the work")
+    wait_until(lambda: len(workers.notes()) == len(words), "all tasks")
     assert workers.notes() == words
 
 
@@ -66,7 +66,7 @@ def test_a_delayed_message_comes_later(workers: Workers, send: Callable[..., Non
     workers.start()
     begun = monotonic()
     send("write", "later", delay=400)
-    until(lambda: workers.notes() == ["later"], "the delayed work")
+    wait_until(lambda: workers.notes() == ["later"], "the delayed task")
     assert monotonic() - begun > 0.39
 
 
@@ -74,14 +74,14 @@ def test_a_higher_priority_goes_first(workers: Workers, send: Callable[..., None
     for priority in (1, 5, 9, 5):
         send("write", f"priority {priority}", broker_priority=priority)
     workers.start()
-    until(lambda: len(workers.notes()) == 4, "the work")
+    wait_until(lambda: len(workers.notes()) == 4, "all tasks")
     assert workers.notes() == ["priority 9", "priority 5", "priority 5", "priority 1"]
 
 
 def test_failed_message_is_retried(workers: Workers, send: Callable[..., None]) -> None:
     workers.start()
     send("flaky", "twice", 1)
-    until(lambda: workers.notes() == ["twice", "twice"], "the second try")
+    wait_until(lambda: workers.notes() == ["twice", "twice"], "the second attempt")
 
 
 def test_message_is_dead_lettered_after_too_many_failures(
@@ -92,7 +92,7 @@ def test_message_is_dead_lettered_after_too_many_failures(
     with pika.BlockingConnection(pika.URLParameters(amqp_server.url)) as connection:
         channel = connection.channel()
         letters = f"{workers.queue}.XQ"
-        until(lambda: _ready(channel, letters) == 1, "the dead letter")
+        wait_until(lambda: _ready(channel, letters) == 1, "the dead letter")
         frame, properties, body = channel.basic_get(letters, auto_ack=True)
         assert frame is not None
         assert b'"always"' in body
@@ -105,10 +105,10 @@ def test_message_of_a_killed_worker_goes_to_another_one(
 ) -> None:
     killed = workers.start()
     send("endless", "unlucky")
-    until(lambda: workers.notes() == ["unlucky"], "the begin")
+    wait_until(lambda: workers.notes() == ["unlucky"], "the first attempt")
     killed.kill()
     workers.start()
-    until(lambda: workers.notes() == ["unlucky", "unlucky"], "the second try")
+    wait_until(lambda: workers.notes() == ["unlucky", "unlucky"], "the second attempt")
 
 
 def _ready(channel: Any, queue: str) -> int:

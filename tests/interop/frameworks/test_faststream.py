@@ -1,6 +1,6 @@
 """FastStream's `RabbitBroker`, running in the test's event loop."""
 
-# The library may be missing: to the type checker it is no module, and neither are its decorators.
+# FastStream is imported dynamically, so its decorators are untyped.
 # mypy: disable-error-code="untyped-decorator"
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import pytest
 
 from ...support.installed import require_module
 from ...support.proxy import Proxy
+from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -20,11 +21,10 @@ if TYPE_CHECKING:
 
 faststream = require_module("faststream")
 rabbit = require_module("faststream.rabbit")
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # third-party warnings
 
-TIMEOUT = 30
 MESSAGE = faststream.Context("message")
-"""What a handler takes besides the body."""
+"""Injects the message object into a handler."""
 
 
 @pytest.fixture
@@ -36,12 +36,12 @@ def proxy(amqp_server: AmqpServer) -> Iterator[Proxy]:
 
 @pytest.fixture
 def broker(amqp_server: AmqpServer) -> Any:
-    """Not connected yet."""
+    """Return a `RabbitBroker` that is not yet connected."""
     return rabbit.RabbitBroker(amqp_server.url, logger=None)
 
 
 def run(broker: Any, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Start the broker with its subscribers, do the work, and stop it."""
+    """Run `work` while the broker and its subscribers are running."""
 
     async def main() -> None:
         async with asyncio.timeout(TIMEOUT), broker:
@@ -61,17 +61,17 @@ def test_subscriber_receives_messages_that_match_its_topic(
     exchange = rabbit.RabbitExchange(
         name("exchange"), type=rabbit.ExchangeType.TOPIC, auto_delete=True
     )
-    came: asyncio.Queue[tuple[str, dict[str, int]]] = asyncio.Queue()
+    received: asyncio.Queue[tuple[str, dict[str, int]]] = asyncio.Queue()
 
     @broker.subscriber(queue(name, routing_key="orders.#"), exchange)
     async def order(body: dict[str, int], message: Any = MESSAGE) -> None:
-        await came.put((message.raw_message.routing_key, body))
+        await received.put((message.raw_message.routing_key, body))
 
     async def work() -> None:
         for key in ("orders.new", "invoices.new", "orders.old.paid"):
             await broker.publish({"number": 1}, exchange=exchange, routing_key=key)
-        # FastStream handles each message in a task of its own, and fills `message` in a thread.
-        both = dict([await came.get(), await came.get()])
+        # The order varies: each message has its own task, and `message` is injected in a thread.
+        both = dict([await received.get(), await received.get()])
         assert both == {"orders.new": {"number": 1}, "orders.old.paid": {"number": 1}}
 
     run(broker, work)
@@ -79,7 +79,7 @@ def test_subscriber_receives_messages_that_match_its_topic(
 
 def test_handler_result_is_published(broker: Any, name: Callable[[str], str]) -> None:
     first, second = queue(name, "first"), queue(name, "second")
-    came: asyncio.Queue[int] = asyncio.Queue()
+    received: asyncio.Queue[int] = asyncio.Queue()
 
     @broker.subscriber(first)
     @broker.publisher(second)
@@ -88,12 +88,12 @@ def test_handler_result_is_published(broker: Any, name: Callable[[str], str]) ->
 
     @broker.subscriber(second)
     async def end(number: int) -> None:
-        await came.put(number)
+        await received.put(number)
 
     async def work() -> None:
         for number in range(10):
             await broker.publish(number, first)
-        assert {await came.get() for _ in range(10)} == set(range(0, 20, 2))
+        assert {await received.get() for _ in range(10)} == set(range(0, 20, 2))
 
     run(broker, work)
 
@@ -101,15 +101,18 @@ def test_handler_result_is_published(broker: Any, name: Callable[[str], str]) ->
 def test_a_request_is_answered_over_direct_reply_to(
     broker: Any, name: Callable[[str], str]
 ) -> None:
-    asked = queue(name)
+    requests = queue(name)
 
-    @broker.subscriber(asked)
+    @broker.subscriber(requests)
     async def answer(text: str) -> str:
         return f"{text}!"
 
     async def work() -> None:
         replies = await asyncio.gather(
-            *(broker.request(f"request {number}", asked, timeout=TIMEOUT) for number in range(20))
+            *(
+                broker.request(f"request {number}", requests, timeout=TIMEOUT)
+                for number in range(20)
+            )
         )
         assert [await each.decode() for each in replies] == [
             f"request {number}!" for number in range(20)
@@ -119,18 +122,18 @@ def test_a_request_is_answered_over_direct_reply_to(
 
 
 def test_requeued_message_is_redelivered(broker: Any, name: Callable[[str], str]) -> None:
-    came: asyncio.Queue[bool] = asyncio.Queue()
+    received: asyncio.Queue[bool] = asyncio.Queue()
     source = queue(name)
 
     @broker.subscriber(source, ack_policy=faststream.AckPolicy.MANUAL)
     async def take(message: Any = MESSAGE) -> None:
         redelivered = message.raw_message.redelivered
-        await came.put(redelivered)
+        await received.put(redelivered)
         await (message.ack() if redelivered else message.nack())
 
     async def work() -> None:
         await broker.publish("m", source)
-        assert [await came.get(), await came.get()] == [False, True]
+        assert [await received.get(), await received.get()] == [False, True]
 
     run(broker, work)
 
@@ -141,7 +144,7 @@ def test_message_is_dead_lettered_when_its_handler_fails(
     letters = queue(name, "letters")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": letters.name}
     source = queue(name, "source", arguments=arguments)
-    came: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
+    received: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
 
     @broker.subscriber(source, ack_policy=faststream.AckPolicy.REJECT_ON_ERROR)
     async def fail(text: str) -> None:
@@ -149,11 +152,11 @@ def test_message_is_dead_lettered_when_its_handler_fails(
 
     @broker.subscriber(letters)
     async def bury(text: str, message: Any = MESSAGE) -> None:
-        await came.put((text, message.headers["x-first-death-reason"]))
+        await received.put((text, message.headers["x-first-death-reason"]))
 
     async def work() -> None:
         await broker.publish("bad", source)
-        assert await came.get() == ("bad", "rejected")
+        assert await received.get() == ("bad", "rejected")
 
     run(broker, work)
 
@@ -164,21 +167,21 @@ def test_subscribers_recover_after_a_lost_connection(
     url = amqp_server.url.replace(str(amqp_server.port), str(proxy.port))
     broker = rabbit.RabbitBroker(url, logger=None, reconnect_interval=0.1)
     direct = rabbit.RabbitBroker(amqp_server.url, logger=None)
-    came: asyncio.Queue[str] = asyncio.Queue()
+    received: asyncio.Queue[str] = asyncio.Queue()
     source = rabbit.RabbitQueue(name("kept"), durable=True)
 
     @broker.subscriber(source)
     async def take(text: str) -> None:
-        await came.put(text)
+        await received.put(text)
 
     async def work() -> None:
         async with direct:
             await direct.connect()
             await direct.publish("before", source)
-            assert await came.get() == "before"
+            assert await received.get() == "before"
             proxy.cut()
             await direct.publish("after", source)
-            while await came.get() != "after":
-                pass  # the ack of the first one may have been cut off
+            while await received.get() != "after":
+                pass  # the first message is redelivered if its ack was lost
 
     run(broker, work)

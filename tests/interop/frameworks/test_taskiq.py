@@ -10,8 +10,8 @@ import pytest
 
 from ...support.installed import require_module
 from ...support.proxy import Proxy
+from ...support.waiting import wait_until
 from .programs import Workers
-from .workers import until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 taskiq = require_module("taskiq")
 taskiq_aio_pika = require_module("taskiq_aio_pika")
-pytestmark = pytest.mark.filterwarnings("default")  # theirs
+pytestmark = pytest.mark.filterwarnings("default")  # third-party warnings
 
 
 @pytest.fixture
@@ -35,17 +35,17 @@ def proxy(amqp_server: AmqpServer) -> Iterator[Proxy]:
 def workers(
     amqp_server: AmqpServer, proxy: Proxy, name: Callable[[str], str], tmp_path: Path
 ) -> Iterator[Workers]:
-    """They reach the server through the proxy."""
+    """Yield workers that connect through the proxy."""
     program = ["taskiq", "worker", "taskiq_app:broker", "--workers", "1", "--max-async-tasks", "1"]
     url = amqp_server.url.replace(str(amqp_server.port), str(proxy.port))
-    made = Workers(program, "Listening started", url, name("taskiq"), tmp_path)
-    yield made
-    made.close()
+    instance = Workers(program, "Listening started", url, name("taskiq"), tmp_path)
+    yield instance
+    instance.close()
 
 
 @pytest.fixture
 def send(amqp_server: AmqpServer, workers: Workers) -> Callable[..., None]:
-    """`send("write", "text")`: call a task."""
+    """Return a function that calls a task, as in `send("write", "text")`."""
 
     async def one(task: str, arguments: tuple[Any, ...], labels: dict[str, Any]) -> None:
         queue = taskiq_aio_pika.Queue(
@@ -74,7 +74,7 @@ def test_tasks_are_processed_in_order(workers: Workers, send: Callable[..., None
     for number in range(10):
         send("write", f"word {number}")
     workers.start()
-    until(lambda: len(workers.notes()) == 10, "the work")
+    wait_until(lambda: len(workers.notes()) == 10, "all tasks")
     assert workers.notes() == [f"word {number}" for number in range(10)]
 
 
@@ -82,7 +82,7 @@ def test_a_delayed_task_comes_later(workers: Workers, send: Callable[..., None])
     workers.start()
     begun = monotonic()
     send("write", "later", delay=0.6)
-    until(lambda: workers.notes() == ["later"], "the delayed work")
+    wait_until(lambda: workers.notes() == ["later"], "the delayed task")
     assert monotonic() - begun > 0.59
 
 
@@ -90,14 +90,14 @@ def test_a_higher_priority_goes_first(workers: Workers, send: Callable[..., None
     for priority in (1, 5, 9):
         send("write", f"priority {priority}", priority=priority)
     workers.start()
-    until(lambda: len(workers.notes()) == 3, "the work")
+    wait_until(lambda: len(workers.notes()) == 3, "all tasks")
     assert workers.notes() == ["priority 9", "priority 5", "priority 1"]
 
 
 def test_failed_task_is_retried(workers: Workers, send: Callable[..., None]) -> None:
     workers.start()
     send("flaky", "twice", 1, retry_on_error=True)
-    until(lambda: workers.notes() == ["twice", "twice"], "the second try")
+    wait_until(lambda: workers.notes() == ["twice", "twice"], "the second attempt")
 
 
 def test_task_of_a_killed_worker_goes_to_another_one(
@@ -105,10 +105,10 @@ def test_task_of_a_killed_worker_goes_to_another_one(
 ) -> None:
     killed = workers.start()
     send("endless", "unlucky")
-    until(lambda: workers.notes() == ["unlucky"], "the begin")
+    wait_until(lambda: workers.notes() == ["unlucky"], "the first attempt")
     killed.kill()
     workers.start()
-    until(lambda: workers.notes() == ["unlucky", "unlucky"], "the second try")
+    wait_until(lambda: workers.notes() == ["unlucky", "unlucky"], "the second attempt")
 
 
 def test_worker_recovers_after_a_lost_connection(
@@ -116,9 +116,9 @@ def test_worker_recovers_after_a_lost_connection(
 ) -> None:
     workers.start()
     send("write", "before")
-    until(lambda: workers.notes() == ["before"], "the first work")
+    wait_until(lambda: workers.notes() == ["before"], "the first task")
     proxy.cut()
     send("write", "after")
-    # The worker acks after its work: where the cut came between the two, it works on that again.
-    until(lambda: "after" in workers.notes(), "the work after the cut")
+    # The worker acks after a task, so it repeats the task if the connection drops in between.
+    wait_until(lambda: "after" in workers.notes(), "the task after reconnecting")
     assert set(workers.notes()) == {"before", "after"}

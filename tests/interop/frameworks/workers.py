@@ -6,34 +6,19 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...support.installed import require_module
+from ...support.waiting import wait_until
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-__all__ = ["Application", "until"]
+__all__ = ["Application"]
 
 HERE = Path(__file__).parent
-TIMEOUT = 40
-"""Seconds after which a worker, or a result, is given up."""
-
-
-def until(ready: Callable[[], Any], what: str) -> Any:
-    """Ask again and again, until the answer is true; give it."""
-    end = time.monotonic() + TIMEOUT
-    while time.monotonic() < end:
-        if answer := ready():
-            return answer
-        time.sleep(0.02)
-    raise AssertionError(f"{what} did not happen within {TIMEOUT} seconds")
 
 
 class Application:
-    """One application of `celery_app`, with queues and files of its own, and its workers."""
+    """An instance of `celery_app` with its own queues, files and workers."""
 
     def __init__(self, url: str, prefix: str, files: Path, backend: str = "rpc://") -> None:
         celery = require_module("celery")
@@ -61,15 +46,15 @@ class Application:
         )
 
     def task(self, name: str, *arguments: Any) -> Any:
-        """The signature of a task."""
+        """Return a task's signature."""
         return self.celery.signature(f"celery_app.{name}", args=arguments)
 
     def send(self, name: str, *arguments: Any, **options: Any) -> Any:
-        """Call a task; its result to come."""
+        """Call a task and return its `AsyncResult`."""
         return self.task(name, *arguments).apply_async(**options)
 
     def worker(self, pool: str = "prefork", concurrency: int = 2) -> subprocess.Popen[bytes]:
-        """Start a worker, and wait until it answers."""
+        """Start a worker and wait until it replies to a ping."""
         name = f"w{len(self._workers)}@localhost"
         log = (self.files / f"{name}.log").open("wb")
         command = [sys.executable, "-m", "celery", "-A", "celery_app", "worker", "-E"]
@@ -84,24 +69,24 @@ class Application:
                 start_new_session=True,
             )
         self._workers.append(process)
-        until(
+        wait_until(
             lambda: self.celery.control.ping(destination=[name], timeout=0.5),
             f"the start of {name}",
         )
         return process
 
     def notes(self) -> list[str]:
-        """What the tasks have written down."""
+        """Return the lines that the tasks have written."""
         return (self.files / "notes").read_text().splitlines()
 
     def close(self) -> None:
-        """End the workers, with all their processes, and the connections."""
+        """Kill the workers and their child processes, and close the connections."""
         for process in self._workers:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
             process.wait()
-        answers = getattr(self.celery.backend, "result_consumer", None)
-        if answers and answers._connection:  # `close` leaves its socket to the collector
-            answers._connection.collect()
+        result_consumer = getattr(self.celery.backend, "result_consumer", None)
+        if result_consumer and result_consumer._connection:  # `close` leaks this socket
+            result_consumer._connection.collect()
         self.celery.close()
         require_module("kombu.pools").reset()

@@ -26,12 +26,11 @@ def _programs(tmp_path_factory: pytest.TempPathFactory) -> Build:
 
 @pytest.fixture(params=LANGUAGES, ids=[language.name for language in LANGUAGES])
 def language(request: pytest.FixtureRequest) -> Language:
-    """Each language."""
     chosen: Language = request.param
     return chosen
 
 
 @pytest.fixture
 def program(language: Language, _programs: Build) -> Sequence[str | Path]:
-    """The command that calls the language's program."""
+    """Return the command that runs the language's program."""
     return _programs(language)

@@ -14,12 +14,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...support.installed import missing, require_command
+from ...support.waiting import TIMEOUT
 
 __all__ = ["LANGUAGES", "Language", "run"]
 
 HERE = Path(__file__).parent
-TIMEOUT = 100
-"""Seconds for a program: where it fails it says so much sooner."""
 
 
 class Language(NamedTuple):
@@ -27,17 +26,17 @@ class Language(NamedTuple):
 
     name: str
     build: Callable[[Path], Sequence[str | Path]]
-    """Makes the program in a directory, and returns the command that calls it."""
-    without: dict[str, str] = {}  # noqa: RUF012 -- nobody changes it
-    """Scenarios that the library has no calls for, and why."""
-    unsent: dict[str, str] = {}  # noqa: RUF012 -- nobody changes it
-    """Headers of the scenario `values` that it cannot send, and why."""
+    """Builds the program in a directory, and returns the command that runs it."""
+    unsupported_scenarios: dict[str, str] = {}  # noqa: RUF012 -- never mutated
+    """The scenarios that the library has no API for, with the reasons."""
+    unsupported_headers: dict[str, str] = {}  # noqa: RUF012 -- never mutated
+    """The headers in the `values` scenario that the library cannot send, with the reasons."""
     volume: int = 10_000
-    """How many messages are sent through a queue in the test of volumes."""
+    """The number of messages in the `volume` scenario."""
 
 
 def run(command: Sequence[str | Path], directory: Path, **environment: str) -> str:
-    """What a command prints. Raises AssertionError with what it wrote when it fails."""
+    """Run a command and return its output. Raise AssertionError with its stderr if it fails."""
     done = subprocess.run(
         [str(part) for part in command],
         cwd=directory,
@@ -53,7 +52,7 @@ def run(command: Sequence[str | Path], directory: Path, **environment: str) -> s
 
 
 def _node(directory: Path) -> Sequence[str | Path]:
-    """The packages of package.json, from where npm is set up to get them."""
+    """Install the dependencies in package.json from the configured npm registry."""
     require_command("node")
     shutil.copytree(HERE / "node", directory, dirs_exist_ok=True)
     run(
@@ -64,7 +63,7 @@ def _node(directory: Path) -> Sequence[str | Path]:
 
 
 def _go(directory: Path) -> Sequence[str | Path]:
-    """Debian's package of amqp091-go, which is built without the net."""
+    """Build the program offline against Debian's amqp091-go package."""
     sources = Path("/usr/share/gocode")
     if not (sources / "src/github.com/rabbitmq/amqp091-go").exists():
         missing("Debian's package golang-github-rabbitmq-amqp091-go-dev")
@@ -81,7 +80,7 @@ def _go(directory: Path) -> Sequence[str | Path]:
 
 
 def _ruby(directory: Path) -> Sequence[str | Path]:
-    """Debian's package of Bunny."""
+    """Return the command for the program, which requires Debian's Bunny package."""
     ruby = require_command("ruby")
     if not _works([ruby, "-e", "require 'bunny'"]):
         missing("Debian's package ruby-bunny")
@@ -89,7 +88,7 @@ def _ruby(directory: Path) -> Sequence[str | Path]:
 
 
 def _php(directory: Path) -> Sequence[str | Path]:
-    """Debian's package of php-amqplib."""
+    """Return the command for the program, which requires Debian's php-amqplib package."""
     php = require_command("php")
     if not Path("/usr/share/php/PhpAmqpLib/autoload.php").exists():
         missing("Debian's package php-amqplib")
@@ -97,7 +96,7 @@ def _php(directory: Path) -> Sequence[str | Path]:
 
 
 def _java(directory: Path) -> Sequence[str | Path]:
-    """Debian's package of the Java client."""
+    """Compile the program against Debian's Java client package."""
     jars = Path("/usr/share/java")
     if not (jars / "amqp-client.jar").exists():
         missing("Debian's package librabbitmq-client-java")
@@ -118,6 +117,6 @@ LANGUAGES = [
     Language("node", _node, {"transactions": "amqplib has no tx.select"}),
     Language("go", _go, volume=100_000),
     Language("ruby", _ruby),
-    Language("php", _php, unsent={"double": "php-amqplib sends text instead"}),
+    Language("php", _php, unsupported_headers={"double": "php-amqplib sends text instead"}),
     Language("java", _java, volume=100_000),
 ]

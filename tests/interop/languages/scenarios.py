@@ -14,16 +14,16 @@ from typing import Any, NamedTuple
 __all__ = ["SCENARIOS", "SIZES", "Scenario"]
 
 SIZES = [0, 1, 131_064, 131_065, 262_128, 1 << 20]
-"""Bodies around the limit of one frame and of two, where a frame has 131,072 bytes."""
+"""Body sizes around the capacity of one and two 131,072-byte frames."""
 
 
 class Scenario(NamedTuple):
-    """One thing that a client does."""
+    """The steps that a client performs, and their expected result."""
 
     name: str
-    does: str
-    sees: Callable[[str], dict[str, Any]]
-    """What is printed, by the prefix."""
+    steps: str
+    expected_output: Callable[[str], dict[str, Any]]
+    """Returns the expected output for a name prefix."""
 
 
 def _values(prefix: str) -> dict[str, Any]:
@@ -62,7 +62,7 @@ SCENARIOS = [
         the key `a.#`, queue `.q` to `.fanout`, queue `.h` to `.headers` with the arguments
         x-match=all, kind=order, size=3. Publish to `.topic` with the keys `a.b` and `b.a`, and to
         `.headers` the body `both` with the headers kind=order and size=3, and the body `one` with
-        kind=order. Get from each queue until it is empty, without acks. Publish two messages to
+        kind=order. Get from each queue until it is empty, with auto-ack. Publish two messages to
         `.q` through the default exchange and purge it. Publish one more and delete the queue.""",
         lambda prefix: {
             "q": [["a.b", f"{prefix}.topic"]],  # routing key and exchange
@@ -74,13 +74,13 @@ SCENARIOS = [
     Scenario(
         "confirms",
         """Declare `.q`. Select confirms, publish 200 messages to `.q` without waiting between them,
-        and wait until all are confirmed. Look with a passive declare how many are ready.""",
+        and wait until all are confirmed. Count the ready messages with a passive declare.""",
         lambda _: {"confirmed": 200, "ready": 200},
     ),
     Scenario(
         "mandatory",
         """Select confirms. Publish `lost` through the default exchange with the key `.nowhere`,
-        mandatory. It comes back, and is confirmed.""",
+        mandatory. The message is returned and confirmed.""",
         lambda prefix: {
             "code": 312,
             "text": "NO_ROUTE",
@@ -92,9 +92,9 @@ SCENARIOS = [
     Scenario(
         "prefetch",
         """Declare `.q` and publish the bodies 0 to 9 to it. With a prefetch count of 3 consume and
-        acknowledge nothing. When three have come, look with a passive declare, on another channel,
-        how many are ready. Acknowledge the third and all before it with one ack, and each one that
-        comes after that by itself, until all have come. Close the channel and count again.""",
+        acknowledge nothing. After three deliveries, count the ready messages with a passive
+        declare on another channel. Ack the first three with one multiple ack, and the rest
+        individually. Close the channel and count again.""",
         lambda _: {
             "first": ["0", "1", "2"],
             "ready": 7,
@@ -106,16 +106,16 @@ SCENARIOS = [
         "requeue",
         """Declare `.q` and publish one message to it. Consume it. The first time return it with
         basic.nack and requeue, the second time with basic.reject and requeue, the third time with
-        basic.reject without requeue. Note each time whether it is redelivered. Count what is
-        left.""",
+        basic.reject without requeue. Note each time whether it is redelivered. Count the
+        remaining messages.""",
         lambda _: {"redelivered": [False, True, True], "left": 0},
     ),
     Scenario(
         "dead_letters",
         """Declare the fanout exchange `.dlx`, the queue `.dead` bound to it, and the queue `.work`
         with the argument x-dead-letter-exchange=`.dlx`. Publish `job` to `.work`, consume it,
-        reject it without requeue, and get what arrives in `.dead` (consume it, or ask until it is
-        there). Show the first entry of its x-death header.""",
+        reject it without requeue, and receive the dead letter from `.dead` by consuming or
+        polling. Print the first entry of its x-death header.""",
         lambda prefix: {
             "body": "job",
             "reason": "rejected",
@@ -128,27 +128,27 @@ SCENARIOS = [
     ),
     Scenario(
         "values",
-        """Declare `.q`. Publish a message with the properties below to it, get it, and show the
-        properties as they are then. `long` is a 64-bit integer, `double` a double, `timestamp` is
+        """Declare `.q`. Publish a message with the properties in `_values`, get it, and print the
+        received properties. `long` is a 64-bit integer, `double` a double, `timestamp` is
         in seconds.""",
         _values,
     ),
     Scenario(
         "bodies",
         """Declare `.q`. For each size of SIZES publish a body whose byte number i is i modulo 251,
-        consume it, and see that it is the same.""",
+        consume it, and check that it is unchanged.""",
         lambda _: {"sizes": SIZES, "intact": True},
     ),
     Scenario(
         "cancelled",
-        """Declare `.q` and consume from it. Delete the queue on another channel. The consumer is
-        told by the broker that it is cancelled; note that it was the right one.""",
+        """Declare `.q` and consume from it. Delete the queue on another channel. Check that the
+        broker cancels the consumer with the right tag.""",
         lambda _: {"cancelled": True},
     ),
     Scenario(
         "channel_error",
         """Declare `.missing` passively: the broker closes the channel. Then declare the exclusive
-        queue `.q` on another channel of the same connection, to see that it is alive.""",
+        queue `.q` on another channel of the same connection, to check that it is still open.""",
         lambda prefix: {
             "code": 404,
             "text": f"NOT_FOUND - no queue '{prefix}.missing' in vhost '/'",
@@ -157,22 +157,22 @@ SCENARIOS = [
     ),
     Scenario(
         "direct_reply",
-        """Declare `.rpc`. On one channel consume from amq.rabbitmq.reply-to without acks, and
+        """Declare `.rpc`. On one channel consume from amq.rabbitmq.reply-to with auto-ack, and
         publish `ping` to `.rpc` with reply_to=amq.rabbitmq.reply-to and correlation_id=7. On a
         second connection get the request, and answer it with its body and `!` to its reply_to
-        through the default exchange with the same correlation_id. Show what comes.""",
+        through the default exchange with the same correlation_id. Print the reply.""",
         lambda _: {"reply": "ping!", "correlation_id": "7"},
     ),
     Scenario(
         "transactions",
         """Declare `.q`. Select transactions. Publish two messages to `.q` and roll back;
-        publish one and commit. Count what is ready.""",
+        publish one and commit. Count the ready messages.""",
         lambda _: {"ready": 1},
     ),
     Scenario(
         "refused",
-        """Connect with the user's name and the password `wrong`. The broker refuses that, and says
-        so: see that the error names ACCESS_REFUSED or its code 403.""",
+        """Connect with the user's name and the password `wrong`. The broker rejects the login.
+        Check that the error names ACCESS_REFUSED or its code 403.""",
         lambda _: {"refused": True},
     ),
 ]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from time import monotonic
 from typing import Any
 
 import pytest
@@ -13,13 +12,13 @@ import pytest
 from ...support.installed import require_command, require_module
 from ...support.servers.base import AmqpServer
 from ...support.servers.process import ServerProcess
+from ...support.waiting import TIMEOUT, wait_until
 
 Name = Callable[[str], str]
 Tool = Callable[..., "subprocess.CompletedProcess[bytes]"]
 
-TIMEOUT = 30
 LONG = bytes(range(251)) * 5180
-"""1.3 MB: nine whole frames, and a piece."""
+"""1.3 MB: nine full frames and a partial one."""
 
 
 def command(name: str, url: str, *arguments: str) -> list[str]:
@@ -28,7 +27,7 @@ def command(name: str, url: str, *arguments: str) -> list[str]:
 
 @pytest.fixture
 def tool(amqp_server: AmqpServer) -> Tool:
-    """`tool("get", "-q", "q")`: run amqp-get, whatever it ends with."""
+    """Return a function that runs a tool, as in `tool("get", "-q", "q")`, and may fail."""
 
     def run(
         name: str, *arguments: str, body: bytes = b"", password: str = "guest"
@@ -47,7 +46,7 @@ def tool(amqp_server: AmqpServer) -> Tool:
 
 @pytest.fixture
 def queue(tool: Tool, name: Name) -> Iterator[str]:
-    """A queue, which is deleted at the end."""
+    """Declare a queue and delete it after the test."""
     queue = name("q")
     declared = tool("declare-queue", "-q", queue)
     assert (declared.returncode, declared.stdout.decode()) == (0, f"{queue}\n")
@@ -55,14 +54,14 @@ def queue(tool: Tool, name: Name) -> Iterator[str]:
     tool("delete-queue", "-q", queue)
 
 
-def got(tool: Tool, queue: str) -> bytes:
+def get_body(tool: Tool, queue: str) -> bytes:
     answer = tool("get", "-q", queue)
     assert answer.returncode == 0, answer.stderr
     return bytes(answer.stdout)
 
 
-def got_whole(server: AmqpServer, queue: str) -> Any:
-    """The properties of the next message: amqp-get shows none of them."""
+def get_properties(server: AmqpServer, queue: str) -> Any:
+    """Get the next message's properties with pika, because amqp-get does not print them."""
     pika = require_module("pika")
     with pika.BlockingConnection(pika.URLParameters(server.url)) as connection:
         _, properties, _ = connection.channel().basic_get(queue, auto_ack=True)
@@ -81,19 +80,19 @@ def test_a_queue_without_a_name_is_given_one_by_the_server(tool: Tool) -> None:
 def test_body_can_be_published_from_an_argument_or_standard_input(tool: Tool, queue: str) -> None:
     assert tool("publish", "-r", queue, "-b", "argument").returncode == 0
     assert tool("publish", "-r", queue, body=b"input").returncode == 0
-    assert got(tool, queue) == b"argument"
-    assert got(tool, queue) == b"input"
+    assert get_body(tool, queue) == b"argument"
+    assert get_body(tool, queue) == b"input"
 
 
 def test_each_line_may_be_a_message(tool: Tool, queue: str) -> None:
     assert tool("publish", "-r", queue, "-l", body=b"one\ntwo\n").returncode == 0
-    assert [got(tool, queue).strip(), got(tool, queue).strip()] == [b"one", b"two"]
+    assert [get_body(tool, queue).strip(), get_body(tool, queue).strip()] == [b"one", b"two"]
 
 
 def test_properties_are_carried(tool: Tool, amqp_server: AmqpServer, queue: str) -> None:
     options = ["-p", "-C", "text/plain", "-E", "utf-8", "-t", "back", "-H", "kind: order"]
     assert tool("publish", "-r", queue, *options, "-b", "m").returncode == 0
-    properties = got_whole(amqp_server, queue)
+    properties = get_properties(amqp_server, queue)
     assert properties.delivery_mode == 2
     assert properties.content_type == "text/plain"
     assert properties.content_encoding == "utf-8"
@@ -105,7 +104,7 @@ def test_message_is_not_persistent_by_default(
     tool: Tool, amqp_server: AmqpServer, queue: str
 ) -> None:
     assert tool("publish", "-r", queue, "-b", "m").returncode == 0
-    properties = got_whole(amqp_server, queue)
+    properties = get_properties(amqp_server, queue)
     assert (properties.delivery_mode, properties.content_type) == (1, None)
 
 
@@ -116,7 +115,7 @@ def test_getting_from_an_empty_queue_exits_with_2(tool: Tool, queue: str) -> Non
 
 def test_a_body_of_many_frames_is_carried(tool: Tool, queue: str) -> None:
     assert tool("publish", "-r", queue, body=LONG).returncode == 0
-    assert got(tool, queue) == LONG
+    assert get_body(tool, queue) == LONG
 
 
 def test_command_runs_for_each_message_up_to_the_count(tool: Tool, queue: str) -> None:
@@ -125,14 +124,14 @@ def test_command_runs_for_each_message_up_to_the_count(tool: Tool, queue: str) -
     consumed = tool("consume", "-q", queue, "-c", "2", "-p", "1", "sed", "s/$/;/")
     assert consumed.returncode == 0, consumed.stderr
     assert consumed.stdout.replace(b"\n", b"") == b"one;two;"
-    assert got(tool, queue) == b"three"
+    assert get_body(tool, queue) == b"three"
 
 
 def test_a_message_whose_command_fails_is_kept(tool: Tool, queue: str) -> None:
     tool("publish", "-r", queue, "-b", "kept")
-    # One that ended without reading the message would end the tool with SIGPIPE, if it was fast.
+    # A command that exits without reading the message could kill the tool with SIGPIPE.
     assert tool("consume", "-q", queue, "-c", "1", "grep", "absent").returncode == 0
-    assert got(tool, queue) == b"kept"
+    assert get_body(tool, queue) == b"kept"
 
 
 def test_consumer_receives_messages_routed_by_an_exchange(
@@ -142,12 +141,15 @@ def test_consumer_receives_messages_routed_by_an_exchange(
     options = ["-e", "amq.topic", "-r", f"{key}.*", "-c", "1", "cat"]
     started = command("consume", amqp_server.url, *options)
     consumer = ServerProcess(started, tmp_path / "errors.log")
+
+    def publish_and_check_exit() -> bool:
+        tool("publish", "-e", "amq.topic", "-r", f"{key}.a.b", "-b", "other\n")
+        tool("publish", "-e", "amq.topic", "-r", f"{key}.a", "-b", "routed\n")
+        return consumer.process.poll() is not None
+
     try:
-        # It does not tell when it has bound its queue: what comes too early is dropped.
-        deadline = monotonic() + TIMEOUT
-        while consumer.process.poll() is None and monotonic() < deadline:
-            tool("publish", "-e", "amq.topic", "-r", f"{key}.a.b", "-b", "other\n")
-            tool("publish", "-e", "amq.topic", "-r", f"{key}.a", "-b", "routed\n")
+        # amqp-consume does not report when its queue is bound, and earlier messages are dropped.
+        wait_until(publish_and_check_exit, "the consumer to exit")
         assert consumer.wait_for(".", 5).string == "routed\n"
         assert consumer.process.wait(5) == 0
     finally:

@@ -25,12 +25,12 @@ def test_client_results_match_the_contract(
     name: Name,
     tmp_path: Path,
 ) -> None:
-    if scenario.name in language.without:
-        pytest.skip(language.without[scenario.name])
+    if scenario.name in language.unsupported_scenarios:
+        pytest.skip(language.unsupported_scenarios[scenario.name])
     prefix = name("c")
     printed = run([*program, scenario.name, amqp_server.url, prefix], tmp_path)
-    expected = scenario.sees(prefix)
-    for header in language.unsent:
+    expected = scenario.expected_output(prefix)
+    for header in language.unsupported_headers:
         expected.get("headers", {}).pop(header, None)
     assert json.loads(printed) == expected
 

@@ -17,9 +17,9 @@ def test_amqp_0_8_client_is_accepted_where_rabbitmq_accepts_it(tmp_path: Path) -
     compiler, runtime = require_command("mcs"), require_command("mono")
     subprocess.run([compiler, "-r:RabbitMQ.Client", f"-out:{program}", PROGRAM], check=True)
     with Broker(profile="rabbitmq-3.13") as broker, broker.listen("127.0.0.1", 0) as server:
-        place = server.url.removeprefix("amqp://")
+        address = server.url.removeprefix("amqp://")
         done = subprocess.run(
-            [runtime, program, place], capture_output=True, text=True, timeout=60, check=True
+            [runtime, program, address], capture_output=True, text=True, timeout=60, check=True
         )
     hello, again, refusal, closed = done.stdout.splitlines()
     assert (hello, again, closed) == ("hello", "again", "closed")

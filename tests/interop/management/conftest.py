@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -13,6 +12,7 @@ from ...management.api_client import ApiClient
 from ...support.servers.base import AmqpServer
 from ...support.servers.rabbitmq import RabbitMQServer
 from ...support.servers.serve import MiniBrokerServer
+from ...support.waiting import wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -21,57 +21,49 @@ KINDS = ("minibroker", "rabbitmq")
 
 
 @dataclass
-class Managed:
-    """A server with its API."""
+class ManagedServer:
+    """A server and the URL of its HTTP API."""
 
     server: AmqpServer
     url: str
     metrics: str
-    """Where Prometheus asks."""
+    """The base URL of the Prometheus endpoint."""
 
     @property
-    def ask(self) -> ApiClient:
+    def api(self) -> ApiClient:
         return ApiClient(self.url)
 
 
 @pytest.fixture(scope="session")
-def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Managed]:
+def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ManagedServer]:
+    """Yield a dedicated node, because the tests list and change node-wide state."""
     plugins = "rabbitmq_management", "rabbitmq_prometheus"
-    server = RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"), *plugins)
-    try:
-        server.start()
+    with RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"), *plugins) as server:
         ports = server.api_port, server.metrics_port
-        found = Managed(server, *(f"http://127.0.0.1:{port}" for port in ports))
-        until(lambda: found.ask("GET", "/whoami"))
+        found = ManagedServer(server, *(f"http://127.0.0.1:{port}" for port in ports))
+        wait_for_api(lambda: found.api("GET", "/whoami"))
         yield found
-    finally:
-        server.close()
 
 
 @pytest.fixture(scope="session")
-def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Managed]:
-    server = MiniBrokerServer(tmp_path_factory.mktemp("minibroker"), "--management", "0")
-    try:
-        server.start()
+def ours(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ManagedServer]:
+    with MiniBrokerServer(tmp_path_factory.mktemp("minibroker"), "--management", "0") as server:
         url = server.management_url
-        yield Managed(server, url, url)
-    finally:
-        server.close()
+        yield ManagedServer(server, url, url)
     assert "Traceback" not in server.log()
 
 
 @pytest.fixture(params=KINDS)
-def managed(request: pytest.FixtureRequest) -> Managed:
-    """Either: what a test asks for must hold on both."""
+def managed(request: pytest.FixtureRequest) -> ManagedServer:
+    """Run a test against each of the two servers."""
     return request.getfixturevalue("ours" if request.param == "minibroker" else "real")
 
 
-def until(answer, seconds: float = 30):
-    """Ask until something is true: RabbitMQ's numbers come later than what they count."""
-    end = time.monotonic() + seconds
-    while time.monotonic() < end:
+def wait_for_api(query):
+    """Wait for a true result, ignoring missing fields because RabbitMQ's statistics lag."""
+
+    def attempt():
         with suppress(LookupError, ConnectionRefusedError):
-            if found := answer():
-                return found
-        time.sleep(0.05)
-    raise AssertionError("it did not happen")
+            return query()
+
+    return wait_until(attempt, "the expected API response")

@@ -13,27 +13,27 @@ __all__ = ["STEPS"]
 JSON = {"content-type": "application/json"}
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
 POLICY = {"pattern": "^q", "definition": {"max-length": 5}}
-FOR_SOME = (
+RESTRICTED_PATHS = (
     "/vhosts/v?columns=name", "/queues/v/q?columns=name", "/bindings/v/e/e/e/f",
     "/consumers/v", "/policies", "/policies/v/p",
     "/parameters", "/vhost-limits", "/nodes?columns=running", "/healthchecks/node",
 )  # fmt: skip
-"""What depends on the tags and permissions of a user."""
+"""Paths whose responses depend on the user's tags and permissions."""
 
 
 def since(version: str, *steps: tuple[Any, ...]) -> tuple[tuple[Any, ...], ...]:
-    """Steps that older RabbitMQs answer otherwise. MiniBroker does as the newest."""
+    """Return the steps only from this RabbitMQ version on. MiniBroker follows the newest."""
     return steps if [*map(int, VERSION.split("."))] >= [*map(int, version.split("."))] else ()
 
 
-def as_user(tags: str, may_enter: bool = False) -> tuple[tuple[Any, ...], ...]:
-    """What a user with these tags, and with or without permissions, gets to see."""
+def as_user(tags: str, has_permissions: bool = False) -> tuple[tuple[Any, ...], ...]:
+    """Return steps that check the access of a user with these tags."""
     login = {"Authorization": "Basic " + b64encode(b"some:secret").decode()}
     return (
         ("PUT", "/users/some", {"password": "secret", "tags": tags}),
-        *([("PUT", "/permissions/v/some", ALL)] if may_enter else []),
-        *(("GET", path, None, login) for path in FOR_SOME),
-        # An administrator would see those of other tests, too.
+        *([("PUT", "/permissions/v/some", ALL)] if has_permissions else []),
+        *(("GET", path, None, login) for path in RESTRICTED_PATHS),
+        # An administrator would also see other tests' queues.
         *([] if tags == "administrator" else [("GET", "/queues?columns=name", None, login)]),
         ("DELETE", "/users/some"),
     )
@@ -59,12 +59,12 @@ def message(key: str, body: str, **properties: Any) -> dict[str, Any]:
     }
 
 
-def getting(count: int, ackmode: str, **more: Any) -> dict[str, Any]:
+def get_options(count: int, ackmode: str, **more: Any) -> dict[str, Any]:
     return {"count": count, "ackmode": ackmode, "encoding": "auto", **more}
 
 
 STEPS: tuple[tuple[Any, ...], ...] = (
-    # -- who asks
+    # -- authentication
     ("GET", "/whoami"),
     ("GET", "/whoami", None, {"Authorization": "Basic " + b64encode(b"guest:wrong").decode()}),
     ("GET", "/nothing"),
@@ -78,7 +78,7 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("GET", "/vhosts/none"),
     ("GET", "/vhosts/v/permissions"),
     ("DELETE", "/vhosts/none"),
-    # Later RabbitMQ lists those by which its API has worked, for a while.
+    # These come first because RabbitMQ briefly lists the connections that its own API has used.
     ("GET", "/vhosts/v/connections"),
     ("GET", "/vhosts/v/channels"),
     # -- queues
@@ -162,17 +162,17 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("POST", "/exchanges/v/amq.default/publish", message("q", "x", headers={"eta": None})),
     ("PUT", "/exchanges/v/inner", {"type": "fanout", "internal": True}),
     ("POST", "/exchanges/v/inner/publish", message("", "x")),
-    ("POST", "/queues/v/q/get", getting(5, "ack_requeue_true")),
-    ("POST", "/queues/v/q/get", getting(1, "ack_requeue_true", truncate=1)),
-    ("POST", "/queues/v/q/get", {**getting(1, "ack_requeue_true"), "encoding": "base64"}),
-    ("POST", "/queues/v/q/get", getting(1, "ack_requeue_false")),
-    ("POST", "/queues/v/q/get", getting(1, "reject_requeue_true")),
-    ("POST", "/queues/v/q/get", getting(1, "reject_requeue_false")),
+    ("POST", "/queues/v/q/get", get_options(5, "ack_requeue_true")),
+    ("POST", "/queues/v/q/get", get_options(1, "ack_requeue_true", truncate=1)),
+    ("POST", "/queues/v/q/get", {**get_options(1, "ack_requeue_true"), "encoding": "base64"}),
+    ("POST", "/queues/v/q/get", get_options(1, "ack_requeue_false")),
+    ("POST", "/queues/v/q/get", get_options(1, "reject_requeue_true")),
+    ("POST", "/queues/v/q/get", get_options(1, "reject_requeue_false")),
     ("POST", "/queues/v/q/get", {"count": 1}),
-    ("POST", "/queues/v/stream/get", getting(1, "ack_requeue_true")),
+    ("POST", "/queues/v/stream/get", get_options(1, "ack_requeue_true")),
     ("DELETE", "/queues/v/q?if-empty=true"),
     ("DELETE", "/queues/v/q/contents"),
-    ("POST", "/queues/v/q/get", getting(1, "ack_requeue_true")),
+    ("POST", "/queues/v/q/get", get_options(1, "ack_requeue_true")),
     # -- users
     ("PUT", "/users/u", {"password": "secret", "tags": "management"}),
     ("PUT", "/users/u", {"password": "secret", "tags": ["management", "monitoring"]}),
@@ -228,7 +228,7 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("DELETE", "/vhost-limits/v/max-connections"),
     ("PUT", "/parameters/vhost-limits/v/limits", {"value": {"max-queue": 1}}),
     ("PUT", "/policies/v/p", POLICY),
-    *as_user("management", may_enter=True),
+    *as_user("management", has_permissions=True),
     *as_user("monitoring,policymaker"),
     *as_user("administrator"),
     ("GET", "/parameters"),
@@ -272,7 +272,7 @@ STEPS: tuple[tuple[Any, ...], ...] = (
     ("DELETE", "/connections/none"),
     ("GET", "/consumers/v"),
     ("POST", "/rebalance/queues"),
-    # -- the end
+    # -- cleanup
     ("DELETE", "/queues/v/q"),
     ("DELETE", "/exchanges/v/e"),
     ("DELETE", "/vhosts/v"),

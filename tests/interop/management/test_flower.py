@@ -10,12 +10,13 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ...support.installed import require_module
-from .conftest import until
+from ...support.waiting import wait_until
+from .conftest import wait_for_api
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from .conftest import Managed
+    from .conftest import ManagedServer
 
 require_module("flower")
 httpx: Any = require_module("httpx")
@@ -25,14 +26,14 @@ pools: Any = require_module("kombu.pools")
 
 @pytest.mark.parametrize("slash", ["", "/"])
 def test_flower_shows_the_queues_of_an_application(
-    ours: Managed, tmp_path: Path, slash: str
+    ours: ManagedServer, tmp_path: Path, slash: str
 ) -> None:
     url = f"{ours.server.url}//"
     app = celery.Celery(broker=url)
     for _ in range(3):
         app.send_task("work", queue="celery")
-    pools.reset()  # others count the connections of this server
-    until(lambda: ours.ask.get("/queues/%2F/celery")["messages"] >= 3)
+    pools.reset()  # other tests count this server's connections
+    wait_for_api(lambda: ours.api.get("/queues/%2F/celery")["messages"] >= 3)
     socket = tmp_path / "flower.sock"
     api = f"http://guest:guest@{ours.url.removeprefix('http://')}/api{slash}"
     words = ["-b", url, "flower", f"--unix_socket={socket}", f"--broker_api={api}"]
@@ -45,15 +46,15 @@ def test_flower_shows_the_queues_of_an_application(
             stderr=subprocess.STDOUT,
         )
     try:
-        until(socket.exists, 60)
+        wait_until(socket.exists, "Flower to start")
         transport = httpx.HTTPTransport(uds=str(socket))
         with httpx.Client(transport=transport, base_url="http://flower", timeout=30) as client:
             found = client.get("/api/queues/length").json()
             assert {"name": "celery"} in [{"name": each["name"]} for each in found["active_queues"]]
             page = client.get("/broker").text
         assert "celery" in page
-        assert str(ours.ask.get("/queues/%2F/celery")["messages"]) in page
+        assert str(ours.api.get("/queues/%2F/celery")["messages"]) in page
     finally:
         process.terminate()
         process.wait(30)
-    ours.ask("DELETE", "/queues/%2F/celery/contents")  # Kombu would not declare it again
+    ours.api("DELETE", "/queues/%2F/celery/contents")  # Kombu would not declare it again

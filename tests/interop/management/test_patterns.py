@@ -12,22 +12,22 @@ from ...support.pattern_cases import DIFFERENT, INVALID, SAME
 USER, VHOST = "a.b+", "patterns"
 
 
-@pytest.fixture(scope="module", params=["ours", "real"])
+@pytest.fixture(scope="module", params=["minibroker", "rabbitmq"])
 def managed(request):
-    found = request.getfixturevalue(request.param)
+    found = request.getfixturevalue("ours" if request.param == "minibroker" else "real")
     everything = dict.fromkeys(("configure", "write", "read"), ".*")
-    found.ask("PUT", f"/vhosts/{VHOST}", {})
-    found.ask("PUT", f"/users/{quote(USER)}", {"password": "secret", "tags": ""})
+    found.api("PUT", f"/vhosts/{VHOST}", {})
+    found.api("PUT", f"/users/{quote(USER)}", {"password": "secret", "tags": ""})
     for user in ("guest", quote(USER)):
-        assert found.ask("PUT", f"/permissions/{VHOST}/{user}", everything).status < 300
+        assert found.api("PUT", f"/permissions/{VHOST}/{user}", everything).status < 300
     yield found
-    found.ask("DELETE", f"/users/{quote(USER)}")
-    found.ask("DELETE", f"/vhosts/{VHOST}")
+    found.api("DELETE", f"/users/{quote(USER)}")
+    found.api("DELETE", f"/vhosts/{VHOST}")
 
 
 def set_pattern(managed, pattern):
     body = {"exchange": "amq.topic", "write": pattern, "read": ""}
-    return managed.ask("PUT", f"/topic-permissions/{VHOST}/{quote(USER)}", body).status
+    return managed.api("PUT", f"/topic-permissions/{VHOST}/{quote(USER)}", body).status
 
 
 def allowed(managed, pattern, keys):
@@ -71,9 +71,9 @@ def test_variables_expand_to_literal_text(managed):
 
 def test_policies_are_case_sensitive_and_list_filters_are_not(managed):
     policy = {"pattern": r"^jobs[[:digit:]]+\z", "definition": {"alternate-exchange": "a"}}
-    assert managed.ask("PUT", f"/policies/{VHOST}/p", policy).status < 300
+    assert managed.api("PUT", f"/policies/{VHOST}/p", policy).status < 300
     for name in ("jobs1", "JOBS2", "jobs"):
-        managed.ask("PUT", f"/exchanges/{VHOST}/{name}", {"type": "fanout"})
+        managed.api("PUT", f"/exchanges/{VHOST}/{name}", {"type": "fanout"})
     query = f"page=1&use_regex=true&name={quote(policy['pattern'])}"
-    found = managed.ask.get(f"/exchanges/{VHOST}?{query}")["items"]
+    found = managed.api.get(f"/exchanges/{VHOST}?{query}")["items"]
     assert {each["name"]: each.get("policy") for each in found} == {"jobs1": "p", "JOBS2": None}

@@ -9,27 +9,27 @@ import pytest
 
 from ...support.installed import require_module
 from ...support.servers.rabbitmq import VERSION
-from .conftest import until
+from .conftest import wait_for_api
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from .conftest import Managed
+    from .conftest import ManagedServer
 
 with warnings.catch_warnings():
-    warnings.simplefilter("ignore")  # its strings have escapes that are none
+    warnings.simplefilter("ignore")  # its source has invalid escape sequences
     api = require_module("pyrabbit2.api")
     http = require_module("pyrabbit2.http")
 
 
 @pytest.fixture
-def client(managed: Managed) -> Iterator[Any]:
-    """A client, and a virtual host `py` for it."""
-    made = api.Client(managed.url.removeprefix("http://"), "guest", "guest")
-    made.create_vhost("py")
-    made.set_vhost_permissions("py", "guest", ".*", ".*", ".*")
-    yield made
-    made.delete_vhost("py")
+def client(managed: ManagedServer) -> Iterator[Any]:
+    """Yield a client, after creating the virtual host `py`."""
+    instance = api.Client(managed.url.removeprefix("http://"), "guest", "guest")
+    instance.create_vhost("py")
+    instance.set_vhost_permissions("py", "guest", ".*", ".*", ".*")
+    yield instance
+    instance.delete_vhost("py")
 
 
 def test_it_declares_binds_publishes_and_gets(client: Any) -> None:
@@ -39,7 +39,7 @@ def test_it_declares_binds_publishes_and_gets(client: Any) -> None:
     client.create_binding("py", "e", "q", "k")
     assert "k" in [each["routing_key"] for each in client.get_queue_bindings("py", "q")]
     assert client.publish("py", "e", "k", "hello", properties={"message_id": "1"})
-    until(lambda: client.get_queue_depth("py", "q") == 1)
+    wait_for_api(lambda: client.get_queue_depth("py", "q") == 1)
     (message,) = client.get_messages("py", "q")
     assert (message["payload"], message["properties"]) == ("hello", {"message_id": "1"})
     assert "q" in [each["name"] for each in client.get_queues("py")]

@@ -10,18 +10,18 @@ import pika
 import pytest
 
 from ...support.installed import require_command
-from .conftest import until
+from .conftest import wait_for_api
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
-    from .conftest import Managed
+    from .conftest import ManagedServer
 
 
 @pytest.fixture
-def admin(managed: Managed) -> Callable[..., str]:
-    """Calls the script with words, and gives what it prints; it has to succeed."""
+def admin(managed: ManagedServer) -> Callable[..., str]:
+    """Return a function that runs `rabbitmqadmin`, checks its status and returns its output."""
     script = require_command("rabbitmqadmin")
     port = managed.url.rpartition(":")[2]
 
@@ -44,11 +44,11 @@ def listed(admin: Callable[..., str], *words: str) -> Any:
 
 
 @pytest.fixture
-def here(managed: Managed) -> Iterator[tuple[str, str]]:
-    """The options for a virtual host of its own."""
-    managed.ask("PUT", "/vhosts/adm", {})
+def vhost_options(managed: ManagedServer) -> Iterator[tuple[str, str]]:
+    """Create a virtual host and yield the options that select it."""
+    managed.api("PUT", "/vhosts/adm", {})
     yield "-V", "adm"
-    managed.ask("DELETE", "/vhosts/adm")
+    managed.api("DELETE", "/vhosts/adm")
 
 
 def test_it_declares_and_deletes_virtual_hosts_and_users(admin: Callable[..., str]) -> None:
@@ -66,28 +66,35 @@ def test_it_declares_and_deletes_virtual_hosts_and_users(admin: Callable[..., st
 
 
 def test_it_declares_and_deletes_objects_in_a_virtual_host(
-    admin: Callable[..., str], here: tuple[str, str]
+    admin: Callable[..., str], vhost_options: tuple[str, str]
 ) -> None:
-    admin(*here, "declare", "exchange", "name=e", "type=topic")
-    admin(*here, "declare", "queue", "name=a/b", "durable=false", 'arguments={"x-max-length": 5}')
-    admin(*here, "declare", "queue", "name=q", "queue_type=quorum")
-    admin(*here, "declare", "binding", "source=e", "destination=q", "routing_key=k.#")
-    assert [each["name"] for each in listed(admin, *here, "queues")] == ["a/b", "q"]
-    assert "e" in [each["name"] for each in listed(admin, *here, "exchanges")]
-    assert "k.#" in [each["routing_key"] for each in listed(admin, *here, "bindings")]
+    admin(*vhost_options, "declare", "exchange", "name=e", "type=topic")
+    admin(
+        *vhost_options,
+        "declare",
+        "queue",
+        "name=a/b",
+        "durable=false",
+        'arguments={"x-max-length": 5}',
+    )
+    admin(*vhost_options, "declare", "queue", "name=q", "queue_type=quorum")
+    admin(*vhost_options, "declare", "binding", "source=e", "destination=q", "routing_key=k.#")
+    assert [each["name"] for each in listed(admin, *vhost_options, "queues")] == ["a/b", "q"]
+    assert "e" in [each["name"] for each in listed(admin, *vhost_options, "exchanges")]
+    assert "k.#" in [each["routing_key"] for each in listed(admin, *vhost_options, "bindings")]
     binding = ("source=e", "destination_type=queue", "destination=q", "properties_key=k.%23")
-    admin(*here, "delete", "binding", *binding)
-    admin(*here, "delete", "queue", "name=a/b")
-    admin(*here, "delete", "exchange", "name=e")
-    assert [each["name"] for each in listed(admin, *here, "queues")] == ["q"]
+    admin(*vhost_options, "delete", "binding", *binding)
+    admin(*vhost_options, "delete", "queue", "name=a/b")
+    admin(*vhost_options, "delete", "exchange", "name=e")
+    assert [each["name"] for each in listed(admin, *vhost_options, "queues")] == ["q"]
 
 
 def test_it_declares_and_deletes_policies_and_limits(
-    admin: Callable[..., str], here: tuple[str, str]
+    admin: Callable[..., str], vhost_options: tuple[str, str]
 ) -> None:
     policy = ("pattern=^q", 'definition={"max-length": 9}', "apply-to=queues")
-    admin(*here, "declare", "policy", "name=p", *policy)
-    admin(*here, "declare", "operator_policy", "name=o", *policy)
+    admin(*vhost_options, "declare", "policy", "name=p", *policy)
+    admin(*vhost_options, "declare", "operator_policy", "name=o", *policy)
     admin("declare", "vhost_limit", "vhost=adm", "name=max-queues", "value=9")
     assert [each["name"] for each in listed(admin, "policies")] == ["p"]
     assert [each["name"] for each in listed(admin, "operator_policies")] == ["o"]
@@ -95,18 +102,18 @@ def test_it_declares_and_deletes_policies_and_limits(
     kinds = {each["component"] for each in listed(admin, "parameters")}
     assert kinds == {"operator_policy", "vhost-limits"}
     admin("delete", "vhost_limit", "vhost=adm", "name=max-queues")
-    admin(*here, "delete", "operator_policy", "name=o")
-    admin(*here, "delete", "policy", "name=p")
+    admin(*vhost_options, "delete", "operator_policy", "name=o")
+    admin(*vhost_options, "delete", "policy", "name=p")
     assert listed(admin, "policies") == []
 
 
-def test_it_publishes_gets_and_purges(admin: Callable[..., str], managed: Managed) -> None:
+def test_it_publishes_gets_and_purges(admin: Callable[..., str], managed: ManagedServer) -> None:
     admin("declare", "queue", "name=pub")
-    said = admin("publish", "routing_key=pub", "payload=hello", 'properties={"delivery_mode": 2}')
-    assert "Message published" in said
+    output = admin("publish", "routing_key=pub", "payload=hello", 'properties={"delivery_mode": 2}')
+    assert "Message published" in output
     assert "NOT routed" in admin("publish", "routing_key=nowhere", "payload=x")
     assert "hello" in admin("get", "queue=pub", "ackmode=ack_requeue_true")
-    until(lambda: managed.ask.get("/queues/%2F/pub")["messages"] == 1)
+    wait_for_api(lambda: managed.api.get("/queues/%2F/pub")["messages"] == 1)
     admin("purge", "queue", "name=pub")
     assert "hello" not in admin("get", "queue=pub")
     admin("delete", "queue", "name=pub")
@@ -124,18 +131,18 @@ def test_it_shows_tables_and_error_reasons(admin: Callable[..., str]) -> None:
     admin("delete", "queue", "name=shown")
 
 
-def test_it_closes_a_connection(admin: Callable[..., str], managed: Managed) -> None:
+def test_it_closes_a_connection(admin: Callable[..., str], managed: ManagedServer) -> None:
     connection = pika.BlockingConnection(
         pika.ConnectionParameters("127.0.0.1", managed.server.port)
     )
-    (name,) = until(lambda: [each["name"] for each in listed(admin, "connections")])
+    (name,) = wait_for_api(lambda: [each["name"] for each in listed(admin, "connections")])
     connection.channel()
-    until(lambda: listed(admin, "channels"))
+    wait_for_api(lambda: listed(admin, "channels"))
     assert listed(admin, "consumers") == []
     admin("close", "connection", f"name={name}")
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="320"):
         connection.process_data_events(10)
-    until(lambda: not listed(admin, "connections"))
+    wait_for_api(lambda: not listed(admin, "connections"))
 
 
 def test_it_exports_definitions_and_imports_them(admin: Callable[..., str], tmp_path: Path) -> None:

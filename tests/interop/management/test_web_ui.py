@@ -14,12 +14,12 @@ from ...management.page.conftest import chromium, opened  # noqa: F401 -- fixtur
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from .conftest import Managed
+    from .conftest import ManagedServer
 
 expect: Any = pytest.importorskip("playwright.sync_api").expect
 
 
-def check_connection_views(page: Any, real: Managed) -> None:
+def check_connection_views(page: Any, real: ManagedServer) -> None:
     parameters = pika.URLParameters(real.server.url)
     parameters.client_properties = {"connection_name": "billing"}
     with pika.BlockingConnection(parameters) as connection:
@@ -31,10 +31,10 @@ def check_connection_views(page: Any, real: Managed) -> None:
 
 def test_web_ui_works_with_rabbitmq(
     opened: Callable[..., Any],  # noqa: F811 -- the fixture
-    real: Managed,
+    real: ManagedServer,
 ) -> None:
-    real.ask("PUT", "/queues/%2F/jobs", {"durable": True})
-    real.ask(
+    real.api("PUT", "/queues/%2F/jobs", {"durable": True})
+    real.api(
         "POST",
         "/exchanges/%2F/amq.default/publish",
         {"routing_key": "jobs", "payload": "hello", "payload_encoding": "string", "properties": {}},
@@ -55,4 +55,4 @@ def test_web_ui_works_with_rabbitmq(
             expect(page.get_by_text("This broker has no message history.")).to_be_visible()
         finally:
             process.terminate()
-    real.ask("DELETE", "/queues/%2F/jobs")
+    real.api("DELETE", "/queues/%2F/jobs")

@@ -21,32 +21,32 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 OLD, NEW = "kombu", "minibroker_client"
-INSIDE = ("kombu.asynchronous", "kombu.transport.redis", "kombu.transport.SQS")
-"""What is not to be imported from outside: Kombu's event loop, and how it speaks to others."""
+INTERNALS = ("kombu.asynchronous", "kombu.transport.redis", "kombu.transport.SQS")
+"""Kombu internals that are replaced by stubs: its event loop and backend transports."""
 
 
 def is_below(name: str, module: str) -> bool:
-    """Whether a module is another one, or in it."""
+    """Return whether `name` is `module` or one of its submodules."""
     return name == module or name.startswith(f"{module}.")
 
 
-class NewNames(MetaPathFinder, Loader):
-    """Finds what is imported by an old name under its new one."""
+class KombuImportHook(MetaPathFinder, Loader):
+    """An import hook that resolves `kombu` modules to `minibroker_client` modules."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        """A module of ours, or none: then the import goes on as ever."""
+        """Return a spec for a `kombu` module, or None to defer to the other finders."""
         return ModuleSpec(name, self, is_package=True) if is_below(name, OLD) else None
 
     def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        """The module itself, so that there is one of each class. None for what is inside."""
-        if any(is_below(spec.name, each) for each in INSIDE):
+        """Return the client's module, so that classes are not duplicated, or None for a stub."""
+        if any(is_below(spec.name, each) for each in INTERNALS):
             return None
         module = importlib.import_module(NEW + spec.name.removeprefix(OLD))
         spec.loader_state = module.__spec__, module.__loader__, module.__package__
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """What is ours was executed under its own name; what is inside has any name."""
+        """Restore a client module's import attributes, or make a stub provide any attribute."""
         spec = module.__spec__
         if spec is None or spec.loader_state is None:
             vars(module)["__getattr__"] = lambda name: vars(module).setdefault(name, MagicMock())
@@ -54,7 +54,7 @@ class NewNames(MetaPathFinder, Loader):
             module.__spec__, module.__loader__, module.__package__ = spec.loader_state
 
 
-sys.meta_path.insert(0, NewNames())
+sys.meta_path.insert(0, KombuImportHook())
 
 if __name__ == "__main__":
     del sys.argv[0]

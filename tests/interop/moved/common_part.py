@@ -29,7 +29,7 @@ def invalid_connection():
     return kombu.Connection(os.environ["KOMBU_INVALID_URL"])
 
 
-class test_Basic(BasicFunctionality):  # noqa: N801 -- Kombu's configuration looks for this
+class test_Basic(BasicFunctionality):  # noqa: N801 -- Kombu's test naming convention
     pass
 
 

@@ -23,13 +23,13 @@ from minibroker_client import Connection, Producer, Queue  # noqa: E402 -- as ab
 
 GREENLETS, MESSAGES = 10, 20
 queue = Queue(f"greenlets-{library}", durable=False)
-wanted = [[greenlet, number] for greenlet in range(GREENLETS) for number in range(MESSAGES)]
-got: list[list[int]] = []
-turns: list[float] = []
+expected = [[greenlet, number] for greenlet in range(GREENLETS) for number in range(MESSAGES)]
+received: list[list[int]] = []
+ticks: list[float] = []
 
 
-def take(body, message):
-    got.append(body)
+def on_message(body, message):
+    received.append(body)
     message.ack()
 
 
@@ -45,24 +45,24 @@ def declare():
 
 
 def drain():
-    while len(got) < len(wanted):
+    while len(received) < len(expected):
         connection.drain_events(timeout=30)
 
 
-def do_something_else():
-    while len(got) < len(wanted):
-        turns.append(time.monotonic())
+def tick():
+    while len(received) < len(expected):
+        ticks.append(time.monotonic())
         time.sleep(0.001)
 
 
 with Connection(url) as connection:
     queue(connection).declare()
-    with connection.Consumer([queue], connection.channel(), callbacks=[take]):
-        greenlets = [spawn(drain), spawn(do_something_else)]
+    with connection.Consumer([queue], connection.channel(), callbacks=[on_message]):
+        greenlets = [spawn(drain), spawn(tick)]
         greenlets += [spawn(publish, greenlet) for greenlet in range(GREENLETS)]
         greenlets += [spawn(declare) for _ in range(GREENLETS)]
         for greenlet in greenlets:
             (greenlet.wait if library == "eventlet" else greenlet.get)()
     queue(connection).delete()
-assert sorted(got) == wanted, got
-assert len(turns) > 1, "the others waited, too"
+assert sorted(received) == expected, received
+assert len(ticks) > 1, "the connection blocked other greenlets"

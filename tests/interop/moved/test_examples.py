@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-import time
 from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -16,58 +15,55 @@ import pytest
 from minibroker_client import Connection
 
 from ...support.installed import missing
+from ...support.servers.shared import shared_server
+from ...support.waiting import TIMEOUT, wait_until
 from ..suites.runner import clean_environment, source_of
 from .catalogue import VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from ...support.servers.base import AmqpServer
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
-TIMEOUT = 60.0
 URL = re.compile(r"'(py)?amqp://[^']*'")
-# Left out: experimental/async_consume.py runs Kombu's own event loop, which is not here.
-
-pytestmark = pytest.mark.parametrize("amqp_server", ["minibroker", "rabbitmq"], indirect=True)
+# experimental/async_consume.py is excluded because the client lacks Kombu's event loop.
 
 
 class Examples:
-    """The programs, with the URL of a server in them."""
+    """Copies of Kombu's example programs that connect to a test server."""
 
-    def __init__(self, place: Path, url: str) -> None:
-        self.place, self.url = place, url
+    def __init__(self, directory: Path, url: str) -> None:
+        self.directory, self.url = directory, url
         for file in (source := source_of("kombu", VERSION) / "examples").rglob("*.py"):
-            copy = place / file.relative_to(source)
+            copy = directory / file.relative_to(source)
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_text(URL.sub(repr(url), file.read_text(encoding="utf-8")), encoding="utf-8")
 
-    def begin(self, *program: str) -> subprocess.Popen[str]:
-        """Start one."""
-        places = os.pathsep.join(map(str, (HERE, ROOT, ROOT / "client")))
+    def start(self, *program: str) -> subprocess.Popen[str]:
+        python_path = os.pathsep.join(map(str, (HERE, ROOT, ROOT / "client")))
         return subprocess.Popen(
             [sys.executable, "-W", "ignore", "-m", "as_kombu", *program],
-            cwd=self.place,
-            env=clean_environment() | {"PYTHONPATH": places, "PYTHONUNBUFFERED": "1"},
+            cwd=self.directory,
+            env=clean_environment() | {"PYTHONPATH": python_path, "PYTHONUNBUFFERED": "1"},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
         )
 
     def run(self, *program: str) -> str:
-        """What one says that ends by itself."""
-        with self.begin(*program) as process:
+        """Run a program to completion and return its output."""
+        with self.start(*program) as process:
             try:
-                said, _ = process.communicate(timeout=TIMEOUT)
+                output, _ = process.communicate(timeout=TIMEOUT)
             finally:
                 process.kill()
-        assert process.returncode == 0, said
-        return said
+        assert process.returncode == 0, output
+        return output
 
-    def beside(self, *program: str, queue: str, act: Callable[[], object], until: str) -> str:
-        """What one says that consumes for ever, up to a line, when something is done beside it."""
-        with self.begin(*program) as process:
+    def run_consumer(self, *program: str, queue: str, act: Callable[[], object], until: str) -> str:
+        """Start a consumer program, call `act`, and return the output up to the `until` line."""
+        with self.start(*program) as process:
             try:
                 self._await_consumer(queue, process)
                 act()
@@ -83,16 +79,16 @@ class Examples:
         return "".join(lines)
 
     def _await_consumer(self, queue: str, process: subprocess.Popen[str]) -> None:
-        end = time.monotonic() + TIMEOUT
+        def has_consumer() -> bool:
+            assert process.poll() is None, f"the consumer exited with status {process.returncode}"
+            try:
+                declared = connection.default_channel.declare_queue(queue, passive=True)
+            except connection.channel_errors:
+                return False
+            return declared.consumer_count > 0
+
         with Connection(self.url) as connection:
-            while time.monotonic() < end and process.poll() is None:
-                try:
-                    if connection.default_channel.declare_queue(queue, passive=True).consumer_count:
-                        return
-                except connection.channel_errors:
-                    pass
-                time.sleep(0.05)
-        raise AssertionError(f"nobody consumes from {queue}: {process.poll()}")
+            wait_until(has_consumer, f"a consumer on {queue}")
 
     def delete(self, *queues: str) -> None:
         with Connection(self.url) as connection:
@@ -100,9 +96,11 @@ class Examples:
                 connection.default_channel.delete_queue(queue)
 
 
-@pytest.fixture
-def examples(amqp_server: AmqpServer, tmp_path: Path) -> Examples:
-    return Examples(tmp_path, f"{amqp_server.url}//")
+@pytest.fixture(params=["minibroker", pytest.param("rabbitmq", marks=pytest.mark.flaky(reruns=2))])
+def examples(request: pytest.FixtureRequest, tmp_path: Path) -> Examples:
+    if request.param == "rabbitmq":
+        return Examples(tmp_path, request.getfixturevalue("rabbitmq_url"))
+    return Examples(tmp_path, f"{shared_server('minibroker').url}//")
 
 
 def test_hello(examples: Examples) -> None:
@@ -119,13 +117,13 @@ def test_the_simple_interface(examples: Examples) -> None:
 
 
 def test_a_consumer_and_a_producer(examples: Examples) -> None:
-    said = examples.beside(
+    output = examples.run_consumer(
         "complete_receive.py",
         queue="kombu_demo",
         act=lambda: examples.run("complete_send.py"),
         until="'routing_key': 'kombu_demo'",
     )
-    assert "Received message: {'hello': 'world'}" in said
+    assert "Received message: {'hello': 'world'}" in output
     examples.delete("kombu_demo")
 
 
@@ -135,7 +133,7 @@ def test_the_memory_transport(examples: Examples) -> None:
 
 def test_delayed_delivery(examples: Examples) -> None:
     examples.run("delayed_infra.py")
-    with Connection(examples.url) as connection:  # 30 seconds begin with 16
+    with Connection(examples.url) as connection:  # a 30 s delay starts in the 16 s queue
         channel = connection.default_channel
         assert channel.get("my_prefix_celery_delayed_4", no_ack=True) is not None
     examples.delete("destination", *(f"my_prefix_celery_delayed_{level}" for level in range(28)))
@@ -143,26 +141,26 @@ def test_delayed_delivery(examples: Examples) -> None:
 
 def test_remote_procedure_calls(examples: Examples) -> None:
     answers = []
-    said = examples.beside(
+    output = examples.run_consumer(
         "rpc-tut6/rpc_server.py",
         queue="rpc_queue",
         act=lambda: answers.append(examples.run("rpc-tut6/rpc_client.py")),
         until="fib(30)",
     )
-    assert "Awaiting RPC requests" in said
+    assert "Awaiting RPC requests" in output
     assert answers == [" [x] Requesting fib(30)\n [.] Got 832040\n"]
     examples.delete("rpc_queue")
 
 
 def test_the_task_queue(examples: Examples) -> None:
-    said = examples.beside(
+    output = examples.run_consumer(
         "-m",
         "simple_task_queue.worker",
         queue="hipri",
         act=lambda: examples.run("-m", "simple_task_queue.client"),
         until="Hello Kombu",
     )
-    assert "Got task: hello_task('Kombu')" in said
+    assert "Got task: hello_task('Kombu')" in output
     examples.delete("hipri", "midpri", "lopri")
 
 
@@ -170,6 +168,6 @@ def test_greenlets_of_eventlet_share_a_connection(examples: Examples) -> None:
     if find_spec("eventlet") is None:
         missing("the module eventlet")
     examples.run("simple_eventlet_send.py")
-    said = examples.run("simple_eventlet_receive.py").splitlines()
-    assert sorted(said) == [f"{{'hello': 'world{number}'}}" for number in range(10)]
+    output = examples.run("simple_eventlet_receive.py").splitlines()
+    assert sorted(output) == [f"{{'hello': 'world{number}'}}" for number in range(10)]
     examples.delete("kombu_demo")

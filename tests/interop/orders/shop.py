@@ -9,7 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
-__all__ = ["EXCHANGE", "PARKED", "TRIES", "Handle", "NotTaken", "Order", "Shop", "queues", "tries"]
+__all__ = [
+    "EXCHANGE",
+    "PARKED",
+    "TRIES",
+    "Handle",
+    "Order",
+    "OrderRejected",
+    "Shop",
+    "queues",
+    "tries",
+]
 
 EXCHANGE = "shop"
 PARKED = "orders.parked"
@@ -20,34 +30,34 @@ Order = dict[str, Any]
 Handle = Callable[[Order], object]
 
 
-class NotTaken(Exception):
-    """The broker did not take an order, or knew nowhere to put it."""
+class OrderRejected(Exception):
+    """The broker nacked an order or could not route it."""
 
 
 class Shop(Protocol):
-    """The service as one client has it."""
+    """The interface of each library's implementation."""
 
     def __init__(self, url: str, retry_after: int = HALF_AN_HOUR) -> None:
-        """`retry_after` is in milliseconds."""
+        """Configure the service. `retry_after` is in milliseconds."""
 
     def declare(self) -> None:
-        """Make the exchange and the queues."""
+        """Declare the exchange and the queues."""
 
     def place(self, order: Order, *, region: str = "eu", priority: int = 0) -> None:
-        """Return when the broker has the order. Raises NotTaken."""
+        """Publish an order and wait for the confirm. Raises OrderRejected."""
 
     def work(self, handle: Handle) -> object:
-        """Handle orders, one after the other, until the connection ends."""
+        """Handle orders one at a time until the connection closes."""
 
     def price(self, order: Order) -> int:
-        """Ask whoever answers."""
+        """Request an order's price by RPC."""
 
     def answer(self) -> object:
-        """Answer what is asked, until the connection ends."""
+        """Reply to price requests until the connection closes."""
 
 
 def queues(retry_after: int) -> Mapping[str, Mapping[str, Any]]:
-    """The queues with their arguments."""
+    """Return the arguments of each queue, by name."""
     return {
         "orders": {
             "x-max-priority": 9,
@@ -67,6 +77,6 @@ def queues(retry_after: int) -> Mapping[str, Mapping[str, Any]]:
 
 
 def tries(headers: Mapping[str, Any] | None) -> int:
-    """How often an order was tried, with this time."""
+    """Return the number of attempts for an order, including the current one."""
     deaths: Sequence[Any] = (headers or {}).get("x-death") or []
     return 1 + sum(each["count"] for each in deaths if each["reason"] == "rejected")

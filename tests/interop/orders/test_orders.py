@@ -9,14 +9,14 @@ import threading
 
 import pytest
 
-from .shop import PARKED, NotTaken, Shop
+from .shop import PARKED, OrderRejected, Shop
 from .with_aio_pika import AioPikaShop
 from .with_kombu import KombuShop
 from .with_pika import PikaShop
 
 pytestmark = pytest.mark.usefixtures("leaves_sockets")
-SOON = 50
-"""Milliseconds after which an order is tried again, where the clock cannot be moved."""
+SHORT_RETRY_DELAY = 50
+"""The retry delay in milliseconds for tests that cannot advance the clock."""
 real_time = pytest.mark.broker(clock="system")
 
 
@@ -34,9 +34,8 @@ def shop(kind: type[Shop], broker_url: str) -> Shop:
 
 
 @pytest.fixture
-def hasty(kind: type[Shop], broker_url: str) -> Shop:
-    """One that tries again soon."""
-    shop = kind(broker_url, SOON)
+def fast_retry_shop(kind: type[Shop], broker_url: str) -> Shop:
+    shop = kind(broker_url, SHORT_RETRY_DELAY)
     shop.declare()
     return shop
 
@@ -67,7 +66,7 @@ def test_order_is_persistent_and_has_its_properties(shop, broker):
 
 
 def test_unroutable_order_is_an_error(shop, broker):
-    with pytest.raises(NotTaken):
+    with pytest.raises(OrderRejected):
         shop.place({"id": 7}, region="moon")
     broker.assert_queue("orders", ready=0)
 
@@ -75,7 +74,7 @@ def test_unroutable_order_is_an_error(shop, broker):
 def test_order_for_a_full_queue_is_an_error(shop, broker):
     for number in range(5):
         shop.place({"id": number})
-    with pytest.raises(NotTaken):
+    with pytest.raises(OrderRejected):
         shop.place({"id": 5})
     broker.assert_queue("orders", bodies=[{"id": number} for number in range(5)])
 
@@ -90,7 +89,7 @@ def test_urgent_orders_are_handled_first(shop, broker, broker_consumer):
 
 
 @real_time
-def test_failed_order_is_retried(hasty, broker, broker_consumer):
+def test_failed_order_is_retried(fast_retry_shop, broker, broker_consumer):
     tried = []
 
     def fail_once(order):
@@ -98,8 +97,8 @@ def test_failed_order_is_retried(hasty, broker, broker_consumer):
         if len(tried) == 1:
             raise ValueError(order)
 
-    broker_consumer(hasty.work, fail_once)
-    hasty.place({"id": 7})
+    broker_consumer(fast_retry_shop.work, fail_once)
+    fast_retry_shop.place({"id": 7})
     broker.assert_dead_lettered("orders.retry", reason="expired", to="orders", within=20)
     broker.settle()
     assert tried == [{"id": 7}] * 2
@@ -107,15 +106,15 @@ def test_failed_order_is_retried(hasty, broker, broker_consumer):
 
 
 @real_time
-def test_an_order_that_fails_three_times_is_parked(hasty, broker, broker_consumer):
+def test_an_order_that_fails_three_times_is_parked(fast_retry_shop, broker, broker_consumer):
     tried = []
 
     def fail(order):
         tried.append(order)
         raise ValueError(order)
 
-    broker_consumer(hasty.work, fail)
-    hasty.place({"id": 7})
+    broker_consumer(fast_retry_shop.work, fail)
+    fast_retry_shop.place({"id": 7})
     broker.assert_queue(PARKED, bodies=[{"id": 7}], within=20)
     assert len(tried) == 3
 
@@ -139,7 +138,7 @@ def test_two_workers_share_the_orders(shop, broker, broker_consumer):
     both, handled = threading.Barrier(2, timeout=20), []
 
     def handle(order):
-        both.wait()  # until the other one is at work, too
+        both.wait()  # until the other worker also has an order
         handled.append(order["id"])
 
     for _ in range(2):

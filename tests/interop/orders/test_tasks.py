@@ -24,7 +24,7 @@ def bill(task, order, failures=0):
 
 @pytest.fixture
 def bills() -> list[int]:
-    """What was sent, with each try."""
+    """Return the billed orders, with one entry per attempt."""
     BILLS.clear()
     return BILLS
 

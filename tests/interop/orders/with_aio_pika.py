@@ -10,7 +10,7 @@ from typing import Any
 import aio_pika
 from aio_pika.exceptions import DeliveryError
 
-from .shop import EXCHANGE, HALF_AN_HOUR, PARKED, TRIES, Handle, NotTaken, Order, queues, tries
+from .shop import EXCHANGE, HALF_AN_HOUR, PARKED, TRIES, Handle, Order, OrderRejected, queues, tries
 
 __all__ = ["AioPikaShop"]
 
@@ -51,7 +51,7 @@ class AioPikaShop:
             try:
                 await exchange.publish(message, region)
             except DeliveryError as error:
-                raise NotTaken(order) from error
+                raise OrderRejected(order) from error
 
     async def work(self, handle: Handle) -> None:
         async with await aio_pika.connect(self.url) as connection:
@@ -73,18 +73,18 @@ class AioPikaShop:
 
     async def _price(self, order: Order) -> int:
         answer: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        asked = str(uuid.uuid4())
+        request_id = str(uuid.uuid4())
 
         async def answered(message: Any) -> None:
-            if message.correlation_id == asked:
+            if message.correlation_id == request_id:
                 answer.set_result(int(message.body))
 
         async with await aio_pika.connect(self.url) as connection:
             channel = await connection.channel()
-            mine = await channel.declare_queue(exclusive=True)
-            await mine.consume(answered, no_ack=True)
+            reply_queue = await channel.declare_queue(exclusive=True)
+            await reply_queue.consume(answered, no_ack=True)
             message = aio_pika.Message(
-                json.dumps(order).encode(), reply_to=mine.name, correlation_id=asked
+                json.dumps(order).encode(), reply_to=reply_queue.name, correlation_id=request_id
             )
             await channel.default_exchange.publish(message, "prices")
             return await asyncio.wait_for(answer, 20)
@@ -94,6 +94,6 @@ class AioPikaShop:
             channel = await connection.channel()
             async for message in await channel.get_queue("prices"):
                 price = str(sum(json.loads(message.body)["prices"])).encode()
-                about = aio_pika.Message(price, correlation_id=message.correlation_id)
-                await channel.default_exchange.publish(about, message.reply_to)
+                reply = aio_pika.Message(price, correlation_id=message.correlation_id)
+                await channel.default_exchange.publish(reply, message.reply_to)
                 await message.ack()

@@ -8,7 +8,7 @@ from typing import Any
 from amqp.exceptions import MessageNacked
 from kombu import Connection, Consumer, Exchange, Producer, Queue
 
-from .shop import EXCHANGE, HALF_AN_HOUR, PARKED, TRIES, Handle, NotTaken, Order, queues, tries
+from .shop import EXCHANGE, HALF_AN_HOUR, PARKED, TRIES, Handle, Order, OrderRejected, queues, tries
 
 __all__ = ["KombuShop"]
 
@@ -48,14 +48,14 @@ class KombuShop:
                     mandatory=True,
                 )
             except MessageNacked as error:
-                raise NotTaken(order) from error
+                raise OrderRejected(order) from error
         if returned:
-            raise NotTaken(order, returned)
+            raise OrderRejected(order, returned)
 
     def work(self, handle: Handle) -> None:
         with self.connect() as connection:
 
-            def tried(body: Order, message: Any) -> None:
+            def on_order(body: Order, message: Any) -> None:
                 try:
                     handle(body)
                 except ValueError:
@@ -65,22 +65,27 @@ class KombuShop:
                     Producer(connection).publish(body, routing_key=PARKED)
                 message.ack()
 
-            with Consumer(connection, self.queues["orders"], callbacks=[tried], prefetch_count=1):
+            with Consumer(
+                connection, self.queues["orders"], callbacks=[on_order], prefetch_count=1
+            ):
                 while True:
                     connection.drain_events()
 
     def price(self, order: Order) -> int:
-        asked, answers = str(uuid.uuid4()), []
+        request_id, answers = str(uuid.uuid4()), []
 
         def answered(body: int, message: Any) -> None:
-            if message.properties["correlation_id"] == asked:
+            if message.properties["correlation_id"] == request_id:
                 answers.append(body)
 
         with self.connect() as connection:
-            mine = Queue(f"prices.{asked}", exclusive=True, auto_delete=True)
-            with Consumer(connection, mine, callbacks=[answered], no_ack=True):
+            reply_queue = Queue(f"prices.{request_id}", exclusive=True, auto_delete=True)
+            with Consumer(connection, reply_queue, callbacks=[answered], no_ack=True):
                 Producer(connection).publish(
-                    order, routing_key="prices", reply_to=mine.name, correlation_id=asked
+                    order,
+                    routing_key="prices",
+                    reply_to=reply_queue.name,
+                    correlation_id=request_id,
                 )
                 while not answers:
                     connection.drain_events(timeout=20)
@@ -89,15 +94,15 @@ class KombuShop:
     def answer(self) -> None:
         with self.connect() as connection:
 
-            def asked(body: Order, message: Any) -> None:
-                about = message.properties
+            def on_request(body: Order, message: Any) -> None:
+                metadata = message.properties
                 Producer(connection).publish(
                     sum(body["prices"]),
-                    routing_key=about["reply_to"],
-                    correlation_id=about["correlation_id"],
+                    routing_key=metadata["reply_to"],
+                    correlation_id=metadata["correlation_id"],
                 )
                 message.ack()
 
-            with Consumer(connection, self.queues["prices"], callbacks=[asked]):
+            with Consumer(connection, self.queues["prices"], callbacks=[on_request]):
                 while True:
                     connection.drain_events()

@@ -9,7 +9,7 @@ from typing import Any
 import pika
 from pika.exceptions import NackError, UnroutableError
 
-from .shop import EXCHANGE, HALF_AN_HOUR, PARKED, TRIES, Handle, NotTaken, Order, queues, tries
+from .shop import EXCHANGE, HALF_AN_HOUR, PARKED, TRIES, Handle, Order, OrderRejected, queues, tries
 
 __all__ = ["PikaShop"]
 
@@ -44,10 +44,10 @@ class PikaShop:
                     EXCHANGE, region, json.dumps(order).encode(), properties, mandatory=True
                 )
             except (NackError, UnroutableError) as error:
-                raise NotTaken(order) from error
+                raise OrderRejected(order) from error
 
     def work(self, handle: Handle) -> None:
-        def tried(channel: Any, method: Any, properties: Any, body: bytes) -> None:
+        def on_order(channel: Any, method: Any, properties: Any, body: bytes) -> None:
             try:
                 handle(json.loads(body))
             except ValueError:
@@ -60,31 +60,33 @@ class PikaShop:
         with pika.BlockingConnection(self.parameters) as connection:
             channel = connection.channel()
             channel.basic_qos(prefetch_count=1)
-            channel.basic_consume("orders", tried)
+            channel.basic_consume("orders", on_order)
             channel.start_consuming()
 
     def price(self, order: Order) -> int:
-        asked = str(uuid.uuid4())
+        request_id = str(uuid.uuid4())
         with pika.BlockingConnection(self.parameters) as connection:
             channel = connection.channel()
-            mine = channel.queue_declare("", exclusive=True).method.queue
-            properties = pika.BasicProperties(reply_to=mine, correlation_id=asked)
+            reply_queue = channel.queue_declare("", exclusive=True).method.queue
+            properties = pika.BasicProperties(reply_to=reply_queue, correlation_id=request_id)
             channel.basic_publish("", "prices", json.dumps(order).encode(), properties)
-            for _, answered, body in channel.consume(mine, auto_ack=True, inactivity_timeout=20):
+            for _, answered, body in channel.consume(
+                reply_queue, auto_ack=True, inactivity_timeout=20
+            ):
                 if body is None:
                     break
-                if answered.correlation_id == asked:
+                if answered.correlation_id == request_id:
                     return int(body)
-        raise TimeoutError("nobody knows the price")
+        raise TimeoutError("no reply to the price request")
 
     def answer(self) -> None:
-        def asked(channel: Any, method: Any, properties: Any, body: bytes) -> None:
+        def on_request(channel: Any, method: Any, properties: Any, body: bytes) -> None:
             price = str(sum(json.loads(body)["prices"])).encode()
-            about = pika.BasicProperties(correlation_id=properties.correlation_id)
-            channel.basic_publish("", properties.reply_to, price, about)
+            metadata = pika.BasicProperties(correlation_id=properties.correlation_id)
+            channel.basic_publish("", properties.reply_to, price, metadata)
             channel.basic_ack(method.delivery_tag)
 
         with pika.BlockingConnection(self.parameters) as connection:
             channel = connection.channel()
-            channel.basic_consume("prices", asked)
+            channel.basic_consume("prices", on_request)
             channel.start_consuming()

@@ -31,20 +31,20 @@ CLIENTS = (
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Libraries leave sockets behind when a connection fails: that is not ours to judge."""
+    """Ignore the sockets that third-party libraries leak when a connection fails."""
     for item in items:
         if item.path.is_relative_to(Path(__file__).parent):
             item.add_marker(pytest.mark.filterwarnings("ignore::ResourceWarning"))
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _no_sockets_for_others(leaves_sockets: None) -> None:
-    """Libraries leave them to the collector."""
+def _collect_leaked_sockets(leaves_sockets: None) -> None:
+    """Collect the libraries' leaked sockets after each module."""
 
 
 @pytest.fixture(params=CLIENTS)
 def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
-    """`connect(url)`: a new connection of each library, closed when the test is over."""
+    """Yield each library's `connect(url)` function, and close its connections after the test."""
     module = importlib.import_module(f"{__package__}.clients.{request.param}")
 
     def connecting(url: str) -> Connection:
@@ -62,7 +62,7 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Connect]:
 
 @pytest.fixture
 def proxy(amqp_server: AmqpServer) -> Iterator[Proxy]:
-    """A way into the server that the test can cut."""
-    way = Proxy(amqp_server.port)
-    yield way
-    way.close()
+    """Yield a proxy to the server, whose connections the test can drop."""
+    instance = Proxy(amqp_server.port)
+    yield instance
+    instance.close()

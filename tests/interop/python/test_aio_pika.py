@@ -23,8 +23,8 @@ def run(test: Awaitable[None]) -> None:
     asyncio.run(asyncio.wait_for(test, TIMEOUT))
 
 
-async def survives(url: str, name: Name, end: Callable[[], Awaitable[None]]) -> None:
-    """A robust connection's exchange, queues, bindings and consumer are there again after `end`."""
+async def check_recovery(url: str, name: Name, end: Callable[[], Awaitable[None]]) -> None:
+    """Check that a robust connection restores its topology and consumer after `end`."""
     connection = await aio_pika.connect_robust(url, reconnect_interval=0.05)
     back = asyncio.Event()
     connection.reconnect_callbacks.add(lambda _connection: back.set())
@@ -53,7 +53,7 @@ def test_robust_connection_restores_everything_after_a_lost_connection(
     async def cut() -> None:
         proxy.cut()
 
-    run(survives(amqp_server.url.replace(str(amqp_server.port), str(proxy.port)), name, cut))
+    run(check_recovery(amqp_server.url.replace(str(amqp_server.port), str(proxy.port)), name, cut))
 
 
 def test_a_robust_connection_restores_everything_on_a_server_that_was_killed(
@@ -62,7 +62,7 @@ def test_a_robust_connection_restores_everything_on_a_server_that_was_killed(
     async def restart() -> None:
         await asyncio.to_thread(fresh_amqp_server.restart)
 
-    run(survives(fresh_amqp_server.url, name, restart))
+    run(check_recovery(fresh_amqp_server.url, name, restart))
 
 
 def test_iterator_stops_after_the_requested_messages(amqp_server: AmqpServer, name: Name) -> None:

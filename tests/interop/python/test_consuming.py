@@ -16,7 +16,7 @@ Name = Callable[[str], str]
 REPLIES = "amq.rabbitmq.reply-to"
 
 
-def filled(channel: Channel, queue: str, *bodies: bytes) -> None:
+def publish_all(channel: Channel, queue: str, *bodies: bytes) -> None:
     for body in bodies:
         channel.publish("", queue, body)
 
@@ -27,21 +27,21 @@ def test_no_more_messages_are_unacked_than_the_prefetch_allows(
     connection = connect(amqp_server.url)
     channel, other = connection.channel(), connection.channel()
     queue = other.declare_queue(name("queue")).name
-    filled(other, queue, *(b"%d" % n for n in range(6)))
+    publish_all(other, queue, *(b"%d" % n for n in range(6)))
     channel.prefetch(2)
     consumer = channel.consume(queue)
     first, second = channel.receive(), channel.receive()
     assert (first.body, second.body) == (b"0", b"1")
-    assert other.look_at_queue(queue).messages == 4
+    assert other.declare_passive(queue).messages == 4
     channel.ack(first.tag)
     third = channel.receive()
     assert third.body == b"2"
-    assert other.look_at_queue(queue).messages == 3
+    assert other.declare_passive(queue).messages == 3
     channel.ack(third.tag, multiple=True)
     assert [channel.receive().body for _ in range(2)] == [b"3", b"4"]
-    assert other.look_at_queue(queue).messages == 1
+    assert other.declare_passive(queue).messages == 1
     channel.cancel(consumer)
-    assert other.look_at_queue(queue).consumers == 0
+    assert other.declare_passive(queue).consumers == 0
     other.delete_queue(queue)
 
 
@@ -50,7 +50,7 @@ def test_requeued_message_keeps_its_position_and_is_marked_redelivered(
 ) -> None:
     channel = connect(amqp_server.url).channel()
     queue = channel.declare_queue(name("queue"), exclusive=True).name
-    filled(channel, queue, b"first", b"second", b"third")
+    publish_all(channel, queue, b"first", b"second", b"third")
     channel.prefetch(2)
     channel.consume(queue)
     first, second = channel.receive(), channel.receive()
@@ -80,7 +80,7 @@ def test_a_rejected_message_is_dead_lettered_with_its_history(
     channel.bind_queue(dead, exchange, "gone")
     arguments = {"x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": "gone"}
     channel.declare_queue(work, exclusive=True, arguments=arguments)
-    filled(channel, work, b"bad", b"worse")
+    publish_all(channel, work, b"bad", b"worse")
     channel.consume(dead)
     for refuse in (worker.reject, worker.nack):
         message = worker.get(work)
@@ -128,12 +128,12 @@ def test_closing_a_channel_requeues_its_messages(
     connection = connect(amqp_server.url)
     channel, other = connection.channel(), connection.channel()
     queue = other.declare_queue(name("queue"), exclusive=True).name
-    filled(other, queue, b"back")
+    publish_all(other, queue, b"back")
     message = channel.get(queue)
     assert message is not None
     assert not message.redelivered
     channel.close()
-    other.consume(queue)  # RabbitMQ's answer to channel.close may come before the message is back
+    other.consume(queue)  # RabbitMQ may reply to channel.close before it requeues the message
     again = other.receive()
     assert (again.body, again.redelivered) == (b"back", True)
 

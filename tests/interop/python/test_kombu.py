@@ -21,13 +21,13 @@ Name = Callable[[str], str]
 
 
 def reconnecting(connection: Any, queue: Any) -> Any:
-    """A consumer as Kombu's documentation has it, which stops after the message "stop"."""
+    """Return a `ConsumerMixin` as in Kombu's documentation, which stops on the message "stop"."""
 
     def on_message(consumer: Any, body: str, message: Any) -> None:
         consumer.seen.append(body)
         message.ack()
         if body == "first":
-            # An ack is not answered: after this answer the server has it, whatever is cut.
+            # An ack has no reply. This round trip ensures that the server has received it.
             message.channel.basic_qos(0, 0, False)
             consumer.has_first.set()
         if body == "stop":

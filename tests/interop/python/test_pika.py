@@ -31,7 +31,7 @@ def test_generator_ends_when_no_more_messages_arrive(amqp_server: AmqpServer, na
             channel.basic_ack(method.delivery_tag)
             if len(seen) == 4:
                 break
-        # The fifth goes back: it was delivered, or is on its way.
+        # This requeues the fifth message, which is prefetched or in transit.
         channel.cancel()
         assert seen == [b"0", b"1", b"2", b"3"]
         assert channel.basic_get(queue)[2] == b"4"
@@ -128,10 +128,10 @@ def test_both_sides_agree_on_limits_and_heartbeats(amqp_server: AmqpServer) -> N
 
 def test_server_announces_its_product_and_capabilities(amqp_server: AmqpServer) -> None:
     with pika.BlockingConnection(pika.URLParameters(amqp_server.url)) as connection:
-        said = connection._impl.server_properties
-        assert said["product"] == "RabbitMQ"
-        assert said["version"].startswith(f"{amqp_server.version}.")
-        assert sorted(said["capabilities"]) == [
+        properties = connection._impl.server_properties
+        assert properties["product"] == "RabbitMQ"
+        assert properties["version"].startswith(f"{amqp_server.version}.")
+        assert sorted(properties["capabilities"]) == [
             "authentication_failure_close",
             "basic.nack",
             "connection.blocked",
@@ -142,7 +142,7 @@ def test_server_announces_its_product_and_capabilities(amqp_server: AmqpServer) 
             "per_consumer_qos",
             "publisher_confirms",
         ]
-        assert all(said["capabilities"].values())
+        assert all(properties["capabilities"].values())
 
 
 def test_a_secret_can_be_updated(amqp_server: AmqpServer) -> None:

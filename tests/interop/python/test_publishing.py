@@ -100,15 +100,15 @@ def test_transactional_publishes_appear_only_after_the_commit(
     connection = connect(amqp_server.url)
     channel, other = connection.channel(confirms=False), connection.channel()
     queue = channel.declare_queue(name("queue"), exclusive=True).name
-    if "transactions" in channel.lacks:
-        pytest.skip("it has no transactions")
+    if "transactions" in channel.unsupported:
+        pytest.skip("the library has no transactions")
     channel.tx_select()
     channel.publish("", queue, b"forgotten")
     channel.tx_rollback()
     channel.publish("", queue, b"kept")
-    assert other.look_at_queue(queue).messages == 0
+    assert other.declare_passive(queue).messages == 0
     channel.tx_commit()
-    assert other.look_at_queue(queue).messages == 1
+    assert other.declare_passive(queue).messages == 1
     message = channel.get(queue)
     assert message is not None
     assert message.body == b"kept"
@@ -125,8 +125,8 @@ def test_a_channel_cannot_be_transactional_and_confirm(
     connect: Connect, amqp_server: AmqpServer
 ) -> None:
     channel = connect(amqp_server.url).channel(confirms=False)
-    if "transactions" in channel.lacks:
-        pytest.skip("it has no transactions")
+    if "transactions" in channel.unsupported:
+        pytest.skip("the library has no transactions")
     channel.tx_select()
     with pytest.raises(ChannelClosed, match="cannot switch from tx to confirm mode") as caught:
         channel.confirm()

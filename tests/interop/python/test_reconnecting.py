@@ -56,7 +56,7 @@ def test_confirmed_messages_survive_a_server_kill(
         bodies.append(message.body)
         again.ack(message.tag)
     assert bodies == [b"%d" % number for number in range(10)]
-    assert again.look_at_queue(queue).messages == 0
+    assert again.declare_passive(queue).messages == 0
 
 
 def test_stopping_the_server_sends_connection_close(

@@ -27,10 +27,10 @@ def test_a_channel_error_closes_that_channel_and_another_can_be_opened(
     for _ in range(3):
         channel = connection.channel()
         with pytest.raises(ChannelClosed, match="no queue '.*missing.*' in vhost '/'") as caught:
-            channel.look_at_queue(name("missing"))
+            channel.declare_passive(name("missing"))
         assert caught.value.code == 404
-    assert connection.channel().look_at_queue(queue).name == queue
-    assert unharmed.look_at_queue(queue).name == queue
+    assert connection.channel().declare_passive(queue).name == queue
+    assert unharmed.declare_passive(queue).name == queue
 
 
 def test_an_exclusive_queue_is_locked_for_other_connections(
@@ -40,11 +40,11 @@ def test_an_exclusive_queue_is_locked_for_other_connections(
     queue = owner.channel().declare_queue(name("queue"), exclusive=True).name
     other = connect(amqp_server.url)
     with pytest.raises(ChannelClosed, match="cannot obtain exclusive access") as caught:
-        other.channel().look_at_queue(queue)
+        other.channel().declare_passive(queue)
     assert caught.value.code == 405
     owner.close()
     with pytest.raises(ChannelClosed) as caught:
-        other.channel().look_at_queue(queue)
+        other.channel().declare_passive(queue)
     assert caught.value.code == 404
 
 
@@ -81,7 +81,7 @@ def test_unknown_delivery_tag_cannot_be_acknowledged(
     assert channel.receive().tag == 1
     channel.ack(99)
     with pytest.raises(ChannelClosed, match="unknown delivery tag 99") as caught:
-        channel.look_at_queue(queue)
+        channel.declare_passive(queue)
     assert caught.value.code == 406
 
 
@@ -104,7 +104,7 @@ def test_a_wrong_password_is_refused(connect: Connect, amqp_server: AmqpServer) 
 
 
 def test_an_unknown_virtual_host_is_refused(connect: Connect, amqp_server: AmqpServer) -> None:
-    # aiormq says only which method it did not expect.
+    # aiormq reports only the unexpected method.
     refused = r"NOT_ALLOWED - vhost nowhere not found|got <Connection\.Close"
     with pytest.raises(ConnectionLost, match=refused):
         connect(f"{amqp_server.url}/nowhere")

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 Name = Callable[[str], str]
 
-FRAME = 131072 - 8  # what fits into one body frame
+FRAME = 131072 - 8  # the capacity of one body frame
 
 PROPERTIES = {
     "content_type": "text/plain",
@@ -53,9 +53,7 @@ HEADERS: dict[str, Any] = {
 
 
 def plain(value: Any) -> Any:
-    """Without the differences that are the library's own: bytes read as text, times without a
-    zone.
-    """
+    """Remove differences between libraries: bytes decoded as text, and naive datetimes."""
     if isinstance(value, dict):
         return {plain(key): plain(each) for key, each in value.items()}
     if isinstance(value, list | tuple):
@@ -84,7 +82,9 @@ def test_headers_of_every_type_round_trip(
 ) -> None:
     channel = connect(amqp_server.url).channel()
     queue = channel.declare_queue(name("queue"), exclusive=True).name
-    sent = {key: value for key, value in HEADERS.items() if f"header {key}" not in channel.lacks}
+    sent = {
+        key: value for key, value in HEADERS.items() if f"header {key}" not in channel.unsupported
+    }
     channel.publish("", queue, b"", {"headers": sent})
     message = channel.get(queue)
     assert message is not None

@@ -9,8 +9,8 @@ import pytest
 
 from ...support.installed import require_module
 from ...support.ports import free_ports
-from ..frameworks.workers import until
-from .conftest import TIMEOUT, Programs, pause, ready_in
+from ...support.waiting import TIMEOUT, wait_until
+from .conftest import Programs, pause, ready_count
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -27,7 +27,7 @@ require_module("uvicorn")
 
 
 class Application:
-    """The application at an address that stays the same, and a browser."""
+    """The application, on a port that survives a restart, and an HTTP client for it."""
 
     def __init__(self, programs: Programs, url: str, directory: Path) -> None:
         self.programs = programs
@@ -41,7 +41,7 @@ class Application:
         return self.programs.start("running on", *command, **self.variables)
 
     def order(self, number: int) -> int:
-        """The status that the application answers with."""
+        """Place an order and return the HTTP status."""
         status: int = self.http.put(f"/orders/{number}", params={"what": "tea"}).status_code
         return status
 
@@ -50,8 +50,8 @@ class Application:
         return packed
 
     def wait_for(self, number: int) -> None:
-        """Wait until so many orders are packed, and no others."""
-        until(lambda: len(self.packed()) >= number, f"the packing of {number} orders")
+        """Wait until exactly the first `number` orders are packed."""
+        wait_until(lambda: len(self.packed()) >= number, f"the packing of {number} orders")
         assert self.packed() == {str(each): "tea" for each in range(number)}
 
 
@@ -59,9 +59,9 @@ class Application:
 def application(
     fresh_amqp_server: AmqpServer, programs: Programs, tmp_path: Path
 ) -> Iterator[Application]:
-    made = Application(programs, fresh_amqp_server.url, tmp_path)
-    yield made
-    made.http.close()
+    instance = Application(programs, fresh_amqp_server.url, tmp_path)
+    yield instance
+    instance.http.close()
 
 
 def test_killed_application_finishes_its_work_after_a_restart(
@@ -74,7 +74,7 @@ def test_killed_application_finishes_its_work_after_a_restart(
     for number in range(5, 30):
         order = {"number": number, "what": "tea"}
         connection.Producer().publish(order, routing_key="orders", delivery_mode=2)
-    until(lambda: ready_in(connection, "orders") < 25, "a delivery")
+    wait_until(lambda: ready_count(connection, "orders") < 25, "a delivery")
     killed.kill()
     application.start()
     application.wait_for(30)

@@ -10,8 +10,8 @@ import pytest
 from minibroker_client import aio
 
 from ...support.installed import require_module
-from ..frameworks.workers import until
-from .conftest import TIMEOUT, Programs, go_on, pause, ready_in
+from ...support.waiting import TIMEOUT, wait_until
+from .conftest import Programs, pause, ready_count, resume
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -27,8 +27,8 @@ def register(connection: Connection, numbers: Iterable[int]) -> None:
         connection.Producer().publish(body, routing_key="in", delivery_mode=2)
 
 
-def registered(connection: Connection, numbers: Iterable[int]) -> None:
-    """Wait until all of them are; what was at hand may be so twice."""
+def wait_for_registrations(connection: Connection, numbers: Iterable[int]) -> None:
+    """Wait until all these users are registered. Redeliveries may cause duplicates."""
     missing = {f"User: {number} - Ann registered" for number in numbers}
     results = connection.SimpleQueue("out", queue_opts={"durable": True})
     while missing:
@@ -43,15 +43,15 @@ def test_killed_service_finishes_its_work_after_a_restart(
 ) -> None:
     program = ("registrations.py", fresh_amqp_server.url)
     service = programs.start("ready", *program)
-    connection.Producer().publish("nobody", routing_key="in")  # is refused, and ends nothing
+    connection.Producer().publish("nobody", routing_key="in")  # rejected; the service continues
     register(connection, range(5))
-    registered(connection, range(5))
+    wait_for_registrations(connection, range(5))
     pause(service)
     register(connection, range(5, 30))
-    until(lambda: ready_in(connection, "in") < 25, "a delivery")
+    wait_until(lambda: ready_count(connection, "in") < 25, "a delivery")
     service.kill()
     programs.start("ready", *program)
-    registered(connection, range(5, 30))
+    wait_for_registrations(connection, range(5, 30))
 
 
 def test_service_recovers_after_the_broker_is_killed(
@@ -60,13 +60,13 @@ def test_service_recovers_after_the_broker_is_killed(
     service = programs.start("ready", "registrations.py", fresh_amqp_server.url)
     pause(service)
     register(connection, range(25))
-    until(lambda: ready_in(connection, "in") < 25, "a delivery")
+    wait_until(lambda: ready_count(connection, "in") < 25, "a delivery")
     fresh_amqp_server.restart()
-    go_on(service)
-    with connection.clone() as anew:
-        registered(anew, range(25))
-        register(anew, range(25, 30))
-        registered(anew, range(25, 30))
+    resume(service)
+    with connection.clone() as reconnected:
+        wait_for_registrations(reconnected, range(25))
+        register(reconnected, range(25, 30))
+        wait_for_registrations(reconnected, range(25, 30))
 
 
 @pytest.mark.filterwarnings("default")  # FastStream's
@@ -78,12 +78,12 @@ def test_service_shares_the_work_with_the_faststream_service(
     programs.start("ready", "registrations.py", url)
     theirs = rabbit.RabbitBroker(url, logger=None)
     users, results = (rabbit.RabbitQueue(each, durable=True) for each in ("in", "out"))
-    done_by_them: list[int] = []
+    handled_by_faststream: list[int] = []
 
     @theirs.subscriber(users)
     @theirs.publisher(results)
     async def handle(user: str, user_id: int) -> str:
-        done_by_them.append(user_id)
+        handled_by_faststream.append(user_id)
         return f"User: {user_id} - {user} registered"
 
     async def main() -> None:
@@ -94,13 +94,13 @@ def test_service_shares_the_work_with_the_faststream_service(
                 await theirs.publish({"user": "Ann", "user_id": number}, users)
                 body: Any = {"user": "Ann", "user_id": number + 1}
                 await channel.default_exchange.publish(body, "in")
-            came = []
+            received = []
             async for message in await channel.declare_queue("out", durable=True):
-                came.append(message.payload)
+                received.append(message.payload)
                 message.ack()
-                if len(came) == 40:
+                if len(received) == 40:
                     break
-            assert set(came) == {f"User: {number} - Ann registered" for number in range(40)}
+            assert set(received) == {f"User: {number} - Ann registered" for number in range(40)}
 
     asyncio.run(main())
-    assert 0 < len(done_by_them) < 40
+    assert 0 < len(handled_by_faststream) < 40

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ..frameworks.workers import until
-from .conftest import TIMEOUT, Programs, go_on, pause, ready_in
+from ...support.waiting import TIMEOUT, wait_until
+from .conftest import Programs, pause, ready_count, resume
 
 if TYPE_CHECKING:
     from minibroker_client import Connection
@@ -13,15 +13,15 @@ if TYPE_CHECKING:
     from ...support.servers.base import AmqpServer
     from ...support.servers.process import ServerProcess
 
-ASKED = ("10", "20", "30", "0", "90")
+ARGUMENTS = ("10", "20", "30", "0", "90")
 LAST = r"^fibonacci\(90\) = 2880067194370816120$"
 
 
-def answered(caller: ServerProcess) -> None:
-    """Wait for the answers, and look at them."""
+def check_replies(caller: ServerProcess) -> None:
+    """Wait for the caller to exit, and check the replies that it printed."""
     caller.wait_for(LAST, TIMEOUT)
     assert caller.process.wait(TIMEOUT) == 0
-    written = caller.written().splitlines()  # with what the client logs
+    written = caller.written().splitlines()  # includes the client's log
     assert [line for line in written if line.startswith("fibonacci")] == [
         "fibonacci(10) = 55",
         "fibonacci(20) = 6765",
@@ -31,9 +31,9 @@ def answered(caller: ServerProcess) -> None:
     ]
 
 
-def at_hand(connection: Connection, calls: int) -> None:
-    """Wait until the server has two of the calls, and the others are in the queue."""
-    until(lambda: ready_in(connection, "fibonacci") == calls - 2, "the calls")
+def wait_for_prefetch(connection: Connection, calls: int) -> None:
+    """Wait until the server has prefetched two calls and the rest are in the queue."""
+    wait_until(lambda: ready_count(connection, "fibonacci") == calls - 2, "the calls")
 
 
 def test_calls_are_answered_by_a_server_that_was_killed_and_started_again(
@@ -42,11 +42,11 @@ def test_calls_are_answered_by_a_server_that_was_killed_and_started_again(
     program = ("rpc.py", fresh_amqp_server.url)
     server = programs.start("consuming", *program)
     pause(server)
-    caller = programs.start("", *program, *ASKED)
-    at_hand(connection, 5)
+    caller = programs.start("", *program, *ARGUMENTS)
+    wait_for_prefetch(connection, 5)
     server.kill()
     programs.start("consuming", *program)
-    answered(caller)
+    check_replies(caller)
 
 
 def test_a_caller_that_was_killed_and_started_again_gets_its_own_answers(
@@ -56,12 +56,12 @@ def test_a_caller_that_was_killed_and_started_again_gets_its_own_answers(
     server = programs.start("consuming", *program)
     pause(server)
     killed = programs.start("", *program, "1", "2", "3", "-4")
-    at_hand(connection, 4)
+    wait_for_prefetch(connection, 4)
     killed.kill()
-    caller = programs.start("", *program, *ASKED)
-    at_hand(connection, 9)
-    go_on(server)
-    answered(caller)
+    caller = programs.start("", *program, *ARGUMENTS)
+    wait_for_prefetch(connection, 9)
+    resume(server)
+    check_replies(caller)
 
 
 def test_calls_survive_a_broker_restart(
@@ -70,8 +70,8 @@ def test_calls_survive_a_broker_restart(
     program = ("rpc.py", fresh_amqp_server.url)
     server = programs.start("consuming", *program)
     pause(server)
-    caller = programs.start("", *program, *ASKED)
-    at_hand(connection, 5)
+    caller = programs.start("", *program, *ARGUMENTS)
+    wait_for_prefetch(connection, 5)
     fresh_amqp_server.restart()
-    go_on(server)
-    answered(caller)
+    resume(server)
+    check_replies(caller)

@@ -12,57 +12,61 @@ from pathlib import Path
 
 from ...support.servers.rabbitmq import VERSION
 
-__all__ = ["CHECKOUT", "DEPENDENCIES", "SUITES", "Suite", "beside"]
+__all__ = ["CHECKOUT", "DEPENDENCIES", "SUITES", "Suite", "local_file"]
 
 ROOT = Path(__file__).parents[3]
 CHECKOUT = {"PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'client'}"}
-"""The variable that leads a suite to this checkout."""
+"""The environment that makes this checkout importable in a suite."""
 DEPENDENCIES = ("lz4", "msgpack", "regex", "sortedcontainers")
-"""What the checkout needs there."""
+"""This checkout's runtime dependencies."""
 
-TOO_LATE = ("--reruns=2", "--only-rerun=Timeout", "--only-rerun=not all publishes were completed")
-"""Options for tests whose time limits are short for a busy machine: they get another try then."""
+RERUN_ON_TIMEOUT = (
+    "--reruns=2",
+    "--only-rerun=Timeout",
+    "--only-rerun=not all publishes were completed",
+)
+"""Options that rerun tests whose timeouts are too short for a busy machine."""
 
 Environment = Callable[[str, int], dict[str, str]]
-"""Variables for a host and a port."""
+"""Returns the environment variables for a broker's host and port."""
 
 
 @dataclass(frozen=True, slots=True)
 class Suite:
-    """One client's own tests."""
+    """A package's published test suite."""
 
     name: str
-    """As the index of Python packages knows it."""
+    """The package name on PyPI."""
     version: str
     paths: tuple[str, ...]
-    """What is run of the unpacked source."""
+    """The test paths in the unpacked source."""
     passes: int
-    """How many tests have to pass: as many as on RabbitMQ."""
+    """The number of tests that must pass, as measured on RabbitMQ."""
     environment: Environment
     options: tuple[str, ...] = ()
     """Further arguments for pytest."""
     requirements: tuple[str, ...] = ()
-    """What the tests need besides the client itself."""
+    """Test dependencies other than the package itself."""
     files: dict[str, str] = field(default_factory=dict)
-    """Files that are missing from the source, or stand in for a container."""
-    left_out: dict[str, str] = field(default_factory=dict)
-    """Tests that fail, by their ids, and why they have to."""
+    """Files that are missing from the source, or that replace its container setup."""
+    expected_failures: dict[str, str] = field(default_factory=dict)
+    """The reason for each expected failure, by test ID."""
     slow: bool = False
-    """Whether it runs only when MINIBROKER_FULL=1."""
+    """Whether the suite is marked `full`."""
     management: str | None = None
-    """The variable by which it hears where the HTTP API is."""
-    moved: bool = False
-    """Whether it imports Kombu, and runs with `minibroker_client` instead."""
+    """The environment variable from which the suite reads the HTTP API's URL."""
+    replaces_kombu: bool = False
+    """Whether the suite's Kombu imports are changed to `minibroker_client`."""
 
 
-def beside(name: str) -> str:
-    """A file of ours that goes into a suite."""
+def local_file(name: str) -> str:
+    """Read a file in this folder, for copying into a suite."""
     return Path(__file__).with_name(name).read_text(encoding="utf-8")
 
 
 def _too_big(*tests: str) -> dict[str, str]:
-    """Tests that are left out from 4.0 on."""
-    why = "its message has more than the 16 MiB that RabbitMQ 4 takes"
+    """Return the tests as expected failures on RabbitMQ 4.0 and later."""
+    why = "the message exceeds RabbitMQ 4's limit of 16 MiB"
     return {} if VERSION.startswith("3.") else dict.fromkeys(tests, why)
 
 
@@ -163,7 +167,7 @@ SUITES = (
         lambda host, port: {**_rabbitmq_host(host, port), **CHECKOUT},
         options=("-o", "python_classes=test_* Test*"),
         requirements=("pytest-rerunfailures", "hypothesis", "pytz", *DEPENDENCIES),
-        files={"t/integration/test_minibroker.py": beside("kombu_transport.py")},
+        files={"t/integration/test_minibroker.py": local_file("kombu_transport.py")},
     ),
     Suite(
         "rabbitpy",
@@ -184,13 +188,13 @@ SUITES = (
         },
         requirements=("pamqp==3.3.0",),
         files={"tests/__init__.py": "", "build/test-environment": ""},
-        left_out={
+        expected_failures={
             "tests.test_exchange.ExchangeTestCase::test_exchange_declare_invalid_exchange_type": (
-                "RabbitMQ 3.10 closes the connection (503), the test wants the channel closed"
+                "RabbitMQ 3.10 closes the connection (503), the test expects a channel error"
             ),
             "tests.test_integration.ReconnectPublisherConfirmsTestCase::"
             "test_confirm_select_already_invoked_on_reconnect": (
-                "a race of the test with itself: it fails on RabbitMQ, too"
+                "the test has a race condition and fails on RabbitMQ, too"
             ),
         },
     ),
@@ -215,7 +219,7 @@ SUITES = (
             "AMQP_PASSWORD": "guest",
             "AMQP_URI": f"amqp://guest:guest@{host}:{port}/%2F",
         },
-        # One asks another machine for an answer, the other for the name of its author's cluster.
+        # One test contacts an external host, and the other expects its author's cluster name.
         options=("-k", "not inaccessible and not cluster_name"),
         requirements=("requests",),
         files={"conftest.py": AMQPSTORM_CONFTEST},
@@ -245,9 +249,9 @@ SUITES = (
             "pydantic",
             "redis",
         ),
-        left_out={
+        expected_failures={
             f"t.integration.test_tasks.test_trace_log_arguments::test_task_{end}": (
-                "looks for a record of level INFO that Celery's own set-up of the logs lets through"
+                "expects an INFO record that depends on Celery's own logging setup"
             )
             for end in ("success", "failed")
         },
@@ -259,10 +263,16 @@ SUITES = (
         ("tests",),
         547 - len(AIORMQ_TOO_BIG),
         _container,
-        options=("-k", "not amqps and not ssl and not external", "-p", "no:asyncio", *TOO_LATE),
+        options=(
+            "-k",
+            "not amqps and not ssl and not external",
+            "-p",
+            "no:asyncio",
+            *RERUN_ON_TIMEOUT,
+        ),
         requirements=("aiomisc-pytest>=2,<3", "pytest>=8.4,<10", "pytest-rerunfailures"),
         files={"conftest.py": AIORMQ_CONFTEST},
-        left_out=dict.fromkeys(
+        expected_failures=dict.fromkeys(
             (
                 f"tests.{test}[{url}{rest}]"
                 for url in ("amqp", "amqp-named")
@@ -278,7 +288,7 @@ SUITES = (
                     ("test_connection_futures::test_connection_close_during_publish_drain", ""),
                 )
             ),
-            "a race of the client with itself: all of them fail on RabbitMQ, too",
+            "the client has a race condition; these fail on RabbitMQ, too",
         )
         | AIORMQ_TOO_BIG,
     ),
@@ -288,12 +298,12 @@ SUITES = (
         ("tests/test_amqp.py", "tests/test_rpc.py", "tests/test_master.py"),
         312 - len(AIO_PIKA_TOO_BIG),
         _container,
-        options=("-p", "no:asyncio", "-k", "not kill", *TOO_LATE),
+        options=("-p", "no:asyncio", "-k", "not kill", *RERUN_ON_TIMEOUT),
         requirements=(
             *("aiomisc-pytest", "shortuuid", "timeout-decorator", "pytest-rst"),
             "pytest-rerunfailures",
         ),
         files={"tests/docker_client.py": NO_CONTAINER},
-        left_out=AIO_PIKA_TOO_BIG,
+        expected_failures=AIO_PIKA_TOO_BIG,
     ),
 )

@@ -26,21 +26,21 @@ CHANGES = tuple(
         ),
         (r"^(\s*)from amqp import exceptions\b", r"\1from minibroker_client import exceptions"),
         (r"^(\s*)from amqp\.exceptions import\b", r"\1from minibroker_client.exceptions import"),
-        (r"""(?<=["'])kombu(?=\.\w)""", "minibroker_client"),  # what a test replaces, by its path
+        (r"""(?<=["'])kombu(?=\.\w)""", "minibroker_client"),  # mock.patch targets
     )
 )
-"""What is looked for, and what comes in its place."""
+"""Patterns and their replacements."""
 
 
 def changed(code: str) -> str:
-    """The text of a module with its imports changed."""
+    """Return a module's source with its imports rewritten."""
     for old, new in CHANGES:
         code = old.sub(new, code)
     return code
 
 
 def change_imports(source: Path) -> None:
-    """Change all modules below a directory."""
+    """Rewrite the imports of all modules in a directory tree."""
     for path in source.rglob("*.py"):
         code = path.read_text(encoding="utf-8")
         if "kombu" in code:

@@ -16,7 +16,7 @@ TIMEOUT = 30
 
 
 class Server:
-    """A server with one client, whose packets are kept instead of sent."""
+    """A server with one client, whose packets are recorded instead of sent."""
 
     def __init__(self, channel: str) -> None:
         manager = socketio.KombuManager(os.environ["BROKER_URL"], channel=channel)
@@ -28,23 +28,23 @@ class Server:
         manager.initialize()
 
     def next(self, name: str, within: float = TIMEOUT) -> object:
-        """What the client gets with the next event of a name. Raises queue.Empty."""
+        """Return the client's next packet for the named event. Raises queue.Empty."""
         end = time.monotonic() + within
         while True:
-            said = self.sent.get(timeout=max(0, end - time.monotonic()))
-            if f'"{name}"' in str(said) or name in said:
-                return said
+            data = self.sent.get(timeout=max(0, end - time.monotonic()))
+            if f'"{name}"' in str(data) or name in data:
+                return data
 
 
 @pytest.fixture
 def servers(request):
-    """Two servers that hear each other."""
+    """Return two servers that are subscribed to the same channel."""
     both = [Server(request.node.name) for _ in range(2)]
     writer = socketio.KombuManager(
         os.environ["BROKER_URL"], channel=request.node.name, write_only=True
     )
     for each in both:
-        for _ in range(TIMEOUT * 5):  # a fanout exchange keeps nothing for who is not there yet
+        for _ in range(TIMEOUT * 5):  # messages are dropped until the server binds its queue
             writer.emit("there?", {})
             try:
                 each.next("there?", within=0.2)
@@ -52,7 +52,7 @@ def servers(request):
             except queue.Empty:
                 continue
         else:
-            raise AssertionError("a server hears nothing")
+            raise AssertionError("a server received no events")
     return both
 
 
@@ -86,7 +86,7 @@ def test_a_process_without_clients_can_emit(servers, request):
 def test_reply_reaches_the_requesting_server(servers):
     one, other = servers
     answers = queue.Queue()
-    one.server.emit("question", {}, to=other.sid, callback=lambda *said: answers.put(said))
+    one.server.emit("question", {}, to=other.sid, callback=lambda *data: answers.put(data))
     other.next("question")
     other.server.manager.trigger_callback(other.sid, 1, ["yes"])
     assert answers.get(timeout=TIMEOUT) == ("yes",)

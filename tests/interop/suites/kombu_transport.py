@@ -22,14 +22,14 @@ from .common import (
 
 @pytest.fixture
 def connection():
-    """A connection to a broker that has nothing yet."""
+    """Yield a connection to an empty broker."""
     yield kombu.Connection("minibroker://")
     minibroker.kombu.reset()
 
 
 @pytest.fixture
 def invalid_connection():
-    """One that cannot be opened."""
+    """Return a connection that cannot be opened."""
     return kombu.Connection("minibroker://name/no-such-vhost")
 
 
@@ -46,7 +46,7 @@ class TestTimeToLive(BaseTimeToLive):
 
 
 class TestPriority(BasePriority):
-    """Messages that overtake others."""
+    """Message priorities."""
 
 
 class TestMessage(BaseMessage):

@@ -5,14 +5,13 @@ Data only, like `catalogue`. Kombu is not available while they run.
 
 from __future__ import annotations
 
-from .catalogue import CHECKOUT, DEPENDENCIES, Suite, beside
+from .catalogue import CHECKOUT, DEPENDENCIES, Suite, local_file
 
 __all__ = ["PACKAGES"]
 
 
 def _urls(host: str, port: int) -> dict[str, str]:
     return {
-        **CHECKOUT,
         **CHECKOUT,
         "BROKER_URL": f"amqp://guest:guest@{host}:{port}//",
         "NOTIFY_TRANSPORT_URL": f"rabbit://guest:guest@{host}:{port}/",
@@ -31,7 +30,7 @@ PACKAGES = (
             *("testtools", "testscenarios", "oslotest", "sqlalchemy", "etcd3gw", "kazoo", "redis"),
             *DEPENDENCIES,
         ),
-        moved=True,
+        replaces_kombu=True,
     ),
     Suite(
         "python-socketio",
@@ -40,8 +39,8 @@ PACKAGES = (
         4,
         _urls,
         requirements=DEPENDENCIES,
-        files={"tests/test_kombu_manager.py": beside("kombu_manager.py")},
-        moved=True,
+        files={"tests/test_kombu_manager.py": local_file("kombu_manager.py")},
+        replaces_kombu=True,
     ),
     Suite(
         "oslo.messaging",
@@ -49,12 +48,12 @@ PACKAGES = (
         ("oslo_messaging/tests/functional/test_functional.py",),
         19,
         _urls,
-        # One test wants a second service, the other that 205 messages come within two seconds.
+        # One test requires a second service, and the other 205 messages within two seconds.
         options=("-k", "not Metrics and not simple_batch"),
         requirements=(
             *("testtools", "testscenarios", "oslotest", "pifpaf", "eventlet"),
             *DEPENDENCIES,
         ),
-        moved=True,
+        replaces_kombu=True,
     ),
 )

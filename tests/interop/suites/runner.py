@@ -34,7 +34,7 @@ TIMEOUT = 1200
 
 @dataclass(slots=True)
 class Outcome:
-    """What a suite said."""
+    """A suite's results."""
 
     passed: int = 0
     failed: list[str] = field(default_factory=list)
@@ -47,18 +47,23 @@ def run(
     host: str,
     port: int,
     directory: Path,
-    started: Callable[[subprocess.Popen[str]], object] = lambda _: None,
-    more: Mapping[str, str] = MappingProxyType({}),
+    on_start: Callable[[subprocess.Popen[str]], object] = lambda _: None,
+    extra_variables: Mapping[str, str] = MappingProxyType({}),
 ) -> Outcome:
-    """Run a suite against a server; `directory` is for its report.
+    """Run a suite against a server, and write its report to `directory`.
 
-    `started` is told of the process, in case that it has to end early; `more` are variables besides
-    those of the suite.
+    `on_start` receives the process, so that the caller can kill it. `extra_variables` are added to
+    the suite's environment.
     """
     source, python = prepared(suite)
     arguments = [*suite.options, *suite.paths]
     return run_tests(
-        python, source, arguments, {**suite.environment(host, port), **more}, directory, started
+        python,
+        source,
+        arguments,
+        {**suite.environment(host, port), **extra_variables},
+        directory,
+        on_start,
     )
 
 
@@ -68,9 +73,9 @@ def run_tests(
     arguments: Iterable[str],
     environment: Mapping[str, str],
     directory: Path,
-    started: Callable[[subprocess.Popen[str]], object] = lambda _: None,
+    on_start: Callable[[subprocess.Popen[str]], object] = lambda _: None,
 ) -> Outcome:
-    """Run tests in a directory of sources, and say what came of them; the rest as `run`."""
+    """Run pytest in a source tree and return the results. See `run` for the other arguments."""
     report = directory / "report.xml"
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--junitxml={report}"]
     with subprocess.Popen(
@@ -81,22 +86,22 @@ def run_tests(
         stderr=subprocess.STDOUT,
         text=True,
     ) as process:
-        started(process)
+        on_start(process)
         try:
-            said, _ = process.communicate(timeout=TIMEOUT)
+            output, _ = process.communicate(timeout=TIMEOUT)
         finally:
             process.kill()
     if not report.exists():
-        raise RuntimeError(f"{source} wrote no report:\n{said[-4000:]}")
+        raise RuntimeError(f"{source} wrote no report:\n{output[-4000:]}")
     outcome = _read(report)
-    outcome.output = said[-8000:]
+    outcome.output = output[-8000:]
     return outcome
 
 
 def _read(report: Path) -> Outcome:
     outcome = Outcome()
     cases = ET.parse(report).getroot().iter("testcase")
-    last = {f"{case.get('classname')}::{case.get('name')}": case for case in cases}  # of each try
+    last = {f"{case.get('classname')}::{case.get('name')}": case for case in cases}  # last rerun
     for name, case in last.items():
         kinds = {child.tag for child in case}
         if kinds & {"failure", "error"}:
@@ -109,62 +114,62 @@ def _read(report: Path) -> Outcome:
 
 
 def clean_environment() -> dict[str, str]:
-    """The variables of this process, without what leads Python back to this checkout."""
+    """Return the environment without the variables that refer to this checkout or test run."""
     dropped = ("PYTHON", "PYTEST", "MINIBROKER", "VIRTUAL_ENV")
     return {key: value for key, value in os.environ.items() if not key.startswith(dropped)}
 
 
 def prepared(suite: Suite) -> tuple[Path, str]:
-    """The unpacked source, with our files in it, and a Python that has what it needs."""
-    made_of = (
+    """Install a suite unless it is cached. Return its patched source tree and its interpreter."""
+    inputs = (
         suite.files,
         suite.requirements,
-        CHANGES if suite.moved else (),
+        CHANGES if suite.replaces_kombu else (),
         sys.version_info[:2],
     )
-    key = hashlib.sha256(repr(made_of).encode()).hexdigest()[:12]
-    place = CACHE / f"{suite.name}-{suite.version}-{key}"
-    python = place / "venv" / "bin" / "python"
-    if not (place / "done").exists():
-        shutil.rmtree(place, ignore_errors=True)
-        place.mkdir(parents=True)
-        _unpack(suite, place)
+    key = hashlib.sha256(repr(inputs).encode()).hexdigest()[:12]
+    target = CACHE / f"{suite.name}-{suite.version}-{key}"
+    python = target / "venv" / "bin" / "python"
+    if not (target / "done").exists():
+        shutil.rmtree(target, ignore_errors=True)
+        target.mkdir(parents=True)
+        _unpack(suite, target)
         # Installing pip into each environment would take seconds, so ours manages all of them.
-        _call(sys.executable, "-m", "venv", "--without-pip", place / "venv")
+        _call(sys.executable, "-m", "venv", "--without-pip", target / "venv")
         pip = [sys.executable, "-m", "pip", "--python", python, "--disable-pip-version-check"]
-        _call(*pip, "install", "--quiet", "pytest", place / "source", *suite.requirements)
-        if suite.moved:  # what still imports it is to fail
+        _call(*pip, "install", "--quiet", "pytest", target / "source", *suite.requirements)
+        if suite.replaces_kombu:  # any remaining Kombu import must fail
             _call(*pip, "uninstall", "--quiet", "--yes", "kombu", "amqp")
-        (place / "done").touch()
-    return place / "source", str(python)
+        (target / "done").touch()
+    return target / "source", str(python)
 
 
 def source_of(name: str, version: str) -> Path:
-    """The published source of a package, unpacked. Several processes may ask at once."""
-    place = CACHE / f"{name}-{version}-source"
-    if not place.exists():
+    """Return a package's unpacked source distribution. Safe to call from several processes."""
+    target = CACHE / f"{name}-{version}-source"
+    if not target.exists():
         CACHE.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=CACHE) as directory, suppress(OSError):
-            _fetch(name, version, Path(directory)).rename(place)  # unless another process has
-    return place
+            _fetch(name, version, Path(directory)).rename(target)  # another process may be first
+    return target
 
 
-def _fetch(name: str, version: str, place: Path) -> Path:
+def _fetch(name: str, version: str, target: Path) -> Path:
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "download", "--quiet"]
-    _call(*pip, "--no-deps", "--no-binary", name, "--dest", place, f"{name}=={version}")
-    (archive,) = place.glob("*.tar.gz")
+    _call(*pip, "--no-deps", "--no-binary", name, "--dest", target, f"{name}=={version}")
+    (archive,) = target.glob("*.tar.gz")
     with tarfile.open(archive) as packed:
-        packed.extractall(place / "unpacked", filter="data")
-    (source,) = (place / "unpacked").iterdir()
+        packed.extractall(target / "unpacked", filter="data")
+    (source,) = (target / "unpacked").iterdir()
     return source
 
 
-def _unpack(suite: Suite, place: Path) -> None:
-    _fetch(suite.name, suite.version, place).rename(place / "source")
-    if suite.moved:
-        change_imports(place / "source")
+def _unpack(suite: Suite, target: Path) -> None:
+    _fetch(suite.name, suite.version, target).rename(target / "source")
+    if suite.replaces_kombu:
+        change_imports(target / "source")
     for name, content in suite.files.items():
-        path = place / "source" / name
+        path = target / "source" / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(content, encoding="utf-8")
 

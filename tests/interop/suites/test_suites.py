@@ -11,20 +11,26 @@ from .catalogue import SUITES, Suite
 from .packages import PACKAGES
 
 if TYPE_CHECKING:
-    from .beside import Beside
+    from .background import BackgroundRunner
 
 
-@pytest.mark.parametrize("suite", SUITES, ids=[suite.name for suite in SUITES])
-def test_the_clients_own_tests_pass_as_on_rabbitmq(suite: Suite, beside: Beside) -> None:
+def as_param(suite: Suite):
+    return pytest.param(suite, id=suite.name, marks=pytest.mark.full if suite.slow else ())
+
+
+@pytest.mark.parametrize("suite", [as_param(suite) for suite in SUITES])
+def test_the_clients_own_tests_pass_as_on_rabbitmq(
+    suite: Suite, background: BackgroundRunner
+) -> None:
     may_take_long()
-    outcome = beside.outcome(suite)
-    unexpected = set(outcome.failed) - set(suite.left_out)
+    outcome = background.outcome(suite)
+    unexpected = set(outcome.failed) - set(suite.expected_failures)
     assert not unexpected, outcome.output
     assert outcome.passed >= suite.passes, outcome.output
 
 
-@pytest.mark.parametrize("suite", PACKAGES, ids=[suite.name for suite in PACKAGES])
+@pytest.mark.parametrize("suite", [as_param(suite) for suite in PACKAGES])
 def test_packages_that_build_on_kombu_pass_with_their_import_changed(
-    suite: Suite, beside: Beside
+    suite: Suite, background: BackgroundRunner
 ) -> None:
-    test_the_clients_own_tests_pass_as_on_rabbitmq(suite, beside)
+    test_the_clients_own_tests_pass_as_on_rabbitmq(suite, background)

@@ -1,4 +1,4 @@
-// Debian's client for C#, which speaks AMQP 0-8: publishes, gets, consumes, and is refused.
+// Tests publish, get, consume and a broker error with Debian's C# client, which uses AMQP 0-8.
 using System;
 using System.Text;
 using RabbitMQ.Client;

@@ -1,5 +1,4 @@
-// The client program of Go: it does what ../scenarios.py says with the calls of amqp091-go, and is
-// called as contract SCENARIO URL PREFIX [COUNT].
+// Implements ../scenarios.py with amqp091-go. Usage: contract SCENARIO URL PREFIX [COUNT]
 package main
 
 import (
@@ -14,14 +13,14 @@ import (
 )
 
 const (
-	patience       = 30 * time.Second
-	volumePatience = 90 * time.Second
+	timeout       = 30 * time.Second
+	volumeTimeout = 90 * time.Second
 )
 
-// Seen is what a scenario prints.
-type Seen = map[string]interface{}
+// Result is a scenario's output.
+type Result = map[string]interface{}
 
-// Client is the connection of a scenario, and the names of what it declares.
+// Client holds a scenario's connection and the names of its queues and exchanges.
 type Client struct {
 	*amqp.Connection
 	url    string
@@ -39,7 +38,7 @@ func (client *Client) channel() *amqp.Channel {
 	return channel
 }
 
-// check ends the program when something fails that has to succeed.
+// check exits the program on an error.
 func check(err error) {
 	if err != nil {
 		fail(err.Error())
@@ -70,8 +69,8 @@ func consume(channel *amqp.Channel, queue string, autoAck bool) <-chan amqp.Deli
 	return deliveries
 }
 
-// next fails where deliveries end, as they do when the channel is closed: without that they would
-// go on as empty ones.
+// next returns a delivery. It fails if the channel is closed, where a plain receive would return
+// empty deliveries forever.
 func next(deliveries <-chan amqp.Delivery) amqp.Delivery {
 	message, ok := <-deliveries
 	if !ok {
@@ -93,8 +92,8 @@ func remove(channel *amqp.Channel, queues ...string) {
 	}
 }
 
-// scenarios are those that begin with a connection: perform has the other two.
-var scenarios = map[string]func(*Client) Seen{
+// scenarios lists the scenarios that start with an open connection. perform handles the other two.
+var scenarios = map[string]func(*Client) Result{
 	"topology":      topology,
 	"confirms":      confirms,
 	"mandatory":     mandatory,
@@ -110,7 +109,7 @@ var scenarios = map[string]func(*Client) Seen{
 	"volume":        volume,
 }
 
-func perform(scenario string, url string, prefix string, count int) Seen {
+func perform(scenario string, url string, prefix string, count int) Result {
 	switch scenario {
 	case "refused":
 		return refused(url)
@@ -137,9 +136,9 @@ func main() {
 		count, err = strconv.Atoi(os.Args[4])
 		check(err)
 	}
-	limit := patience
+	limit := timeout
 	if scenario == "volume" {
-		limit = volumePatience
+		limit = volumeTimeout
 	}
 	time.AfterFunc(limit, func() { fail(scenario + " did not end in time") })
 	check(json.NewEncoder(os.Stdout).Encode(perform(scenario, url, prefix, count)))

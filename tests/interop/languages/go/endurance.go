@@ -1,4 +1,4 @@
-// Scenarios that last: many messages, and a connection that is cut.
+// Long-running scenarios: high volume and a lost connection.
 package main
 
 import (
@@ -10,7 +10,7 @@ import (
 
 const inFlight = 1000
 
-func volume(client *Client) Seen {
+func volume(client *Client) Result {
 	channel, queue := client.channel(), client.name("q")
 	declare(channel, queue, nil)
 	check(channel.Qos(500, 0, false))
@@ -31,7 +31,7 @@ func volume(client *Client) Seen {
 	}
 	<-published
 	remove(channel, queue)
-	return Seen{"received": received, "in_order": inOrder}
+	return Result{"received": received, "in_order": inOrder}
 }
 
 func publishMany(client *Client, queue string) {
@@ -41,30 +41,30 @@ func publishMany(client *Client, queue string) {
 	channel, err := connection.Channel()
 	check(err)
 	check(channel.Confirm(false))
-	came := channel.NotifyPublish(make(chan amqp.Confirmation, inFlight))
+	confirmations := channel.NotifyPublish(make(chan amqp.Confirmation, inFlight))
 	outstanding := 0
 	for number := 0; number < client.count; number++ {
 		if outstanding == inFlight {
-			confirmed(came)
+			confirmed(confirmations)
 			outstanding--
 		}
 		publish(channel, "", queue, text(strconv.Itoa(number)))
 		outstanding++
 	}
 	for ; outstanding > 0; outstanding-- {
-		confirmed(came)
+		confirmed(confirmations)
 	}
 }
 
-func confirmed(came <-chan amqp.Confirmation) {
-	if !(<-came).Ack {
+func confirmed(confirmations <-chan amqp.Confirmation) {
+	if !(<-confirmations).Ack {
 		fail("a message was not confirmed")
 	}
 }
 
-// reconnect does by hand what the library leaves to its users: it connects again when it is told
-// that the connection is closed.
-func reconnect(url string, prefix string) Seen {
+// reconnect opens a new connection after the close notification, because the library has no
+// automatic recovery.
+func reconnect(url string, prefix string) Result {
 	queue := prefix + ".q"
 	connection, channel := begin(url, queue)
 	publish(channel, "", queue, text("kept"))
@@ -77,7 +77,7 @@ func reconnect(url string, prefix string) Seen {
 	message := next(consume(channel, queue, false))
 	check(message.Ack(false))
 	remove(channel, queue)
-	return Seen{"body": string(message.Body), "redelivered": message.Redelivered}
+	return Result{"body": string(message.Body), "redelivered": message.Redelivered}
 }
 
 func begin(url string, queue string) (*amqp.Connection, *amqp.Channel) {

@@ -1,4 +1,4 @@
-// Scenarios about messages on their way.
+// Scenarios about publishing and consuming.
 package main
 
 import (
@@ -11,26 +11,26 @@ import (
 
 var sizes = []int{0, 1, 131064, 131065, 262128, 1 << 20}
 
-func confirms(client *Client) Seen {
+func confirms(client *Client) Result {
 	channel, queue := client.channel(), client.name("q")
 	declare(channel, queue, nil)
 	check(channel.Confirm(false))
-	came := channel.NotifyPublish(make(chan amqp.Confirmation, 200))
+	confirmations := channel.NotifyPublish(make(chan amqp.Confirmation, 200))
 	for number := 0; number < 200; number++ {
 		publish(channel, "", queue, text(strconv.Itoa(number)))
 	}
 	confirmed := 0
 	for number := 0; number < 200; number++ {
-		if (<-came).Ack {
+		if (<-confirmations).Ack {
 			confirmed++
 		}
 	}
 	count := ready(channel, queue)
 	remove(channel, queue)
-	return Seen{"confirmed": confirmed, "ready": count}
+	return Result{"confirmed": confirmed, "ready": count}
 }
 
-func mandatory(client *Client) Seen {
+func mandatory(client *Client) Result {
 	channel := client.channel()
 	check(channel.Confirm(false))
 	confirmed := channel.NotifyPublish(make(chan amqp.Confirmation, 1))
@@ -38,7 +38,7 @@ func mandatory(client *Client) Seen {
 	key := client.name("nowhere")
 	check(channel.PublishWithContext(context.Background(), "", key, true, false, text("lost")))
 	message := <-returned
-	return Seen{
+	return Result{
 		"code":      message.ReplyCode,
 		"text":      message.ReplyText,
 		"key":       message.RoutingKey,
@@ -47,7 +47,7 @@ func mandatory(client *Client) Seen {
 	}
 }
 
-func prefetch(client *Client) Seen {
+func prefetch(client *Client) Result {
 	other, channel, queue := client.channel(), client.channel(), client.name("q")
 	declare(other, queue, nil)
 	for number := 0; number < 10; number++ {
@@ -70,10 +70,10 @@ func prefetch(client *Client) Seen {
 	check(channel.Close())
 	left := ready(other, queue)
 	remove(other, queue)
-	return Seen{"first": all[:3], "ready": waiting, "all": all, "left": left}
+	return Result{"first": all[:3], "ready": waiting, "all": all, "left": left}
 }
 
-func requeue(client *Client) Seen {
+func requeue(client *Client) Result {
 	channel, queue := client.channel(), client.name("q")
 	declare(channel, queue, nil)
 	publish(channel, "", queue, text("m"))
@@ -90,10 +90,10 @@ func requeue(client *Client) Seen {
 	}
 	left := ready(channel, queue)
 	remove(channel, queue)
-	return Seen{"redelivered": redelivered, "left": left}
+	return Result{"redelivered": redelivered, "left": left}
 }
 
-func deadLetters(client *Client) Seen {
+func deadLetters(client *Client) Result {
 	channel := client.channel()
 	exchange, dead, work := client.name("dlx"), client.name("dead"), client.name("work")
 	check(channel.ExchangeDeclare(exchange, "fanout", false, false, false, false, nil))
@@ -107,7 +107,7 @@ func deadLetters(client *Client) Seen {
 	death := letter.Headers["x-death"].([]interface{})[0].(amqp.Table)
 	remove(channel, work, dead)
 	check(channel.ExchangeDelete(exchange, false, false))
-	return Seen{
+	return Result{
 		"body":         string(letter.Body),
 		"reason":       death["reason"],
 		"queue":        death["queue"],
@@ -118,7 +118,7 @@ func deadLetters(client *Client) Seen {
 	}
 }
 
-func bodies(client *Client) Seen {
+func bodies(client *Client) Result {
 	channel, queue := client.channel(), client.name("q")
 	declare(channel, queue, nil)
 	deliveries := consume(channel, queue, true)
@@ -134,20 +134,20 @@ func bodies(client *Client) Seen {
 		intact = intact && bytes.Equal(message.Body, body)
 	}
 	remove(channel, queue)
-	return Seen{"sizes": found, "intact": intact}
+	return Result{"sizes": found, "intact": intact}
 }
 
-func cancelled(client *Client) Seen {
+func cancelled(client *Client) Result {
 	channel, queue := client.channel(), client.name("q")
 	declare(channel, queue, nil)
-	told := channel.NotifyCancel(make(chan string, 1))
+	cancellation := channel.NotifyCancel(make(chan string, 1))
 	_, err := channel.Consume(queue, "mine", false, false, false, false, nil)
 	check(err)
 	remove(client.channel(), queue)
-	return Seen{"cancelled": <-told == "mine"}
+	return Result{"cancelled": <-cancellation == "mine"}
 }
 
-func directReply(client *Client) Seen {
+func directReply(client *Client) Result {
 	channel, queue := client.channel(), client.name("rpc")
 	declare(channel, queue, nil)
 	replies := consume(channel, "amq.rabbitmq.reply-to", true)
@@ -167,10 +167,10 @@ func directReply(client *Client) Seen {
 	publish(answering, "", asked.ReplyTo, answer)
 	reply := next(replies)
 	remove(channel, queue)
-	return Seen{"reply": string(reply.Body), "correlation_id": reply.CorrelationId}
+	return Result{"reply": string(reply.Body), "correlation_id": reply.CorrelationId}
 }
 
-func transactions(client *Client) Seen {
+func transactions(client *Client) Result {
 	channel, queue := client.channel(), client.name("q")
 	declare(channel, queue, nil)
 	check(channel.Tx())
@@ -181,5 +181,5 @@ func transactions(client *Client) Seen {
 	check(channel.TxCommit())
 	count := ready(channel, queue)
 	remove(channel, queue)
-	return Seen{"ready": count}
+	return Result{"ready": count}
 }

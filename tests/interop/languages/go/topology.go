@@ -8,7 +8,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-func topology(client *Client) Seen {
+func topology(client *Client) Result {
 	channel := client.channel()
 	topic, fanout, headers := client.name("topic"), client.name("fanout"), client.name("headers")
 	queue, matched := client.name("q"), client.name("h")
@@ -47,7 +47,7 @@ func topology(client *Client) Seen {
 	for _, name := range []string{topic, fanout, headers} {
 		check(channel.ExchangeDelete(name, false, false))
 	}
-	return Seen{"q": routed, "h": bodies, "purged": purged, "deleted": deleted}
+	return Result{"q": routed, "h": bodies, "purged": purged, "deleted": deleted}
 }
 
 func everything(channel *amqp.Channel, queue string) (found []amqp.Delivery) {
@@ -61,7 +61,7 @@ func everything(channel *amqp.Channel, queue string) (found []amqp.Delivery) {
 	}
 }
 
-func values(client *Client) Seen {
+func values(client *Client) Result {
 	channel, queue := client.channel(), client.name("q")
 	declare(channel, queue, nil)
 	publish(channel, "", queue, amqp.Publishing{
@@ -91,7 +91,7 @@ func values(client *Client) Seen {
 	})
 	got := everything(channel, queue)[0]
 	remove(channel, queue)
-	return Seen{
+	return Result{
 		"headers":          got.Headers,
 		"content_type":     got.ContentType,
 		"content_encoding": got.ContentEncoding,
@@ -108,7 +108,7 @@ func values(client *Client) Seen {
 	}
 }
 
-func channelError(client *Client) Seen {
+func channelError(client *Client) Result {
 	failing := client.channel()
 	closed := failing.NotifyClose(make(chan *amqp.Error, 1))
 	_, err := failing.QueueDeclarePassive(client.name("missing"), false, false, false, false, nil)
@@ -119,14 +119,14 @@ func channelError(client *Client) Seen {
 	queue, err := client.channel().QueueDeclare(client.name("q"), false, false, true, false, nil)
 	check(err)
 	alive := queue.Name == client.name("q")
-	return Seen{"code": reason.Code, "text": reason.Reason, "alive": alive}
+	return Result{"code": reason.Code, "text": reason.Reason, "alive": alive}
 }
 
-func refused(address string) Seen {
+func refused(address string) Result {
 	wrong, err := url.Parse(address)
 	check(err)
 	wrong.User = url.UserPassword(wrong.User.Username(), "wrong")
 	_, err = amqp.Dial(wrong.String())
 	reason, ok := err.(*amqp.Error)
-	return Seen{"refused": ok && reason.Code == amqp.AccessRefused}
+	return Result{"refused": ok && reason.Code == amqp.AccessRefused}
 }

@@ -17,11 +17,11 @@ import java.util.TimerTask;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicInteger;
 
-/** What ../scenarios.py says, with the Java client: Contract SCENARIO URL PREFIX [COUNT]. */
+/** Implements ../scenarios.py in Java. Usage: Contract SCENARIO URL PREFIX [COUNT] */
 public final class Contract {
     private static final int[] SIZES = {0, 1, 131064, 131065, 262128, 1 << 20};
     private static final int IN_FLIGHT = 1000;
-    private static final long PATIENCE = 95_000;
+    private static final long TIMEOUT = 95_000;
     private static final String PSEUDO_QUEUE = "amq.rabbitmq.reply-to";
 
     private final String url;
@@ -34,7 +34,7 @@ public final class Contract {
         this.count = count;
     }
 
-    /** A scenario on a connection of its own; what it returns is printed. */
+    /** A scenario with its own connection. Its result is printed. */
     private interface Scenario {
         Map<String, Object> run(Connection connection) throws Exception;
     }
@@ -109,7 +109,7 @@ public final class Contract {
         for (int number = 0; number < 200; number++) {
             publish(channel, name("q"), String.valueOf(number));
         }
-        channel.waitForConfirmsOrDie(PATIENCE);
+        channel.waitForConfirmsOrDie(TIMEOUT);
         long ready = channel.messageCount(name("q"));
         channel.queueDelete(name("q"));
         return Map.of("confirmed", confirmed.get(), "ready", ready);
@@ -126,7 +126,7 @@ public final class Contract {
         channel.confirmSelect();
         channel.basicPublish("", name("nowhere"), true, null, "lost".getBytes());
         Map<String, Object> seen = new LinkedHashMap<>();
-        seen.put("confirmed", channel.waitForConfirms(PATIENCE));
+        seen.put("confirmed", channel.waitForConfirms(TIMEOUT));
         seen.putAll(returned.get());
         return seen;
     }
@@ -231,10 +231,10 @@ public final class Contract {
 
     private Map<String, Object> cancelled(Connection connection) throws Exception {
         Channel channel = queue(connection);
-        CompletableFuture<String> told = new CompletableFuture<>();
-        channel.basicConsume(name("q"), false, "mine", (tag, delivery) -> {}, told::complete);
+        CompletableFuture<String> cancellation = new CompletableFuture<>();
+        channel.basicConsume(name("q"), false, "mine", (tag, delivery) -> {}, cancellation::complete);
         connection.createChannel().queueDelete(name("q"));
-        return Map.of("cancelled", told.get().equals("mine"));
+        return Map.of("cancelled", cancellation.get().equals("mine"));
     }
 
     private Map<String, Object> channelError(Connection connection) throws Exception {
@@ -322,16 +322,16 @@ public final class Contract {
             for (int number = 0; number < count; number++) {
                 publish(channel, name("q"), String.valueOf(number));
                 if ((number + 1) % IN_FLIGHT == 0) {
-                    channel.waitForConfirmsOrDie(PATIENCE);
+                    channel.waitForConfirmsOrDie(TIMEOUT);
                 }
             }
-            channel.waitForConfirmsOrDie(PATIENCE);
+            channel.waitForConfirmsOrDie(TIMEOUT);
         } catch (Exception error) {
             throw new IllegalStateException(error);
         }
     }
 
-    /** The client connects again by itself, and restores channels, queues and consumers. */
+    /** Relies on the client's automatic recovery of channels, queues and consumers. */
     private Map<String, Object> reconnect(Connection connection) throws Exception {
         Channel channel = queue(connection);
         publish(channel, name("q"), "kept");
@@ -345,7 +345,7 @@ public final class Contract {
         return Map.of("body", Deliveries.text(delivery), "redelivered", redelivered);
     }
 
-    // What several scenarios do.
+    // Shared helpers.
 
     private String name(String what) {
         return prefix + "." + what;
@@ -353,7 +353,7 @@ public final class Contract {
 
     private Connection connect(String password) throws Exception {
         ConnectionFactory factory = new ConnectionFactory();
-        // To this client a last slash means a virtual host without a name.
+        // This client reads a trailing slash as an empty virtual host name.
         factory.setUri(url.replaceAll("/$", ""));
         factory.setNetworkRecoveryInterval(100);
         if (password != null) {
@@ -362,7 +362,7 @@ public final class Contract {
         return factory.newConnection();
     }
 
-    /** A channel, on which the queue that most scenarios have is declared. */
+    /** Opens a channel and declares the queue that most scenarios use. */
     private Channel queue(Connection connection) throws IOException {
         Channel channel = connection.createChannel();
         channel.queueDeclare(name("q"), false, false, false, null);
@@ -392,7 +392,7 @@ public final class Contract {
                 System.err.println(arguments[0] + " did not end in time");
                 Runtime.getRuntime().halt(1);
             }
-        }, PATIENCE);
+        }, TIMEOUT);
         int count = arguments.length > 3 ? Integer.parseInt(arguments[3]) : 0;
         Contract contract = new Contract(arguments[1], arguments[2], count);
         System.out.println(Json.of(contract.perform(arguments[0])));

@@ -5,19 +5,19 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.TimeUnit;
 
-/** Deliveries as they come, one after the other. */
+/** Buffers a consumer's deliveries in order. */
 final class Deliveries {
-    private static final int PATIENCE = 60;
-    private final BlockingQueue<Delivery> come = new LinkedBlockingQueue<>();
+    private static final int TIMEOUT = 60;
+    private final BlockingQueue<Delivery> buffered = new LinkedBlockingQueue<>();
 
     Deliveries(Channel channel, String queue, boolean autoAck) throws IOException {
-        channel.basicConsume(queue, autoAck, (tag, delivery) -> come.add(delivery), tag -> {});
+        channel.basicConsume(queue, autoAck, (tag, delivery) -> buffered.add(delivery), tag -> {});
     }
 
     Delivery next() throws InterruptedException {
-        Delivery delivery = come.poll(PATIENCE, TimeUnit.SECONDS);
+        Delivery delivery = buffered.poll(TIMEOUT, TimeUnit.SECONDS);
         if (delivery == null) {
-            throw new IllegalStateException("no delivery came");
+            throw new IllegalStateException("timed out waiting for a delivery");
         }
         return delivery;
     }

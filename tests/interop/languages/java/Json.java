@@ -2,7 +2,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.stream.Collectors;
 
-/** What a scenario has seen, as one line of JSON. */
+/** Formats a scenario's result as one line of JSON. */
 final class Json {
     private Json() {}
 

@@ -1,4 +1,4 @@
-// Publishes and consumes with rhea, a client of AMQP 1.0, and prints what it saw as JSON.
+// Publishes and consumes with the AMQP 1.0 client rhea, and prints the results as JSON.
 "use strict";
 
 const rhea = require("rhea");
@@ -13,7 +13,7 @@ let lost;
 container.on("connection_open", (context) => {
     sender = context.connection.open_sender("/queues/q%201");
     lost = context.connection.open_sender("/exchanges/amq.direct/nobody");
-    // Credit for a link that it has refused makes RabbitMQ end the session.
+    // RabbitMQ ends the session if it receives credit for a rejected link.
     context.connection.open_receiver({ source: "/queues/none", credit_window: 0 });
 });
 container.on("receiver_error", (context) => {

@@ -1,4 +1,4 @@
-// What ../scenarios.py says, with amqplib: node contract.js SCENARIO URL PREFIX [COUNT]
+// Implements ../scenarios.py with amqplib. Usage: node contract.js SCENARIO URL PREFIX [COUNT]
 'use strict';
 
 const amqplib = require('amqplib');
@@ -6,10 +6,10 @@ const { reconnect } = require('./reconnect');
 
 const SIZES = [0, 1, 131064, 131065, 262128, 1 << 20];
 const IN_FLIGHT = 1000;
-const PATIENCE = 30000;
-const PATIENCE_WITH_MANY = 90000;
+const TIMEOUT = 30000;
+const VOLUME_TIMEOUT = 90000;
 
-/** The names of what a scenario declares. */
+/** The names of a scenario's queues and exchanges. */
 class Names {
   constructor(prefix) {
     this.prefix = prefix;
@@ -20,22 +20,22 @@ class Names {
   }
 }
 
-/** Deliveries as they come, one after the other. */
+/** Buffers a consumer's deliveries in order. */
 class Deliveries {
   constructor() {
-    this.come = [];
-    this.wanted = [];
+    this.buffered = [];
+    this.waiters = [];
   }
 
   put(message) {
-    const taker = this.wanted.shift();
-    if (taker) taker(message);
-    else this.come.push(message);
+    const waiter = this.waiters.shift();
+    if (waiter) waiter(message);
+    else this.buffered.push(message);
   }
 
   next() {
-    if (this.come.length) return Promise.resolve(this.come.shift());
-    return new Promise((resolve) => this.wanted.push(resolve));
+    if (this.buffered.length) return Promise.resolve(this.buffered.shift());
+    return new Promise((resolve) => this.waiters.push(resolve));
   }
 
   static async of(channel, queue, options = {}) {
@@ -267,7 +267,7 @@ async function cancelled(connection, names) {
   const other = await connection.createChannel();
   const queue = names.of('q');
   await channel.assertQueue(queue);
-  // amqplib tells a consumer that it is cancelled by a delivery of null.
+  // amqplib reports a cancellation as a null delivery.
   const deliveries = await Deliveries.of(channel, queue);
   await other.deleteQueue(queue);
   return { cancelled: (await deliveries.next()) === null };
@@ -302,7 +302,7 @@ async function directReply(connection, names, url) {
   return { reply: reply.content.toString(), correlation_id: reply.properties.correlationId };
 }
 
-/** Without a connection: it is to be refused one. With the callback API, as that is another path. */
+/** Attempts a login that must fail. Uses the callback API, which is a separate code path. */
 function refused(url) {
   const { connect } = require('amqplib/callback_api');
   const wrong = new URL(url);
@@ -371,13 +371,13 @@ async function perform(scenario, url, names, count) {
   return seen;
 }
 
-/** Also keeps Node from ending with 0 when nothing is left that could end what is waited for. */
+/** Starts the timeout, which also stops Node from exiting with 0 while a promise is pending. */
 function watch(scenario) {
-  const patience = scenario === 'volume' ? PATIENCE_WITH_MANY : PATIENCE;
+  const timeout = scenario === 'volume' ? VOLUME_TIMEOUT : TIMEOUT;
   return setTimeout(() => {
     console.error(`${scenario} did not end in time`);
     process.exit(1);
-  }, patience);
+  }, timeout);
 }
 
 async function main() {

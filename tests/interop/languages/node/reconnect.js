@@ -1,4 +1,4 @@
-// A consumer that amqp-connection-manager brings back after its connection was cut.
+// A consumer that amqp-connection-manager restores after a lost connection.
 'use strict';
 
 const manager = require('amqp-connection-manager');

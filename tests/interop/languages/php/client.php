@@ -1,5 +1,5 @@
 <?php
-// What several scenarios of contract.php do.
+// Shared helpers for contract.php.
 
 declare(strict_types=1);
 
@@ -7,21 +7,21 @@ use PhpAmqpLib\Channel\AMQPChannel;
 use PhpAmqpLib\Connection\AMQPStreamConnection;
 use PhpAmqpLib\Message\AMQPMessage;
 
-const PATIENCE = 30; // seconds for one delivery or answer
+const TIMEOUT = 30; // seconds for one delivery or reply
 
-/** Ends the program with an error, should it still be there after these seconds. */
+/** Kills the program if it is still running after the timeout. */
 function end_after(int $seconds): void
 {
     pcntl_async_signals(true);
     pcntl_signal(SIGALRM, function () use ($seconds): void {
         fwrite(STDERR, "not done after $seconds seconds\n");
-        // exit() would close the connections, and wait for the answer without end
+        // exit() would close the connections and wait forever for the reply.
         posix_kill(posix_getpid(), SIGKILL);
     });
     pcntl_alarm($seconds);
 }
 
-/** Connections to one broker, and names that begin with one prefix. */
+/** Connections to one broker, and names with a common prefix. */
 abstract class Client
 {
     /** @var AMQPStreamConnection[] */
@@ -51,13 +51,13 @@ abstract class Client
         }
     }
 
-    /** Leave alone the connections that are lost. */
+    /** Discards lost connections without closing them. */
     protected function forget(): void
     {
         $this->connections = [];
     }
 
-    /** The queue that most scenarios have, and the channel that it was declared on. */
+    /** Declares the queue that most scenarios use, and returns it with its channel. */
     protected function queue(): array
     {
         $channel = $this->connect()->channel();
@@ -92,25 +92,25 @@ abstract class Client
     }
 }
 
-/** Deliveries as they come, one after the other. */
+/** Buffers a consumer's deliveries in order. */
 final class Deliveries
 {
     /** @var AMQPMessage[] */
-    private array $come = [];
+    private array $buffered = [];
 
     public function __construct(private AMQPChannel $channel, string $queue, bool $noAck = false)
     {
         $put = function (AMQPMessage $message): void {
-            $this->come[] = $message;
+            $this->buffered[] = $message;
         };
         $channel->basic_consume($queue, '', false, $noAck, false, false, $put);
     }
 
     public function next(): AMQPMessage
     {
-        while (!$this->come) {
-            $this->channel->wait(null, false, PATIENCE);
+        while (!$this->buffered) {
+            $this->channel->wait(null, false, TIMEOUT);
         }
-        return array_shift($this->come);
+        return array_shift($this->buffered);
     }
 }

@@ -1,11 +1,11 @@
 <?php
-// What ../scenarios.py says, with php-amqplib: php contract.php SCENARIO URL PREFIX [COUNT]
+// Implements ../scenarios.py with php-amqplib. Usage: php contract.php SCENARIO URL PREFIX [COUNT]
 
 declare(strict_types=1);
 
 error_reporting(E_ALL & ~E_DEPRECATED); // the library is older than PHP 8.2
 ini_set('display_errors', 'stderr');
-ini_set('log_errors', '0'); // that would be the same again
+ini_set('log_errors', '0'); // would print each error twice
 
 require '/usr/share/php/PhpAmqpLib/autoload.php';
 require __DIR__ . '/client.php';
@@ -21,7 +21,7 @@ const SIZES = [0, 1, 131064, 131065, 262128, 1 << 20];
 const IN_FLIGHT = 1000;
 const PSEUDO_QUEUE = 'amq.rabbitmq.reply-to';
 
-/** The scenarios, each a method of its name; what it returns is printed. */
+/** One method per scenario. Its result is printed. */
 final class Contract extends Client
 {
     public const SCENARIOS = [
@@ -97,7 +97,7 @@ final class Contract extends Client
         });
         $channel->confirm_select();
         $this->publish($channel, $queue, ...array_map('strval', range(0, 199)));
-        $channel->wait_for_pending_acks(PATIENCE);
+        $channel->wait_for_pending_acks(TIMEOUT);
         $ready = $this->ready($channel, $queue);
         $channel->queue_delete($queue);
         return ['confirmed' => $confirmed, 'ready' => $ready];
@@ -119,7 +119,7 @@ final class Contract extends Client
         });
         $channel->confirm_select();
         $channel->basic_publish(new AMQPMessage('lost'), '', $this->name('nowhere'), true);
-        $channel->wait_for_pending_acks_returns(PATIENCE);
+        $channel->wait_for_pending_acks_returns(TIMEOUT);
         return $seen;
     }
 
@@ -197,7 +197,7 @@ final class Contract extends Client
     private function values(): array
     {
         [$channel, $queue] = $this->queue();
-        $headers = [ // no double: the library has no way to write one
+        $headers = [ // the library cannot encode a double
             'bool' => true,
             'int' => 7,
             'long' => 1 << 40,
@@ -253,9 +253,9 @@ final class Contract extends Client
         $channel->basic_consume($queue, 'mine', false, false, false, false, fn () => null);
         $channel->getConnection()->channel()->queue_delete($queue);
         try {
-            $channel->wait(null, false, PATIENCE);
-        } catch (AMQPBasicCancelException $told) {
-            return ['cancelled' => $told->consumerTag === 'mine'];
+            $channel->wait(null, false, TIMEOUT);
+        } catch (AMQPBasicCancelException $cancellation) {
+            return ['cancelled' => $cancellation->consumerTag === 'mine'];
         }
         return ['cancelled' => false];
     }
@@ -314,7 +314,7 @@ final class Contract extends Client
         return ['refused' => false];
     }
 
-    /** PHP does one thing at a time: what was published is consumed before more is. */
+    /** Alternates between publishing and consuming, because PHP is single-threaded. */
     private function volume(): array
     {
         [$channel, $queue] = $this->queue();
@@ -326,7 +326,7 @@ final class Contract extends Client
         while ($received < $this->count) {
             $upTo = min($received + IN_FLIGHT, $this->count);
             $this->publish($publisher, $queue, ...array_map('strval', range($received, $upTo - 1)));
-            $publisher->wait_for_pending_acks(PATIENCE);
+            $publisher->wait_for_pending_acks(TIMEOUT);
             while ($received < $upTo) {
                 $message = $deliveries->next();
                 $inOrder = $inOrder && $message->getBody() === (string) $received;
@@ -340,7 +340,7 @@ final class Contract extends Client
         return ['received' => $received, 'in_order' => $inOrder];
     }
 
-    /** The library leaves it to its users to connect again. */
+    /** Reconnects explicitly, because the library has no automatic recovery. */
     private function reconnect(): array
     {
         [$channel, $queue] = $this->queue();

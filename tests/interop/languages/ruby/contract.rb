@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-# What ../scenarios.py says, with Bunny: ruby contract.rb SCENARIO URL PREFIX [COUNT]
+# Implements ../scenarios.py with Bunny. Usage: ruby contract.rb SCENARIO URL PREFIX [COUNT]
 
 require 'bunny'
 require 'json'
@@ -9,7 +9,7 @@ require 'uri'
 
 SIZES = [0, 1, 131_064, 131_065, 262_128, 1 << 20].freeze
 IN_FLIGHT = 1000
-PATIENCE = Hash.new(30).merge('volume' => 90)
+TIMEOUT = Hash.new(30).merge('volume' => 90)
 SCENARIOS = %w[
   topology confirms mandatory prefetch requeue dead_letters values bodies cancelled channel_error
   direct_reply transactions refused volume reconnect
@@ -24,7 +24,7 @@ module LockedConfirms
 end
 Bunny::Channel.prepend(LockedConfirms)
 
-# Scenarios, each by its name; what a scenario returns is printed.
+# One method per scenario. Its result is printed.
 class Contract
   def initialize(url, prefix, count)
     @url = url
@@ -72,7 +72,7 @@ class Contract
     channel.confirm_select(->(tag, _, nack) { acked << tag unless nack })
     200.times { |number| queue.publish(number.to_s) }
     await_confirms(channel)
-    # Bunny ends that wait before it has called back for the last ones: wait for these as well.
+    # Bunny's wait returns before the last confirm callbacks have run, so wait for them too.
     confirmed = Array.new(200) { acked.pop }.uniq.size
     seen = { confirmed:, ready: ready(queue) }
     queue.delete
@@ -174,12 +174,12 @@ class Contract
 
   def cancelled
     queue = declare
-    told = Queue.new
+    cancellation = Queue.new
     consumer = Bunny::Consumer.new(queue.channel, queue, 'mine')
-    consumer.on_cancellation { |method| told << method.consumer_tag }
+    consumer.on_cancellation { |method| cancellation << method.consumer_tag }
     queue.subscribe_with(consumer)
     @connections.first.create_channel.queue_delete(queue.name)
-    { cancelled: told.pop == 'mine' }
+    { cancelled: cancellation.pop == 'mine' }
   end
 
   def channel_error
@@ -224,7 +224,7 @@ class Contract
     wrong.password = 'wrong'
     connect(wrong.to_s)
     { refused: false }
-  rescue Bunny::AuthenticationFailureError # which is what Bunny makes of the code 403
+  rescue Bunny::AuthenticationFailureError # Bunny's exception for reply code 403
     { refused: true }
   end
 
@@ -246,7 +246,7 @@ class Contract
     { received: @count, in_order: }
   end
 
-  # Bunny connects again by itself, and restores channels, queues and consumers.
+  # Relies on Bunny's automatic recovery of channels, queues and consumers.
   def reconnect
     queue = declare(automatically_recover: true, recovery_attempts: 100)
     queue.publish('kept')
@@ -281,14 +281,14 @@ class Contract
 
   def connect(url = @url, **options)
     settings = { automatically_recover: false, network_recovery_interval: 0.1, **options }
-    # To Bunny a last slash means a virtual host without a name. What it logs of a refusal or a
-    # cut is no failure of a scenario.
+    # Bunny reads a trailing slash as an empty virtual host name. Its log is discarded because
+    # rejected logins and lost connections are expected.
     connection = Bunny.new(url.delete_suffix('/'), log_file: File::NULL, **settings)
     @connections << connection
     connection.start
   end
 
-  # The queue that most scenarios have, on a connection of its own.
+  # Declares the queue that most scenarios use, on a new connection.
   def declare(**options)
     connect(**options).create_channel.queue(name('q'))
   end
@@ -307,7 +307,7 @@ class Contract
     queue.channel.queue(queue.name, passive: true).message_count
   end
 
-  # Deliveries as they come, one after the other.
+  # Starts a consumer and buffers its deliveries in order.
   def consume(queue, ack: true)
     deliveries = Queue.new
     queue.subscribe(manual_ack: ack) { |*delivery| deliveries << delivery }
@@ -337,6 +337,6 @@ class Contract
 end
 
 scenario, url, prefix, count = ARGV
-Timeout.timeout(PATIENCE[scenario]) do
+Timeout.timeout(TIMEOUT[scenario]) do
   puts JSON.generate(Contract.new(url, prefix, count.to_i).perform(scenario))
 end

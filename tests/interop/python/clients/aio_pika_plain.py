@@ -35,8 +35,8 @@ def connect(url: str) -> Connection:
     return _Connection(url)
 
 
-def _sent(body: bytes, properties: dict[str, Any] | None) -> Any:
-    """A message of the library, which counts in seconds and wants times."""
+def _build_message(body: bytes, properties: dict[str, Any] | None) -> Any:
+    """Build an aio-pika message, which takes its expiration in seconds and a datetime."""
     values = dict(properties or {})
     if "expiration" in values:
         values["expiration"] = int(values["expiration"]) / 1000
@@ -63,7 +63,7 @@ def _properties(message: Any) -> dict[str, Any]:
 class _Connection(AsyncioConnection):
     async def connected(self, url: str) -> Any:
         inner = await aio_pika.connect(url)
-        inner.close_callbacks.add(lambda _connection, error: self.ended(error))
+        inner.close_callbacks.add(lambda _connection, error: self.on_closed(error))
         return inner
 
     def channel(self, *, confirms: bool = True) -> Channel:
@@ -75,7 +75,7 @@ class _Connection(AsyncioConnection):
 
 class _Channel(AsyncioChannel):
     def __init__(self, connection: _Connection, inner: Any) -> None:
-        # Only robust channels tell of cancelled consumers, others through the channel below.
+        # Only robust channels report cancelled consumers, so use the underlying aiormq channel.
         super().__init__(connection, connection.do(inner.get_underlay_channel()))
         self.inner = inner
         self._messages: dict[int, Any] = {}
@@ -110,7 +110,7 @@ class _Channel(AsyncioChannel):
         )
         return self._declared(self._do(declaring))
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         return self._declared(self._do(self.inner.declare_queue(name, passive=True)))
 
     def _declared(self, queue: Any) -> Declared:
@@ -119,7 +119,7 @@ class _Channel(AsyncioChannel):
         return Declared(queue.name, done.message_count, done.consumer_count)
 
     def _queue(self, name: str) -> Any:
-        """The queue's object, also for a queue that another channel declared."""
+        """Return the queue object, even if another channel declared the queue."""
         if name not in self._queues:
             self._queues[name] = self._do(self.inner.get_queue(name, ensure=False))
         return self._queues[name]
@@ -151,7 +151,7 @@ class _Channel(AsyncioChannel):
             target = self.inner.default_exchange
             if exchange:
                 target = await self.inner.get_exchange(exchange, ensure=False)
-            message = _sent(body, properties)
+            message = _build_message(body, properties)
             await target.publish(message, key, mandatory=mandatory, timeout=TIMEOUT)
 
         self._do(publish())
@@ -192,7 +192,7 @@ class _Channel(AsyncioChannel):
         self._do(self._messages[tag].reject(requeue=requeue))
 
     def _unsettled(self, tag: int) -> bool:
-        """A message counts as settled even when a transaction took that back."""
+        """Return whether aio-pika considers a message unsettled. It ignores rollbacks."""
         return tag in self._messages and not self._messages[tag].processed
 
     def tx_select(self) -> None:
@@ -220,5 +220,5 @@ class _Channel(AsyncioChannel):
         )
 
     def _on_return(self, _channel: Any, message: Any) -> None:
-        # The reply code stays below: the library has returns for mandatory messages only.
+        # aio-pika does not expose the reply code, but only mandatory messages are returned.
         self.returns.append(Returned(312, message.exchange, message.routing_key, message.body))

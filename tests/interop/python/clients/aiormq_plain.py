@@ -42,7 +42,7 @@ def connect(url: str) -> Connection:
 
 
 def translated(error: BaseException) -> BaseException:
-    """An exception of aiormq as the contract's."""
+    """Convert an aiormq exception to its equivalent in `base`."""
     text = " ".join(str(each) for each in error.args)
     number = re.match(r"\d{3}\b", text)
     code = CODES.get(type(error).__name__, int(number[0]) if number else 0)
@@ -54,7 +54,7 @@ def translated(error: BaseException) -> BaseException:
 
 
 def received(message: Any) -> Received:
-    """A delivery or the answer to a get."""
+    """Convert a delivery or a `basic.get` reply."""
     properties = message.header.properties
     return Received(
         message.body,
@@ -82,13 +82,13 @@ class AsyncioConnection(Connection):
             raise
 
     async def connected(self, url: str) -> Any:
-        """The library's connection, which tells `ended` of its end."""
+        """Open the library's connection, with `on_closed` as its close callback."""
         inner = await aiormq.connect(url)
         inner.closing.add_done_callback(self._on_closing)
         return inner
 
     def do(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """The result of a coroutine of the library."""
+        """Run a library coroutine and return its result."""
         try:
             return self.loop.run(coroutine)
         except TimeoutError:
@@ -121,10 +121,10 @@ class AsyncioConnection(Connection):
             self.loop.close()
 
     def _on_closing(self, closing: asyncio.Future[Any]) -> None:
-        self.ended(None if closing.cancelled() else closing.exception())
+        self.on_closed(None if closing.cancelled() else closing.exception())
 
-    def ended(self, error: BaseException | None) -> None:
-        """The connection is gone."""
+    def on_closed(self, error: BaseException | None) -> None:
+        """Record that the connection has closed."""
         self.lost = ConnectionLost() if error is None else translated(error)
         if not isinstance(self.lost, ConnectionLost):
             self.lost = ConnectionLost(0, repr(error))
@@ -132,26 +132,26 @@ class AsyncioConnection(Connection):
 
 
 class AsyncioChannel(Channel):
-    """A channel whose errors and cancelled consumers come from a channel of aiormq, `below`."""
+    """A channel that receives errors and cancellations from an underlying aiormq channel."""
 
-    def __init__(self, connection: AsyncioConnection, below: Any) -> None:
+    def __init__(self, connection: AsyncioConnection, underlying: Any) -> None:
         super().__init__(connection)
-        self._connection, self._below = connection, below
+        self._connection, self._below = connection, underlying
         self._notify = connection.loop.notify
-        below.on_consumer_cancel_callbacks.add(self._on_cancel)
+        underlying.on_consumer_cancel_callbacks.add(self._on_cancel)
 
     def _do(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """The result of a coroutine, or why the channel was closed before."""
+        """Run a coroutine. If the channel is already closed, raise the error that closed it."""
         try:
             return self._connection.do(coroutine)
         except aiormq.exceptions.ChannelInvalidStateError:
-            error = self._connection.do(self._why_closed())
+            error = self._connection.do(self._close_reason())
             if error is None:
                 raise
             raise translated(error) from error
 
-    async def _why_closed(self) -> BaseException | None:
-        """The library refuses calls a few turns of its loop before it says why."""
+    async def _close_reason(self) -> BaseException | None:
+        """Return the close reason, which aiormq sets a few loop iterations after calls fail."""
         closing = self._below.closing
         await asyncio.wait([closing], timeout=TIMEOUT / 2)
         return closing.exception() if closing.done() and not closing.cancelled() else None
@@ -190,7 +190,7 @@ class _Channel(AsyncioChannel):
         )
         return Declared(done.queue, done.message_count, done.consumer_count)
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         done = self._do(self.inner.queue_declare(name, passive=True))
         return Declared(done.queue, done.message_count, done.consumer_count)
 

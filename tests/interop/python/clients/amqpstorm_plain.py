@@ -82,13 +82,13 @@ class _Connection(Connection):
     def pump(self, timeout: float) -> None:
         _do(self.inner.check_for_errors)
         if not self.inner._io._running.is_set():
-            # Version 3.1.4 loses what its thread has to say of a closed socket, so that only a
-            # heartbeat that is missed would end the connection, and `close` waits half a minute.
+            # Version 3.1.4 loses its reader thread's error for a closed socket. Only a missed
+            # heartbeat would then end the connection, and `close` would wait 30 seconds.
             self.inner.set_state(self.inner.CLOSED)
             raise ConnectionLost(0, "the socket was closed")
         for channel in self.channels:
             channel.read()
-        # The library tells nobody when something arrives: its own loops look every so often.
+        # The library has no notification for incoming frames. Its own loops also poll.
         threading.Event().wait(min(timeout, 0.005))
 
     def close(self) -> None:
@@ -102,7 +102,7 @@ class _Channel(Channel):
         self.consuming: set[str] = set()
 
     def read(self) -> None:
-        """Take what the library's thread has put aside."""
+        """Collect the messages that the reader thread has buffered."""
         if not self.consuming:
             return
         messages = self.inner.build_inbound_messages(
@@ -110,7 +110,7 @@ class _Channel(Channel):
         )
         while (message := _do(next, messages, None)) is not None:
             self.inbox.append(_received(message))
-        # A consumer that the server cancels is gone without a word.
+        # The library silently removes a consumer that the server cancels.
         gone = self.consuming.difference(self.inner.consumer_tags)
         self.cancelled.extend(gone)
         self.consuming -= gone
@@ -141,7 +141,7 @@ class _Channel(Channel):
         )
         return Declared(done["queue"], done["message_count"], done["consumer_count"])
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         done = _do(self.inner.queue.declare, name, passive=True)
         return Declared(done["queue"], done["message_count"], done["consumer_count"])
 
@@ -172,7 +172,7 @@ class _Channel(Channel):
         try:
             done = _do(self.inner.basic.publish, body, key, exchange, sent, mandatory=mandatory)
         except ChannelClosed as error:
-            # A message that comes back is an error with its reply code.
+            # A returned message is raised as an error with its reply code.
             if error.code != 312:
                 raise
             return Returned(312, exchange, key, None)

@@ -14,7 +14,7 @@ __all__ = ["LoopThread", "from_pamqp", "to_pamqp"]
 
 
 class LoopThread:
-    """Runs coroutines for a thread that is not asynchronous."""
+    """Runs coroutines for synchronous code."""
 
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
@@ -23,11 +23,11 @@ class LoopThread:
         self._thread.start()
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """The result of a coroutine. Raises TimeoutError, or what the coroutine raises."""
+        """Run a coroutine and return its result. Raises TimeoutError or the coroutine's error."""
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(TIMEOUT)
 
     def notify(self) -> None:
-        """Let the other thread look again."""
+        """Wake the thread that is blocked in `wait`."""
         self._changed.set()
 
     def wait(self, timeout: float) -> None:
@@ -36,7 +36,7 @@ class LoopThread:
         self._changed.clear()
 
     def close(self) -> None:
-        """End what is left in the loop, and the thread; the second time, nothing."""
+        """Cancel the remaining tasks and stop the thread. Further calls do nothing."""
         if self.loop.is_closed():
             return
         self.loop.call_soon_threadsafe(self.loop.stop)
@@ -50,19 +50,18 @@ class LoopThread:
         for task in left:
             task.cancel()
         self.loop.run_until_complete(asyncio.gather(*left, return_exceptions=True))
-        # Transports close their sockets one turn after they were told to.
-        self.loop.run_until_complete(_turns(3))
+        # Transports close their sockets one event-loop iteration after `close`.
+        self.loop.run_until_complete(_run_iterations(3))
         self.loop.close()
 
 
-async def _turns(number: int) -> None:
-    """That many turns of the loop."""
+async def _run_iterations(number: int) -> None:
     for _ in range(number):
         await asyncio.sleep(0)
 
 
 def to_pamqp(properties: dict[str, Any] | None) -> dict[str, Any]:
-    """Properties with the names and types of pamqp, which several libraries use."""
+    """Convert properties to the names and types of pamqp, which several libraries use."""
     sent = dict(properties or {})
     if "type" in sent:
         sent["message_type"] = sent.pop("type")
@@ -77,7 +76,7 @@ def to_pamqp(properties: dict[str, Any] | None) -> dict[str, Any]:
 
 
 def from_pamqp(properties: dict[str, Any]) -> dict[str, Any]:
-    """The properties that were sent, with AMQP's names."""
+    """Return the properties that are set, under their AMQP names."""
     received = {
         key: value for key, value in properties.items() if value is not None and value != ""
     }

@@ -23,7 +23,7 @@ __all__ = [
     "Returned",
 ]
 
-# Seconds that nothing takes on a machine in use; a test that waits longer fails.
+# Seconds before a wait fails.
 TIMEOUT = 20
 
 
@@ -36,7 +36,7 @@ class ChannelClosed(Exception):
 
 
 class ConnectionLost(Exception):
-    """The connection is gone: the server's reply code and text, or 0 when it said nothing."""
+    """The connection closed. `code` is 0 if the server sent no reply code."""
 
     def __init__(self, code: int = 0, text: str = "") -> None:
         super().__init__(code, text)
@@ -45,8 +45,9 @@ class ConnectionLost(Exception):
 
 @dataclass(slots=True, eq=False)
 class Received:
-    """A message that the server delivered. Properties have AMQP's names, those not sent are absent;
-    the timestamp is a number.
+    """A delivered message.
+
+    `properties` uses AMQP names and omits unset properties. The timestamp is a number.
     """
 
     body: bytes
@@ -58,13 +59,12 @@ class Received:
 
     @property
     def headers(self) -> dict[str, Any]:
-        """The table among the properties."""
         return self.properties.get("headers") or {}
 
 
 @dataclass(slots=True, eq=False)
 class Returned:
-    """A mandatory message that came back."""
+    """A mandatory message that the server returned."""
 
     code: int
     exchange: str
@@ -74,7 +74,7 @@ class Returned:
 
 @dataclass(slots=True, eq=False)
 class Declared:
-    """A queue: its name, the ready messages and the consumers."""
+    """A queue's name, ready message count and consumer count."""
 
     name: str
     messages: int
@@ -82,10 +82,10 @@ class Declared:
 
 
 class Channel(ABC):
-    """One channel; deliveries and cancelled consumers are kept until the test asks for them."""
+    """A channel that buffers deliveries and cancellations until the test reads them."""
 
     # Features of the contract that the library does not have.
-    lacks: frozenset[str] = frozenset()
+    unsupported: frozenset[str] = frozenset()
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -94,18 +94,18 @@ class Channel(ABC):
         self.cancelled: deque[str] = deque()
 
     def receive(self) -> Received:
-        """The next delivery to any consumer of the channel."""
-        self.connection.wait_until(lambda: bool(self.inbox), "a delivery")
+        """Wait for the next delivery to any of the channel's consumers and return it."""
+        self.connection.pump_until(lambda: bool(self.inbox), "a delivery")
         return self.inbox.popleft()
 
     def wait_cancelled(self) -> str:
-        """The tag of the next consumer that the server cancels."""
-        self.connection.wait_until(lambda: bool(self.cancelled), "consumer cancel notify")
+        """Wait until the server cancels a consumer, and return its tag."""
+        self.connection.pump_until(lambda: bool(self.cancelled), "consumer cancel notify")
         return self.cancelled.popleft()
 
     @abstractmethod
     def declare_exchange(self, name: str, kind: str, arguments: dict[str, Any] | None) -> None:
-        """Declare an exchange that is neither durable nor deleted by itself."""
+        """Declare an exchange that is neither durable nor auto-delete."""
 
     @abstractmethod
     def bind_exchange(self, destination: str, source: str, key: str) -> None:
@@ -124,10 +124,10 @@ class Channel(ABC):
         exclusive: bool = False,
         arguments: dict[str, Any] | None = None,
     ) -> Declared:
-        """Declare a queue; the empty name has the server choose one."""
+        """Declare a queue. If the name is empty, the server generates one."""
 
     @abstractmethod
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         """Declare a queue passively."""
 
     @abstractmethod
@@ -138,15 +138,15 @@ class Channel(ABC):
 
     @abstractmethod
     def purge_queue(self, name: str) -> int:
-        """Remove all ready messages; how many they were."""
+        """Remove all ready messages and return their number."""
 
     @abstractmethod
     def delete_queue(self, name: str) -> int:
-        """Delete a queue; how many messages it had ready."""
+        """Delete a queue and return its ready message count."""
 
     @abstractmethod
     def confirm(self) -> None:
-        """Ask for confirms."""
+        """Enable publisher confirms."""
 
     @abstractmethod
     def publish(
@@ -158,35 +158,35 @@ class Channel(ABC):
         *,
         mandatory: bool = False,
     ) -> Returned | None:
-        """Publish; with confirms on, wait, and tell whether the message came back."""
+        """Publish a message. In confirm mode, wait and return its `basic.return`, if any."""
 
     @abstractmethod
     def get(self, queue: str) -> Received | None:
-        """Ask for one message, which is to be acknowledged."""
+        """Get one message, which requires an ack."""
 
     @abstractmethod
     def prefetch(self, count: int) -> None:
-        """The prefetch of the consumers that come next."""
+        """Set the prefetch count for new consumers."""
 
     @abstractmethod
     def consume(self, queue: str, *, no_ack: bool = False) -> str:
-        """Start a consumer; its tag."""
+        """Start a consumer and return its tag."""
 
     @abstractmethod
     def cancel(self, consumer: str) -> None:
-        """End a consumer."""
+        """Cancel a consumer."""
 
     @abstractmethod
     def ack(self, tag: int, *, multiple: bool = False) -> None:
-        """Settle a delivery."""
+        """Acknowledge one delivery, or all up to it."""
 
     @abstractmethod
     def nack(self, tag: int, *, requeue: bool, multiple: bool = False) -> None:
-        """Refuse one delivery, or all up to it."""
+        """Nack one delivery, or all up to it."""
 
     @abstractmethod
     def reject(self, tag: int, *, requeue: bool) -> None:
-        """Refuse a delivery."""
+        """Reject a delivery."""
 
     @abstractmethod
     def tx_select(self) -> None:
@@ -194,11 +194,11 @@ class Channel(ABC):
 
     @abstractmethod
     def tx_commit(self) -> None:
-        """Commit what was published and settled since the last time."""
+        """Commit the current transaction."""
 
     @abstractmethod
     def tx_rollback(self) -> None:
-        """Forget what was published and settled since the last time."""
+        """Roll back the current transaction."""
 
     @abstractmethod
     def close(self) -> None:
@@ -206,10 +206,10 @@ class Channel(ABC):
 
 
 class Connection(ABC):
-    """One connection of a library."""
+    """A client library's connection."""
 
     def channel(self, *, confirms: bool = True) -> Channel:
-        """Open a channel; with confirms on it, each publish waits for its confirm."""
+        """Open a channel. With `confirms`, each publish waits for its confirm."""
         channel = self.open_channel()
         if confirms:
             channel.confirm()
@@ -221,25 +221,25 @@ class Connection(ABC):
 
     @abstractmethod
     def pump(self, timeout: float) -> None:
-        """Let the library read for at most this long. Raises ConnectionLost or ChannelClosed."""
+        """Process I/O for at most `timeout` seconds. Raises ConnectionLost or ChannelClosed."""
 
     @abstractmethod
     def close(self) -> None:
-        """Close the connection; nothing when it is closed or lost already."""
+        """Close the connection, unless it is already closed or lost."""
 
-    def wait_until(self, condition: Callable[[], bool], what: str) -> None:
-        """Read until the condition holds. Raises TimeoutError."""
+    def pump_until(self, condition: Callable[[], bool], what: str) -> None:
+        """Process I/O until the condition is true. Raises TimeoutError."""
         deadline = monotonic() + TIMEOUT
         while not condition():
             left = deadline - monotonic()
             if left <= 0:
-                raise TimeoutError(f"{what} did not come in {TIMEOUT} s")
+                raise TimeoutError(f"timed out after {TIMEOUT} s while waiting for {what}")
             self.pump(left)
 
     def wait_lost(self) -> ConnectionLost:
-        """Read until the library notices that the connection is gone."""
+        """Process I/O until the library detects the lost connection, and return the error."""
         try:
-            self.wait_until(lambda: False, "the end of the connection")
+            self.pump_until(lambda: False, "the end of the connection")
         except ConnectionLost as lost:
             return lost
         raise AssertionError("unreachable")

@@ -22,9 +22,9 @@ def connect(url: str) -> Connection:
 class _Connection(Connection):
     def __init__(self, url: str) -> None:
         self._channels: list[_Channel] = []
-        # Two slashes: Kombu takes one for a virtual host without a name.
+        # Kombu reads a single trailing slash as an empty virtual host name.
         self.inner = kombu.Connection(f"{url}/" if url.endswith("/") else url)
-        # Connecting once: `connect` tries again and again.
+        # Make a single attempt, because `connect` retries.
         do(self.inner._connection_factory)
 
     def open_channel(self) -> Channel:
@@ -35,7 +35,7 @@ class _Connection(Connection):
         try:
             do(self.inner.drain_events, timeout=timeout)
         except ConnectionLost as error:
-            # Kombu names no function for cancelled consumers, so that py-amqp raises.
+            # Kombu registers no cancel callback, so py-amqp raises an exception.
             if not isinstance(error.__cause__, amqp.exceptions.ConsumerCancelled):
                 raise
             for channel in self._channels:
@@ -82,7 +82,7 @@ class _Channel(Channel):
         )
         return Declared(*do(queue.queue_declare))
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         return Declared(*do(self._queue(name).queue_declare, passive=True))
 
     def _queue(self, name: str, **flags: Any) -> Any:
@@ -101,7 +101,7 @@ class _Channel(Channel):
 
     def confirm(self) -> None:
         do(self.inner.confirm_select)
-        # As the transport option confirm_publish has it, for all channels of a connection.
+        # The `confirm_publish` transport option does this for all channels of a connection.
         self.inner.basic_publish = self.inner.basic_publish_confirm
 
     def publish(
@@ -158,7 +158,7 @@ class _Channel(Channel):
             do(self.inner.basic_ack, tag)
 
     def nack(self, tag: int, *, requeue: bool, multiple: bool = False) -> None:
-        # py-amqp has no basic.nack: what comes nearest.
+        # py-amqp has no basic.nack, so use basic.reject.
         if multiple:
             assert requeue
             do(kombu.Consumer(self.inner, []).recover, requeue=True)
@@ -168,7 +168,7 @@ class _Channel(Channel):
     def reject(self, tag: int, *, requeue: bool) -> None:
         message = self._messages[tag]
         if message.acknowledged:
-            # A message counts as settled even when a transaction took that back.
+            # Kombu considers a message settled even after a rollback.
             do(self.inner.basic_reject, tag, requeue)
         else:
             do(message.reject, requeue=requeue)

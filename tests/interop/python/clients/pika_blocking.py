@@ -19,7 +19,7 @@ def connect(url: str) -> Connection:
 
 
 def translated(error: Exception) -> Exception:
-    """An exception of pika as the contract's."""
+    """Convert a pika exception to its equivalent in `base`."""
     if isinstance(error, pika.exceptions.ChannelClosed):
         return ChannelClosed(error.reply_code, error.reply_text)
     if isinstance(error, pika.exceptions.ConnectionClosed):
@@ -33,12 +33,12 @@ def translated(error: Exception) -> Exception:
 
 
 def properties_of(properties: Any) -> dict[str, Any]:
-    """The properties that were sent."""
+    """Return the properties that are set."""
     return {key: value for key, value in vars(properties).items() if value is not None}
 
 
 def received(method: Any, properties: Any, body: bytes) -> Received:
-    """A delivery or the answer to a get."""
+    """Convert a delivery or a `basic.get` reply."""
     return Received(
         body,
         method.exchange,
@@ -50,11 +50,11 @@ def received(method: Any, properties: Any, body: bytes) -> Received:
 
 
 def call(function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-    """Call something of pika's. Raises what the contract has for its errors."""
+    """Call a pika function and translate its exceptions."""
     try:
         return function(*arguments, **named)
     except pika.exceptions.ChannelWrongStateError as error:
-        # The thread of a `Connection` may hear of the end first: then only the channel knows why.
+        # If a `Connection`'s thread processes the close first, only the channel stores the reason.
         channel = getattr(getattr(function, "__self__", None), "_channel", None)
         raise translated(getattr(channel, "_closing_reason", None) or error) from error
     except pika.exceptions.AMQPError as error:
@@ -78,9 +78,9 @@ class _Connection(Connection):
 
 
 class BlockingChannel(Channel):
-    """A channel whose calls wait for the answer."""
+    """A channel whose calls block until the reply arrives."""
 
-    lacks = frozenset({"header float"})
+    unsupported = frozenset({"header float"})
 
     def __init__(self, connection: Connection, inner: Any) -> None:
         super().__init__(connection)
@@ -89,7 +89,7 @@ class BlockingChannel(Channel):
         inner.add_on_return_callback(self._on_return)
 
     def on_change(self) -> None:
-        """Something came: for those whose callbacks run in another thread."""
+        """Signal an event. Adapters whose callbacks run in another thread override this."""
 
     def _on_cancel(self, frame: Any) -> None:
         self.cancelled.append(frame.method.consumer_tag)
@@ -126,7 +126,7 @@ class BlockingChannel(Channel):
         ).method
         return Declared(done.queue, done.message_count, done.consumer_count)
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         done = call(self.inner.queue_declare, name, passive=True).method
         return Declared(done.queue, done.message_count, done.consumer_count)
 

@@ -46,7 +46,7 @@ class CallbackConnection(Connection):
             raise
 
     def handlers(self) -> dict[str, Any]:
-        """What the connection's class wants to be given, besides the parameters."""
+        """Return the callback arguments for the connection's constructor."""
         return {
             "on_open_callback": lambda _connection: self._opened.set_result(None),
             "on_open_error_callback": self._on_end,
@@ -54,11 +54,11 @@ class CallbackConnection(Connection):
         }
 
     def end(self, function: Callable[[], object]) -> None:
-        """What ends the loop, when the connection has ended."""
+        """Set the function that stops the loop after the connection closes."""
         self._stop = function
 
     def call(self, function: Callable[[Callable[[Any], None]], object]) -> Any:
-        """Call a function in the loop with a callback, and wait for what the callback gets."""
+        """Call `function(callback)` in the loop, and return the value passed to the callback."""
         future: Future[Any] = Future()
         self._pending.add(future)
 
@@ -72,7 +72,7 @@ class CallbackConnection(Connection):
                     raise self.lost
                 function(answered)
             except Exception as error:  # noqa: BLE001 -- it is raised where it was caused
-                if not future.done():  # the channel may have closed, and ended it, just before
+                if not future.done():  # a channel close may have just failed it
                     future.set_exception(translated(error))
 
         if self.lost is not None:
@@ -84,13 +84,13 @@ class CallbackConnection(Connection):
             self._pending.discard(future)
 
     def fail_pending(self, error: Exception) -> None:
-        """End every call that waits: its answer will not come."""
+        """Fail every call that is waiting for a reply."""
         for future in list(self._pending):
             if not future.done():
                 future.set_exception(error)
 
     def notify(self) -> None:
-        """Let the thread of the test look again."""
+        """Wake the test's thread."""
         self._changed.set()
 
     def open_channel(self) -> Channel:
@@ -120,9 +120,9 @@ class CallbackConnection(Connection):
 
 
 class CallbackChannel(Channel):
-    """A channel whose answers come as callbacks."""
+    """A channel whose replies are passed to callbacks."""
 
-    lacks = frozenset({"header float"})
+    unsupported = frozenset({"header float"})
 
     def __init__(self, connection: CallbackConnection, inner: Any) -> None:
         super().__init__(connection)
@@ -134,8 +134,8 @@ class CallbackChannel(Channel):
         inner.add_on_return_callback(self._on_return)
         inner.add_on_close_callback(self._on_close)
 
-    def _ask(self, function: Callable[[Callable[[Any], None]], object]) -> Any:
-        """Call in the loop; on a channel that was closed meanwhile it raises why."""
+    def _rpc(self, function: Callable[[Callable[[Any], None]], object]) -> Any:
+        """Make a call in the loop. If the channel has closed, raise the error that closed it."""
         try:
             return self.loop.call(function)
         except Exception:
@@ -144,15 +144,15 @@ class CallbackChannel(Channel):
             raise
 
     def declare_exchange(self, name: str, kind: str, arguments: dict[str, Any] | None) -> None:
-        self._ask(
+        self._rpc(
             lambda done: self.inner.exchange_declare(name, kind, arguments=arguments, callback=done)
         )
 
     def bind_exchange(self, destination: str, source: str, key: str) -> None:
-        self._ask(lambda done: self.inner.exchange_bind(destination, source, key, callback=done))
+        self._rpc(lambda done: self.inner.exchange_bind(destination, source, key, callback=done))
 
     def delete_exchange(self, name: str) -> None:
-        self._ask(lambda done: self.inner.exchange_delete(name, callback=done))
+        self._rpc(lambda done: self.inner.exchange_delete(name, callback=done))
 
     def declare_queue(
         self,
@@ -164,30 +164,30 @@ class CallbackChannel(Channel):
     ) -> Declared:
         return self._declare(name, durable=durable, exclusive=exclusive, arguments=arguments)
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         return self._declare(name, passive=True)
 
     def _declare(self, name: str, **flags: Any) -> Declared:
-        done = self._ask(lambda done: self.inner.queue_declare(name, callback=done, **flags)).method
+        done = self._rpc(lambda done: self.inner.queue_declare(name, callback=done, **flags)).method
         return Declared(done.queue, done.message_count, done.consumer_count)
 
     def bind_queue(
         self, queue: str, exchange: str, key: str, arguments: dict[str, Any] | None = None
     ) -> None:
-        self._ask(
+        self._rpc(
             lambda done: self.inner.queue_bind(queue, exchange, key, arguments, callback=done)
         )
 
     def purge_queue(self, name: str) -> int:
-        done = self._ask(lambda done: self.inner.queue_purge(name, callback=done))
+        done = self._rpc(lambda done: self.inner.queue_purge(name, callback=done))
         return int(done.method.message_count)
 
     def delete_queue(self, name: str) -> int:
-        done = self._ask(lambda done: self.inner.queue_delete(name, callback=done))
+        done = self._rpc(lambda done: self.inner.queue_delete(name, callback=done))
         return int(done.method.message_count)
 
     def confirm(self) -> None:
-        self._ask(
+        self._rpc(
             lambda done: self.inner.confirm_delivery(
                 ack_nack_callback=self._on_confirm, callback=done
             )
@@ -204,12 +204,12 @@ class CallbackChannel(Channel):
         mandatory: bool = False,
     ) -> Returned | None:
         sent = pika.BasicProperties(**(properties or {}))
-        self._now(lambda: self.inner.basic_publish(exchange, key, body, sent, mandatory))
+        self._send(lambda: self.inner.basic_publish(exchange, key, body, sent, mandatory))
         if self._confirms is None:
             return None
         self._published += 1
         confirms, number = self._confirms, self._published
-        self.connection.wait_until(lambda: number in confirms, "a confirm")
+        self.connection.pump_until(lambda: number in confirms, "a confirm")
         assert confirms.pop(number)
         return self.returns.popleft() if self.returns else None
 
@@ -219,53 +219,53 @@ class CallbackChannel(Channel):
             self.inner.add_callback(lambda _frame: done(None), empty)
             self.inner.basic_get(queue, lambda _channel, *parts: done(received(*parts)))
 
-        answer: Received | None = self._ask(ask)
+        answer: Received | None = self._rpc(ask)
         return answer
 
     def prefetch(self, count: int) -> None:
-        self._ask(lambda done: self.inner.basic_qos(prefetch_count=count, callback=done))
+        self._rpc(lambda done: self.inner.basic_qos(prefetch_count=count, callback=done))
 
     def consume(self, queue: str, *, no_ack: bool = False) -> str:
         def on_message(_channel: Any, method: Any, properties: Any, body: bytes) -> None:
             self.inbox.append(received(method, properties, body))
             self.loop.notify()
 
-        frame = self._ask(
+        frame = self._rpc(
             lambda done: self.inner.basic_consume(queue, on_message, auto_ack=no_ack, callback=done)
         )
         return str(frame.method.consumer_tag)
 
     def cancel(self, consumer: str) -> None:
-        self._ask(lambda done: self.inner.basic_cancel(consumer, callback=done))
+        self._rpc(lambda done: self.inner.basic_cancel(consumer, callback=done))
 
     def ack(self, tag: int, *, multiple: bool = False) -> None:
-        self._now(lambda: self.inner.basic_ack(tag, multiple))
+        self._send(lambda: self.inner.basic_ack(tag, multiple))
 
     def nack(self, tag: int, *, requeue: bool, multiple: bool = False) -> None:
-        self._now(lambda: self.inner.basic_nack(tag, multiple, requeue))
+        self._send(lambda: self.inner.basic_nack(tag, multiple, requeue))
 
     def reject(self, tag: int, *, requeue: bool) -> None:
-        self._now(lambda: self.inner.basic_reject(tag, requeue))
+        self._send(lambda: self.inner.basic_reject(tag, requeue))
 
     def tx_select(self) -> None:
-        self._ask(lambda done: self.inner.tx_select(callback=done))
+        self._rpc(lambda done: self.inner.tx_select(callback=done))
 
     def tx_commit(self) -> None:
-        self._ask(lambda done: self.inner.tx_commit(callback=done))
+        self._rpc(lambda done: self.inner.tx_commit(callback=done))
 
     def tx_rollback(self) -> None:
-        self._ask(lambda done: self.inner.tx_rollback(callback=done))
+        self._rpc(lambda done: self.inner.tx_rollback(callback=done))
 
     def close(self) -> None:
         def ask(done: Callable[[Any], None]) -> None:
             self.inner.add_on_close_callback(lambda _channel, reason: done(reason))
             self.inner.close()
 
-        self._ask(ask)
+        self._rpc(ask)
 
-    def _now(self, function: Callable[[], object]) -> None:
-        """A call without an answer."""
-        self._ask(lambda done: done(function()))
+    def _send(self, function: Callable[[], object]) -> None:
+        """Make a call that has no reply."""
+        self._rpc(lambda done: done(function()))
 
     def _on_confirm(self, frame: Any) -> None:
         assert self._confirms is not None

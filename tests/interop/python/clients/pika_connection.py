@@ -36,7 +36,7 @@ class _Connection(Connection):
         self.changed.wait(timeout)
         self.changed.clear()
         if self.inner.is_closed:
-            call(self.inner.channel)  # says why
+            call(self.inner.channel)  # raises the close reason
 
     def close(self) -> None:
         call(self.inner.close)
@@ -44,7 +44,7 @@ class _Connection(Connection):
 
 class _Channel(BlockingChannel):
     connection: _Connection
-    lacks = BlockingChannel.lacks | {"transactions"}
+    unsupported = BlockingChannel.unsupported | {"transactions"}
 
     def __init__(self, connection: _Connection, inner: Any) -> None:
         self._confirms: dict[int, Future[bool]] | None = None
@@ -90,8 +90,8 @@ class _Channel(BlockingChannel):
             mandatory,
             on_publish=lambda tag: confirms.update({tag: done}),
         )
-        self.connection.wait_until(lambda: done.done() or self.inner.is_closed, "a confirm")
+        self.connection.pump_until(lambda: done.done() or self.inner.is_closed, "a confirm")
         if not done.done():
-            call(self.inner.basic_qos)  # says why
+            call(self.inner.basic_qos)  # raises the close reason
         assert done.result(TIMEOUT)
         return self.returns.popleft() if self.returns else None

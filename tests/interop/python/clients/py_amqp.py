@@ -29,13 +29,13 @@ def connect(url: str) -> Connection:
 
 
 def do(function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-    """Call the library, and raise its errors as the contract's."""
+    """Call a py-amqp function and translate its exceptions."""
     try:
         return function(*arguments, **named)
     except TimeoutError:
         raise
     except amqp.exceptions.AccessRefused as error:
-        # The class is a channel's error, also where it ended the connection.
+        # py-amqp raises a channel error even if the error closed the connection.
         kind = ConnectionLost if error.method_sig in {None, (0, 0), (10, 50)} else ChannelClosed
         raise kind(error.reply_code, error.reply_text or "") from error
     except amqp.exceptions.ChannelError as error:
@@ -47,7 +47,7 @@ def do(function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
 
 
 def properties_of(properties: dict[str, Any]) -> dict[str, Any]:
-    """The properties that were sent, with AMQP's name for the headers."""
+    """Return the properties that are set, with the headers under their AMQP name."""
     found = {key: value for key, value in properties.items() if value is not None}
     if "application_headers" in found:
         found["headers"] = found.pop("application_headers")
@@ -111,7 +111,7 @@ class _Channel(Channel):
         )
         return Declared(*done)
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         return Declared(*do(self.inner.queue_declare, name, passive=True))
 
     def bind_queue(
@@ -172,7 +172,7 @@ class _Channel(Channel):
         do(self.inner.basic_ack, tag, multiple)
 
     def nack(self, tag: int, *, requeue: bool, multiple: bool = False) -> None:
-        # The library has no basic.nack: what comes nearest.
+        # py-amqp has no basic.nack, so use basic.reject.
         if multiple:
             assert requeue
             do(self.inner.basic_recover, requeue=True)

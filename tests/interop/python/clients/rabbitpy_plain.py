@@ -26,7 +26,7 @@ KNOWN = (
 
 def connect(url: str) -> Connection:
     """Open a connection. Raises ConnectionLost."""
-    # Without a path the library asks for the virtual host without a name.
+    # Without a path, rabbitpy requests an empty virtual host name.
     return _Connection(url if urlsplit(url).path else f"{url}/%2f")
 
 
@@ -47,7 +47,7 @@ class _Connection(Connection):
         self.inner = self.do(rabbitpy.Connection, url)
 
     def do(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-        """Call the library, and raise its errors as the contract's."""
+        """Call a rabbitpy function and translate its exceptions."""
         try:
             return function(*arguments, **named)
         except KNOWN as error:
@@ -65,13 +65,13 @@ class _Connection(Connection):
             if channel.consuming:
                 channel.read()
                 return
-        # Without a consumer the library says nothing before the next call.
+        # Without a consumer, rabbitpy reports errors only on the next call.
         for channel in self.channels:
             self.do(channel.inner._check_for_exceptions)
         threading.Event().wait(min(timeout, 0.005))
 
     def close(self) -> None:
-        # To close a connection that is lost, or a channel with consumers, is more than it can.
+        # rabbitpy cannot close a lost connection or a channel that has consumers.
         if self.lost is not None or any(channel.consuming for channel in self.channels):
             self.inner.__exit__(ConnectionLost, self.lost or ConnectionLost(), None)
         else:
@@ -88,7 +88,7 @@ class _Channel(Channel):
         self._transaction: Any = None
 
     def read(self) -> None:
-        """Wait for a delivery, or for the end of a consumer."""
+        """Wait for a delivery or a consumer cancellation."""
         try:
             message = self._do(self.inner.consume_message)
         except exceptions.RemoteCancellationException as error:
@@ -124,11 +124,11 @@ class _Channel(Channel):
         self._queues[queue.name] = queue
         return Declared(queue.name, *counts)
 
-    def look_at_queue(self, name: str) -> Declared:
+    def declare_passive(self, name: str) -> Declared:
         return Declared(name, *self._do(self._queue(name).declare, passive=True))
 
     def _queue(self, name: str) -> Any:
-        """The queue's object, also for a queue that another channel declared."""
+        """Return the queue object, even if another channel declared the queue."""
         return self._queues.setdefault(name, rabbitpy.Queue(self.inner, name))
 
     def bind_queue(
@@ -173,7 +173,7 @@ class _Channel(Channel):
         self._do(self.inner.prefetch_count, count)
 
     def consume(self, queue: str, *, no_ack: bool = False) -> str:
-        # Queue.consume is a generator, which sends nothing before it is asked for a message.
+        # Queue.consume is a generator, so it sends nothing until it is iterated.
         consumed = self._queue(queue)
         self._do(self.inner.register_consumer, consumed, no_ack)
         self.consuming[consumed.consumer_tag] = consumed

@@ -16,20 +16,20 @@ if TYPE_CHECKING:
 
     from .catalogue import Suite
 
-__all__ = ["Beside"]
+__all__ = ["BackgroundRunner"]
 
 
-class Beside:
-    """Runs suites in turn, each against a server of its own: their time limits are short."""
+class BackgroundRunner:
+    """Runs suites one at a time, each with its own server, because their timeouts are short."""
 
     def __init__(self, suites: Iterable[Suite], directory: Path) -> None:
-        """Begins at once. `directory` is for what servers and suites write."""
+        """Start running the suites. Logs and reports are written to `directory`."""
         self._directory = directory
         self._lock = threading.Lock()
         self._closed = False
         self._processes: list[subprocess.Popen[str]] = []
         suites = list(suites)
-        self._preparing = ThreadPoolExecutor(1)  # what is next is fetched meanwhile
+        self._preparing = ThreadPoolExecutor(1)  # installs later suites in the meantime
         self._prepared = {suite.name: self._preparing.submit(prepared, suite) for suite in suites}
         self._pool = ThreadPoolExecutor(1)
         self._outcomes: dict[str, Future[Outcome]] = {
@@ -37,20 +37,16 @@ class Beside:
         }
 
     def outcome(self, suite: Suite) -> Outcome:
-        """What a suite said, as soon as it is through. Raises what kept it from running."""
+        """Wait for a suite and return its outcome, or raise the error that prevented its run."""
         return self._outcomes[suite.name].result()
 
     def _run(self, suite: Suite) -> Outcome:
         self._prepared[suite.name].result()
         directory = self._directory / suite.name
         directory.mkdir()
-        server = MiniBrokerServer(directory, "--log-level", "warning", "--management", "0")
-        server.start()
-        try:
+        with MiniBrokerServer(directory, "--log-level", "warning", "--management", "0") as server:
             api = {} if suite.management is None else {suite.management: server.management_url}
             outcome = run(suite, server.host, server.port, directory, self._started, api)
-        finally:
-            server.close()
         assert "Traceback" not in server.log()
         return outcome
 
@@ -61,7 +57,7 @@ class Beside:
                 process.kill()
 
     def close(self) -> None:
-        """End what still runs."""
+        """Kill the running suite and cancel the pending ones."""
         with self._lock:
             self._closed = True
             for process in self._processes:
