@@ -66,7 +66,7 @@ def test_a_run_repeats_exactly_however_long_it_really_takes(monkeypatch):
 
 
 def test_a_failing_seed_reports_how_to_repeat_it(monkeypatch):
-    monkeypatch.setattr(World, "live", lambda _: 1 / 0)
+    monkeypatch.setattr(World, "run_cycle", lambda _: 1 / 0)
     found = run(5)
     assert "ZeroDivisionError" in found
     assert "python -m tests.simulation --seed 5" in found
@@ -74,7 +74,7 @@ def test_a_failing_seed_reports_how_to_repeat_it(monkeypatch):
 
 def test_two_threads_writing_the_log_at_once_fail_the_run():
     world = World(3)
-    write = world.alone(lambda: None, world.appending)
+    write = world.exclusive(lambda: None, world.appending)
     write()
     assert world.scheduler.errors == []
     world.appending.append(object())
