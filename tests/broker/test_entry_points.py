@@ -13,6 +13,8 @@ import minibroker
 from minibroker.__main__ import main
 from minibroker.cli.tour import SCENES, Tour
 
+from ..support.waiting import TIMEOUT
+
 PACKAGES = [Path(minibroker.__file__).parents[1], Path(minibroker.__file__).parents[1] / "client"]
 
 
@@ -51,7 +53,7 @@ def test_package_runs_as_a_module_and_tolerates_a_closed_pipe() -> None:
     process.stdout.close()
     assert process.stderr.read() == b""
     process.stderr.close()
-    assert process.wait(timeout=100) == 1
+    assert process.wait(timeout=TIMEOUT) == 1
 
 
 # -- lazily imported names

@@ -17,6 +17,7 @@ from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import BrokerElsewhere, LogLocked
 
 from ..support.forking import FORKS, in_a_child
+from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -200,7 +201,7 @@ with Broker(data=sys.argv[1]) as own:
 def test_daemonizing_program_can_reopen_its_directory(tmp_path: Path) -> None:
     command: list[Any] = [sys.executable, "-W", "ignore", "-c", DAEMON, str(tmp_path)]
     assert subprocess.run(
-        command, capture_output=True, text=True, check=True, timeout=100
+        command, capture_output=True, text=True, check=True, timeout=TIMEOUT
     ).stdout == ("before\n")
 
 
@@ -228,5 +229,5 @@ if __name__ == "__main__":
 
 def test_multiprocessing_child_persists_its_messages_on_exit(tmp_path: Path) -> None:
     command: list[Any] = [sys.executable, "-W", "ignore", "-c", WORKER, str(tmp_path)]
-    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=100)
+    done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=TIMEOUT)
     assert (done.stdout, done.stderr) == ("result\nresult\n", "")

@@ -15,9 +15,9 @@ from minibroker.errors import PreconditionFailed
 from minibroker.kombu import reset, use
 
 from ..support.counting import calls, stop_periodic_compaction
+from ..support.waiting import TIMEOUT
 
 CONFIRMS = {"confirm_publish": True}
-TIMEOUT = 20
 
 
 @pytest.fixture(params=[minibroker_client, kombu], ids=["client", "kombu"])

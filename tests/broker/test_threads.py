@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gc
 import sys
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
 from typing import TYPE_CHECKING
@@ -16,13 +15,14 @@ from minibroker.errors import ConnectionForced, NotFound, PublisherBlocked
 from minibroker.events import Blocked, Unblocked
 from minibroker.model.queues import Entry
 
+from ..support.waiting import TIMEOUT, wait_until
+
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from minibroker.broker.local import LocalConnection
     from minibroker.model.channel import Channel
 
-TIMEOUT = 100.0
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 3}
 
 
@@ -47,15 +47,6 @@ def threads() -> Iterator[ThreadPoolExecutor]:
     """Yield a thread pool, whose futures propagate errors to the test."""
     with ThreadPoolExecutor(24) as pool:
         yield pool
-
-
-def until(condition: Callable[[], object]) -> None:
-    look_again = threading.Event()
-    for _ in range(int(TIMEOUT * 1000)):
-        if condition():
-            return
-        look_again.wait(0.001)
-    raise AssertionError("it never happened")
 
 
 def entry_of(connection: LocalConnection) -> Entry:
@@ -148,7 +139,7 @@ def test_a_drain_that_waits_is_woken_by_a_delivery(
     channel.declare_queue("jobs")
     channel.consume("jobs", no_ack=True)
     waiting = threads.submit(body_of, connection)
-    until(lambda: connection.needs_wakeup)
+    wait_until(lambda: connection.needs_wakeup)
     channel.publish("", "jobs", b"x")
     assert waiting.result(TIMEOUT) == b"x"
 
@@ -160,7 +151,7 @@ def test_threads_draining_one_connection_receive_distinct_items(
     channel = connection.channel()
     channel.declare_queue("jobs")
     waiting = [threads.submit(body_of, connection) for _ in range(4)]
-    until(lambda: connection.needs_wakeup)
+    wait_until(lambda: connection.needs_wakeup)
     for number in range(4):
         channel.publish("", "jobs", b"%d" % number)
     channel.consume("jobs", no_ack=True)
@@ -173,7 +164,7 @@ def test_a_drain_that_waits_ends_when_its_connection_is_closed(
 ) -> None:
     connection = broker.connect()
     waiting = [threads.submit(connection.drain) for _ in range(2)]
-    until(lambda: connection.needs_wakeup)
+    wait_until(lambda: connection.needs_wakeup)
     (connection if closes == "connection" else broker).close()
     for each in waiting:
         with pytest.raises(ConnectionForced, match="the connection is closed"):
@@ -239,7 +230,7 @@ def test_a_publisher_that_waits_for_memory_is_woken_by_an_ack(
     publisher = broker.connect()
     channel = publisher.channel()
     waiting = threads.submit(channel.publish, "", "jobs", b"next")
-    until(lambda: publishers_waiting(broker))
+    wait_until(lambda: publishers_waiting(broker))
     assert not waiting.done()
     consumer.ack(tag)
     assert waiting.result(TIMEOUT) == 0
@@ -269,7 +260,7 @@ def test_publisher_blocked_by_memory_wakes_when_its_channel_closes(
     connection = broker.connect()
     channel = connection.channel()
     waiting = threads.submit(channel.publish, "", "jobs", b"next", timeout=TIMEOUT)
-    until(lambda: publishers_waiting(broker))
+    wait_until(lambda: publishers_waiting(broker))
     ends = {"broker": broker.close, "connection": connection.close, "channel": channel.close}
     ends[closes]()
     with pytest.raises(Exception, match="the channel is closed"):
@@ -334,7 +325,7 @@ def test_timer_thread_exits_when_an_unclosed_broker_is_collected() -> None:
         gc.collect()  # repeated, because the timer thread may hold a temporary reference
         return not thread.is_alive()
 
-    until(ended)
+    wait_until(ended)
 
 
 def test_connection_keeps_its_broker_and_timers_alive() -> None:

@@ -11,7 +11,7 @@ import pytest
 from minibroker.broker import ticker as ticker_module
 from minibroker.broker.ticker import Ticker
 
-TIMEOUT = 100.0
+from ..support.waiting import TIMEOUT
 
 
 class FastClock:

@@ -4,7 +4,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -12,10 +11,11 @@ import pytest
 from minibroker.errors import LogLocked
 from minibroker.storage.segments.lock import DirectoryLock
 
+from ..support.waiting import TIMEOUT, wait_until
+
 PROJECT = Path(__file__).parents[2]
 ENVIRONMENT = {**os.environ, "PYTHONPATH": os.pathsep.join([str(PROJECT), str(PROJECT / "client")])}
 KILL = getattr(signal, "SIGKILL", signal.SIGTERM)  # on Windows, any signal terminates at once
-TIMEOUT = 60
 each_socket = pytest.mark.parametrize(
     "directory", ["port"] if os.name == "nt" else ["unix", "port"], indirect=True
 )
@@ -24,13 +24,6 @@ posix_only = pytest.mark.skipif(os.name == "nt", reason="requires POSIX processe
 
 def broker_pid(directory):
     return int((directory / "lock").read_text().split()[0])
-
-
-def wait_until(condition):
-    end = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < end, "timed out"
-        time.sleep(0.005)
 
 
 def is_locked(directory):

@@ -15,8 +15,8 @@ from minibroker.shared import connecting, launching
 from minibroker_client import Connection
 from minibroker_client.exceptions import OperationalError
 
+from ..support.waiting import TIMEOUT, wait_until
 from .processes import (
-    TIMEOUT,
     broker_pid,
     corrupt,
     each_socket,
@@ -27,7 +27,6 @@ from .processes import (
     run,
     shared_files,
     start,
-    wait_until,
 )
 
 pytestmark = pytest.mark.integration

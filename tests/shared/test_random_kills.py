@@ -15,7 +15,8 @@ import pytest
 from minibroker import Broker, shared
 from minibroker_client import Connection
 
-from .processes import ENVIRONMENT, TIMEOUT, kill_broker, shared_files, wait_until
+from ..support.waiting import TIMEOUT, wait_until
+from .processes import ENVIRONMENT, kill_broker, shared_files
 
 pytestmark = pytest.mark.integration
 KILLS = int(os.environ.get("MINIBROKER_KILLS", "12"))

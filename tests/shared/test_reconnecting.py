@@ -9,7 +9,8 @@ import pytest
 from minibroker_client import Connection, aio
 from minibroker_client.exceptions import ConnectionLost, LeaseLost, OperationalError
 
-from .processes import KILL, TIMEOUT, corrupt, kill_broker, run, start
+from ..support.waiting import TIMEOUT
+from .processes import KILL, corrupt, kill_broker, run, start
 
 pytestmark = pytest.mark.integration
 

@@ -16,7 +16,8 @@ from minibroker_client import Connection, aio
 from minibroker_client.exceptions import NotFound, PublisherBlocked
 from minibroker_client.transport import shared_directory
 
-from .processes import each_socket, posix_only, run, shared_files, wait_until
+from ..support.waiting import TIMEOUT, wait_until
+from .processes import each_socket, posix_only, run, shared_files
 
 
 @pytest.fixture
@@ -29,9 +30,9 @@ def broker(directory):
 def dial(directory):
     if (directory / "shared.port").exists():
         port = int((directory / "shared.port").read_text())
-        return socket.create_connection(("127.0.0.1", port), timeout=30)
+        return socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT)
     sock = socket.socket(socket.AF_UNIX)
-    sock.settimeout(30)
+    sock.settimeout(TIMEOUT)
     sock.connect(str(directory / "shared.sock"))
     return sock
 

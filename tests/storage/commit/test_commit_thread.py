@@ -23,6 +23,7 @@ from minibroker.storage.commit.worker import (
 )
 
 from ...broker.restarts import PERSISTENT, Restarts
+from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -30,8 +31,6 @@ if TYPE_CHECKING:
 
     from minibroker.broker.local import LocalConnection
     from minibroker.storage.commit.committer import Committer
-
-TIMEOUT = 60
 
 
 @pytest.fixture

@@ -14,13 +14,11 @@ from minibroker.storage.commit.options import SyncPolicy
 
 from ...broker.described import assert_usage_counts, durable_state
 from ...broker.restarts import Restarts
+from ...support.waiting import TIMEOUT
 from .confirming import confirming, events, fail, publish
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
-
-
-TIMEOUT = 60
 
 
 @pytest.fixture

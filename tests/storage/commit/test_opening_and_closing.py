@@ -19,6 +19,7 @@ from minibroker.storage.commit import DurabilityOptions
 from minibroker.storage.journal import checkpoint as checkpoints
 
 from ...broker.restarts import PERSISTENT, Restarts
+from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -310,7 +311,7 @@ os.wait()
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 def test_a_forked_child_writes_nothing_and_keeps_no_lock(tmp_path: Path) -> None:
     command = [sys.executable, "-W", "ignore", "-c", FORK, str(tmp_path)]
-    subprocess.run(command, check=True, timeout=100)
+    subprocess.run(command, check=True, timeout=TIMEOUT)
 
 
 def test_closed_broker_does_not_touch_the_next_brokers_directory(tmp_path: Path) -> None:

@@ -22,10 +22,10 @@ from minibroker_client import Connection, Consumer, Queue
 
 from ...broker.described import assert_usage_counts
 from ...broker.restarts import PERSISTENT, Restarts
+from ...support.waiting import TIMEOUT
 from .confirming import confirming, events, publish
 from .test_interrupted import interrupted_at
 
-TIMEOUT = 60
 WAITS_FOR_DISK = {"sync", "create", "rename", "delete"}
 
 
