@@ -12,7 +12,7 @@ __all__ = ["make_log", "running", "whole"]
 
 
 @pytest.fixture
-def nobody():
+def unused_address():
     """Yield a `host:port` that refuses connections. It stays bound, so no server can use it."""
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))

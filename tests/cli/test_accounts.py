@@ -16,9 +16,9 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    with Broker(clock=ManualClock()) as made:
-        made.add_vhost("mine")
-        yield made
+    with Broker(clock=ManualClock()) as broker:
+        broker.add_vhost("mine")
+        yield broker
 
 
 def patterns(broker: Broker, name: str) -> dict[str, tuple[str, str, str]]:
@@ -75,7 +75,7 @@ def test_duplicate_user_names_are_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    ("table", "said"),
+    ("table", "expected"),
     [
         ({}, "name must be a string"),
         ({"name": ""}, "invalid name ''"),
@@ -89,24 +89,24 @@ def test_duplicate_user_names_are_rejected() -> None:
         ({"name": "ann", "permissions": {"/": {"read": 5}}}, "permissions in '/' must be"),
     ],
 )
-def test_an_invalid_user_table_is_reported(table: dict[str, Any], said: str) -> None:
+def test_an_invalid_user_table_is_reported(table: dict[str, Any], expected: str) -> None:
     with pytest.raises(OptionError, match=r"\[\[users\]\]") as caught:
         accounts_of({"users": [table]})
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
 
 
 @pytest.mark.parametrize(
-    ("permissions", "said"),
+    ("permissions", "expected"),
     [
         ({"nowhere": {"read": "x"}}, "vhost 'nowhere' does not exist"),
         ({"/": {"read": "("}}, "is not a valid regular expression"),
     ],
 )
 def test_invalid_permissions_name_the_user_and_change_nothing(
-    broker: Broker, permissions: dict[str, dict[str, str]], said: str
+    broker: Broker, permissions: dict[str, dict[str, str]], expected: str
 ) -> None:
     wrong = Account("ann", "x", permissions=permissions)
     with pytest.raises(OptionError, match="ann: ") as caught:
         apply_accounts(broker, [Account("bob", "x"), wrong])
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
     assert broker.users.by_name == {}

@@ -28,27 +28,46 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 Capture = pytest.CaptureFixture[str]
-USUAL = ["bridge", "--from", "memory://a", "--queue", "q", "--to", "memory://b", "--exchange", "e"]
+BASE_ARGUMENTS = [
+    "bridge",
+    "--from",
+    "memory://a",
+    "--queue",
+    "q",
+    "--to",
+    "memory://b",
+    "--exchange",
+    "e",
+]
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "expected"),
     [
         (["bridge"], "--from is required"),
-        (USUAL[:-2], "--exchange is required"),
-        ([*USUAL, "--rate", "-1"], "link 'q->e': rate must be a non-negative number, got -1.0"),
-        ([*USUAL, "--confirm-window", "0"], "link 'q->e': confirm_window must be an integer"),
-        ([*USUAL[:-4], "--to", "x://y", "--exchange", "e"], "to: no transport for URL scheme 'x'"),
+        (BASE_ARGUMENTS[:-2], "--exchange is required"),
+        (
+            [*BASE_ARGUMENTS, "--rate", "-1"],
+            "link 'q->e': rate must be a non-negative number, got -1.0",
+        ),
+        (
+            [*BASE_ARGUMENTS, "--confirm-window", "0"],
+            "link 'q->e': confirm_window must be an integer",
+        ),
+        (
+            [*BASE_ARGUMENTS[:-4], "--to", "x://y", "--exchange", "e"],
+            "to: no transport for URL scheme 'x'",
+        ),
         (["bridge", "--config", "/none.toml"], "/none.toml"),
-        ([*USUAL, "--bind", "readings"], "--bind 'readings': expected EXCHANGE=KEY"),
+        ([*BASE_ARGUMENTS, "--bind", "readings"], "--bind 'readings': expected EXCHANGE=KEY"),
     ],
 )
-def test_invalid_settings_exit_with_2(arguments: list[str], said: str, capsys: Capture) -> None:
+def test_invalid_settings_exit_with_2(arguments: list[str], expected: str, capsys: Capture) -> None:
     assert main(arguments) == 2
-    told = capsys.readouterr().err
-    assert told.startswith("minibroker: ")
-    assert said in told
-    assert told.count("\n") == 1
+    log = capsys.readouterr().err
+    assert log.startswith("minibroker: ")
+    assert expected in log
+    assert log.count("\n") == 1
 
 
 def test_link_options_define_a_link_separate_from_the_config_file(
@@ -60,7 +79,7 @@ def test_link_options_define_a_link_separate_from_the_config_file(
     )
     assert main(["bridge", "--config", str(path), "--rate", "3"]) == 2
     assert "--from is required; link options define an extra link" in capsys.readouterr().err
-    assert main([*USUAL, "--name", "q->e", "--config", str(path)]) == 2
+    assert main([*BASE_ARGUMENTS, "--name", "q->e", "--config", str(path)]) == 2
     assert "two links are named 'q->e'" in capsys.readouterr().err
 
 
@@ -145,7 +164,7 @@ def test_an_idle_link_has_no_line(caplog: pytest.LogCaptureFixture) -> None:
 
 
 @pytest.fixture
-def served() -> Iterator[str]:
+def server_url() -> Iterator[str]:
     with Broker() as broker, broker.listen("127.0.0.1", 0) as server:
         yield server.url
 
@@ -153,24 +172,24 @@ def served() -> Iterator[str]:
 @pytest.fixture
 def bridge() -> Iterator[Callable[..., subprocess.Popen[str]]]:
     """Yield a function that starts `minibroker bridge` with the given arguments."""
-    made: list[subprocess.Popen[str]] = []
+    processes: list[subprocess.Popen[str]] = []
 
     def started(*arguments: str) -> subprocess.Popen[str]:
         process = subprocess.Popen(
             [sys.executable, "-m", "minibroker", "bridge", *arguments],
             stderr=subprocess.PIPE, text=True, env=environment(),
         )  # fmt: skip
-        made.append(process)
+        processes.append(process)
         return process
 
     yield started
-    for process in made:
+    for process in processes:
         if process.poll() is None:
             process.kill()
         process.communicate()
 
 
-def spooled(directory: Path, *bodies: bytes) -> str:
+def store_messages(directory: Path, *bodies: bytes) -> str:
     """Store messages in queue `q` of a data directory, and return the directory's URL."""
     url = f"file://{directory}"
     with Connection(url) as connection:
@@ -197,23 +216,23 @@ def received(url: str, number: int) -> list[Any]:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_it_forwards_from_a_directory_until_a_signal(
-    tmp_path: Path, served: str, bridge: Any, number: signal.Signals
+    tmp_path: Path, server_url: str, bridge: Any, number: signal.Signals
 ) -> None:
-    url = spooled(tmp_path / "spool", b"1", b"2", b"3")
-    to = ["--to", served, "--exchange", "", "--routing-key", "out", "--name", "up"]
+    url = store_messages(tmp_path / "spool", b"1", b"2", b"3")
+    to = ["--to", server_url, "--exchange", "", "--routing-key", "out", "--name", "up"]
     process = bridge("--from", url, "--queue", "q", *to)
-    assert [bytes(each.body) for each in received(served, 3)] == [b"1", b"2", b"3"]
+    assert [bytes(each.body) for each in received(server_url, 3)] == [b"1", b"2", b"3"]
     process.send_signal(number)
-    told = process.communicate(timeout=TIMEOUT)[1]
+    log = process.communicate(timeout=TIMEOUT)[1]
     assert process.returncode == 0
-    assert "bridge up: forwarding to amqp://" in told
-    assert told.splitlines()[-1].startswith("up: stopped since ")
-    assert told.splitlines()[-1].endswith("3 forwarded, lag 0")
+    assert "bridge up: forwarding to amqp://" in log
+    assert log.splitlines()[-1].startswith("up: stopped since ")
+    assert log.splitlines()[-1].endswith("3 forwarded, lag 0")
     with Connection(url) as connection:
         assert connection.channel().declare_queue("q", passive=True).message_count == 0
 
 
-def is_there(connection: Connection, exchange: str) -> bool:
+def exchange_exists(connection: Connection, exchange: str) -> bool:
     try:
         connection.channel().raw.call(ExchangeDeclare(exchange, passive=True))
     except NotFound:
@@ -221,14 +240,16 @@ def is_there(connection: Connection, exchange: str) -> bool:
     return True
 
 
-def test_one_command_sets_up_a_new_data_directory(tmp_path: Path, served: str, bridge: Any) -> None:
+def test_one_command_sets_up_a_new_data_directory(
+    tmp_path: Path, server_url: str, bridge: Any
+) -> None:
     url = f"file://{tmp_path}/spool"
     process = bridge(
         "--from", url, "--queue", "out", "--bind", "readings=a.#", "--bind", "readings=b",
-        "--to", served, "--exchange", "readings", "--declare", "--name", "up",
+        "--to", server_url, "--exchange", "readings", "--declare", "--name", "up",
     )  # fmt: skip
-    with Connection(served) as there:
-        wait_until(lambda: is_there(there, "readings"))  # the target is opened last
+    with Connection(server_url) as there:
+        wait_until(lambda: exchange_exists(there, "readings"))  # the target is opened last
         there.channel().raw.call(ExchangeDeclare("readings", "topic", durable=True))
     process.terminate()
     process.communicate(timeout=TIMEOUT)
@@ -239,22 +260,22 @@ def test_one_command_sets_up_a_new_data_directory(tmp_path: Path, served: str, b
         assert raw.call(QueueDeclare("out", durable=True)).message_count == 2
 
 
-def test_a_file_has_several_links(tmp_path: Path, served: str, bridge: Any) -> None:
-    urls = [spooled(tmp_path / name, name.encode()) for name in ("one", "two")]
+def test_a_file_has_several_links(tmp_path: Path, server_url: str, bridge: Any) -> None:
+    urls = [store_messages(tmp_path / name, name.encode()) for name in ("one", "two")]
     path = tmp_path / "bridge.toml"
     path.write_text(
         "".join(
-            f'[[link]]\nname = "{number}"\nfrom = "{url}"\nqueue = "q"\nto = "{served}"\n'
+            f'[[link]]\nname = "{number}"\nfrom = "{url}"\nqueue = "q"\nto = "{server_url}"\n'
             'exchange = ""\nrouting_key = "out"\n'
             for number, url in enumerate(urls)
         )
     )
     process = bridge("--config", str(path))
-    assert sorted(bytes(each.body) for each in received(served, 2)) == [b"one", b"two"]
+    assert sorted(bytes(each.body) for each in received(server_url, 2)) == [b"one", b"two"]
     process.terminate()
-    told = process.communicate(timeout=TIMEOUT)[1]
+    log = process.communicate(timeout=TIMEOUT)[1]
     assert process.returncode == 0
-    assert [line.partition(":")[0] for line in told.splitlines()[-2:]] == ["0", "1"]
+    assert [line.partition(":")[0] for line in log.splitlines()[-2:]] == ["0", "1"]
 
 
 def test_a_second_signal_exits_immediately(tmp_path: Path, bridge: Any) -> None:
@@ -263,7 +284,7 @@ def test_a_second_signal_exits_immediately(tmp_path: Path, bridge: Any) -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as silent:
         to = f"amqp://127.0.0.1:{silent.getsockname()[1]}/?connect_timeout=60"
-        url = spooled(tmp_path / "spool")
+        url = store_messages(tmp_path / "spool")
         process = bridge("--from", url, "--queue", "q", "--to", to, "--exchange", "")
         with silent.accept()[0]:
             process.terminate()

@@ -130,7 +130,7 @@ def test_an_unreachable_broker_exits_with_2(capsys: Capture, program: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("saved", "said"),
+    ("saved", "expected"),
     [
         ("[]", "program.json: invalid program"),
         ("{", "program.json: Expecting"),
@@ -145,8 +145,8 @@ def test_an_unreachable_broker_exits_with_2(capsys: Capture, program: Path) -> N
     ],
 )
 def test_an_invalid_saved_program_is_reported(
-    like_3_10: str, program: Path, capsys: Capture, saved: str, said: str
+    like_3_10: str, program: Path, capsys: Capture, saved: str, expected: str
 ) -> None:
     program.write_text(saved, encoding="utf-8")
     assert main(["differential", "--against", like_3_10, "--replay", str(program)]) == 2
-    assert said in capsys.readouterr().err
+    assert expected in capsys.readouterr().err

@@ -32,7 +32,7 @@ else:
     serialization = pytest.importorskip("cryptography.hazmat.primitives.serialization")
 
 
-def places(**values: Any) -> list[tuple[str | None, int | None, str | None, str | None]]:
+def addresses(**values: Any) -> list[tuple[str | None, int | None, str | None, str | None]]:
     listeners = Listeners({**collect({}, {}), **values})
     return [
         (each["host"], each["port"], each["unix"], each["tls-cert"]) for each in listeners.configs
@@ -41,12 +41,12 @@ def places(**values: Any) -> list[tuple[str | None, int | None, str | None, str 
 
 def test_all_listeners_open_and_a_unix_socket_has_no_tls() -> None:
     default = ("localhost", 5672, None, None)
-    assert places() == [default]
-    assert places(unix="u", **{"tls-cert": "c"}) == [
+    assert addresses() == [default]
+    assert addresses(unix="u", **{"tls-cert": "c"}) == [
         ("localhost", 5672, None, "c"),
         ("localhost", 5672, "u", None),
     ]
-    assert places(listen=[{"host": "*", "port": 1}, {"unix": "v"}]) == [
+    assert addresses(listen=[{"host": "*", "port": 1}, {"unix": "v"}]) == [
         default,
         ("*", 1, None, None),
         ("localhost", 5672, "v", None),
@@ -54,16 +54,16 @@ def test_all_listeners_open_and_a_unix_socket_has_no_tls() -> None:
 
 
 @pytest.mark.parametrize(
-    ("table", "said"),
+    ("table", "expected"),
     [
         ({"host": "*"}, "either port or unix is required"),
         ({}, "either port or unix is required"),
         ({"unix": "u", "tls-cert": "c"}, "unix cannot be combined with other keys"),
     ],
 )
-def test_an_invalid_listen_table_is_rejected(table: dict[str, Any], said: str) -> None:
-    with pytest.raises(OptionError, match=said):
-        places(listen=[table])
+def test_an_invalid_listen_table_is_rejected(table: dict[str, Any], expected: str) -> None:
+    with pytest.raises(OptionError, match=expected):
+        addresses(listen=[table])
 
 
 def test_an_unusable_address_is_a_one_line_error(short_tmp_path: Path) -> None:
@@ -72,8 +72,8 @@ def test_an_unusable_address_is_a_one_line_error(short_tmp_path: Path) -> None:
     assert f"{missing}: No such file" in startup_error("--port", "0", "--unix", missing)
     path = str(short_tmp_path / "s")
     with ServeProcess("--unix", path):
-        said = startup_error("--port", "0", "--unix", path)
-    assert said == (
+        message = startup_error("--port", "0", "--unix", path)
+    assert message == (
         f"minibroker: cannot listen on {path}: Address already in use (another program is "
         "listening there; choose another path)\n"
     )
@@ -84,7 +84,7 @@ def authority() -> trustme.CA:
     return trustme.CA()
 
 
-def trusting(authority: trustme.CA, name: str | None = None) -> ssl.SSLContext:
+def client_context(authority: trustme.CA, name: str | None = None) -> ssl.SSLContext:
     context = ssl.create_default_context()
     authority.configure_trust(context)
     if name is not None:
@@ -103,7 +103,7 @@ def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
     with ServeProcess("--tls-cert", str(pem), "--config", str(users)) as served:
         assert served.url == f"amqps://127.0.0.1:{served.port}"
         with RawClient.login(
-            served.port, user="ann", password="a", tls=trusting(authority)
+            served.port, user="ann", password="a", tls=client_context(authority)
         ) as before:
             serial = serial_of(before)
             second.private_key_and_cert_chain_pem.write_to_path(pem)
@@ -112,7 +112,7 @@ def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
             served.wait_for_log("reloaded users")
             assert close_code(before.read_method()) == 320  # ann was deleted
         with RawClient.login(
-            served.port, user="bob", password="b", tls=trusting(authority)
+            served.port, user="bob", password="b", tls=client_context(authority)
         ) as after:
             assert serial_of(after) != serial
             assert isinstance(after.call(spec.QueueDeclare("q")), spec.QueueDeclareOk)
@@ -122,7 +122,7 @@ def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
         assert "keeping the previous certificate" in served.wait_for_log("previous certificate")
         assert "could not reload users" in served.wait_for_log("could not reload")
         with RawClient.login(
-            served.port, user="bob", password="b", tls=trusting(authority)
+            served.port, user="bob", password="b", tls=client_context(authority)
         ) as still:
             assert isinstance(still.handshake_reply, spec.ConnectionOpenOk)
 
@@ -138,7 +138,7 @@ def encrypted_key(certificate, password):
 def served_serial(url, authority):
     with (
         socket.create_connection(("127.0.0.1", urlsplit(url).port), timeout=TIMEOUT) as plain,
-        trusting(authority).wrap_socket(plain, server_hostname="localhost") as secure,
+        client_context(authority).wrap_socket(plain, server_hostname="localhost") as secure,
     ):
         return secure.getpeercert()["serialNumber"]
 
@@ -153,9 +153,9 @@ def write_certificate(authority, folder):
 def test_a_missing_or_wrong_key_password_is_an_error(authority, tmp_path, password):
     write_certificate(authority, tmp_path)
     files = "--tls-cert", str(tmp_path / "cert.pem"), "--tls-key", str(tmp_path / "key.pem")
-    said = startup_error(*files, *password)
-    assert "password" in said.rpartition("key.pem")[2]
-    assert "hunter2" not in said
+    message = startup_error(*files, *password)
+    assert "password" in message.rpartition("key.pem")[2]
+    assert "hunter2" not in message
 
 
 @requires("SIGHUP")
@@ -195,18 +195,20 @@ def test_a_client_logs_in_with_its_certificate(authority: trustme.CA, tmp_path: 
     arguments = ["--tls-cert", str(pem), "--tls-ca", str(ca), "--user", "ann:a"]
     with ServeProcess(*arguments) as served:
         with RawClient.login(
-            served.port, mechanism="EXTERNAL", tls=trusting(authority, "ann")
+            served.port, mechanism="EXTERNAL", tls=client_context(authority, "ann")
         ) as ann:
             assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
         with RawClient.login(
-            served.port, mechanism="EXTERNAL", tls=trusting(authority, "eve")
+            served.port, mechanism="EXTERNAL", tls=client_context(authority, "eve")
         ) as eve:
             assert close_code(eve.handshake_reply) == 403
         with pytest.raises((OSError, EOFError)):
-            RawClient.login(served.port, user="ann", password="a", tls=trusting(authority))
+            RawClient.login(served.port, user="ann", password="a", tls=client_context(authority))
     with (
         ServeProcess(*arguments, "--tls-verify", "optional") as served,
-        RawClient.login(served.port, user="ann", password="a", tls=trusting(authority)) as ann,
+        RawClient.login(
+            served.port, user="ann", password="a", tls=client_context(authority)
+        ) as ann,
     ):
         assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
 
@@ -221,7 +223,7 @@ def test_plaintext_on_a_tls_port_does_not_affect_the_server(
             plain.sendall(b"AMQP\x00\x00\x09\x01")
             with suppress(ConnectionError):
                 plain.recv(100)
-        with RawClient.login(served.port, tls=trusting(authority)) as client:
+        with RawClient.login(served.port, tls=client_context(authority)) as client:
             assert isinstance(client.handshake_reply, spec.ConnectionOpenOk)
         _, log = served.shut_down()
         assert "TLS handshake failed reason=" in log
@@ -239,7 +241,7 @@ def test_a_removed_ca_is_no_longer_trusted_after_a_reload(
     authority.cert_pem.write_to_path(ca)
     arguments = ["--tls-cert", str(pem), "--tls-ca", str(ca), "--user", "ann:a", "--loop", loop]
     with ServeProcess(*arguments) as served:
-        before = trusting(authority, "ann")
+        before = client_context(authority, "ann")
         with RawClient.login(served.port, mechanism="EXTERNAL", tls=before) as ann:
             assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
             other.cert_pem.write_to_path(ca)
@@ -249,7 +251,7 @@ def test_a_removed_ca_is_no_longer_trusted_after_a_reload(
         with pytest.raises((OSError, EOFError)):
             RawClient.login(served.port, mechanism="EXTERNAL", tls=before)
         assert "certificate verify failed" in served.wait_for_log("TLS handshake failed")
-        after = trusting(authority)
+        after = client_context(authority)
         other.issue_cert("c@localhost", common_name="ann").configure_cert(after)
         with RawClient.login(served.port, mechanism="EXTERNAL", tls=after) as ann:
             assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)

@@ -46,7 +46,7 @@ def process(make_broker):
     return Process(make_broker(blocked_timeout=0, profile="rabbitmq-4.3"))
 
 
-def fill(channel, place):
+def fill(channel, location):
     """Make the broker hold a backlog of more than a tenth of the limit."""
     retry = {"x-delayed-retry-type": "all", "x-delayed-retry-min": 1000}
     arguments = {
@@ -55,23 +55,23 @@ def fill(channel, place):
         "retrying": {"x-queue-type": "quorum", **retry},
         "stream": {"x-queue-type": "stream"},
     }
-    channel.declare_queue("q", durable=True, arguments=arguments.get(place))
+    channel.declare_queue("q", durable=True, arguments=arguments.get(location))
     channel.declare_exchange("x", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     for _ in range(20):
         properties = Properties(headers={"x-delay": 1000, "h": bytes(50_000)})
-        channel.publish("x" if place == "delayed" else "", "q", b"", properties)
-        if place in {"unacked", "requeued", "retrying"}:
+        channel.publish("x" if location == "delayed" else "", "q", b"", properties)
+        if location in {"unacked", "requeued", "retrying"}:
             channel.get("q")
-    if place in {"requeued", "retrying"}:
+    if location in {"requeued", "retrying"}:
         channel.nack(0, multiple=True)
 
 
 @pytest.mark.parametrize(
-    "place",
+    "location",
     ["ready", "priorities", "quorum", "stream", "unacked", "requeued", "retrying", "delayed"],
 )
-def test_a_backlog_blocks_publishers_while_the_process_is_above_the_limit(process, place):
-    fill(process.channel, place)
+def test_a_backlog_blocks_publishers_while_the_process_is_above_the_limit(process, location):
+    fill(process.channel, location)
     assert not process.blocks_at(LIMIT)
     assert process.blocks_at(LIMIT + 1)
     with pytest.raises(PublisherBlocked, match="the process uses 6000001 bytes"):

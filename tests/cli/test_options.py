@@ -92,7 +92,7 @@ def test_values_are_parsed_by_type(name: str, text: object, value: object) -> No
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "said"),
+    ("name", "text", "expected"),
     [
         ("port", "x", "--port: 'x': expected a number from 0 to 65535"),
         ("port", "65536", "a number from 0 to 65535"),
@@ -121,10 +121,12 @@ def test_values_are_parsed_by_type(name: str, text: object, value: object) -> No
         ("vhost", [""], "--vhost: '': expected a name of 1 to 255 bytes"),
     ],
 )
-def test_an_invalid_value_is_reported_with_its_source(name: str, text: object, said: str) -> None:
+def test_an_invalid_value_is_reported_with_its_source(
+    name: str, text: object, expected: str
+) -> None:
     with pytest.raises(OptionError) as caught:
         collected({name: text})
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
     assert "secret" not in str(caught.value)
 
 
@@ -134,7 +136,7 @@ def test_an_invalid_environment_value_names_its_variable() -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "said"),
+    ("content", "expected"),
     [
         ("port = 'x'", "broker.toml: port: 'x': expected a number"),
         ("port = true", "port: expected a string or a number, not True"),
@@ -153,10 +155,12 @@ def test_an_invalid_environment_value_names_its_variable() -> None:
         ("[[listen]]\ntls-ca = 'a'\ntls_ca = 'b'", "[[listen]]: 'tls-ca' is set twice"),
     ],
 )
-def test_an_invalid_file_is_reported_with_the_key(tmp_path: Path, content: str, said: str) -> None:
+def test_an_invalid_file_is_reported_with_the_key(
+    tmp_path: Path, content: str, expected: str
+) -> None:
     with pytest.raises(OptionError) as caught:
         collected(file=tmp_path, content=content)
-    assert said in str(caught.value)
+    assert expected in str(caught.value)
 
 
 def test_a_missing_or_binary_file_is_reported(tmp_path: Path) -> None:
@@ -194,8 +198,8 @@ def test_test_mode_changes_defaults_but_not_explicit_values() -> None:
     real, tested = collected(), collected({"test": "yes"})
     assert [real[name] for name in names] == ["system", None, 60, 10.0]
     assert [tested[name] for name in names] == ["manual", ("127.0.0.1", 0), 0, 10.0**9]
-    said = collected({"test": "yes", "heartbeat": "60", "clock": "system"})
-    assert (said["heartbeat"], said["clock"]) == (60, "system")
+    values = collected({"test": "yes", "heartbeat": "60", "clock": "system"})
+    assert (values["heartbeat"], values["clock"]) == (60, "system")
     assert all(real[name] == tested[name] for name in real if name not in {*names, "test"})
 
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-STARTER = """
+PARENT_PROGRAM = """
 import os, subprocess, sys
 words = [sys.executable, "-m", "minibroker", "serve", "--port", "0"]
 subprocess.Popen([*words, "--parent-pid", str(os.getpid()), *sys.argv[1:]])
@@ -34,7 +34,7 @@ sys.stdin.read()
 
 
 @contextmanager
-def waiting(*command: str) -> Iterator[subprocess.Popen[str]]:
+def python_process(*command: str) -> Iterator[subprocess.Popen[str]]:
     """Yield a Python process, which by default exits when its standard input is closed."""
     words = command or ("-c", "import sys; sys.stdin.read()")
     with subprocess.Popen(
@@ -55,7 +55,7 @@ def waiting(*command: str) -> Iterator[subprocess.Popen[str]]:
 def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None:
     ready, data = str(tmp_path / "ready.json"), str(tmp_path / "data")
     options = ("--ready-file", ready, "--data", data)
-    with waiting("-c", STARTER, *options) as parent:
+    with python_process("-c", PARENT_PROGRAM, *options) as parent:
         assert parent.stdout is not None
         assert parent.stderr is not None
         assert parent.stdout.readline().startswith("ready amqp://")
@@ -71,14 +71,17 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("loop", ["auto", "asyncio"])
 def test_any_process_can_be_watched(loop: str) -> None:
-    with waiting() as other, ServeProcess("--parent-pid", str(other.pid), "--loop", loop) as served:
+    with (
+        python_process() as other,
+        ServeProcess("--parent-pid", str(other.pid), "--loop", loop) as served,
+    ):
         other.kill()
         assert f"process {other.pid} has exited: stopping" in served.wait_for_exit()
         assert served.process.returncode == 0
 
 
 def test_an_exited_process_is_rejected() -> None:
-    with waiting() as other:
+    with python_process() as other:
         pass
     assert startup_error("--port", "0", "--parent-pid", str(other.pid)) == (
         f"minibroker: --parent-pid {other.pid}: the process does not exist or has exited\n"
@@ -98,15 +101,15 @@ def test_the_brokers_own_process_id_is_rejected() -> None:
         Parent(os.getpid())
 
 
-def watched(make: Callable[[], Parent], end: Callable[[], object]) -> None:
+def assert_exit_is_detected(make: Callable[[], Parent], end: Callable[[], object]) -> None:
     """Watch a parent process, call `end`, and assert that the event loop is notified."""
 
     async def run() -> None:
         parent = make()
-        told = asyncio.Event()
-        parent.watch(asyncio.get_running_loop(), told.set)
+        notified = asyncio.Event()
+        parent.watch(asyncio.get_running_loop(), notified.set)
         end()
-        await asyncio.wait_for(told.wait(), TIMEOUT)
+        await asyncio.wait_for(notified.wait(), TIMEOUT)
 
     asyncio.run(run())
 
@@ -115,13 +118,13 @@ def watched(make: Callable[[], Parent], end: Callable[[], object]) -> None:
 def test_a_process_exit_is_reported_once(monkeypatch: pytest.MonkeyPatch, *, polled: bool) -> None:
     if polled:
         monkeypatch.delattr(os, "pidfd_open", raising=False)
-    with waiting() as other:
+    with python_process() as other:
 
         def end() -> None:
             other.kill()
             other.wait()
 
-        watched(lambda: Parent(other.pid), end)
+        assert_exit_is_detected(lambda: Parent(other.pid), end)
 
 
 @requires("zombie processes")
@@ -142,7 +145,7 @@ async def main():
 asyncio.run(main())
 """
     starter = "import subprocess, sys; subprocess.run([sys.executable, '-c', sys.argv[1]])"
-    with waiting("-c", starter, program) as parent:
+    with python_process("-c", starter, program) as parent:
         assert parent.stdout is not None
         assert parent.stdout.readline() == "watching\n"
         parent.kill()

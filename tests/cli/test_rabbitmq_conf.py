@@ -86,7 +86,7 @@ def test_unsupported_keys_are_reported_with_their_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         (
             "a = 1\nheartbeat = often",
@@ -110,8 +110,8 @@ def test_unsupported_keys_are_reported_with_their_line(tmp_path: Path) -> None:
         ("[{rabbit, []}].", "line 1: expected KEY = VALUE"),
     ],
 )
-def test_an_invalid_line_is_reported(tmp_path: Path, text: str, said: str) -> None:
-    with pytest.raises(OptionError, match=said):
+def test_an_invalid_line_is_reported(tmp_path: Path, text: str, expected: str) -> None:
+    with pytest.raises(OptionError, match=expected):
         read(tmp_path, text)
 
 
@@ -134,7 +134,7 @@ def test_a_tls_listener_can_accompany_or_replace_the_plain_one(tmp_path: Path) -
     ssl_options.verify = verify_peer
     ssl_options.fail_if_no_peer_cert = false
     """
-    place = {
+    location = {
         "host": "127.0.0.1",
         "port": 5671,
         "tls-cert": "server.pem",
@@ -143,9 +143,9 @@ def test_a_tls_listener_can_accompany_or_replace_the_plain_one(tmp_path: Path) -
         "tls-verify": "optional",
     }
     values = read(tmp_path, tls)
-    assert (values["port"], values["tls-cert"], values["listen"]) == (5672, None, [place])
+    assert (values["port"], values["tls-cert"], values["listen"]) == (5672, None, [location])
     alone = read(tmp_path, f"listeners.tcp = none\n{tls}")
-    assert {name: alone[name] for name in place} == place
+    assert {name: alone[name] for name in location} == location
     assert alone["listen"] == []
 
 

@@ -27,16 +27,18 @@ PAGE = Path(__file__).parents[2] / "docs" / "serve.md"
 def test_the_file_has_the_servers_addresses_once_it_is_ready(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     with ServeProcess("--ready-file", str(path)) as served:
-        said = json.loads(path.read_text())
-        assert said["pid"] == served.pid
-        assert said["url"] == said["urls"][0] == served.url
+        contents = json.loads(path.read_text())
+        assert contents["pid"] == served.pid
+        assert contents["url"] == contents["urls"][0] == served.url
         assert (
-            said["native_url"] == said["native_urls"][0] == f"minibroker://127.0.0.1:{served.port}"
+            contents["native_url"]
+            == contents["native_urls"][0]
+            == f"minibroker://127.0.0.1:{served.port}"
         )
-        assert said["control"] is None
+        assert contents["control"] is None
         (example,) = re.findall(r"```json\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
-        assert list(said) == list(json.loads(example))
-        with urllib.request.urlopen(f"{said['metrics']}/metrics") as answer:
+        assert list(contents) == list(json.loads(example))
+        with urllib.request.urlopen(f"{contents['metrics']}/metrics") as answer:
             assert b"rabbitmq_queues 0\n" in answer.read()
         assert [each.name for each in tmp_path.iterdir()] == ["ready.json"]
         assert served.shut_down()[0] == 0
@@ -49,11 +51,11 @@ def test_the_file_reports_why_publishers_are_blocked(tmp_path: Path) -> None:
     def says(blocked: bool) -> str | None:
         look_again = threading.Event()
         for _ in range(2000):
-            said = json.loads(path.read_text())["blocked"]
-            if (said is not None) == blocked:
-                return said
+            contents = json.loads(path.read_text())["blocked"]
+            if (contents is not None) == blocked:
+                return contents
             look_again.wait(0.01)
-        raise AssertionError(f"it still says {said!r}")
+        raise AssertionError(f"it still says {contents!r}")
 
     with ServeProcess("--ready-file", str(path), "--memory-limit", "1000") as served:
         assert json.loads(path.read_text())["blocked"] is None

@@ -24,7 +24,7 @@ from .recorder import RecordProcess
 
 pika = require_module("pika")
 Capture = pytest.CaptureFixture[str]
-WAITING_END = """
+PAUSE_AT_SHUTDOWN = """
 import asyncio, sys
 from minibroker.recording import RecordingProxy
 async def waiting(proxy):
@@ -135,7 +135,7 @@ def test_open_connections_are_closed_at_shutdown_and_the_trace_records_it(
 
 
 def test_a_second_signal_exits_immediately(upstream: str, out: Path) -> None:
-    with RecordProcess(upstream, out, prelude=WAITING_END) as record:
+    with RecordProcess(upstream, out, prelude=PAUSE_AT_SHUTDOWN) as record:
         record.send_signal(signal.SIGTERM)
         record.wait_for_log("closing")
         assert record.shut_down()[0] == 1
@@ -179,7 +179,7 @@ def test_clients_are_disconnected_while_the_broker_is_unreachable(out: Path) -> 
     assert "Traceback" not in log
 
 
-def wrong(capsys: Capture, *arguments: str) -> str:
+def startup_error(capsys: Capture, *arguments: str) -> str:
     """Run a `record` command that must fail to start, and return its error message."""
     assert main(["record", *arguments]) == 2
     captured = capsys.readouterr()
@@ -190,36 +190,38 @@ def wrong(capsys: Capture, *arguments: str) -> str:
 
 
 def test_a_startup_failure_is_a_one_line_error(
-    upstream: str, nobody: str, out: Path, tmp_path: Path, capsys: Capture
+    upstream: str, unused_address: str, out: Path, tmp_path: Path, capsys: Capture
 ) -> None:
-    def said(*options: str, url: str = upstream, to: Path = out) -> str:
-        return wrong(capsys, "--upstream", url, "--out", str(to), *options)
+    def error_for(*options: str, url: str = upstream, to: Path = out) -> str:
+        return startup_error(capsys, "--upstream", url, "--out", str(to), *options)
 
-    assert f"amqp://{nobody} cannot be reached" in said(url=f"amqp://guest:secret@{nobody}")
-    assert "must have the form amqp://host or amqps://host" in said(url="http://host")
-    assert "--listen: expected HOST:PORT, not 'x'; use 127.0.0.1:0 for any free port" in said(
+    assert f"amqp://{unused_address} cannot be reached" in error_for(
+        url=f"amqp://guest:secret@{unused_address}"
+    )
+    assert "must have the form amqp://host or amqps://host" in error_for(url="http://host")
+    assert "--listen: expected HOST:PORT, not 'x'; use 127.0.0.1:0 for any free port" in error_for(
         "--listen", "x"
     )
-    assert "expected HOST:PORT" in said("--listen", "127.0.0.1:99999")
-    assert "--upstream-ca: nowhere cannot be used" in said("--upstream-ca", "nowhere")
+    assert "expected HOST:PORT" in error_for("--listen", "127.0.0.1:99999")
+    assert "--upstream-ca: nowhere cannot be used" in error_for("--upstream-ca", "nowhere")
     nowhere = tmp_path / "no" / "trace"
-    assert f"--out: {nowhere} cannot be written: No such file" in said(to=nowhere)
+    assert f"--out: {nowhere} cannot be written: No such file" in error_for(to=nowhere)
     if Path("/dev/full").exists():
-        assert "cannot be written: No space left" in said("--overwrite", to=Path("/dev/full"))
+        assert "cannot be written: No space left" in error_for("--overwrite", to=Path("/dev/full"))
     assert not out.exists()
     out.write_text("precious")
-    assert f"--out: {out} already exists; choose another name or pass --overwrite" in said()
+    assert f"--out: {out} already exists; choose another name or pass --overwrite" in error_for()
     assert out.read_text() == "precious"
 
 
 def test_a_port_in_use_leaves_no_file(upstream: str, out: Path, capsys: Capture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        said = wrong(
+        message = startup_error(
             capsys, "--upstream", upstream, "--out", str(out), "--listen", address
         )  # fmt: skip
-    assert "--listen: cannot listen on 127.0.0.1:" in said
-    assert "in use" in said
+    assert "--listen: cannot listen on 127.0.0.1:" in message
+    assert "in use" in message
     assert not out.exists()
 
 

@@ -74,9 +74,9 @@ def bodies(broker: Broker) -> dict[str, list[bytes]]:
 
 def test_a_trace_is_republished(trace: Path, target: Broker, url: str, capsys: Capture) -> None:
     assert main(["replay", str(trace), "--to", url, "--speed", "max"]) == 0
-    told = capsys.readouterr()
-    assert told.out == "3 published, 3 confirmed, 0 returned, 0 rejected\n"
-    assert told.err == ""
+    captured = capsys.readouterr()
+    assert captured.out == "3 published, 3 confirmed, 0 returned, 0 rejected\n"
+    assert captured.err == ""
     assert bodies(target) == {"eu": [b"1"], "jobs": [b"3"]}
 
 
@@ -101,9 +101,9 @@ def test_no_declare_skips_the_declarations(
     trace: Path, target: Broker, url: str, capsys: Capture
 ) -> None:
     assert main(["replay", str(trace), "--to", url, "--speed", "max", "--no-declare"]) == 1
-    told = capsys.readouterr()
-    assert told.out == "3 published, 1 confirmed, 0 returned, 2 rejected\n"
-    assert "rejected: exchange 'orders', routing key 'eu.new': " in told.err
+    captured = capsys.readouterr()
+    assert captured.out == "3 published, 1 confirmed, 0 returned, 2 rejected\n"
+    assert "rejected: exchange 'orders', routing key 'eu.new': " in captured.err
     assert bodies(target) == {}
 
 
@@ -112,10 +112,10 @@ def test_a_failed_declaration_stops_the_replay_before_publishing(
 ) -> None:
     target.connect("/").channel().declare_queue("jobs", durable=True)
     assert main(["replay", str(trace), "--to", url, "--speed", "max"]) == 1
-    told = capsys.readouterr()
-    assert told.out == ""
-    assert told.err.startswith("minibroker: queue 'jobs': ")
-    assert told.err.endswith("; use --no-declare to skip the declarations\n")
+    captured = capsys.readouterr()
+    assert captured.out == ""
+    assert captured.err.startswith("minibroker: queue 'jobs': ")
+    assert captured.err.endswith("; use --no-declare to skip the declarations\n")
     assert bodies(target)["jobs"] == []
 
 
@@ -170,7 +170,7 @@ def test_gaps_and_conflicting_declarations_are_reported(tmp_path: Path, capsys: 
 
 
 @pytest.mark.parametrize(
-    ("content", "options", "said"),
+    ("content", "options", "expected"),
     [
         (None, ["--to", "amqp://{}"], "No such file"),
         (b"hello\n", ["--to", "amqp://{}"], "not a trace"),
@@ -181,9 +181,9 @@ def test_gaps_and_conflicting_declarations_are_reported(tmp_path: Path, capsys: 
     ],
 )
 def test_unusable_input_is_a_one_line_error_and_exits_with_2(
-    content, options, said, trace, nobody, capsys
+    content, options, expected, trace, unused_address, capsys
 ):
-    options = [each.format(nobody) for each in options]
+    options = [each.format(unused_address) for each in options]
     if content is None:
         trace.unlink()
     elif content.endswith(b"\n"):
@@ -191,11 +191,11 @@ def test_unusable_input_is_a_one_line_error_and_exits_with_2(
     elif content:
         trace.write_bytes(trace.read_bytes() + b'{"event":"burnt"}\n')
     assert main(["replay", str(trace), "--speed", "max", *options]) == 2
-    told = capsys.readouterr()
-    assert told.out == ""
-    assert told.err.startswith("minibroker: ")
-    assert said in told.err
-    assert told.err.count("\n") == 1
+    captured = capsys.readouterr()
+    assert captured.out == ""
+    assert captured.err.startswith("minibroker: ")
+    assert expected in captured.err
+    assert captured.err.count("\n") == 1
 
 
 def test_the_summary_reads_past_the_last_selected_message() -> None:
@@ -204,7 +204,7 @@ def test_the_summary_reads_past_the_last_selected_message() -> None:
     assert list(survey.topology.vhosts["/"].queues) == ["eu", "jobs"]
 
 
-class Time:
+class FakeClock:
     """A clock that advances only in `wait`, by the requested time."""
 
     def __init__(self) -> None:
@@ -222,7 +222,7 @@ class Time:
 
 def test_time_is_scaled_by_a_clock_that_is_passed_in(url: str) -> None:
     for speed, waits in ((1.0, [0.0, 0.01, 0.01]), (10.0, [0.0, 0.001, 0.001]), (None, [0.0] * 3)):
-        time = Time()
+        time = FakeClock()
         with Targets(url) as targets:
             counts = replay(
                 [published("", "none", at=each.at) for each in MESSAGES],
@@ -259,13 +259,13 @@ def test_an_out_of_range_timestamp_fails_only_its_own_message(
     times = [published("", "q", properties=Properties(timestamp=FarTimestamp(at))) for at in far]
     trace = write(tmp_path / "trace", queue("q"), *times, published("", "q", b"last"))
     status = main(["replay", str(trace), "--to", url, "--speed", "max"])
-    told = capsys.readouterr()
+    captured = capsys.readouterr()
     left = bodies(target)["q"]
     assert left[0] == b"x"
     assert left[-1] == b"last"
     refused = 3 - len(left)
     assert status == bool(refused)
-    assert told.out == f"3 published, {len(left)} confirmed, 0 returned, {refused} rejected\n"
+    assert captured.out == f"3 published, {len(left)} confirmed, 0 returned, {refused} rejected\n"
 
 
 def test_a_signal_ends_it_between_two_messages(tmp_path: Path, url: str) -> None:
@@ -387,6 +387,6 @@ def test_an_invalid_number_is_reported(option: str, value: str, capsys: Capture)
     with pytest.raises(SystemExit) as ended:
         main(["replay", "trace", option, value])
     assert ended.value.code == 2
-    said = capsys.readouterr().err
-    assert option in said
-    assert f"'{value}'" in said
+    message = capsys.readouterr().err
+    assert option in message
+    assert f"'{value}'" in message

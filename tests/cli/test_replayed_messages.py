@@ -22,9 +22,9 @@ Capture = pytest.CaptureFixture[str]
 
 @pytest.fixture
 def broker() -> Iterator[Broker]:
-    with Broker() as made:
-        made.add_vhost("other")
-        yield made
+    with Broker() as result:
+        result.add_vhost("other")
+        yield result
 
 
 @pytest.fixture
@@ -35,15 +35,15 @@ def url(broker: Broker) -> Iterator[str]:
 
 @pytest.fixture
 def targets(url: str) -> Iterator[Targets]:
-    with Targets(url) as made:
-        yield made
+    with Targets(url) as result:
+        yield result
 
 
 def topology(*events: Event) -> Topology:
-    made = Topology(forget=False)
+    result = Topology(forget=False)
     for event in events:
-        made.take(event)
-    return made
+        result.take(event)
+    return result
 
 
 def bodies(broker: Broker, queue: str, vhost: str = "/") -> list[bytes]:
@@ -109,7 +109,7 @@ def test_an_exclusive_queue_lives_as_long_as_the_replay(broker: Broker, url: str
 
 
 @pytest.mark.parametrize(
-    ("event", "said"),
+    ("event", "expected"),
     [
         (queue("there"), "queue 'there': "),
         (exchange("there", "fanout"), "exchange 'there': "),
@@ -117,9 +117,11 @@ def test_an_exclusive_queue_lives_as_long_as_the_replay(broker: Broker, url: str
         (bound("none", "amq.direct", to_queue=False), "binding of 'amq.direct' to exchange 'none'"),
     ],
 )
-def test_a_failed_declaration_names_the_object(targets: Targets, event: Event, said: str) -> None:
+def test_a_failed_declaration_names_the_object(
+    targets: Targets, event: Event, expected: str
+) -> None:
     targets.declare(topology(queue("there", durable=True), exchange("there", "topic")))
-    with pytest.raises(DeclarationFailed, match=said):
+    with pytest.raises(DeclarationFailed, match=expected):
         targets.declare(topology(event))
 
 
@@ -173,10 +175,10 @@ def test_a_rejected_message_does_not_affect_other_messages(
         raw.call(QueueDelete(jobs))
     assert count == 120
     assert targets.counts == Counts(126, refused=6)
-    said = capsys.readouterr().err
-    assert f"rejected: exchange '{none}', routing key 'k': basic.publish: (404)" in said
-    assert said.count("404") == 1
-    assert said.count("rejected: ") == 5
+    message = capsys.readouterr().err
+    assert f"rejected: exchange '{none}', routing key 'k': basic.publish: (404)" in message
+    assert message.count("404") == 1
+    assert message.count("rejected: ") == 5
 
 
 def test_an_unroutable_message_counts_as_returned_if_mandatory(targets: Targets) -> None:

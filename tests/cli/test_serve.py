@@ -19,7 +19,7 @@ from ..support.raw_client import RawClient, close_code
 from ..support.servers.serve import ServeProcess
 from .failed_start import startup_error
 
-WAITING_START = """
+PAUSE_AT_STARTUP = """
 import minibroker.cli.serve, sys
 real = minibroker.cli.serve.Broker
 def waiting(**settings):
@@ -28,14 +28,14 @@ def waiting(**settings):
     return real(**settings)
 minibroker.cli.serve.Broker = waiting
 """
-WAITING_END = """
+PAUSE_AT_SHUTDOWN = """
 import minibroker, sys
 def waiting(broker):
     print("committing", file=sys.stderr, flush=True)
     sys.stdin.read(1)
 minibroker.Broker.close = waiting
 """
-FAILING_END = """
+FAIL_AT_SHUTDOWN = """
 import minibroker
 from minibroker.errors import LogError
 def failing(broker):
@@ -61,16 +61,16 @@ def test_it_prints_the_ready_line_serves_and_exits_with_0_on_a_signal() -> None:
                 RawClient.login(served.port) as client,
                 RawClient.login(f"amqp://[::1]:{served.port}"),
             ):
-                made = client.call(spec.QueueDeclare("jobs"))
-                assert made == spec.QueueDeclareOk("jobs", 0, 0)
+                declared = client.call(spec.QueueDeclare("jobs"))
+                assert declared == spec.QueueDeclareOk("jobs", 0, 0)
                 served.send_signal(number)
-                told = client.read_method()
+                event = client.read_method()
                 client.send_method(0, spec.ConnectionCloseOk())
             log = served.wait_for_exit()
             status = served.process.returncode
-            assert close_code(told) == 320
-            assert isinstance(told, spec.ConnectionClose)
-            assert "CONNECTION_FORCED - broker forced connection closure" in told.reply_text
+            assert close_code(event) == 320
+            assert isinstance(event, spec.ConnectionClose)
+            assert "CONNECTION_FORCED - broker forced connection closure" in event.reply_text
             assert status == 0
             assert f"{number.name}: stopping" in log
             assert "connected user='guest' vhost='/'" in log
@@ -96,7 +96,7 @@ def test_each_event_loop_serves_and_a_second_signal_exits_immediately(loop: str)
 
 
 def test_a_second_signal_exits_even_during_the_final_flush(loop: str) -> None:
-    with ServeProcess("--loop", loop, prelude=WAITING_END) as served:
+    with ServeProcess("--loop", loop, prelude=PAUSE_AT_SHUTDOWN) as served:
         served.send_signal(signal.SIGTERM)
         served.wait_for_log("committing")
         assert served.shut_down() == (1, "")
@@ -114,7 +114,7 @@ def test_unresponsive_clients_do_not_block_shutdown() -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_during_startup_exits(number: signal.Signals) -> None:
-    with ServeProcess(prelude=WAITING_START) as served:
+    with ServeProcess(prelude=PAUSE_AT_STARTUP) as served:
         assert served.ready == "opening\n"
         assert served.shut_down(number) == (0, "")
 
@@ -123,7 +123,7 @@ def test_a_signal_during_startup_exits(number: signal.Signals) -> None:
 def test_a_reload_requested_during_startup_runs_once_ready(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"
     config.write_text("")
-    with ServeProcess("--config", str(config), prelude=WAITING_START) as served:
+    with ServeProcess("--config", str(config), prelude=PAUSE_AT_STARTUP) as served:
         config.write_text("[[users]]\nname = 'ann'\npassword = 'a'")
         served.send_signal(signal.SIGHUP)
         served.send_input("x")
@@ -133,7 +133,7 @@ def test_a_reload_requested_during_startup_runs_once_ready(tmp_path: Path) -> No
 
 
 def test_a_failed_final_flush_is_logged_and_exits_with_1() -> None:
-    with ServeProcess(prelude=FAILING_END) as served:
+    with ServeProcess(prelude=FAIL_AT_SHUTDOWN) as served:
         status, log = served.shut_down()
     assert status == 1
     assert "could not write durable data: the disk is full" in log
@@ -199,11 +199,11 @@ def test_the_log_format_can_be_json() -> None:
     with ServeProcess("--log-format", "json") as served:
         with RawClient.login(served.port, user="nobody"):
             pass
-        told = json.loads(served.wait_for_log("login refused"))
-        assert (told["event"], told["user"]) == ("login refused", "nobody")
-        assert told["reason"] == "no such user"
-        assert told["peer"].startswith("127.0.0.1:")
-        assert "guest" not in told["message"]
+        event = json.loads(served.wait_for_log("login refused"))
+        assert (event["event"], event["user"]) == ("login refused", "nobody")
+        assert event["reason"] == "no such user"
+        assert event["peer"].startswith("127.0.0.1:")
+        assert "guest" not in event["message"]
 
 
 def test_limits_are_enforced() -> None:
@@ -262,8 +262,8 @@ def test_a_reload_changes_all_users_or_none(tmp_path: Path) -> None:
 def test_a_port_in_use_is_a_one_line_error_with_advice() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = str(taken.getsockname()[1])
-        said = startup_error("--port", port)
-    assert said == (
+        message = startup_error("--port", port)
+    assert message == (
         f"minibroker: cannot listen on localhost:{port}: {address_in_use()} (another program "
         "is listening there; choose another --port, or 0 for any free port)\n"
     )
@@ -272,9 +272,9 @@ def test_a_port_in_use_is_a_one_line_error_with_advice() -> None:
 def test_an_unusable_data_directory_is_a_one_line_error(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     with Broker(data=data):
-        said = startup_error("--data", data)
-    assert "is open in this process" in said
-    assert said.endswith("; stop the other broker first, or use a different --data directory\n")
+        message = startup_error("--data", data)
+    assert "is open in this process" in message
+    assert message.endswith("; stop the other broker first, or use a different --data directory\n")
     (tmp_path / "file").write_text("x")
     assert "file cannot be used: " in startup_error("--data", str(tmp_path / "file"))
 
@@ -290,9 +290,9 @@ def test_a_corrupt_log_is_a_one_line_error_that_suggests_log_check(tmp_path: Pat
         content = bytearray(each.read_bytes())
         content[100] ^= 1
         each.write_bytes(content)
-    said = startup_error("--data", str(tmp_path), "--port", "0")
-    assert said.startswith(f"minibroker: {tmp_path} is corrupt: ")
-    assert f"`minibroker log check {tmp_path}` for details" in said
+    message = startup_error("--data", str(tmp_path), "--port", "0")
+    assert message.startswith(f"minibroker: {tmp_path} is corrupt: ")
+    assert f"`minibroker log check {tmp_path}` for details" in message
 
 
 def test_invalid_options_are_a_one_line_error() -> None:

@@ -28,10 +28,10 @@ class WindowsLoop(asyncio.SelectorEventLoop):
 @pytest.mark.parametrize("kind", [WindowsLoop, asyncio.SelectorEventLoop])
 def test_a_signal_callback_runs_in_the_event_loop(kind: type[asyncio.AbstractEventLoop]) -> None:
     async def hear() -> None:
-        loop, heard = asyncio.get_running_loop(), asyncio.Event()
-        on_signal(loop, signal.SIGTERM, heard.set)
+        loop, signalled = asyncio.get_running_loop(), asyncio.Event()
+        on_signal(loop, signal.SIGTERM, signalled.set)
         signal.raise_signal(signal.SIGTERM)
-        await heard.wait()
+        await signalled.wait()
         remove_signal_handler(loop, signal.SIGTERM)
 
     before = signal.getsignal(signal.SIGTERM)

@@ -16,7 +16,7 @@ from ..support.waiting import TIMEOUT, wait_until
 if TYPE_CHECKING:
     from pathlib import Path
 
-BREAKS = """
+FAIL_STORAGE = """
 from minibroker.storage.journal import Journal
 take = Journal.take_batch
 def broken(journal):
@@ -29,7 +29,7 @@ Journal.take_batch = broken
 REASON = "ZeroDivisionError: on purpose"
 
 
-def blocked(ready: Path) -> str:
+def wait_until_blocked(ready: Path) -> str:
     """Wait until the ready file reports that publishers are blocked, and return the reason."""
     return wait_until(lambda: json.loads(ready.read_text())["blocked"], "a resource alarm")
 
@@ -40,7 +40,7 @@ def test_publishers_get_the_reason_immediately_and_consumers_continue(
 ) -> None:
     ready = tmp_path / "ready.json"
     options = "--data", str(tmp_path / "data"), "--ready-file", str(ready)
-    with ServeProcess(*options, prelude=BREAKS) as served:
+    with ServeProcess(*options, prelude=FAIL_STORAGE) as served:
         url = json.loads(ready.read_text())["url" if scheme == "amqp" else "native_url"]
         with Connection(url) as connection, connection.SimpleQueue("q") as queue:
             for number in range(3):
@@ -56,7 +56,7 @@ def test_publishers_get_the_reason_immediately_and_consumers_continue(
                     producer.publish(
                         "refused", routing_key="q", timeout=TIMEOUT, confirm_timeout=TIMEOUT
                     )
-            assert REASON in blocked(ready)
+            assert REASON in wait_until_blocked(ready)
             for number in range(1, 4):
                 message = queue.get(timeout=TIMEOUT)
                 assert message.payload == number

@@ -109,10 +109,10 @@ def test_a_wrong_value_lists_the_valid_ones(words, choices, tmp_path, capsys):
 
 @pytest.mark.parametrize("command", ["queues", "status", "page"])
 def test_without_the_management_extra_a_command_says_how_to_install_it(
-    command, nobody, capsys, monkeypatch
+    command, unused_address, capsys, monkeypatch
 ):
     monkeypatch.setitem(sys.modules, "starlette", None)
-    assert main([command, f"--url=http://{nobody}"]) == 2
+    assert main([command, f"--url=http://{unused_address}"]) == 2
     assert "pip install 'minibroker[management]'" in capsys.readouterr().err
 
 

@@ -64,8 +64,8 @@ def test_listen_warns_if_no_user_can_log_in(data: str, caplog: pytest.LogCapture
     with Broker(data=data) as broker:
         with broker.listen():
             pass
-        said = "no client can log in: the users 'ann', 'bob' have no password"
-        assert f"{said}. Set one with Broker.change_password" in caplog.text
+        message = "no client can log in: the users 'ann', 'bob' have no password"
+        assert f"{message}. Set one with Broker.change_password" in caplog.text
         caplog.clear()
         with caplog.at_level(logging.WARNING), broker.listen() as server:
             url = server.url.replace("://", "://ann:x@")

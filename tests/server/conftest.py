@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Callable, Iterator
 
-__all__ = ["broker", "client", "clock", "make_broker", "running", "serve", "stopped"]
+__all__ = ["broker", "client", "clock", "frozen_broker", "make_broker", "realtime_broker", "serve"]
 
 LOOPBACK = Address("127.0.0.1", 0, None, None)
 
@@ -55,7 +55,7 @@ def serve(request: pytest.FixtureRequest) -> Iterator[Callable[..., HostedServer
 
 
 @pytest.fixture
-def running() -> Iterator[Broker]:
+def realtime_broker() -> Iterator[Broker]:
     """Yield a broker that uses the system clock."""
     with Broker(profile="rabbitmq-3.10") as broker:
         yield broker
@@ -63,7 +63,7 @@ def running() -> Iterator[Broker]:
 
 
 @pytest.fixture
-def stopped(clock: ManualClock) -> Iterator[Broker]:
+def frozen_broker(clock: ManualClock) -> Iterator[Broker]:
     """Yield a broker that uses a manual clock."""
     with Broker(profile="rabbitmq-3.10", clock=clock) as broker:
         yield broker

@@ -36,7 +36,7 @@ CAPABILITIES = (
 Record = TypeVar("Record", bound="MethodRecord")
 
 
-class Outlet:
+class FakeSocketOwner:
     """Replaces the socket layer of a connection, and records wake-ups and log events."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class Client:
         peer: Peer | None = None,
         capabilities: tuple[str, ...] = CAPABILITIES,
     ) -> None:
-        self.outlet = Outlet()
+        self.outlet = FakeSocketOwner()
         self.settings = settings or ServerSettings()
         self.server = AMQPConnection(
             broker, self.settings, peer or Peer(loopback=True), self.outlet
@@ -74,9 +74,9 @@ class Client:
     def feed(self, data: bytes) -> list[Received]:
         """Send bytes and return the replies."""
         self.server.receive(data)
-        return self.said()
+        return self.read()
 
-    def said(self) -> list[Received]:
+    def read(self) -> list[Received]:
         """Return the server's pending output as methods."""
         return self.frames.read(self.raw())
 
@@ -92,11 +92,11 @@ class Client:
 
     def ask(self, channel: int, method: MethodRecord, answer: type[Record]) -> Record:
         """Send a method and return its only reply, which must be of type `answer`."""
-        said = self.send(channel, method)
-        assert len(said) == 1, said
-        assert said[0].channel == channel
-        assert isinstance(said[0].method, answer), said
-        return said[0].method
+        received = self.send(channel, method)
+        assert len(received) == 1, received
+        assert received[0].channel == channel
+        assert isinstance(received[0].method, answer), received
+        return received[0].method
 
     def publish(self, channel: int, body: bytes, **fields: object) -> list[Received]:
         """Publish; see `publishing` for the fields."""
@@ -111,9 +111,9 @@ class Client:
 
     def greet(self) -> spec.ConnectionStart:
         """Send the protocol header."""
-        (said,) = self.feed(PROTOCOL_HEADER)
-        assert isinstance(said.method, spec.ConnectionStart)
-        return said.method
+        (received,) = self.feed(PROTOCOL_HEADER)
+        assert isinstance(received.method, spec.ConnectionStart)
+        return received.method
 
     def start_ok(self, properties: Table | None = None) -> spec.ConnectionStartOk:
         """Return the reply to `connection.start`."""

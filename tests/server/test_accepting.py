@@ -19,33 +19,33 @@ from ..support.waiting import async_wait_until
 ATTEMPTS = 20
 
 
-class Scarce(socket.socket):
-    """A listening socket whose next `left` calls to `accept` fail with EMFILE."""
+class ExhaustedSocket(socket.socket):
+    """A listening socket whose next `failures` calls to `accept` fail with EMFILE."""
 
-    left = 0
-    asked = 0
+    failures = 0
+    attempts = 0
 
     def accept(self) -> tuple[socket.socket, object]:
-        self.asked += 1
-        if self.left:
-            self.left -= 1
+        self.attempts += 1
+        if self.failures:
+            self.failures -= 1
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         return super().accept()
 
 
 @pytest.fixture
-def listening() -> Scarce:
-    made = Scarce()
-    made.bind(("127.0.0.1", 0))
-    made.listen()
-    return made
+def listening() -> ExhaustedSocket:
+    sock = ExhaustedSocket()
+    sock.bind(("127.0.0.1", 0))
+    sock.listen()
+    return sock
 
 
 def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
-    listening: Scarce, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    listening: ExhaustedSocket, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(accepting, "RETRY_DELAY", 0.001)
-    listening.left = ATTEMPTS
+    listening.failures = ATTEMPTS
     protocols: list[asyncio.Protocol] = []
 
     def connect() -> asyncio.Protocol:
@@ -72,19 +72,19 @@ def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
     assert "accepting connections again" in end
 
 
-def test_accept_backs_off_between_attempts(listening: Scarce) -> None:
-    listening.left = 1000
+def test_accept_backs_off_between_attempts(listening: ExhaustedSocket) -> None:
+    listening.failures = 1000
 
     async def run() -> None:
         acceptor = Acceptor(listening, asyncio.Protocol, new_accept_outage(lambda: 0.0))
         with socket.create_connection(listening.getsockname()):
-            await async_wait_until(lambda: listening.asked > 0)
+            await async_wait_until(lambda: listening.attempts > 0)
             for _ in range(100):
                 await asyncio.sleep(0)
         acceptor.close()
 
     asyncio.run(run())
-    assert listening.asked == 1
+    assert listening.attempts == 1
 
 
 def test_a_recurring_outage_is_logged_once_a_minute(
@@ -103,17 +103,17 @@ def test_a_recurring_outage_is_logged_once_a_minute(
 
 
 def test_the_last_descriptors_are_reserved_for_storage(monkeypatch: pytest.MonkeyPatch) -> None:
-    with socket.socket() as made:
-        ensure_spare_descriptors(made.fileno())
-        free = os.dup(made.fileno())
+    with socket.socket() as sock:
+        ensure_spare_descriptors(sock.fileno())
+        free = os.dup(sock.fileno())
         os.close(free)
         monkeypatch.setattr(
             descriptors, "max_open_files", lambda: free + 1
         )  # one descriptor is left
         with pytest.raises(TooManyFiles):
-            ensure_spare_descriptors(made.fileno())
+            ensure_spare_descriptors(sock.fileno())
         monkeypatch.setattr(descriptors, "max_open_files", lambda: None)
-        ensure_spare_descriptors(made.fileno())
+        ensure_spare_descriptors(sock.fileno())
 
 
 def test_errors_caused_by_a_resource_limit_are_explained() -> None:
@@ -123,24 +123,24 @@ def test_errors_caused_by_a_resource_limit_are_explained() -> None:
 
 
 def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
-    listening: Scarce,
+    listening: ExhaustedSocket,
 ) -> None:
-    told: list[str] = []
+    events: list[str] = []
     protocols: list[asyncio.Protocol] = []
 
     def connect() -> asyncio.Protocol:
-        if not told:
+        if not events:
             raise ZeroDivisionError("on purpose")
         protocols.append(asyncio.Protocol())
         return protocols[-1]
 
     def failed(what: str, error: BaseException) -> None:
-        told.append(f"{what}: {error}")
+        events.append(f"{what}: {error}")
 
     async def run() -> None:
         acceptor = Acceptor(listening, connect, new_accept_outage(lambda: 0.0), on_error=failed)
         with socket.create_connection(listening.getsockname()) as first:
-            await async_wait_until(lambda: bool(told))
+            await async_wait_until(lambda: bool(events))
             first.settimeout(10)
             assert first.recv(1) == b""
         with socket.create_connection(listening.getsockname()):
@@ -149,14 +149,14 @@ def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
         await asyncio.sleep(0.01)  # let the server close its socket
 
     asyncio.run(run())
-    assert told == ["setting up a new client connection: on purpose"]
+    assert events == ["setting up a new client connection: on purpose"]
 
 
 def test_a_failed_socket_registration_is_retried(
-    listening: Scarce, monkeypatch: pytest.MonkeyPatch
+    listening: ExhaustedSocket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(accepting, "RETRY_DELAY", 0.001)
-    listening.left = 1
+    listening.failures = 1
     protocols: list[asyncio.Protocol] = []
 
     def connect() -> asyncio.Protocol:

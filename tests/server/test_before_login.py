@@ -25,7 +25,7 @@ from ..fuzz.cost import cost_of
 from ..support.raw_client import RawClient
 from ..support.waiting import wait_until
 from .fuzz import native_sessions, sessions
-from .pair import Client, Outlet, frame, publishing
+from .pair import Client, FakeSocketOwner, frame, publishing
 from .server_thread import call_in_server
 
 NOTIFIED = {"capabilities": {"authentication_failure_close": True}}
@@ -49,7 +49,7 @@ STALLED = {
 
 
 def connect(broker, kind, first):
-    connection = kind(broker, ServerSettings(), Peer(loopback=True), Outlet())
+    connection = kind(broker, ServerSettings(), Peer(loopback=True), FakeSocketOwner())
     connection.receive(first)
     return connection
 
@@ -136,22 +136,22 @@ def wait_for_clients(server, count):
     wait_until(lambda: call_in_server(server, lambda inner: len(inner.connections)) == count)
 
 
-def test_choosing_a_protocol_does_not_restart_the_handshake_timeout(stopped, clock, serve):
-    server = serve(stopped)
-    with RawClient(server.url) as caller:
+def test_choosing_a_protocol_does_not_restart_the_handshake_timeout(frozen_broker, clock, serve):
+    server = serve(frozen_broker)
+    with RawClient(server.url) as client:
         wait_for_clients(server, 1)
         clock.advance(9)
-        caller.send(native.MAGIC)
-        assert caller.receive()
+        client.send(native.MAGIC)
+        assert client.receive()
         clock.advance(1)
         assert call_in_server(
             server, lambda inner: all(c.protocol.aborted for c in inner.connections)
         )
 
 
-def test_silent_clients_are_dropped_to_make_room_for_new_ones(stopped, serve, monkeypatch):
+def test_silent_clients_are_dropped_to_make_room_for_new_ones(frozen_broker, serve, monkeypatch):
     monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 3)
-    server = serve(stopped)
+    server = serve(frozen_broker)
     with RawClient(server.url) as established:
         established.open(1)
         silent = [RawClient(server.url) for _ in range(3)]
@@ -161,18 +161,18 @@ def test_silent_clients_are_dropped_to_make_room_for_new_ones(stopped, serve, mo
             assert call_in_server(server, lambda inner: len(inner.connections)) == 4
             monkeypatch.setattr(accepting, "LOGIN_GRACE", 0)
             newcomer.open(1)
-        for caller in silent:
-            with caller:
-                assert caller.receive() == b""
+        for client in silent:
+            with client:
+                assert client.receive() == b""
         established.ask(1, spec.BasicQos(), spec.BasicQosOk)
 
 
-def test_silent_clients_are_dropped_when_descriptors_run_out(stopped, serve, monkeypatch):
+def test_silent_clients_are_dropped_when_descriptors_run_out(frozen_broker, serve, monkeypatch):
     def check_descriptors(_):
         if server._server.connections:
             raise OSError("no descriptors left")
 
-    server = serve(stopped)
+    server = serve(frozen_broker)
     with RawClient(server.url) as silent:
         wait_for_clients(server, 1)
         call_in_server(server, lambda _: monkeypatch.setattr(accepting, "LOGIN_GRACE", 0))
@@ -195,7 +195,7 @@ def test_only_clients_past_their_grace_period_are_dropped():
 
 
 @pytest.fixture(params=[False, True], ids=["asyncio", "uvloop"])
-def tls_server(request, stopped):
+def tls_server(request, frozen_broker):
     """Yield a TLS server, and a client context that trusts it."""
     if request.param:
         pytest.importorskip("uvloop")
@@ -205,7 +205,7 @@ def tls_server(request, stopped):
     authority.configure_trust(client)
     settings = ServerSettings(handshake_timeout=1000)
     server = HostedServer(
-        stopped, Address("127.0.0.1", 0, None, own), settings, uvloop=request.param
+        frozen_broker, Address("127.0.0.1", 0, None, own), settings, uvloop=request.param
     )
     yield server, client
     server.close(timeout=0.2)
@@ -222,8 +222,8 @@ def test_clients_in_the_tls_handshake_are_dropped_to_make_room(tls_server, monke
 def test_a_tls_client_cannot_delay_its_disconnection(tls_server, clock):
     server, context = tls_server
     with (
-        RawClient(server.url) as caller,
-        context.wrap_socket(caller.socket, server_hostname="localhost") as secure,
+        RawClient(server.url) as client,
+        context.wrap_socket(client.socket, server_hostname="localhost") as secure,
     ):
         secure.sendall(b"GET / HTTP/1.1")
         assert secure.recv(8) == PROTOCOL_HEADER

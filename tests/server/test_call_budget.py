@@ -19,12 +19,12 @@ from ..support.counting import calls
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
 
-TURN = 100
+BATCH = 100
 """Messages per event-loop iteration. The budget includes the overhead of each iteration."""
 BUDGET = 11
 
 
-class Nobody:
+class NullSocketOwner:
     """Replaces the socket layer of a connection, and does nothing."""
 
     def wake(self) -> None:
@@ -36,7 +36,7 @@ class Nobody:
 
 def connected(broker: Broker, *methods: MethodRecord) -> AMQPConnection:
     """Return a connection that has opened channel 1 and received these methods on it."""
-    connection = AMQPConnection(broker, ServerSettings(), Peer(loopback=True), Nobody())
+    connection = AMQPConnection(broker, ServerSettings(), Peer(loopback=True), NullSocketOwner())
     connection.receive(b"AMQP\x00\x00\x09\x01")
     start = spec.ConnectionStartOk({}, "PLAIN", b"\x00guest\x00guest")
     tune: MethodRecord = spec.ConnectionTuneOk(2047, 131_072, 0)
@@ -60,7 +60,7 @@ def test_publish_deliver_ack_from_bytes_to_bytes_takes_eleven_python_calls(
         publisher = connected(broker, *[spec.ConfirmSelect()] * confirmed)
         header = encode_properties(Properties(content_type="text/plain", delivery_mode=2))
         message = content_frames(1, spec.BasicPublish("", "jobs"), header, b"x" * 100, 131_072)
-        block = b"".join(message) * TURN
+        block = b"".join(message) * BATCH
         tag = 0
 
         def turn() -> None:
@@ -68,7 +68,7 @@ def test_publish_deliver_ack_from_bytes_to_bytes_takes_eleven_python_calls(
             publisher.receive(block)
             consumer.take()
             publisher.take()
-            first, tag = tag + 1, tag + TURN
+            first, tag = tag + 1, tag + BATCH
             if acked == "all at once":
                 consumer.receive(method_frame(1, spec.BasicAck(tag, multiple=True)))
             elif acked == "each":
@@ -79,4 +79,4 @@ def test_publish_deliver_ack_from_bytes_to_bytes_takes_eleven_python_calls(
         ours = {"method_frame", "encode_method", "Layout.encode", "encode_short_string"}
         counted = [name for name in calls(turn) if name not in ours and "turn.<locals>" not in name]
         most = BUDGET + confirmed  # the confirm itself is a record
-        assert len(counted) / TURN <= most, Counter(counted).most_common(14)
+        assert len(counted) / BATCH <= most, Counter(counted).most_common(14)

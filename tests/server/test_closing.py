@@ -21,13 +21,13 @@ if TYPE_CHECKING:
     from minibroker.server import Server
 
 
-def ends(client: socket.socket) -> None:
+def assert_closed(client: socket.socket) -> None:
     """Assert that the server has closed the socket."""
     client.settimeout(10)
     assert client.recv(1) == b""
 
 
-async def with_a_client_at_the_door(
+async def during_accept(
     broker: Broker,
     context: ssl.SSLContext | None,
     then: Callable[[Server], object],
@@ -50,41 +50,43 @@ async def with_a_client_at_the_door(
                 await done
             others = asyncio.all_tasks() - {asyncio.current_task()}
             assert not others, "tasks are still pending after the server closed"
-            await asyncio.to_thread(ends, client)
+            await asyncio.to_thread(assert_closed, client)
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-def test_closing_drops_clients_that_are_still_being_set_up(running: Broker, has_tls: bool) -> None:
+def test_closing_drops_clients_that_are_still_being_set_up(
+    realtime_broker: Broker, has_tls: bool
+) -> None:
     context = ServerContext(ssl.PROTOCOL_TLS_SERVER) if has_tls else None
-    asyncio.run(with_a_client_at_the_door(running, context, lambda server: server.close()))
+    asyncio.run(during_accept(realtime_broker, context, lambda server: server.close()))
 
 
 @pytest.mark.parametrize("loops", ["asyncio", "uvloop"])
 @pytest.mark.parametrize("turns", range(4))
 def test_closing_completes_while_a_client_is_being_set_up(
-    running: Broker, loops: str, turns: int
+    realtime_broker: Broker, loops: str, turns: int
 ) -> None:
     async def close(server: Server) -> None:
         async with asyncio.timeout(10):
             await server.close(0.01)
 
     run = pytest.importorskip(loops).run
-    run(with_a_client_at_the_door(running, None, close, turns))
+    run(during_accept(realtime_broker, None, close, turns))
 
 
-def test_abort_all_drops_clients_that_are_still_being_set_up(running: Broker) -> None:
+def test_abort_all_drops_clients_that_are_still_being_set_up(realtime_broker: Broker) -> None:
     async def hang_up(server: Server) -> None:
         server.abort_all()
         for _ in range(10):
             await asyncio.sleep(0)
         assert not server.connections
 
-    asyncio.run(with_a_client_at_the_door(running, None, hang_up))
+    asyncio.run(during_accept(realtime_broker, None, hang_up))
 
 
 @pytest.mark.parametrize("threaded", [False, True])
 def test_a_server_that_cannot_listen_everywhere_listens_nowhere(
-    running: Broker, threaded: bool
+    realtime_broker: Broker, threaded: bool
 ) -> None:
     anywhere = "127.0.0.1", 0
     with socket.create_server(anywhere) as taken, socket.create_server(anywhere) as free:
@@ -92,19 +94,19 @@ def test_a_server_that_cannot_listen_everywhere_listens_nowhere(
         free.close()
 
         async def application() -> None:
-            listen = running.listen if threaded else running.serve
+            listen = realtime_broker.listen if threaded else realtime_broker.serve
             with pytest.raises(OSError, match="in use"):
                 await listen("127.0.0.1", port, mqtt=mqtt)  # type: ignore[misc]  # one of them
-            assert running.listeners == []
+            assert realtime_broker.listeners == []
             socket.create_server(("127.0.0.1", port)).close()
 
         asyncio.run(application())
 
 
 def test_two_threads_may_close_a_server(
-    running: Broker, serve: Callable[..., HostedServer], monkeypatch: pytest.MonkeyPatch
+    realtime_broker: Broker, serve: Callable[..., HostedServer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    server = serve(running)
+    server = serve(realtime_broker)
     server.close()
     # The loop is closed, and its thread is about to exit.
     monkeypatch.setattr(server._thread, "is_alive", lambda: True)
@@ -112,13 +114,13 @@ def test_two_threads_may_close_a_server(
 
 
 def test_an_error_from_a_call_in_the_loop_propagates_even_if_it_is_a_timeout(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     def late(_: Server) -> None:
         raise TimeoutError("on purpose")
 
     with pytest.raises(TimeoutError, match="on purpose"):
-        serve(running).call_in_loop(late)
+        serve(realtime_broker).call_in_loop(late)
 
 
 def test_a_server_that_starts_while_its_broker_closes_is_closed_too(

@@ -28,23 +28,26 @@ if TYPE_CHECKING:
 
 
 def test_a_session_from_beginning_to_end(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    with RawClient(serve(running).url) as caller:
-        caller.open(1)
-        caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-        caller.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
-        caller.send(publishing(1, b"body", key="q"))
-        (said,) = caller.read(1)
-        assert (said.method, said.body) == (spec.BasicDeliver("t", 1, False, "", "q"), b"body")
-        caller.close_gracefully()
-    assert running.vhosts["/"].connections == set()
+    with RawClient(serve(realtime_broker).url) as client:
+        client.open(1)
+        client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
+        client.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
+        client.send(publishing(1, b"body", key="q"))
+        (received,) = client.read(1)
+        assert (received.method, received.body) == (
+            spec.BasicDeliver("t", 1, False, "", "q"),
+            b"body",
+        )
+        client.close_gracefully()
+    assert realtime_broker.vhosts["/"].connections == set()
 
 
 def test_a_burst_from_one_client_arrives_while_other_clients_are_served(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    url = serve(running).url
+    url = serve(realtime_broker).url
     count = 20_000
     with RawClient(url) as busy, RawClient(url) as other:
         busy.open(1)
@@ -58,25 +61,25 @@ def test_a_burst_from_one_client_arrives_while_other_clients_are_served(
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
         confirmed = 0
         while confirmed < count:
-            said = busy.read_at_least(1)[-1]
-            assert isinstance(said.method, spec.BasicAck)
-            confirmed = said.method.delivery_tag
+            received = busy.read_at_least(1)[-1]
+            assert isinstance(received.method, spec.BasicAck)
+            confirmed = received.method.delivery_tag
         sender.join()
         ok = other.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)
         assert ok.message_count == count
 
 
 def test_a_message_that_another_thread_publishes_wakes_the_server(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    channel = running.connect().channel()
+    channel = realtime_broker.connect().channel()
     channel.declare_queue("q", durable=True)
-    with RawClient(serve(running).url) as caller:
-        caller.open(1)
-        caller.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
+    with RawClient(serve(realtime_broker).url) as client:
+        client.open(1)
+        client.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
         for number in range(100):
             channel.publish("", "q", str(number).encode())
-        bodies = [each.body for each in caller.read(100)]
+        bodies = [each.body for each in client.read(100)]
         assert bodies == [str(number).encode() for number in range(100)]
 
 
@@ -85,22 +88,24 @@ def test_confirms_with_a_data_directory_arrive_promptly(
 ) -> None:
     with Broker(data=str(tmp_path)) as running:
         server = serve(running)
-        with RawClient(server.url) as caller:
-            caller.open(1)
-            caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-            caller.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-            caller.send(publishing(1, b"m", key="q", header=b"\x10\x00\x02") * 3)
+        with RawClient(server.url) as client:
+            client.open(1)
+            client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
+            client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
+            client.send(publishing(1, b"m", key="q", header=b"\x10\x00\x02") * 3)
             confirmed = 0
             while confirmed < 3:
-                said = caller.read_at_least(1)[-1]
-                assert isinstance(said.method, spec.BasicAck)
-                confirmed = said.method.delivery_tag
-            caller.close_gracefully()
+                received = client.read_at_least(1)[-1]
+                assert isinstance(received.method, spec.BasicAck)
+                confirmed = received.method.delivery_tag
+            client.close_gracefully()
 
 
-def test_pika_sees_nothing_unusual(running: Broker, serve: Callable[..., HostedServer]) -> None:
+def test_pika_sees_nothing_unusual(
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
+) -> None:
     pika = pytest.importorskip("pika")
-    connection = pika.BlockingConnection(pika.URLParameters(serve(running).url))
+    connection = pika.BlockingConnection(pika.URLParameters(serve(realtime_broker).url))
     channel = connection.channel()
     channel.queue_declare("q", durable=True)
     channel.confirm_delivery()
@@ -117,7 +122,7 @@ def test_pika_sees_nothing_unusual(running: Broker, serve: Callable[..., HostedS
 
 
 def test_an_internal_error_is_541_and_is_logged(
-    running: Broker,
+    realtime_broker: Broker,
     serve: Callable[..., HostedServer],
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -125,35 +130,35 @@ def test_an_internal_error_is_541_and_is_logged(
     def fail(*_: object) -> None:
         raise ZeroDivisionError("on purpose")
 
-    with RawClient(serve(running).url) as caller:
-        caller.open(1)
-        (connection,) = running.vhosts["/"].connections
+    with RawClient(serve(realtime_broker).url) as client:
+        client.open(1)
+        (connection,) = realtime_broker.vhosts["/"].connections
         monkeypatch.setattr(type(connection.channels[0]), "purge_queue", fail)
-        caller.send(method_frame(1, spec.QueuePurge("q")))
-        (said,) = caller.read(1)
+        client.send(method_frame(1, spec.QueuePurge("q")))
+        (received,) = client.read(1)
         text = "INTERNAL_ERROR - internal broker error; see the broker's log for details"
-        assert said.method == spec.ConnectionClose(541, text, 0, 0)
+        assert received.method == spec.ConnectionClose(541, text, 0, 0)
     assert "internal error" in caplog.text
     assert "on purpose" in caplog.text
 
 
 def test_a_write_error_closes_one_connection_and_the_iteration_continues(
-    running: Broker,
+    realtime_broker: Broker,
     serve: Callable[..., HostedServer],
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    server = serve(running)
+    server = serve(realtime_broker)
     with RawClient(server.url) as wrong, RawClient(server.url) as right:
         wrong.open(1)
         right.open(1)
-        for caller in (wrong, right):
-            caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-        fan = running.connect().channel()
-        for number, caller in enumerate((wrong, right)):
-            caller.ask(1, spec.QueueDeclare(f"q{number}", durable=True), spec.QueueDeclareOk)
-            caller.ask(1, spec.QueueBind(f"q{number}", "amq.fanout"), spec.QueueBindOk)
-            caller.ask(1, spec.BasicConsume(f"q{number}"), spec.BasicConsumeOk)
+        for client in (wrong, right):
+            client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
+        fan = realtime_broker.connect().channel()
+        for number, client in enumerate((wrong, right)):
+            client.ask(1, spec.QueueDeclare(f"q{number}", durable=True), spec.QueueDeclareOk)
+            client.ask(1, spec.QueueBind(f"q{number}", "amq.fanout"), spec.QueueBindOk)
+            client.ask(1, spec.BasicConsume(f"q{number}"), spec.BasicConsumeOk)
 
         def break_first(inner: Server) -> None:
             for each in inner.connections:
@@ -175,22 +180,22 @@ def test_a_write_error_closes_one_connection_and_the_iteration_continues(
 
 
 def test_connections_and_errors_are_logged(
-    running: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
+    realtime_broker: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "minibroker.server")
-    with RawClient(serve(running).url) as caller:
-        caller.open(1)
-        caller.ask(1, spec.BasicGet("nowhere"), spec.ChannelClose)
-        caller.send(method_frame(1, spec.ChannelCloseOk()) + method_frame(0, spec.TxSelect()))
-        caller.read(1)
-        caller.send(method_frame(0, spec.ConnectionCloseOk()))
-        assert caller.receive() == b""
-    told = [
+    with RawClient(serve(realtime_broker).url) as client:
+        client.open(1)
+        client.ask(1, spec.BasicGet("nowhere"), spec.ChannelClose)
+        client.send(method_frame(1, spec.ChannelCloseOk()) + method_frame(0, spec.TxSelect()))
+        client.read(1)
+        client.send(method_frame(0, spec.ConnectionCloseOk()))
+        assert client.receive() == b""
+    events = [
         (record.levelname, record.__dict__["fields"]["event"])
         for record in caplog.records
         if record.name == "minibroker.server"
     ]
-    assert told[:3] == [
+    assert events[:3] == [
         ("INFO", "connected"),
         ("WARNING", "channel closed"),
         ("WARNING", "closing"),
@@ -201,12 +206,12 @@ def test_connections_and_errors_are_logged(
 
 
 def test_nothing_is_logged_below_the_log_level(
-    running: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
+    realtime_broker: Broker, serve: Callable[..., HostedServer], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.ERROR, "minibroker.server")
-    with RawClient(serve(running).url) as caller:
-        caller.open(1)
-        caller.close_gracefully()
+    with RawClient(serve(realtime_broker).url) as client:
+        client.open(1)
+        client.close_gracefully()
     assert caplog.records == []
 
 
@@ -214,21 +219,21 @@ def test_nothing_is_logged_below_the_log_level(
 
 
 def test_closing_notifies_all_clients_and_waits_for_their_replies(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
-    callers = [RawClient(server.url).open(1) for _ in range(5)]
+    server = serve(realtime_broker)
+    clients = [RawClient(server.url).open(1) for _ in range(5)]
     ending = threading.Thread(target=server.close, args=(20,))
     ending.start()
     text = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'"
-    for caller in callers:
-        (said,) = caller.read(1)
-        assert said.method == spec.ConnectionClose(320, text, 0, 0)
+    for client in clients:
+        (received,) = client.read(1)
+        assert received.method == spec.ConnectionClose(320, text, 0, 0)
     assert ending.is_alive()
-    for caller in callers:
-        caller.send(method_frame(0, spec.ConnectionCloseOk()))
-        assert caller.receive() == b""
-        caller.socket.close()
+    for client in clients:
+        client.send(method_frame(0, spec.ConnectionCloseOk()))
+        assert client.receive() == b""
+        client.socket.close()
     ending.join()
 
 
@@ -241,35 +246,35 @@ def test_closing_does_not_wait_for_a_blocked_publisher(
         channel.declare_queue("q", durable=True)
         channel.publish("", "q", b"too much")
         server = serve(running)
-        with RawClient(server.url) as caller:
-            caller.open(1)
-            caller.send(publishing(1, b"m", key="q"))
+        with RawClient(server.url) as client:
+            client.open(1)
+            client.send(publishing(1, b"m", key="q"))
             ending = threading.Thread(target=server.close, args=(20,))
             ending.start()
-            (said,) = caller.read(1)
-            assert isinstance(said.method, spec.ConnectionClose)
-            caller.send(method_frame(0, spec.ConnectionCloseOk()))
-            assert caller.receive() == b""
+            (received,) = client.read(1)
+            assert isinstance(received.method, spec.ConnectionClose)
+            client.send(method_frame(0, spec.ConnectionCloseOk()))
+            assert client.receive() == b""
             ending.join()
 
 
 def test_a_client_that_connects_during_shutdown_is_dropped(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
+    server = serve(realtime_broker)
 
     def closing(inner: Server, on: bool) -> None:
         inner._closing = on
 
     call_in_server(server, lambda inner: closing(inner, True))
-    with RawClient(server.url) as caller:
-        assert caller.receive() == b""
+    with RawClient(server.url) as client:
+        assert client.receive() == b""
     call_in_server(server, lambda inner: closing(inner, False))
 
 
-def test_waking_a_connection_after_the_loop_is_closed_is_harmless(running: Broker) -> None:
+def test_waking_a_connection_after_the_loop_is_closed_is_harmless(realtime_broker: Broker) -> None:
     async def application() -> Server:
-        async with running.serve("127.0.0.1", 0) as server:
+        async with realtime_broker.serve("127.0.0.1", 0) as server:
             return server
 
     server = asyncio.run(application())
@@ -280,17 +285,17 @@ def test_waking_a_connection_after_the_loop_is_closed_is_harmless(running: Broke
 
 
 def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
+    server = serve(realtime_broker)
     with RawClient(server.url) as first:
         first.open().close_gracefully()
     with RawClient(server.url) as second:
         second.open()
         ending = threading.Thread(target=server.close, args=(20,))
         ending.start()
-        (said,) = second.read(1)
-        assert isinstance(said.method, spec.ConnectionClose)
+        (received,) = second.read(1)
+        assert isinstance(received.method, spec.ConnectionClose)
         ending.join(0.1)
         assert ending.is_alive()  # the server waits for `close-ok`
         second.send(method_frame(0, spec.ConnectionCloseOk()))
@@ -300,15 +305,15 @@ def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
 
 def test_input_from_a_killed_client_is_read_after_a_write_to_it_fails() -> None:
     ours, theirs = socket.socketpair()
-    heard: list[bytes] = []
-    made = _Socket(cast("Any", SimpleNamespace(remove_connection=lambda _: None)))
-    made._first_bytes, made._lost = None, False
-    made.protocol = cast("Any", SimpleNamespace(receive=heard.append, lost=lambda: None))
-    made.transport = cast(
+    received: list[bytes] = []
+    connection = _Socket(cast("Any", SimpleNamespace(remove_connection=lambda _: None)))
+    connection._first_bytes, connection._lost = None, False
+    connection.protocol = cast("Any", SimpleNamespace(receive=received.append, lost=lambda: None))
+    connection.transport = cast(
         "Any", SimpleNamespace(get_extra_info={"socket": ours, "ssl_object": None}.get)
     )
     theirs.sendall(b"the rest")
     theirs.close()
-    made.connection_lost(BrokenPipeError())
+    connection.connection_lost(BrokenPipeError())
     ours.close()
-    assert b"".join(heard) == b"the rest"
+    assert b"".join(received) == b"the rest"

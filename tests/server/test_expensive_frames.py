@@ -41,7 +41,7 @@ AMQP_FRAMES = {
 def test_an_amqp_frame_with_too_many_values_is_rejected_undecoded(broker, name):
     client = Client(broker, ServerSettings(frame_max=0)).open(1, frame_max=0)
     assert cost_of(client.server.receive, AMQP_FRAMES[name]).steps < MAX_STEPS
-    assert client.said()[0].method.reply_code == 502
+    assert client.read()[0].method.reply_code == 502
 
 
 def test_the_value_limit_counts_nested_values_and_not_bytes():
@@ -91,7 +91,7 @@ def test_nested_arrays_are_not_allocated_from_their_declared_lengths(broker, siz
     client = NativeClient(broker).open()
     data = sized((b"\xdd" + struct.pack(">I", size)) * 500 + b"\xc1" * size)
     assert cost_of(client.server.receive, data).memory < 2_000_000
-    assert client.said()[0][2].reply_code == 502
+    assert client.read()[0][2].reply_code == 502
 
 
 @pytest.mark.parametrize("headers", [None, {"text": "x" * 100_000}], ids=["plain", "headers"])
@@ -115,23 +115,23 @@ def test_a_large_batch_is_published_in_steps_and_in_order(broker, headers, frame
     assert [channel.get("q", no_ack=True).entry.message.body for _ in bodies] == bodies
 
 
-def test_a_large_batch_is_published_even_if_the_client_disconnects(running, serve):
-    running.connect().channel().declare_queue("q", durable=True)
+def test_a_large_batch_is_published_even_if_the_client_disconnects(realtime_broker, serve):
+    realtime_broker.connect().channel().declare_queue("q", durable=True)
     login = native.frame([native.LOGIN, 0, {"response": b"\0guest\0guest"}])
     route = ["", "q", native.pack_properties(Properties(headers={"a": "x" * 5000})), False]
-    with RawClient(serve(running).url) as caller:
-        caller.send(native.MAGIC + login + native.method_frame(1, spec.ChannelOpen()))
-        caller.send(native.frame([native.PUBLISH, 1, [route, *[b""] * 500]]))
-        caller.socket.shutdown(1)
-        while caller.receive():
+    with RawClient(serve(realtime_broker).url) as client:
+        client.send(native.MAGIC + login + native.method_frame(1, spec.ChannelOpen()))
+        client.send(native.frame([native.PUBLISH, 1, [route, *[b""] * 500]]))
+        client.socket.shutdown(1)
+        while client.receive():
             pass
-    assert running.vhosts["/"].queues["q"].message_count == 500
+    assert realtime_broker.vhosts["/"].queues["q"].message_count == 500
 
 
 def test_too_many_cc_and_bcc_keys_are_rejected(client):
     headers = {"CC": ["a"] * MAX_EXTRA_KEYS, "BCC": ["b"]}
-    (said,) = client.publish(1, b"", properties=Properties(headers=headers))
-    assert said.method.reply_code == 406
+    (received,) = client.publish(1, b"", properties=Properties(headers=headers))
+    assert received.method.reply_code == 406
 
 
 @pytest.mark.parametrize(("exchange", "binding"), [("amq.direct", "k"), ("amq.topic", "#")])

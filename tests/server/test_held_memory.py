@@ -36,7 +36,7 @@ class AMQPPublisher:
         self.server.receive(b"".join(body_frames(channel, bytes(size), FRAME_MAX)))
 
     def replies(self):
-        return [each.method for each in self.client.said()]
+        return [each.method for each in self.client.read()]
 
 
 class NativePublisher:
@@ -52,7 +52,7 @@ class NativePublisher:
         self.server.receive(b"".join(native.part_frames(channel, bytes(size), FRAME_MAX)))
 
     def replies(self):
-        return [each[2] for each in self.client.said()]
+        return [each[2] for each in self.client.read()]
 
 
 @pytest.fixture(params=[AMQPPublisher, NativePublisher])
@@ -173,8 +173,8 @@ def test_tiny_body_frames_use_no_more_memory_than_their_bytes(broker):
 
 def test_frames_are_limited_even_with_frame_max_0(make_broker):
     client = Client(make_broker(), ServerSettings(frame_max=0)).open(1, frame_max=0)
-    (said,) = client.feed(struct.pack(">BHI", BODY, 1, 1 << 30) + b"x")
-    assert said.method.reply_code == 501
+    (received,) = client.feed(struct.pack(">BHI", BODY, 1, 1 << 30) + b"x")
+    assert received.method.reply_code == 501
 
 
 def test_invalid_native_frames_do_not_pile_up_while_closing(broker):

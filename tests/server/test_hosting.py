@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-ANYWHERE = Address("localhost", 0, None, None)
+FREE_PORT = Address("localhost", 0, None, None)
 
 
 @pytest.fixture
@@ -35,15 +35,15 @@ def broker() -> Iterator[Broker]:
         broker._check()
 
 
-def working(url: str) -> None:
+def assert_serving(url: str) -> None:
     """Assert that a client can connect, declare a queue and disconnect."""
-    with RawClient(url) as caller:
-        caller.open(1)
-        caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-        caller.close_gracefully()
+    with RawClient(url) as client:
+        client.open(1)
+        client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
+        client.close_gracefully()
 
 
-def refused(url: str) -> None:
+def assert_not_listening(url: str) -> None:
     with pytest.raises((ConnectionRefusedError, FileNotFoundError)):
         RawClient(url)
 
@@ -57,42 +57,42 @@ def test_a_server_listens_until_its_with_block_ends(broker: Broker) -> None:
         assert server.url.startswith("amqp://127.0.0.1:")
         assert repr(server) == f"<HostedServer {' '.join(server.urls)}>"
         for url in server.urls:
-            working(url)
+            assert_serving(url)
     for url in server.urls:
-        refused(url)
+        assert_not_listening(url)
 
 
 def test_a_server_may_be_closed_twice(broker: Broker) -> None:
     server = broker.listen(port=0)
     server.close()
     server.close()
-    refused(server.url)
+    assert_not_listening(server.url)
 
 
 def test_a_broker_that_closes_ends_its_servers() -> None:
     broker = Broker()
     servers = [broker.listen(port=0), broker.listen(port=0)]
-    with RawClient(servers[0].url) as caller:
-        caller.open()
+    with RawClient(servers[0].url) as client:
+        client.open()
         thread = threading.Thread(target=broker.close)
         thread.start()
-        (said,) = caller.read(1)
+        (received,) = client.read(1)
         text = "CONNECTION_FORCED - broker forced connection closure with reason 'shutdown'"
-        assert said.method == spec.ConnectionClose(320, text, 0, 0)
-        caller.send(method_frame(0, spec.ConnectionCloseOk()))
-        assert caller.receive() == b""
+        assert received.method == spec.ConnectionClose(320, text, 0, 0)
+        client.send(method_frame(0, spec.ConnectionCloseOk()))
+        assert client.receive() == b""
         thread.join()
     for server in servers:
-        refused(server.url)
+        assert_not_listening(server.url)
     assert [each for each in threading.enumerate() if each.name == "minibroker-server"] == []
 
 
 def test_closing_disconnects_clients_that_do_not_reply(broker: Broker) -> None:
     server = broker.listen(port=0)
-    with RawClient(server.url) as caller:
-        caller.open()
+    with RawClient(server.url) as client:
+        client.open()
         server.close(timeout=0.05)
-        assert len(caller.read_until_closed()) == 1
+        assert len(client.read_until_closed()) == 1
 
 
 def test_several_servers_share_one_broker(broker: Broker, short_tmp_path: Path) -> None:
@@ -108,7 +108,7 @@ def test_several_servers_share_one_broker(broker: Broker, short_tmp_path: Path) 
             publisher.send(publishing(1, b"across", key="q"))
             assert publisher.read(1)[0].method == spec.BasicAck(1)
             assert consumer.read(1)[0].body == b"across"
-        working(other.url)
+        assert_serving(other.url)
 
 
 def test_a_unix_socket_is_removed_when_the_server_closes(
@@ -117,11 +117,11 @@ def test_a_unix_socket_is_removed_when_the_server_closes(
     path = short_tmp_path / "s"
     with broker.listen(unix=str(path)) as server:
         assert server.url == f"amqp+unix://{path}"
-        working(server.url)
+        assert_serving(server.url)
     assert not path.exists()
     with broker.listen(unix=str(path)) as server:
         path.unlink()  # simulates removal by another process
-    refused(server.url)
+    assert_not_listening(server.url)
 
 
 def test_a_port_in_use_raises_in_the_calling_thread(broker: Broker) -> None:
@@ -148,63 +148,63 @@ def test_a_closed_broker_cannot_listen() -> None:
 def test_both_event_loops_work(broker: Broker, uvloop: bool) -> None:
     if uvloop:
         pytest.importorskip("uvloop")
-    with HostedServer(broker, ANYWHERE, uvloop=uvloop) as server:
-        working(server.url)
+    with HostedServer(broker, FREE_PORT, uvloop=uvloop) as server:
+        assert_serving(server.url)
 
 
 def test_clients_are_offered_the_configured_settings(broker: Broker) -> None:
     settings = ServerSettings(channel_max=7)
-    with broker.listen(port=0, settings=settings) as server, RawClient(server.url) as caller:
-        caller.send(b"AMQP\x00\x00\x09\x01")
-        caller.read(1)
+    with broker.listen(port=0, settings=settings) as server, RawClient(server.url) as client:
+        client.send(b"AMQP\x00\x00\x09\x01")
+        client.read(1)
         start_ok = spec.ConnectionStartOk({}, "PLAIN", b"\0guest\0guest")
-        assert caller.ask(0, start_ok, spec.ConnectionTune).channel_max == 7
+        assert client.ask(0, start_ok, spec.ConnectionTune).channel_max == 7
 
 
 # -- In an application's event loop
 
 
-async def working_here(url: str) -> None:
+async def async_assert_serving(url: str) -> None:
     """Call `assert_serving` in a thread, so that the event loop keeps running."""
-    await asyncio.to_thread(working, url)
+    await asyncio.to_thread(assert_serving, url)
 
 
 def test_a_server_in_the_loop_of_an_application_ends_when_it_is_closed(broker: Broker) -> None:
     async def application() -> list[str]:
         server = await broker.serve(port=0)
-        await working_here(server.url)
+        await async_assert_serving(server.url)
         await server.close()
         await server.close()
         return server.urls
 
     for url in asyncio.run(application()):
-        refused(url)
+        assert_not_listening(url)
 
 
 def test_a_server_in_the_loop_of_an_application_ends_with_its_block(broker: Broker) -> None:
     async def application() -> str:
         async with broker.serve(port=0) as server:
-            await working_here(server.url)
+            await async_assert_serving(server.url)
         return server.url
 
-    refused(asyncio.run(application()))
+    assert_not_listening(asyncio.run(application()))
 
 
 def test_a_broker_that_closes_ends_the_servers_in_the_loop_too() -> None:
     async def application() -> str:
         broker = Broker()
         server = await broker.serve(port=0)
-        caller: Any = await asyncio.to_thread(lambda: RawClient(server.url).open())
-        with caller:
+        client: Any = await asyncio.to_thread(lambda: RawClient(server.url).open())
+        with client:
             broker.close()
-            (said,) = await asyncio.to_thread(caller.read, 1)
-            assert said.method.reply_code == 320
-            await asyncio.to_thread(caller.send, method_frame(0, spec.ConnectionCloseOk()))
-            assert await asyncio.to_thread(caller.receive) == b""
+            (received,) = await asyncio.to_thread(client.read, 1)
+            assert received.method.reply_code == 320
+            await asyncio.to_thread(client.send, method_frame(0, spec.ConnectionCloseOk()))
+            assert await asyncio.to_thread(client.receive) == b""
         await server._closer  # type: ignore[misc]  # it was started
         return server.url
 
-    refused(asyncio.run(application()))
+    assert_not_listening(asyncio.run(application()))
 
 
 def test_a_broker_may_close_after_the_loop_of_its_server() -> None:
@@ -230,8 +230,8 @@ def test_a_server_in_a_loop_and_one_in_a_thread_share_the_broker(broker: Broker)
     async def application() -> None:
         with broker.listen(port=0) as threaded:
             async with broker.serve(port=0) as looped:
-                await working_here(looped.url)
-                await working_here(threaded.url)
+                await async_assert_serving(looped.url)
+                await async_assert_serving(threaded.url)
 
     asyncio.run(application())
 
@@ -267,7 +267,7 @@ def test_a_server_continues_after_a_callback_stops_its_loop(
                 server.call_soon(fail)
             before.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
             before.close_gracefully()
-        working(server.url)
+        assert_serving(server.url)
     lines = [record.getMessage() for record in caplog.records]
     assert sum("SystemExit: a callback" in line for line in lines) == 1
     assert sum("ZeroDivisionError: on purpose" in line for line in lines) == 1
@@ -280,8 +280,8 @@ def test_a_server_closes_even_if_closing_a_connection_fails(
     def fail(*_: object) -> None:
         raise ZeroDivisionError("on purpose")
 
-    with broker.listen(port=0) as server, RawClient(server.url) as caller:
-        caller.open(1)
+    with broker.listen(port=0) as server, RawClient(server.url) as client:
+        client.open(1)
         with monkeypatch.context() as patch:
             patch.setattr(AMQPConnection, "lost", fail)
             patch.setattr(AMQPConnection, "fail", fail)
@@ -290,6 +290,6 @@ def test_a_server_closes_even_if_closing_a_connection_fails(
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-def test_a_server_has_the_host_and_port_of_its_url(running: Broker, host: str) -> None:
-    with running.listen(host) as server:
+def test_a_server_has_the_host_and_port_of_its_url(realtime_broker: Broker, host: str) -> None:
+    with realtime_broker.listen(host) as server:
         assert server.url == f"amqp://{server.host}:{server.port}"

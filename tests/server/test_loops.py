@@ -14,7 +14,7 @@ from minibroker.server.hosting import Address, HostedServer, new_event_loop
 from minibroker_client import Connection, aio
 
 
-def kind(uvloop: bool | None) -> str:
+def loop_package(uvloop: bool | None) -> str:
     """Return the name of the package that implements a new event loop."""
     loop = new_event_loop(uvloop)
     try:
@@ -24,18 +24,18 @@ def kind(uvloop: bool | None) -> str:
 
 
 def test_the_asyncio_loop_can_be_requested() -> None:
-    assert kind(uvloop=False) == "asyncio"
+    assert loop_package(uvloop=False) == "asyncio"
 
 
 @pytest.mark.parametrize("asked", [True, None])
 def test_uvloop_is_used_if_it_is_installed(asked: bool | None) -> None:
     pytest.importorskip("uvloop")
-    assert kind(uvloop=asked) == "uvloop"
+    assert loop_package(uvloop=asked) == "uvloop"
 
 
 def test_without_uvloop_the_asyncio_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
-    assert kind(uvloop=None) == "asyncio"
+    assert loop_package(uvloop=None) == "asyncio"
 
 
 def test_requiring_a_missing_uvloop_gives_installation_instructions(
@@ -66,8 +66,8 @@ def test_a_delivery_does_not_wait_for_the_tcp_ack_of_earlier_output(uvloop: bool
     ):
         connection.connect()
         [client] = hosted.call_in_loop(lambda server: list(server.connections))
-        made = client.transport.get_extra_info("socket")
-        assert made.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+        sock = client.transport.get_extra_info("socket")
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
 def test_the_asyncio_client_does_not_wait_for_tcp_acks_either(monkeypatch) -> None:

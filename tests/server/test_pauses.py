@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 SINGLE = [PUBLISH, 1, [["", "q", b"", False], b"body"]]
 
 
-class Turns:
+class PacerDriver:
     def __init__(self) -> None:
         self.now = 100.0
         self.pauses: list[float] = []
@@ -43,7 +43,7 @@ STREAMING, ONE, WAITING = (1000, STREAM_THRESHOLD, False), (100, 1, False), (100
 
 
 def test_the_server_pauses_during_a_stream_and_stops_soon_after() -> None:
-    turns = Turns()
+    turns = PacerDriver()
     assert not turns.pauses_after((1000, STREAM_THRESHOLD - 1, False))
     assert turns.pauses_after(STREAMING)
     assert turns.pauses_after(ONE)
@@ -52,7 +52,7 @@ def test_the_server_pauses_during_a_stream_and_stops_soon_after() -> None:
 
 
 def test_a_waiting_client_suspends_the_pauses() -> None:
-    turns = Turns()
+    turns = PacerDriver()
     assert not turns.pauses_after(STREAMING, WAITING)
     assert not turns.pauses_after(STREAMING)
     turns.now += 2 * ACTIVITY_WINDOW
@@ -60,16 +60,16 @@ def test_a_waiting_client_suspends_the_pauses() -> None:
 
 
 def test_there_is_no_pause_after_a_large_read_or_none() -> None:
-    turns = Turns()
+    turns = PacerDriver()
     assert not turns.pauses_after((LARGE_READ_SIZE, 100, False))
     assert not turns.pauses_after()
 
 
 @pytest.fixture
 def client(broker: Broker) -> NativeClient:
-    made = NativeClient(broker).open(1)
-    made.declare()
-    return made
+    client = NativeClient(broker).open(1)
+    client.declare()
+    return client
 
 
 def test_single_publishes_are_counted_for_each_read(client: NativeClient) -> None:
@@ -91,6 +91,6 @@ def test_a_consumer_whose_ack_releases_a_delivery_waits_unless_it_has_many_unack
 ) -> None:
     client.send(*[SINGLE] * (prefetch + 1))
     client.ask(1, spec.BasicQos(0, prefetch, False))
-    client.tell(1, spec.BasicConsume("q", "me"))
+    client.send_method(1, spec.BasicConsume("q", "me"))
     assert client.send([ACK, 1, [1, 1]])
     assert client.server.awaits_reply is waits

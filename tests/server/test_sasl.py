@@ -15,16 +15,16 @@ from minibroker.server.login import Authenticator
 from minibroker.server.sasl import LoginRefused, Peer
 from minibroker.wire.amqp import encode_table
 
-HERE = Peer(loopback=True)
-AWAY = Peer(loopback=False)
+LOCAL = Peer(loopback=True)
+REMOTE = Peer(loopback=False)
 
 
 def users(**passwords: str) -> Users:
-    made = Users()
+    result = Users()
     for name, password in passwords.items():
-        made.add(name)
-        made.get(name).password = hash_password(password, bytes(4))
-    return made
+        result.add(name)
+        result.get(name).password = hash_password(password, bytes(4))
+    return result
 
 
 def certified(*names: str) -> Peer:
@@ -33,7 +33,7 @@ def certified(*names: str) -> Peer:
 
 
 def amqplain(**fields: object) -> bytes:
-    return encode_table(fields)[4:]  # type: ignore[arg-type]  # some are meant to be wrong
+    return encode_table(fields)[4:]  # type: ignore[arg-type]  # invalid on purpose
 
 
 def authenticate(mechanism, response, known, peer):
@@ -48,7 +48,7 @@ def authenticate(mechanism, response, known, peer):
     [("PLAIN", b"\0ann\0secret"), ("AMQPLAIN", amqplain(LOGIN="ann", PASSWORD="secret"))],
 )
 def test_the_correct_password_logs_in(mechanism: str, response: bytes) -> None:
-    assert authenticate(mechanism, response, users(ann="secret"), AWAY) == "ann"
+    assert authenticate(mechanism, response, users(ann="secret"), REMOTE) == "ann"
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_a_failed_login_gives_its_reason_only_to_the_log(
     response: bytes, user: str, reason: str
 ) -> None:
     with pytest.raises(LoginRefused) as caught:
-        authenticate("PLAIN", response, users(ann="secret"), HERE)
+        authenticate("PLAIN", response, users(ann="secret"), LOCAL)
     assert caught.value.reply_text == (
         "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. "
         "For details see the broker logfile."
@@ -87,19 +87,19 @@ def test_a_failed_login_gives_its_reason_only_to_the_log(
 )
 def test_a_malformed_amqplain_table_is_rejected(response: bytes) -> None:
     with pytest.raises(LoginRefused, match="using authentication mechanism AMQPLAIN"):
-        authenticate("AMQPLAIN", response, users(ann="secret"), HERE)
+        authenticate("AMQPLAIN", response, users(ann="secret"), LOCAL)
 
 
 def test_a_password_that_is_not_utf_8_is_compared_as_bytes() -> None:
     assert not users(ann="secret").verify("ann", b"\xff")
     with pytest.raises(LoginRefused):
-        authenticate("AMQPLAIN", amqplain(LOGIN="ann", PASSWORD=b"\xff"), users(ann="x"), HERE)
+        authenticate("AMQPLAIN", amqplain(LOGIN="ann", PASSWORD=b"\xff"), users(ann="x"), LOCAL)
 
 
 def test_an_unknown_mechanism_is_an_invalid_command() -> None:
     for mechanism in ("", "plain", "EXTERNAL", "RABBIT-CR-DEMO"):
         with pytest.raises(CommandInvalid, match=f"unknown authentication mechanism '{mechanism}'"):
-            authenticate(mechanism, b"", Users(), HERE)
+            authenticate(mechanism, b"", Users(), LOCAL)
 
 
 def test_the_common_name_of_a_certificate_is_the_user() -> None:
@@ -120,18 +120,18 @@ def test_a_certificate_without_a_subject_is_rejected() -> None:
 
 @pytest.mark.semantics(11)
 def test_guest_logs_in_from_this_machine_only() -> None:
-    assert authenticate("PLAIN", b"\0guest\0guest", Users(), HERE) == "guest"
+    assert authenticate("PLAIN", b"\0guest\0guest", Users(), LOCAL) == "guest"
     with pytest.raises(LoginRefused) as caught:
-        authenticate("PLAIN", b"\0guest\0guest", Users(), AWAY)
+        authenticate("PLAIN", b"\0guest\0guest", Users(), REMOTE)
     assert caught.value.reason == "the user can only connect from localhost"
     open_to_all = Users()
     open_to_all.loopback = frozenset()
-    assert authenticate("PLAIN", b"\0guest\0guest", open_to_all, AWAY) == "guest"
+    assert authenticate("PLAIN", b"\0guest\0guest", open_to_all, REMOTE) == "guest"
 
 
 @given(st.sampled_from(["PLAIN", "AMQPLAIN"]), st.binary(max_size=60))
 def test_any_response_is_accepted_or_rejected(mechanism: str, response: bytes) -> None:
     try:
-        assert authenticate(mechanism, response, users(ann="secret"), HERE) == "ann"
+        assert authenticate(mechanism, response, users(ann="secret"), LOCAL) == "ann"
     except LoginRefused as refused:
         assert "secret" not in refused.reason

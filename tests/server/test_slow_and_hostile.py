@@ -34,30 +34,33 @@ MIB = 1 << 20
 
 
 def test_a_slow_reader_of_a_large_backlog_holds_a_window_and_no_more(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    channel = running.connect().channel()
+    channel = realtime_broker.connect().channel()
     channel.declare_queue("q", durable=True)
     body = bytes(MIB)
     count = 128
     for _ in range(count):
         channel.publish("", "q", body)
-    server = serve(running)
+    server = serve(realtime_broker)
     with RawClient(server.url, receive_buffer=64 << 10) as slow, RawClient(server.url) as other:
         slow.open(1)
         other.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
         for _ in range(30):  # each takes at least one event-loop iteration
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
-            assert call_in_server(server, waiting) <= WRITE_BUFFER + 2 * DELIVERY_WINDOW + 2 * MIB
+            assert (
+                call_in_server(server, buffered_bytes)
+                <= WRITE_BUFFER + 2 * DELIVERY_WINDOW + 2 * MIB
+            )
         passive = spec.QueueDeclare("q", passive=True)
         ready = other.ask(1, passive, spec.QueueDeclareOk).message_count
         assert ready >= count - 16  # some messages are in the kernel's buffers
-        said = slow.read(1 + count)
-        assert [len(each.body) for each in said[1:]] == [MIB] * count
+        received = slow.read(1 + count)
+        assert [len(each.body) for each in received[1:]] == [MIB] * count
 
 
-def waiting(server: Server) -> int:
+def buffered_bytes(server: Server) -> int:
     """Return the number of bytes that the server holds for clients, encoded or not."""
     total = 0
     for each in server.connections:
@@ -70,12 +73,12 @@ def waiting(server: Server) -> int:
 
 
 def test_a_client_that_does_not_read_its_replies_is_not_read_either(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    channel = running.connect().channel()
+    channel = realtime_broker.connect().channel()
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", bytes(MIB))
-    server = serve(running)
+    server = serve(realtime_broker)
     count = 64
     asked = b"".join(
         method_frame(1, spec.BasicGet("q")) + method_frame(1, spec.BasicReject(tag, requeue=True))
@@ -87,19 +90,19 @@ def test_a_client_that_does_not_read_its_replies_is_not_read_either(
         slow.send(asked)
         for _ in range(30):
             other.ask(1, spec.BasicQos(), spec.BasicQosOk)
-            assert call_in_server(server, waiting) <= WRITE_BUFFER + 3 * MIB
+            assert call_in_server(server, buffered_bytes) <= WRITE_BUFFER + 3 * MIB
         assert [len(each.body) for each in slow.read(count)] == [MIB] * count
 
 
 @pytest.mark.parametrize("waited", [False, True], ids=["at once", "after the gate"])
 def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
-    running: Broker, serve: Callable[..., HostedServer], waited: bool
+    realtime_broker: Broker, serve: Callable[..., HostedServer], waited: bool
 ) -> None:
-    channel = running.connect().channel()
+    channel = realtime_broker.connect().channel()
     channel.declare_queue("q", durable=True)
     for _ in range(16):
         channel.publish("", "q", bytes(MIB))
-    server, model = serve(running), running.model
+    server, model = serve(realtime_broker), realtime_broker.model
     message = publishing(1, bytes(50_000), key="nowhere")
     with RawClient(server.url, receive_buffer=64 << 10) as slow:
         slow.open(1)
@@ -117,13 +120,13 @@ def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
 
 
 def test_a_client_that_closes_without_reading_is_dropped_after_a_timeout(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    channel = running.connect().channel()
+    channel = realtime_broker.connect().channel()
     channel.declare_queue("q", durable=True)
     for _ in range(16):
         channel.publish("", "q", bytes(MIB))
-    server = serve(running, ServerSettings(close_timeout=0.2))
+    server = serve(realtime_broker, ServerSettings(close_timeout=0.2))
     with RawClient(server.url, receive_buffer=64 << 10) as slow:
         slow.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
@@ -132,7 +135,7 @@ def test_a_client_that_closes_without_reading_is_dropped_after_a_timeout(
         inner = server._server
         assert inner is not None
         asyncio.run_coroutine_threadsafe(inner.empty.wait(), inner.loop).result(30)
-    assert running.vhosts["/"].connections == {channel.connection}
+    assert realtime_broker.vhosts["/"].connections == {channel.connection}
 
 
 # -- Hostile clients
@@ -140,37 +143,37 @@ def test_a_client_that_closes_without_reading_is_dropped_after_a_timeout(
 
 @pytest.mark.semantics(2)
 def test_slow_handshakes_are_dropped_without_affecting_other_clients(
-    stopped: Broker, clock: ManualClock, serve: Callable[..., HostedServer]
+    frozen_broker: Broker, clock: ManualClock, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(stopped)
+    server = serve(frozen_broker)
     start_ok = method_frame(0, spec.ConnectionStartOk({}, "PLAIN", b"\0guest\0guest"))
     begun = [b"", b"AMQ", PROTOCOL_HEADER, PROTOCOL_HEADER + start_ok[:20]]
     begun += [PROTOCOL_HEADER + start_ok, PROTOCOL_HEADER + b"\x01\0\0\0\0\x10\0"]
     slow = [RawClient(server.url) for _ in range(10) for _ in begun]
-    for number, caller in enumerate(slow):
-        caller.send(begun[number % len(begun)])
+    for number, client in enumerate(slow):
+        client.send(begun[number % len(begun)])
     with RawClient(server.url) as healthy:
         healthy.open(1)
         assert call_in_server(server, lambda inner: len(inner.connections)) == len(slow) + 1
         clock.advance(9)
         healthy.ask(1, spec.BasicQos(), spec.BasicQosOk)
         clock.advance(1)
-        for caller in slow:
-            caller.read_until_closed()
-            caller.socket.close()
+        for client in slow:
+            client.read_until_closed()
+            client.socket.close()
         healthy.ask(1, spec.BasicQos(), spec.BasicQosOk)
         assert call_in_server(server, lambda inner: len(inner.connections)) == 1
 
 
 def test_input_that_is_not_amqp_is_answered_with_the_amqp_header(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
+    server = serve(realtime_broker)
     for sent in (b"GET / HTTP/1.1\r\n\r\n", b"\x16\x03\x01" + bytes(200)):
-        with RawClient(server.url) as caller:
-            caller.send(sent)
-            assert caller.receive() == PROTOCOL_HEADER
-            assert caller.receive() == b""
+        with RawClient(server.url) as client:
+            client.send(sent)
+            assert client.receive() == PROTOCOL_HEADER
+            assert client.receive() == b""
 
 
 HOSTILE = {
@@ -182,45 +185,45 @@ HOSTILE = {
     "deep nesting": raw_method(
         1, 50, 10, b"\0\0\x01q\0" + struct.pack(">I", 9000) + b"\x01kA\0\0\x20\0" * 1280 + bytes(40)
     ),
-    "a method of nobody": raw_method(1, 9999, 9999),
+    "an unknown method": raw_method(1, 9999, 9999),
 }
 
 
 @pytest.mark.parametrize("name", HOSTILE)
 def test_a_hostile_client_gets_a_reply_code_and_other_clients_are_unaffected(
-    running: Broker, serve: Callable[..., HostedServer], name: str
+    realtime_broker: Broker, serve: Callable[..., HostedServer], name: str
 ) -> None:
-    server = serve(running)
+    server = serve(realtime_broker)
     with RawClient(server.url) as hostile, RawClient(server.url) as healthy:
         healthy.open(1)
         hostile.open(1)
         hostile.send(HOSTILE[name])
-        (said,) = hostile.read(1)
-        assert isinstance(said.method, spec.ConnectionClose)
-        assert said.method.reply_code in {501, 502, 503}
+        (received,) = hostile.read(1)
+        assert isinstance(received.method, spec.ConnectionClose)
+        assert received.method.reply_code in {501, 502, 503}
         hostile.send(method_frame(0, spec.ConnectionCloseOk()))
         healthy.ask(1, spec.BasicQos(), spec.BasicQosOk)
 
 
 def test_half_a_frame_followed_by_silence_is_harmless(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
+    server = serve(realtime_broker)
     whole = publishing(1, b"body", key="q")
     for cut in (1, 6, 7, 8, 20, len(whole) - 1):
         with RawClient(server.url) as half:
             half.open(1)
             half.send(whole[:cut])
-    with RawClient(server.url) as caller:
-        caller.open(1)
-        caller.close_gracefully()
+    with RawClient(server.url) as client:
+        client.open(1)
+        client.close_gracefully()
 
 
 def test_a_client_that_half_closes_its_socket_is_disconnected(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    with RawClient(serve(running).url) as caller:
-        caller.open(1)
-        caller.socket.shutdown(1)
-        assert caller.receive() == b""
-    assert running.vhosts["/"].connections == set()
+    with RawClient(serve(realtime_broker).url) as client:
+        client.open(1)
+        client.socket.shutdown(1)
+        assert client.receive() == b""
+    assert realtime_broker.vhosts["/"].connections == set()

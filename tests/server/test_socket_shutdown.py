@@ -31,63 +31,63 @@ LATE = publishing(1, bytes(100_000), key="q") * 100
 
 
 def test_input_after_a_close_is_discarded_and_the_client_closes_the_socket_first(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
-    with RawClient(server.url) as caller:
-        caller.open(1)
-        caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-        caller.send(publishing(1, b"before", key="q") + method_frame(0, spec.ConnectionClose()))
-        caller.send(LATE)  # like a client that queues its frames per channel
-        (said,) = caller.read(1)
-        assert said.method == spec.ConnectionCloseOk()
-        caller.send(LATE)
-        caller.socket.shutdown(socket.SHUT_WR)
-        assert caller.receive() == b""
-    queue = running.vhosts["/"].queues["q"]
+    server = serve(realtime_broker)
+    with RawClient(server.url) as client:
+        client.open(1)
+        client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
+        client.send(publishing(1, b"before", key="q") + method_frame(0, spec.ConnectionClose()))
+        client.send(LATE)  # like a client that queues its frames per channel
+        (received,) = client.read(1)
+        assert received.method == spec.ConnectionCloseOk()
+        client.send(LATE)
+        client.socket.shutdown(socket.SHUT_WR)
+        assert client.receive() == b""
+    queue = realtime_broker.vhosts["/"].queues["q"]
     assert queue.message_count == 1
 
 
 def test_a_native_client_also_closes_the_socket_first(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
-    with RawClient(server.url) as caller:
+    server = serve(realtime_broker)
+    with RawClient(server.url) as client:
         login = frame([LOGIN, 0, {"response": b"\0guest\0guest"}])
-        caller.send(MAGIC + login + native_frame(0, spec.ConnectionClose()) + bytes(16 * MIB))
+        client.send(MAGIC + login + native_frame(0, spec.ConnectionClose()) + bytes(16 * MIB))
         answer = native_frame(0, spec.ConnectionCloseOk())
-        said = b""
-        while not said.endswith(answer):
-            said += caller.receive()
-        caller.send(bytes(MIB))
-        caller.socket.shutdown(socket.SHUT_WR)
-        assert caller.receive() == b""
+        received = b""
+        while not received.endswith(answer):
+            received += client.receive()
+        client.send(bytes(MIB))
+        client.socket.shutdown(socket.SHUT_WR)
+        assert client.receive() == b""
 
 
 def test_input_before_the_reply_to_the_brokers_close_is_discarded(
-    running: Broker, serve: Callable[..., HostedServer]
+    realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
-    server = serve(running)
-    with RawClient(server.url) as caller:
-        caller.open(1)
-        caller.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-        caller.send(method_frame(1, spec.ChannelOpen()) + LATE)  # a second one is an error
-        (said,) = caller.read(1)
-        assert isinstance(said.method, spec.ConnectionClose)
-        caller.send(LATE + method_frame(0, spec.ConnectionCloseOk()))
-        assert caller.receive() == b""
-    assert running.vhosts["/"].queues["q"].message_count == 0
+    server = serve(realtime_broker)
+    with RawClient(server.url) as client:
+        client.open(1)
+        client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
+        client.send(method_frame(1, spec.ChannelOpen()) + LATE)  # a second one is an error
+        (received,) = client.read(1)
+        assert isinstance(received.method, spec.ConnectionClose)
+        client.send(LATE + method_frame(0, spec.ConnectionCloseOk()))
+        assert client.receive() == b""
+    assert realtime_broker.vhosts["/"].queues["q"].message_count == 0
 
 
 def test_a_client_that_waits_after_close_ok_gets_the_end_of_the_output_without_a_reset(
-    stopped: Broker, serve: Callable[..., HostedServer], monkeypatch: pytest.MonkeyPatch
+    frozen_broker: Broker, serve: Callable[..., HostedServer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(listener, "HALF_CLOSE_DELAY", 0)
-    with RawClient(serve(stopped).url) as caller:
-        caller.open()
-        caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
-        assert caller.socket.recv(1) == b""
-        caller.send(LATE)
+    with RawClient(serve(frozen_broker).url) as client:
+        client.open()
+        client.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
+        assert client.socket.recv(1) == b""
+        client.send(LATE)
 
 
 @pytest.fixture(scope="module")
@@ -100,26 +100,30 @@ def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return server, client
 
 
-def test_a_tls_socket_is_closed_one_heartbeat_interval_after_close_ok(stopped, serve, contexts):
-    with RawClient(serve(stopped, tls=contexts[0]).url) as caller:
-        caller.socket = contexts[1].wrap_socket(caller.socket, server_hostname="localhost")
-        caller.open(heartbeat=1)
-        caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
-        assert caller.receive() == b""
+def test_a_tls_socket_is_closed_one_heartbeat_interval_after_close_ok(
+    frozen_broker, serve, contexts
+):
+    with RawClient(serve(frozen_broker, tls=contexts[0]).url) as client:
+        client.socket = contexts[1].wrap_socket(client.socket, server_hostname="localhost")
+        client.open(heartbeat=1)
+        client.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
+        assert client.receive() == b""
 
 
-def test_close_ok_together_with_the_end_of_tls_logs_no_error(stopped, serve, contexts, caplog):
-    server = serve(stopped, tls=contexts[0])
-    with RawClient(server.url) as caller:
-        caller.socket = contexts[1].wrap_socket(caller.socket, server_hostname="localhost")
-        caller.open()
-        caller.ask(0, spec.ConnectionOpen(), spec.ConnectionClose)  # a second one is an error
+def test_close_ok_together_with_the_end_of_tls_logs_no_error(
+    frozen_broker, serve, contexts, caplog
+):
+    server = serve(frozen_broker, tls=contexts[0])
+    with RawClient(server.url) as client:
+        client.socket = contexts[1].wrap_socket(client.socket, server_hostname="localhost")
+        client.open()
+        client.ask(0, spec.ConnectionOpen(), spec.ConnectionClose)  # a second one is an error
 
         def reply_and_end(_):  # in the server's loop, so that it reads both at once
-            caller.send(method_frame(0, spec.ConnectionCloseOk()))
-            caller.socket.setblocking(False)
+            client.send(method_frame(0, spec.ConnectionCloseOk()))
+            client.socket.setblocking(False)
             with suppress(ssl.SSLWantReadError):
-                caller.socket.unwrap()
+                client.socket.unwrap()
 
         server.call_in_loop(reply_and_end)
         server.close()
@@ -127,17 +131,17 @@ def test_close_ok_together_with_the_end_of_tls_logs_no_error(stopped, serve, con
 
 
 def test_a_client_that_never_closes_its_socket_is_dropped_after_a_timeout(
-    stopped: Broker,
+    frozen_broker: Broker,
     clock: ManualClock,
     serve: Callable[..., HostedServer],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(listener, "HALF_CLOSE_DELAY", 3600)
-    server = serve(stopped, ServerSettings(close_timeout=5))
-    with RawClient(server.url) as caller:
-        caller.open()
-        caller.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
+    server = serve(frozen_broker, ServerSettings(close_timeout=5))
+    with RawClient(server.url) as client:
+        client.open()
+        client.ask(0, spec.ConnectionClose(), spec.ConnectionCloseOk)
         clock.advance("4s")
         assert call_in_server(server, lambda inner: len(inner.connections)) == 1
         clock.advance("1s")
-        assert caller.receive() == b""
+        assert client.receive() == b""

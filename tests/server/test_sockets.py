@@ -13,8 +13,8 @@ from minibroker.server import sockets
 from minibroker.server.sockets import is_loopback, listen_on_host, listen_on_unix_socket, url_of
 
 
-def close_all(made: list[socket.socket]) -> None:
-    for each in made:
+def close_all(listening: list[socket.socket]) -> None:
+    for each in listening:
         each.close()
 
 
@@ -29,27 +29,27 @@ def has_ipv6() -> bool:
 
 
 def test_localhost_is_both_addresses_with_one_port() -> None:
-    made = listen_on_host("localhost", 0)
-    addresses = [each.getsockname()[0] for each in made]
-    ports = {each.getsockname()[1] for each in made}
-    close_all(made)
+    listening = listen_on_host("localhost", 0)
+    addresses = [each.getsockname()[0] for each in listening]
+    ports = {each.getsockname()[1] for each in listening}
+    close_all(listening)
     assert addresses == (["127.0.0.1", "::1"] if has_ipv6() else ["127.0.0.1"])
     assert len(ports) == 1
 
 
 def test_a_star_is_every_address() -> None:
     for host in ("*", ""):
-        made = listen_on_host(host, 0)
-        urls = [url_of(each, tls=False) for each in made]
-        close_all(made)
+        listening = listen_on_host(host, 0)
+        urls = [url_of(each, tls=False) for each in listening]
+        close_all(listening)
         assert urls[0].startswith("amqp://127.0.0.1:")
         assert all(url.startswith("amqp://[::1]:") for url in urls[1:])
 
 
 def test_a_name_or_an_address_is_looked_up() -> None:
-    made = listen_on_host("127.0.0.1", 0)
-    assert [each.getsockname()[0] for each in made] == ["127.0.0.1"]
-    close_all(made)
+    listening = listen_on_host("127.0.0.1", 0)
+    assert [each.getsockname()[0] for each in listening] == ["127.0.0.1"]
+    close_all(listening)
     with pytest.raises(OSError, match="."):
         listen_on_host("no such host!", 0)
 
@@ -82,7 +82,7 @@ def test_a_port_in_use_on_only_the_second_address_is_an_error_too() -> None:
     pytest.fail("the first address stays taken")
 
 
-class Refusing:
+class FailingListen:
     """A replacement for `_listen` that fails a given number of times for one address family."""
 
     def __init__(self, number: int, failures: int, family: int) -> None:
@@ -101,21 +101,21 @@ def test_another_free_port_is_tried_when_one_is_not_free_everywhere(
 ) -> None:
     if not has_ipv6():
         pytest.skip("this machine has no ::1")
-    monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRINUSE, 3, socket.AF_INET6))
-    made = listen_on_host("localhost", 0)
-    assert len(made) == 2
-    close_all(made)
-    monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRINUSE, 1000, socket.AF_INET6))
+    monkeypatch.setattr(sockets, "_listen", FailingListen(errno.EADDRINUSE, 3, socket.AF_INET6))
+    listening = listen_on_host("localhost", 0)
+    assert len(listening) == 2
+    close_all(listening)
+    monkeypatch.setattr(sockets, "_listen", FailingListen(errno.EADDRINUSE, 1000, socket.AF_INET6))
     with pytest.raises(OSError, match="refused"):
         listen_on_host("localhost", 0)
 
 
 def test_an_unavailable_address_family_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRNOTAVAIL, 1, socket.AF_INET6))
-    made = listen_on_host("localhost", 0)
-    assert [each.family for each in made] == [socket.AF_INET]
-    close_all(made)
-    monkeypatch.setattr(sockets, "_listen", Refusing(errno.EADDRNOTAVAIL, 1, socket.AF_INET))
+    monkeypatch.setattr(sockets, "_listen", FailingListen(errno.EADDRNOTAVAIL, 1, socket.AF_INET6))
+    listening = listen_on_host("localhost", 0)
+    assert [each.family for each in listening] == [socket.AF_INET]
+    close_all(listening)
+    monkeypatch.setattr(sockets, "_listen", FailingListen(errno.EADDRNOTAVAIL, 1, socket.AF_INET))
     with pytest.raises(OSError, match="refused"):
         listen_on_host("localhost", 0)
 
@@ -126,11 +126,11 @@ def test_an_unavailable_address_family_is_skipped(monkeypatch: pytest.MonkeyPatc
 def test_a_unix_socket_listens_at_its_path(short_tmp_path: Path) -> None:
     path = short_tmp_path / "s"
     with (
-        closing(listen_on_unix_socket(str(path))) as made,
+        closing(listen_on_unix_socket(str(path))) as listening,
         closing(socket.socket(socket.AF_UNIX)) as peer,
     ):
         peer.connect(str(path))
-        assert url_of(made, tls=False) == f"amqp+unix://{path}"
+        assert url_of(listening, tls=False) == f"amqp+unix://{path}"
 
 
 def test_a_socket_path_in_use_is_an_error(short_tmp_path: Path) -> None:
@@ -160,11 +160,11 @@ def test_a_file_that_is_not_a_socket_is_left_alone(short_tmp_path: Path) -> None
 
 
 def test_a_url_says_whether_it_is_encrypted() -> None:
-    (made,) = listen_on_host("127.0.0.1", 0)
-    port = made.getsockname()[1]
-    assert url_of(made, tls=False) == f"amqp://127.0.0.1:{port}"
-    assert url_of(made, tls=True) == f"amqps://127.0.0.1:{port}"
-    made.close()
+    (listening,) = listen_on_host("127.0.0.1", 0)
+    port = listening.getsockname()[1]
+    assert url_of(listening, tls=False) == f"amqp://127.0.0.1:{port}"
+    assert url_of(listening, tls=True) == f"amqps://127.0.0.1:{port}"
+    listening.close()
 
 
 @pytest.mark.semantics(11)
@@ -196,9 +196,9 @@ def test_without_unix_socket_support_tcp_works_and_unix_sockets_fail(
     monkeypatch.setattr(sockets, "AF_UNIX", None)
     monkeypatch.setattr("minibroker.common.unix_sockets.AF_UNIX", None)
     monkeypatch.delattr(socket, "AF_UNIX", raising=False)
-    [made] = listen_on_host("127.0.0.1", 0)
-    with closing(made):
-        assert sockets.Listener.of(made, "amqp").address == "127.0.0.1"
-        assert url_of(made, tls=False) == f"amqp://127.0.0.1:{made.getsockname()[1]}"
+    [listening] = listen_on_host("127.0.0.1", 0)
+    with closing(listening):
+        assert sockets.Listener.of(listening, "amqp").address == "127.0.0.1"
+        assert url_of(listening, tls=False) == f"amqp://127.0.0.1:{listening.getsockname()[1]}"
     with pytest.raises(OSError, match="Python does not support Unix sockets on this system"):
         listen_on_unix_socket(str(tmp_path / "s"))

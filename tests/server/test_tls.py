@@ -23,15 +23,15 @@ Pair: TypeAlias = tuple[ssl.SSLObject, ssl.SSLObject]
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    made: Path = tmp_path_factory.mktemp("tls")
+    directory: Path = tmp_path_factory.mktemp("tls")
     authority = trustme.CA()
-    authority.cert_pem.write_to_path(made / "ca.pem")
+    authority.cert_pem.write_to_path(directory / "ca.pem")
     for name in ("one", "two"):
         leaf = authority.issue_cert("localhost")
-        leaf.private_key_and_cert_chain_pem.write_to_path(made / f"{name}.pem")
-        leaf.private_key_pem.write_to_path(made / f"{name}.key")
-        leaf.cert_chain_pems[0].write_to_path(made / f"{name}.crt")
-    return made
+        leaf.private_key_and_cert_chain_pem.write_to_path(directory / f"{name}.pem")
+        leaf.private_key_pem.write_to_path(directory / f"{name}.key")
+        leaf.cert_chain_pems[0].write_to_path(directory / f"{name}.crt")
+    return directory
 
 
 def test_client_certificates_are_requested_if_there_is_a_ca(folder: Path) -> None:
@@ -62,7 +62,7 @@ def test_a_broken_file_leaves_the_context_as_it_was(folder: Path, tmp_path: Path
         reload_context(context, str(tmp_path / "text"))
 
 
-def trusting(folder: Path) -> ssl.SSLContext:
+def client_context(folder: Path) -> ssl.SSLContext:
     client = ssl.create_default_context(cafile=str(folder / "ca.pem"))
     client.load_cert_chain(str(folder / "one.pem"))
     return client
@@ -91,7 +91,7 @@ def test_a_session_from_before_a_reload_cannot_skip_certificate_verification(
     both, authority, other = str(folder / "one.pem"), str(folder / "ca.pem"), tmp_path / "other.pem"
     trustme.CA().cert_pem.write_to_path(other)
     context = server_context(both, authority=authority)
-    client = trusting(folder)
+    client = client_context(folder)
     client.maximum_version = version
     there, here = handshake(context, client)
     assert there.version() == version.name.replace("_", ".")
@@ -121,16 +121,16 @@ def test_a_handshake_that_fails_is_logged_with_its_reason(
 def test_certificates_and_cas_come_from_the_last_reload(folder: Path) -> None:
     one, two = str(folder / "one.pem"), str(folder / "two.pem")
     context = server_context(one, authority=str(folder / "ca.pem"))
-    first = handshake(context, trusting(folder))[1].getpeercert()
+    first = handshake(context, client_context(folder))[1].getpeercert()
     reload_context(context, two, authority=str(folder / "ca.pem"))
-    second = handshake(context, trusting(folder))[1].getpeercert()
+    second = handshake(context, client_context(folder))[1].getpeercert()
     assert first is not None
     assert second is not None
     assert first["serialNumber"] != second["serialNumber"]
     trustme.CA().cert_pem.write_to_path(folder / "other.pem")
     reload_context(context, two, authority=str(folder / "other.pem"))
     with pytest.raises(ssl.SSLError):
-        handshake(context, trusting(folder))
+        handshake(context, client_context(folder))
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_certificates_and_cas_come_from_the_last_reload(folder: Path) -> None:
 def test_the_policy_restricts_the_version_also_after_a_reload(folder, allowed, other):
     context = server_context(str(folder / "one.pem"), policy=TLSPolicy(versions=(allowed,)))
     reload_context(context, str(folder / "two.pem"))
-    client = trusting(folder)
+    client = client_context(folder)
     assert handshake(context, client)[0].version() == f"TLSv{allowed}"
     client.minimum_version = client.maximum_version = other
     with pytest.raises(ssl.SSLError):
@@ -149,7 +149,7 @@ def test_the_policy_restricts_the_version_also_after_a_reload(folder, allowed, o
 def test_the_policy_restricts_the_ciphers(folder):
     cipher, file = "ECDHE-ECDSA-CHACHA20-POLY1305", str(folder / "one.pem")
     context = server_context(file, policy=TLSPolicy(("1.2",), cipher))
-    assert handshake(context, trusting(folder))[0].cipher()[0] == cipher
+    assert handshake(context, client_context(folder))[0].cipher()[0] == cipher
     with pytest.raises(ValueError, match="OpenSSL supports none of the ciphers 'ROT13'"):
         server_context(file, policy=TLSPolicy(ciphers="ROT13"))
 

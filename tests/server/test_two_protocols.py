@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from minibroker.server import HostedServer
 
 
-def dialled(server: HostedServer) -> socket.socket:
+def connect_socket(server: HostedServer) -> socket.socket:
     port = urlsplit(server.url).port
     assert port is not None
     return socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT)
@@ -36,7 +36,7 @@ def test_the_first_bytes_select_the_protocol(
     broker: Broker, serve: Callable[..., HostedServer], header: bytes, answer: bytes, pieces: int
 ) -> None:
     server = serve(broker)
-    with dialled(server) as client:
+    with connect_socket(server) as client:
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         size = len(header) // pieces
         for at in range(0, len(header), size):
@@ -48,7 +48,7 @@ def test_an_unknown_protocol_is_answered_with_the_amqp_header(
     broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(broker)
-    with dialled(server) as client:
+    with connect_socket(server) as client:
         client.sendall(b"MiniBRK!GET / HTTP")
         assert client.recv(8, socket.MSG_WAITALL) == PROTOCOL_HEADER
         assert client.recv(1) == b""

@@ -27,15 +27,15 @@ def fetch_amqp(broker, method):
     with broker.connect() as disconnecting:
         disconnecting.channel().get("q")  # makes the next delivery a redelivery
     client = Client(broker).open(1, frame_max=FRAME_MAX)
-    (said,) = client.send(1, method)
+    (received,) = client.send(1, method)
     client.server.lost()
-    return decode_properties(said.header)[0], said.body, client.outlet.events
+    return decode_properties(received.header)[0], received.body, client.outlet.events
 
 
 def fetch_native(broker, method):
     client = NativeClient(broker).open(1, frame_max=FRAME_MAX)
     client.reader.limit = FRAME_MAX
-    first, *parts = client.tell(1, method)
+    first, *parts = client.send_method(1, method)
     client.server.lost()
     route, body = (first[-1] if first[0] == native.DELIVER else first)[-2:]
     body = b"".join(part[2] for part in parts) if parts else body
@@ -81,8 +81,8 @@ def test_a_stream_delivery_is_always_shortened(broker, local):
     client = Client(broker).open(1, frame_max=FRAME_MAX)
     client.ask(1, spec.BasicQos(0, 1), spec.BasicQosOk)
     consume = spec.BasicConsume("s", "t", nowait=True, arguments={"x-stream-offset": "first"})
-    (said,) = client.send(1, consume)
-    assert decode_properties(said.header)[0].headers[OMITTED_HEADERS] == 1
+    (received,) = client.send(1, consume)
+    assert decode_properties(received.header)[0].headers[OMITTED_HEADERS] == 1
 
 
 def test_native_frames_with_many_routes_stay_within_frame_max(broker, local):
@@ -91,8 +91,8 @@ def test_native_frames_with_many_routes_stay_within_frame_max(broker, local):
         local.publish("amq.fanout", f"{number}" + "\N{GRINNING FACE}" * 50, b"")
     client = NativeClient(broker).open(1, frame_max=FRAME_MAX)
     client.reader.limit = FRAME_MAX
-    said = client.tell(1, FETCHES[0]) + client.settle()
-    assert sum(len(each[4]) for each in said) == 600
+    received = client.send_method(1, FETCHES[0]) + client.settle()
+    assert sum(len(each[4]) for each in received) == 600
 
 
 SETTLEMENTS = [

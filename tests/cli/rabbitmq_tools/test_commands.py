@@ -40,7 +40,7 @@ def node(shared):
     shared[0].ok("stop_app", "reset", "start_app")
 
 
-def opened(served: ServeProcess, **login: str) -> bool:
+def can_log_in(served: ServeProcess, **login: str) -> bool:
     with RawClient.login(served.port, **login) as client:
         return isinstance(client.handshake_reply, spec.ConnectionOpenOk)
 
@@ -48,23 +48,23 @@ def opened(served: ServeProcess, **login: str) -> bool:
 def test_a_typical_setup_script_gives_a_working_login(node):
     tools, served = node
     tools.ok("add_vhost shop", "add_user app secret", "set_permissions -p shop app '.*' '.*' '.*'")
-    assert opened(served, user="app", password="secret", vhost="shop")
-    assert not opened(served, user="app", password="secret")
-    assert opened(served)
+    assert can_log_in(served, user="app", password="secret", vhost="shop")
+    assert not can_log_in(served, user="app", password="secret")
+    assert can_log_in(served)
 
 
 def test_guest_gets_no_access_to_a_new_vhost(node):
     tools, served = node
     tools.ok("add_vhost shop")
-    assert not opened(served, vhost="shop")
+    assert not can_log_in(served, vhost="shop")
 
 
 def test_the_tools_work_after_the_only_user_is_deleted(node):
     tools, served = node
     tools.ok("delete_user guest")
-    assert not opened(served)
+    assert not can_log_in(served)
     tools.ok("stop_app", "start_app")
-    assert not opened(served)
+    assert not can_log_in(served)
     assert tools.rows("list_users") == []
     tools.ok("add_user app secret", "authenticate_user app secret")
 

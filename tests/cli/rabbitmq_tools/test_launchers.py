@@ -21,14 +21,18 @@ from ...support.raw_client import RawClient
 from ...support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.integration
-BARE = {name: os.environ[name] for name in ("SYSTEMROOT",) if name in os.environ}
+MINIMAL_ENVIRONMENT = {name: os.environ[name] for name in ("SYSTEMROOT",) if name in os.environ}
 """The smallest environment in which Python runs."""
 
 
 @contextmanager
 def child(*command, **variables):
     with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=BARE | variables
+        command,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        env=MINIMAL_ENVIRONMENT | variables,
     ) as process:
         try:
             yield process
@@ -52,8 +56,12 @@ def path_of(tools, name):
 def launch(tools, name, *arguments, **variables):
     return subprocess.run(
         [path_of(tools, name), *arguments],
-        env=BARE | variables, capture_output=True, encoding="utf-8", check=False, timeout=TIMEOUT,
-    )  # fmt: skip
+        env=MINIMAL_ENVIRONMENT | variables,
+        capture_output=True,
+        encoding="utf-8",
+        check=False,
+        timeout=TIMEOUT,
+    )
 
 
 def status(tools, node="rabbit"):

@@ -47,7 +47,7 @@ def broker() -> Iterator[Broker]:
 
 
 @pytest.fixture
-def ours(broker: Broker, capsys: pytest.CaptureFixture[str]) -> Command:
+def cli(broker: Broker, capsys: pytest.CaptureFixture[str]) -> Command:
     """Return a command runner for the `broker` fixture."""
     return Command(serve(broker, "127.0.0.1", 0).url, capsys)
 
@@ -56,6 +56,6 @@ def ours(broker: Broker, capsys: pytest.CaptureFixture[str]) -> Command:
 def command(request: pytest.FixtureRequest, capsys: pytest.CaptureFixture[str]) -> Command:
     """Return a command runner for MiniBroker or for the shared RabbitMQ node."""
     if request.param == "minibroker":
-        found: Command = request.getfixturevalue("ours")
+        found: Command = request.getfixturevalue("cli")
         return found
     return Command(shared_server("rabbitmq-with-plugins").api, capsys)

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @pytest.mark.parametrize(
-    ("url", "place"),
+    ("url", "address"),
     [
         ("http://localhost", "localhost:15672"),
         ("broker:8080", "broker:8080"),
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
         ("http://[::1]:5", "[::1]:5"),
     ],
 )
-def test_broker_urls_are_parsed_leniently(url: str, place: str) -> None:
-    assert Api(url).address == place
+def test_broker_urls_are_parsed_leniently(url: str, address: str) -> None:
+    assert Api(url).address == address
 
 
 @pytest.mark.parametrize("url", ["", " "])
@@ -36,29 +36,29 @@ def test_an_empty_url_does_not_fall_back_to_the_default(url: str) -> None:
 
 
 def test_the_url_can_come_from_the_environment(
-    ours: Command, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    cli: Command, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setenv("MINIBROKER_URL", f"{ours.url}/api")
+    monkeypatch.setenv("MINIBROKER_URL", f"{cli.url}/api")
     assert main(["queues"]) == 0
     assert capsys.readouterr().out.startswith("name ")
 
 
 def test_an_unreachable_broker_is_named_and_exits_with_2(
-    nobody: str, capsys: pytest.CaptureFixture[str]
+    unused_address: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert main(["status", "--url", nobody]) == 2
-    assert f"cannot reach {nobody}" in capsys.readouterr().err
+    assert main(["status", "--url", unused_address]) == 2
+    assert f"cannot reach {unused_address}" in capsys.readouterr().err
 
 
 def test_an_amqp_port_or_url_gets_a_specific_error(capsys: pytest.CaptureFixture[str]) -> None:
     with Broker() as broker:
-        place = broker.listen(port=0).url.removeprefix("amqp://")
-        assert main(["status", "--url", place]) == 2
+        address = broker.listen(port=0).url.removeprefix("amqp://")
+        assert main(["status", "--url", address]) == 2
     assert "the HTTP API has its own port, usually 15672" in capsys.readouterr().err
     assert main(["status", "--url", "amqp://u:hidden@localhost"]) == 2
-    said = capsys.readouterr().err
-    assert "amqp:// is not an HTTP API URL" in said
-    assert "hidden" not in said
+    message = capsys.readouterr().err
+    assert "amqp:// is not an HTTP API URL" in message
+    assert "hidden" not in message
 
 
 def test_page_rejects_an_out_of_range_port(

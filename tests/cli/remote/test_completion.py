@@ -39,11 +39,11 @@ def test_completions_are_printed_one_per_line(capsys: pytest.CaptureFixture[str]
     assert capsys.readouterr().out == "--limit\n"
 
 
-def test_names_come_from_the_broker(ours: Command) -> None:
+def test_names_come_from_the_broker(cli: Command) -> None:
     for queue in ("jobs", "join"):
-        ours("declare", "queue", queue)
-    ours("declare", "vhost", "other")
-    asked = ["--url", ours.url]
+        cli("declare", "queue", queue)
+    cli("declare", "vhost", "other")
+    asked = ["--url", cli.url]
     assert candidates(make_parser(), ["peek", *asked, "jo"]) == ["jobs", "join"]
     assert candidates(make_parser(), ["move", *asked, "jobs", "joi"]) == ["join"]
     assert candidates(make_parser(), ["peek", *asked, "--vhost", "o"]) == ["other"]
@@ -77,13 +77,13 @@ def test_a_line_is_split_as_a_shell_does(line: str, words: list[str]) -> None:
     ],
 )
 def test_bash_gets_names_quoted(
-    ours: Command, tmp_path: Path, typed: str, names: list[str], found: bytes
+    cli: Command, tmp_path: Path, typed: str, names: list[str], found: bytes
 ) -> None:
     bash = require_command("bash")
     for name in names:
-        ours("declare", "queue", name)
-    script = "\n".join(ours.plain("completion", "bash"))
-    line = f"minibroker peek --url {ours.url} {typed}"
+        cli("declare", "queue", name)
+    script = "\n".join(cli.plain("completion", "bash"))
+    line = f"minibroker peek --url {cli.url} {typed}"
     asks = f"""
 minibroker() {{ {sys.executable} -m minibroker "$@"; }}
 {script}

@@ -41,7 +41,7 @@ def run(directory, capsys):
 
 
 @pytest.fixture
-def sharing(directory):
+def sharing_broker(directory):
     """Yield an in-process broker that shares the directory."""
     with Broker(data=directory) as broker:
         broker.share()
@@ -76,7 +76,7 @@ def test_a_shared_client_and_the_commands_use_one_broker(run, directory):
         assert run("close", listed["name"]) == [f"closed connection {listed['name']}"]
 
 
-@pytest.mark.usefixtures("sharing")
+@pytest.mark.usefixtures("sharing_broker")
 def test_every_list_and_the_definitions_are_available(run):
     for name in ("exchanges", "bindings", "channels", "consumers", "vhosts", "users", "policies"):
         run(name)
@@ -86,7 +86,7 @@ def test_every_list_and_the_definitions_are_available(run):
     assert {each["name"] for each in exported["queues"]} == {"jobs", "orders"}
 
 
-@pytest.mark.usefixtures("sharing")
+@pytest.mark.usefixtures("sharing_broker")
 def test_every_spelling_of_the_url_is_accepted(run, directory, monkeypatch):
     monkeypatch.chdir(directory.parent)
     for name in ("HOME", "USERPROFILE"):
@@ -100,7 +100,7 @@ def test_every_spelling_of_the_url_is_accepted(run, directory, monkeypatch):
         assert "hello" in run.plain("peek", "jobs")[1], url
 
 
-@pytest.mark.usefixtures("sharing")
+@pytest.mark.usefixtures("sharing_broker")
 def test_queue_names_are_completed(run):
     assert run.plain("complete", "--", "peek", "--url", run.url, "j") == ["jobs"]
     assert run.plain("complete", "--line", f"minibroker peek --url={run.url} j") == ["jobs"]
@@ -175,8 +175,8 @@ def test_files_of_a_killed_broker_process_are_ignored(run, directory, tmp_path):
     assert not [*tmp_path.glob("*/shared.*"), *directory.glob("*/shared.*")]
 
 
-def test_a_snapshot_is_a_data_directory(sharing, tmp_path, capsys):
-    sharing.snapshot(tmp_path)
+def test_a_snapshot_is_a_data_directory(sharing_broker, tmp_path, capsys):
+    sharing_broker.snapshot(tmp_path)
     assert bodies(Command(tmp_path.as_uri(), capsys)) == ["hello"]
     assert shared.stop_if_idle(tmp_path)
 
@@ -205,7 +205,7 @@ def test_serve_only_warns_if_it_cannot_share(directory):
 
 
 @pytest.mark.integration
-@pytest.mark.usefixtures("sharing")
+@pytest.mark.usefixtures("sharing_broker")
 def test_page_requires_its_token(run):
     command = [sys.executable, "-m", "minibroker", "page", "--url", run.url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment()) as process:

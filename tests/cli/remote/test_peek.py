@@ -28,26 +28,26 @@ def test_a_compressed_task_is_shown_for_any_broker(command, monkeypatch, name):
     command("delete", "queue", queue)
 
 
-def test_full_shows_a_whole_long_body_but_only_the_start_of_a_compressed_one(ours, broker):
+def test_full_shows_a_whole_long_body_but_only_the_start_of_a_compressed_one(cli, broker):
     channel = broker.connect().channel()
     channel.declare_queue("q")
     text = "a" * (MAX_DECODED + 1)
     channel.publish("", "q", text.encode())
     channel.publish("", "q", zlib.compress(text.encode()), Properties(content_encoding="deflate"))
-    lines = ours("peek", "q", "--full")
+    lines = cli("peek", "q", "--full")
     assert [len(line) for line in lines if line.startswith("aaa")] == [len(text), MAX_DECODED]
     assert lines.count("note: only the start of the decompressed body is shown") == 1
 
 
-def test_search_continues_until_it_has_enough_messages(ours, broker, monkeypatch):
+def test_search_continues_until_it_has_enough_messages(cli, broker, monkeypatch):
     monkeypatch.setattr(peek, "SEARCH_SECONDS", -1)
     channel = broker.connect().channel()
     channel.declare_queue("q")
     for body in (b"hay", b"Needle-1", b"hay", b"Needle-2", b"hay"):
         channel.publish("", "q", body)
-    assert [line.split()[-1] for line in ours("peek", "q", "--search", "needle")] == [
+    assert [line.split()[-1] for line in cli("peek", "q", "--search", "needle")] == [
         "body", "Needle-1", "Needle-2"
     ]  # fmt: skip
-    last = ours("peek", "q", "--search", "needle", "--count", "1")[-1]
+    last = cli("peek", "q", "--search", "needle", "--count", "1")[-1]
     assert last == "the rest was not searched; continue with --after 1.3"
-    assert ours("peek", "q", "--search", "pin") == ["no matching messages among 5"]
+    assert cli("peek", "q", "--search", "pin") == ["no matching messages among 5"]

@@ -97,12 +97,12 @@ def test_publish_peek_and_get_a_message(command: Command, name: Callable[[str], 
 def test_peek_loses_no_message_and_warns_of_side_effects(
     command: Command, name: Callable[[str], str], arguments: list[str], limited: bool
 ) -> None:
-    queue, is_ours = name("q"), "minibroker_version" in Api(command.url).get("overview")
+    queue, is_minibroker = name("q"), "minibroker_version" in Api(command.url).get("overview")
     command("declare", "queue", queue, *(f"--argument={each}" for each in arguments))
     command("publish", queue, "1")
-    command("peek", queue, status=int(limited and not is_ours))
-    said = "delivery limit" if limited else "marked as redelivered"
-    assert (said in command.errors) != is_ours
+    command("peek", queue, status=int(limited and not is_minibroker))
+    message = "delivery limit" if limited else "marked as redelivered"
+    assert (message in command.errors) != is_minibroker
     assert len(command.json("get", queue)) == 1
 
 
@@ -219,7 +219,7 @@ def test_a_failed_login_names_the_user_but_not_the_password(command: Command) ->
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["move", "a"], "specify exactly one target"),
         (["publish", "a", "1", "--header", "n"], "expected NAME=VALUE, not 'n'"),
@@ -232,135 +232,133 @@ def test_a_failed_login_names_the_user_but_not_the_password(command: Command) ->
         (["definitions", "export", "--vhost", ""], "a name must not be empty"),
     ],
 )
-def test_a_usage_error_exits_with_2(ours: Command, words: list[str], said: str) -> None:
-    ours(*words, status=2)
-    assert said in ours.errors
+def test_a_usage_error_exits_with_2(cli: Command, words: list[str], expected: str) -> None:
+    cli(*words, status=2)
+    assert expected in cli.errors
 
 
 # -- Features that only MiniBroker has
 
 
-def test_status_identifies_minibroker(ours: Command) -> None:
+def test_status_identifies_minibroker(cli: Command) -> None:
     version = minibroker.__version__
-    assert ours("status")[0].startswith(f"broker       MiniBroker {version}, emulating RabbitMQ ")
+    assert cli("status")[0].startswith(f"broker       MiniBroker {version}, emulating RabbitMQ ")
 
 
 @pytest.mark.parametrize("text", ["1.10", "1e3", "true", "null", '{"a":1}'])
-def test_a_string_property_is_sent_as_typed(ours: Command, text: str) -> None:
-    ours("declare", "queue", "q")
-    ours("publish", "q", "x", "--property", f"message_id={text}")
-    assert ours.json("get", "q")[0]["properties"]["message_id"] == text
+def test_a_string_property_is_sent_as_typed(cli: Command, text: str) -> None:
+    cli("declare", "queue", "q")
+    cli("publish", "q", "x", "--property", f"message_id={text}")
+    assert cli.json("get", "q")[0]["properties"]["message_id"] == text
 
 
-def test_a_body_has_the_bytes_of_the_command_line(ours: Command) -> None:
-    ours("declare", "queue", "q")
-    ours("publish", "q", b"caf\xe9".decode(errors="surrogateescape"))
-    assert ours("peek", "q")[-1].endswith(r"caf\xe9")
+def test_a_body_has_the_bytes_of_the_command_line(cli: Command) -> None:
+    cli("declare", "queue", "q")
+    cli("publish", "q", b"caf\xe9".decode(errors="surrogateescape"))
+    assert cli("peek", "q")[-1].endswith(r"caf\xe9")
 
 
 @pytest.mark.parametrize("line", ["pw", "pw\r\n", "\ufeffpw\r\n"])
-def test_a_password_is_a_line_of_standard_input(ours, broker, monkeypatch, line):
+def test_a_password_is_a_line_of_standard_input(cli, broker, monkeypatch, line):
     monkeypatch.setattr(sys, "stdin", StringIO(line))
-    ours("declare", "user", "ann")
+    cli("declare", "user", "ann")
     assert broker.users.verify("ann", b"pw")
 
 
-def test_the_word_ready_and_the_number_0_are_shown_like_any_other(ours: Command) -> None:
-    ours("declare", "queue", "ready", "--type", "stream")
-    ours("publish", "ready", "ready")
-    assert ours("peek", "ready")[1].split() == ["0", "ready", "5", "ready"]
+def test_the_word_ready_and_the_number_0_are_shown_like_any_other(cli: Command) -> None:
+    cli("declare", "queue", "ready", "--type", "stream")
+    cli("publish", "ready", "ready")
+    assert cli("peek", "ready")[1].split() == ["0", "ready", "5", "ready"]
 
 
-def test_requeue_returns_dead_lettered_messages(ours: Command) -> None:
+def test_requeue_returns_dead_lettered_messages(cli: Command) -> None:
     to_dead = (
         "--argument",
         "x-dead-letter-exchange=",
         "--argument",
         "x-dead-letter-routing-key=dead",
     )
-    ours("declare", "queue", "dead")
-    ours("declare", "queue", "work", *to_dead, "--argument", "x-max-length=1")
+    cli("declare", "queue", "dead")
+    cli("declare", "queue", "work", *to_dead, "--argument", "x-max-length=1")
     for body in ("1", "2", "3"):
-        ours("publish", "work", body)
-    lines = ours("peek", "dead")
+        cli("publish", "work", body)
+    lines = cli("peek", "dead")
     assert lines[0].split() == ["number", "routing", "key", "bytes", "origin", "body"]
     assert lines[1].split() == ["1", "dead", "1", "work", "1"]
-    assert ours("requeue", "dead", "--from", "other") == ["0 requeued"]
-    assert ours("requeue", "dead", "--number", "1", "--from", "work") == ["1 requeued"]
-    ours("delete", "messages", "dead", "2", "9", status=1)
-    assert ours.errors == "1 not deleted: the message is no longer in the queue, or is unacked\n"
+    assert cli("requeue", "dead", "--from", "other") == ["0 requeued"]
+    assert cli("requeue", "dead", "--number", "1", "--from", "work") == ["1 requeued"]
+    cli("delete", "messages", "dead", "2", "9", status=1)
+    assert cli.errors == "1 not deleted: the message is no longer in the queue, or is unacked\n"
 
 
-def test_peek_paginates_and_copy_reads_a_stream(ours: Command) -> None:
-    ours("declare", "queue", "s", "--type", "stream")
-    ours("declare", "queue", "q")
+def test_peek_paginates_and_copy_reads_a_stream(cli: Command) -> None:
+    cli("declare", "queue", "s", "--type", "stream")
+    cli("declare", "queue", "q")
     for body in ("0", "1", "2"):
-        ours("publish", "s", body)
-    page = ours.json("peek", "s", "--count", "1", "--after", "0")
+        cli("publish", "s", body)
+    page = cli.json("peek", "s", "--count", "1", "--after", "0")
     assert [each["payload"] for each in page["messages"]] == ["1"]
-    assert (
-        ours("peek", "s", "--count", "2")[-1] == "more messages follow; continue with --after 1.2"
-    )
-    assert ours("copy", "s", "q", "--limit", "2") == ["2 copied"]
-    ours("move", "s", "q", status=1)
-    assert "copy them instead" in ours.errors
+    assert cli("peek", "s", "--count", "2")[-1] == "more messages follow; continue with --after 1.2"
+    assert cli("copy", "s", "q", "--limit", "2") == ["2 copied"]
+    cli("move", "s", "q", status=1)
+    assert "copy them instead" in cli.errors
 
 
-def test_peek_shows_the_messages_in_a_delayed_exchange(ours: Command, broker: Broker) -> None:
+def test_peek_shows_the_messages_in_a_delayed_exchange(cli: Command, broker: Broker) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         arguments = {"x-delayed-type": "fanout"}
         channel.declare_exchange("later", "x-delayed-message", arguments=arguments)
         channel.publish("later", "k", b"1", Properties(headers={"x-delay": 60_000}))
-    (shown,) = ours.json("peek", "later", "--exchange")["messages"]
+    (shown,) = cli.json("peek", "later", "--exchange")["messages"]
     assert shown["state"] == "held"
     assert 0 < shown["due_in"] <= 60_000
 
 
-def test_connections_are_closed_by_any_of_their_names(ours: Command, broker: Broker) -> None:
+def test_connections_are_closed_by_any_of_their_names(cli: Command, broker: Broker) -> None:
     with broker.connect() as connection:
-        (found,) = ours.json("connections")
-        ours("close", found["name"])
+        (found,) = cli.json("connections")
+        cli("close", found["name"])
         assert connection.closed
-    ours("close", "nobody", status=1)
-    assert "no connection nobody" in ours.errors
+    cli("close", "nobody", status=1)
+    assert "no connection nobody" in cli.errors
 
 
 def test_binary_bodies_round_trip_through_standard_input_and_output(
-    ours: Command, tmp_path: Path
+    cli: Command, tmp_path: Path
 ) -> None:
     body = b"\x00\xff\x1b[31m"
-    ours("declare", "queue", "q")
+    cli("declare", "queue", "q")
     program = [sys.executable, "-m", "minibroker"]
-    url = "--url", ours.url
+    url = "--url", cli.url
     subprocess.run([*program, "publish", "q", *url], input=body, check=True)
-    assert ours.json("peek", "q")["messages"][0]["payload_encoding"] == "base64"
-    assert ours("peek", "q")[-1].endswith(r"\x00\xff\x1b[31m")
+    assert cli.json("peek", "q")["messages"][0]["payload_encoding"] == "base64"
+    assert cli("peek", "q")[-1].endswith(r"\x00\xff\x1b[31m")
     with (tmp_path / "body").open("wb") as file:
         subprocess.run([*program, "get", "q", "--raw", *url], stdout=file, check=True)
     assert (tmp_path / "body").read_bytes() == body + b"\n"
 
 
 def test_get_raw_rejects_a_terminal_before_removing_any_message(
-    ours: Command, monkeypatch: pytest.MonkeyPatch
+    cli: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ours("declare", "queue", "q")
-    ours("publish", "q", "1")
+    cli("declare", "queue", "q")
+    cli("publish", "q", "1")
     with monkeypatch.context() as patch:
         patch.setattr(sys.stdout, "isatty", lambda: True)
-        ours("get", "q", "--raw", status=2)
-    assert "--raw requires a file or a pipe" in ours.errors
-    assert len(ours.json("get", "q")) == 1
+        cli("get", "q", "--raw", status=2)
+    assert "--raw requires a file or a pipe" in cli.errors
+    assert len(cli.json("get", "q")) == 1
 
 
-def test_peek_and_move_check_the_users_permissions(ours: Command, broker: Broker) -> None:
+def test_peek_and_move_check_the_users_permissions(cli: Command, broker: Broker) -> None:
     for queue in ("a", "b"):
-        ours("declare", "queue", queue)
-    ours("publish", "a", "1")
+        cli("declare", "queue", queue)
+    cli("publish", "a", "1")
     broker.add_user("reader", ("management",), password="secret")
     broker.set_permissions("reader", configure="^$", write="^$", read="a")
-    ours.url = ours.url.replace("://", "://reader:secret@")
-    assert ours("peek", "a")[-1].endswith("1")
-    ours("peek", "b", status=1)
-    ours("move", "a", "b", status=1)
-    assert "refused" in ours.errors
+    cli.url = cli.url.replace("://", "://reader:secret@")
+    assert cli("peek", "a")[-1].endswith("1")
+    cli("peek", "b", status=1)
+    cli("move", "a", "b", status=1)
+    assert "refused" in cli.errors

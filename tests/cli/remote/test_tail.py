@@ -64,7 +64,7 @@ def without_time(lines):
     return [" ".join(line.split()[1:]) for line in lines]
 
 
-def test_no_follow_prints_the_history_oldest_first(ours, channel, monkeypatch):
+def test_no_follow_prints_the_history_oldest_first(cli, channel, monkeypatch):
     monkeypatch.setattr(tail, "PAGE_SIZE", 2)
     channel.bind_queue("jobs", "amq.topic", "order.*")
     channel.publish("", "jobs", b"first")
@@ -72,7 +72,7 @@ def test_no_follow_prints_the_history_oldest_first(ours, channel, monkeypatch):
     channel.get("jobs", no_ack=True)
     channel.publish("amq.topic", "order.new", b"second")
     channel.publish("amq.topic", "orders.new", b"third")
-    assert without_time(ours("tail", "--no-follow")) == [
+    assert without_time(cli("tail", "--no-follow")) == [
         "#1 acked -> jobs (requeued) first",
         "#2 ready amq.topic order.new -> jobs second",
         "#3 unroutable amq.topic orders.new -> no queue third",
@@ -92,45 +92,45 @@ def test_no_follow_prints_the_history_oldest_first(ours, channel, monkeypatch):
         (["--vhost", "/"], ["one", "two", "three"]),
     ],
 )
-def test_options_select_the_json_lines(ours, channel, options, found):
+def test_options_select_the_json_lines(cli, channel, options, found):
     for exchange, body in (("", b"one"), ("", b"two"), ("amq.topic", b"three")):
         channel.publish(exchange, "jobs", body)
-    lines = ours("tail", "--no-follow", "--json", *options)
+    lines = cli("tail", "--no-follow", "--json", *options)
     assert [json.loads(line)["preview"] for line in lines] == found
 
 
-def test_a_task_is_shown_with_its_arguments_and_retries(ours, channel):
+def test_a_task_is_shown_with_its_arguments_and_retries(cli, channel):
     headers = {"lang": "py", "task": "shop.charge", "id": "1", "retries": 2}
     properties = Properties(content_type="application/json", headers=headers)
     channel.publish("", "jobs", b'[[42], {"currency": "EUR"}, {}]', properties)
-    [line] = ours("tail", "--no-follow")
+    [line] = cli("tail", "--no-follow")
     assert line.endswith('shop.charge [42] {"currency": "EUR"} retries=2')
 
 
-def test_names_and_bodies_cannot_control_the_terminal(ours, channel):
+def test_names_and_bodies_cannot_control_the_terminal(cli, channel):
     channel.publish("", "a\x1b[2J\nb", b"\x1b]0;title\x07")
-    [line] = ours("tail", "--no-follow")
+    [line] = cli("tail", "--no-follow")
     assert line.isprintable()
 
 
-def test_a_message_is_printed_again_only_when_its_outcome_changes(ours, channel, between_polls):
+def test_a_message_is_printed_again_only_when_its_outcome_changes(cli, channel, between_polls):
     channel.publish("", "jobs", b"x")
     between_polls(
         lambda: channel.nack(channel.get("jobs").entry.tag),
         lambda: channel.nack(channel.get("jobs").entry.tag),
         lambda: channel.get("jobs", no_ack=True),
     )
-    assert [line.split()[2] for line in ours("tail")] == ["ready", "requeued", "acked"]
-    assert not ours.errors
+    assert [line.split()[2] for line in cli("tail")] == ["ready", "requeued", "acked"]
+    assert not cli.errors
 
 
 def test_a_burst_is_printed_in_pages_and_an_overflow_is_reported(
-    ours, channel, between_polls, monkeypatch
+    cli, channel, between_polls, monkeypatch
 ):
     monkeypatch.setattr(tail, "PAGE_SIZE", 3)
     between_polls(lambda: [channel.publish("", "jobs", b"%d" % n) for n in range(15)])
-    assert [int(line.split()[-1]) for line in ours("tail")] == list(range(5, 15))
-    assert ours.errors.count("skipped some messages") == 1
+    assert [int(line.split()[-1]) for line in cli("tail")] == list(range(5, 15))
+    assert cli.errors.count("skipped some messages") == 1
 
 
 def test_tail_continues_after_a_restart(broker, capsys, between_polls):
@@ -163,19 +163,19 @@ def test_rabbitmq_has_no_history(command):
     assert "has no message history, because it is RabbitMQ" in command.errors
 
 
-def test_an_unknown_virtual_host_is_an_error(ours):
-    ours("tail", "--vhost", "missing", status=1)
-    assert "there is no virtual host 'missing'" in ours.errors
+def test_an_unknown_virtual_host_is_an_error(cli):
+    cli("tail", "--vhost", "missing", status=1)
+    assert "there is no virtual host 'missing'" in cli.errors
 
 
 @pytest.mark.usefixtures("channel")
-def test_queues_and_outcomes_are_completed(ours):
-    assert candidates(make_parser(), ["tail", "--url", ours.url, "--queue", "j"]) == ["jobs"]
+def test_queues_and_outcomes_are_completed(cli):
+    assert candidates(make_parser(), ["tail", "--url", cli.url, "--queue", "j"]) == ["jobs"]
     assert candidates(make_parser(), ["tail", "--outcome", "un"]) == ["unacked", "unroutable"]
 
 
 @contextmanager
-def following(url):
+def tail_process(url):
     command = [sys.executable, "-c", INTERRUPTIBLE, "tail", "--url", url]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         try:
@@ -185,16 +185,16 @@ def following(url):
             process.kill()
 
 
-def test_ctrl_c_ends_the_command_silently(ours, channel):
+def test_ctrl_c_ends_the_command_silently(cli, channel):
     channel.publish("", "jobs", b"x")
-    with following(ours.url) as process:
+    with tail_process(cli.url) as process:
         process.send_signal(signal.SIGINT)
         assert (process.wait(60), process.stderr.read()) == (0, b"")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, the next write notices")
-def test_a_closed_pipe_ends_the_command_without_waiting_for_a_message(ours, channel):
+def test_a_closed_pipe_ends_the_command_without_waiting_for_a_message(cli, channel):
     channel.publish("", "jobs", b"x")
-    with following(ours.url) as process:
+    with tail_process(cli.url) as process:
         process.stdout.close()
         assert (process.wait(60), process.stderr.read()) == (1, b"")

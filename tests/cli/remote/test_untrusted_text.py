@@ -12,12 +12,12 @@ from minibroker.cli.terminal import escaping_output
 ESCAPES = "\x1b[2J\x1b]0;title\x07\x9b0m\u202e"
 
 
-def test_an_error_from_the_broker_is_one_printable_line(ours, broker):
+def test_an_error_from_the_broker_is_one_printable_line(cli, broker):
     arguments = {"x-dead-letter-exchange": f"{ESCAPES}\r\nforged"}
     broker.connect().channel().declare_queue("jobs", durable=True, arguments=arguments)
-    ours("declare", "queue", "jobs", status=1)
-    assert r"\x1b[2J" in ours.errors
-    assert ours.errors.removesuffix("\n").isprintable()
+    cli("declare", "queue", "jobs", status=1)
+    assert r"\x1b[2J" in cli.errors
+    assert cli.errors.removesuffix("\n").isprintable()
 
 
 def test_anything_that_a_command_prints_is_escaped_and_json_stays_valid(capsys):

@@ -26,7 +26,7 @@ LIMIT = 1000
 
 
 @pytest.fixture
-def short(make_broker: Callable[..., Broker]) -> Broker:
+def full_broker(make_broker: Callable[..., Broker]) -> Broker:
     """Return a broker that exceeds its memory limit because of one message in queue `q`."""
     broker = make_broker(memory_limit=LIMIT)
     channel = broker.connect().channel()
@@ -36,36 +36,36 @@ def short(make_broker: Callable[..., Broker]) -> Broker:
     return broker
 
 
-def ready(broker: Broker) -> int:
+def ready_count(broker: Broker) -> int:
     return broker.vhosts["/"].queues["q"].message_count
 
 
-def relieve(broker: Broker) -> None:
+def free_memory(broker: Broker) -> None:
     """Purge the queue, which clears the memory alarm."""
     broker.connect().channel().purge_queue("q")
     assert not broker.model.flow_control.blocked
 
 
-def shut(broker: Broker, reason: str) -> None:
+def raise_alarm(broker: Broker, reason: str) -> None:
     with broker.model.lock:
         broker.model.flow_control.block(reason, lambda: "")
 
 
-def opened(broker: Broker, reason: str) -> None:
+def clear_alarm(broker: Broker, reason: str) -> None:
     with broker.model.lock:
         broker.model.flow_control.unblock(reason)
 
 
 @pytest.mark.semantics(16)
-def test_a_publisher_is_notified_blocked_and_later_resumed(short: Broker) -> None:
-    client = Client(short).open(1)
+def test_a_publisher_is_notified_blocked_and_later_resumed(full_broker: Broker) -> None:
+    client = Client(full_broker).open(1)
     assert client.publish(1, b"m", key="q") == [BLOCKED]
-    assert ready(short) == 1
+    assert ready_count(full_broker) == 1
     woken = client.outlet.woken_times
-    relieve(short)
+    free_memory(full_broker)
     assert client.outlet.woken_times > woken
-    assert client.said() == [UNBLOCKED]
-    assert ready(short) == 1
+    assert client.read() == [UNBLOCKED]
+    assert ready_count(full_broker) == 1
     assert client.send(1, spec.BasicGet("q"))[0].body == b"m"
 
 
@@ -74,39 +74,41 @@ def test_blocked_is_not_sent_again_during_the_quiet_period(
 ) -> None:
     client = Client(broker).open(1)
     client.declare(1, "q")
-    told = []
+    events = []
     for _ in range(100):
-        shut(broker, MEMORY)
-        told += client.publish(1, b"m", key="q")
-        opened(broker, MEMORY)
-        told += client.said()
-    assert told == [BLOCKED, UNBLOCKED]
-    assert ready(broker) == 100
-    shut(broker, MEMORY)
+        raise_alarm(broker, MEMORY)
+        events += client.publish(1, b"m", key="q")
+        clear_alarm(broker, MEMORY)
+        events += client.read()
+    assert events == [BLOCKED, UNBLOCKED]
+    assert ready_count(broker) == 100
+    raise_alarm(broker, MEMORY)
     assert client.publish(1, b"m", key="q") == []
     clock.advance(2.5)
-    assert client.said() == [BLOCKED]
-    opened(broker, MEMORY)
-    assert client.said() == [UNBLOCKED]
+    assert client.read() == [BLOCKED]
+    clear_alarm(broker, MEMORY)
+    assert client.read() == [UNBLOCKED]
 
 
 @pytest.mark.semantics(16)
-def test_a_client_that_does_not_publish_is_not_notified(short: Broker) -> None:
-    client = Client(short).open(1)
+def test_a_client_that_does_not_publish_is_not_notified(full_broker: Broker) -> None:
+    client = Client(full_broker).open(1)
     client.declare(1, "other")
     client.send(1, spec.BasicConsume("other", "t"))
-    relieve(short)
-    assert client.said() == []
+    free_memory(full_broker)
+    assert client.read() == []
 
 
 @pytest.mark.semantics(16)
-def test_a_client_without_the_capability_is_blocked_without_notification(short: Broker) -> None:
-    client = Client(short, capabilities=()).open(1)
+def test_a_client_without_the_capability_is_blocked_without_notification(
+    full_broker: Broker,
+) -> None:
+    client = Client(full_broker, capabilities=()).open(1)
     assert client.publish(1, b"m", key="q") == []
     assert not client.server.reading
-    relieve(short)
-    assert client.said() == []
-    assert ready(short) == 1
+    free_memory(full_broker)
+    assert client.read() == []
+    assert ready_count(full_broker) == 1
 
 
 @pytest.mark.semantics(16)
@@ -120,13 +122,13 @@ def test_the_blocked_reason_matches_rabbitmq(
     client = Client(broker).open(1)
     client.declare(1, "q")
     for reason in reasons:
-        shut(broker, reason)
-    said = client.publish(1, b"m", key="q")
-    assert said == [Received(0, spec.ConnectionBlocked(f"low on {words}"))]
+        raise_alarm(broker, reason)
+    received = client.publish(1, b"m", key="q")
+    assert received == [Received(0, spec.ConnectionBlocked(f"low on {words}"))]
     for reason in reasons:
-        assert client.said() == []
-        opened(broker, reason)
-    assert client.said() == [UNBLOCKED]
+        assert client.read() == []
+        clear_alarm(broker, reason)
+    assert client.read() == [UNBLOCKED]
 
 
 def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_continue(
@@ -135,13 +137,13 @@ def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_conti
     client = Client(broker).open(1, 2)
     client.declare(1, "q")
     assert client.publish(1, b"m", key="q") == []
-    shut(broker, DISK)
+    raise_alarm(broker, DISK)
     assert client.publish(1, b"held", key="q") == [
         Received(0, spec.ConnectionBlocked("low on disk"))
     ]
     with broker.model.lock:
         broker.model.flow_control.block(DISK, lambda: "the log has ended", permanent=True)
-    unblocked, closed = client.said()
+    unblocked, closed = client.read()
     assert unblocked == UNBLOCKED
     reason = "PRECONDITION_FAILED - low on disk: the log has ended"
     assert closed == Received(1, spec.ChannelClose(406, reason, 60, 40))
@@ -152,79 +154,79 @@ def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_conti
 def test_a_storage_backlog_blocks_publishers_without_notification(broker: Broker) -> None:
     client = Client(broker).open(1)
     client.declare(1, "q")
-    shut(broker, LOG_BEHIND)
+    raise_alarm(broker, LOG_BEHIND)
     assert client.publish(1, b"m", key="q") == []
-    shut(broker, MEMORY)
-    assert client.said() == [BLOCKED]
-    opened(broker, MEMORY)
-    assert client.said() == []
-    assert ready(broker) == 0
-    opened(broker, LOG_BEHIND)
-    assert client.said() == [UNBLOCKED]
-    assert ready(broker) == 1
+    raise_alarm(broker, MEMORY)
+    assert client.read() == [BLOCKED]
+    clear_alarm(broker, MEMORY)
+    assert client.read() == []
+    assert ready_count(broker) == 0
+    clear_alarm(broker, LOG_BEHIND)
+    assert client.read() == [UNBLOCKED]
+    assert ready_count(broker) == 1
 
 
 @pytest.mark.semantics(17)
-def test_input_after_a_blocked_publish_is_not_read(short: Broker) -> None:
-    client = Client(short).open(1, 2)
+def test_input_after_a_blocked_publish_is_not_read(full_broker: Broker) -> None:
+    client = Client(full_broker).open(1, 2)
     client.send(2, spec.BasicGet("q"))
     behind = method_frame(2, spec.BasicAck(1)) + method_frame(0, spec.ConnectionClose())
     assert client.feed(publishing(1, b"m", key="q") + behind[:10]) == [BLOCKED]
     assert not client.server.reading
     assert client.feed(behind[10:]) == []
     assert not client.server.ending
-    short.set_policy(
+    full_broker.set_policy(
         "small", "^q$", {"max-length": 0}
     )  # drops ready messages, but not unacked ones
-    opened(short, MEMORY)
-    assert client.said() == [UNBLOCKED, Received(0, spec.ConnectionCloseOk())]
+    clear_alarm(full_broker, MEMORY)
+    assert client.read() == [UNBLOCKED, Received(0, spec.ConnectionCloseOk())]
     assert client.server.discarding
 
 
 @pytest.mark.semantics(17)
 def test_a_blocked_client_does_not_time_out_for_missed_heartbeats(
-    short: Broker, clock: ManualClock
+    full_broker: Broker, clock: ManualClock
 ) -> None:
-    client = Client(short).open(1, heartbeat=10)
+    client = Client(full_broker).open(1, heartbeat=10)
     client.publish(1, b"m", key="q")
     clock.advance("5m")
     assert not client.server.ending
-    client.said()
+    client.read()
     assert client.frames.heartbeats > 0  # the server still sends heartbeats
-    relieve(short)
-    client.said()
+    free_memory(full_broker)
+    client.read()
     clock.advance(30)
     assert client.server.aborted
 
 
-def test_a_blocked_client_still_receives_deliveries(short: Broker) -> None:
-    client = Client(short).open(1)
+def test_a_blocked_client_still_receives_deliveries(full_broker: Broker) -> None:
+    client = Client(full_broker).open(1)
     client.declare(1, "other")
     client.send(1, spec.BasicConsume("other", "t"))
     client.publish(1, b"m", key="q")
-    queue = short.vhosts["/"].queues["other"]
-    opened(short, MEMORY)
-    assert client.said() == [UNBLOCKED]
-    shut(short, MEMORY)
+    queue = full_broker.vhosts["/"].queues["other"]
+    clear_alarm(full_broker, MEMORY)
+    assert client.read() == [UNBLOCKED]
+    raise_alarm(full_broker, MEMORY)
     client.publish(1, b"m", key="q")
-    opened(short, MEMORY)
-    short.connect().channel().publish("", "other", b"x")
-    shut(short, MEMORY)
-    assert [each.body for each in client.said() if each.body] == [b"x"]
+    clear_alarm(full_broker, MEMORY)
+    full_broker.connect().channel().publish("", "other", b"x")
+    raise_alarm(full_broker, MEMORY)
+    assert [each.body for each in client.read() if each.body] == [b"x"]
     assert queue.unacked == 1
 
 
 @pytest.mark.semantics(16)
 @pytest.mark.parametrize("cut", range(1, 63, 3))
-def test_a_fragmented_publish_is_blocked_as_a_whole(short: Broker, cut: int) -> None:
-    client = Client(short).open(1)
+def test_a_fragmented_publish_is_blocked_as_a_whole(full_broker: Broker, cut: int) -> None:
+    client = Client(full_broker).open(1)
     whole = publishing(1, b"in two pieces", key="q")
     first = client.feed(whole[:cut])
     second = client.feed(whole[cut:] + HEARTBEAT_FRAME)
     assert first + second == [BLOCKED]
-    assert ready(short) == 1
-    relieve(short)
-    assert client.said() == [UNBLOCKED]
+    assert ready_count(full_broker) == 1
+    free_memory(full_broker)
+    assert client.read() == [UNBLOCKED]
     assert client.send(1, spec.BasicGet("q"))[0].body == b"in two pieces"
 
 
@@ -234,11 +236,11 @@ def test_flow_control_may_start_between_the_frames_of_a_publish(broker: Broker) 
     whole = publishing(1, b"body", key="q")
     cut = len(method_frame(1, spec.BasicPublish("", "q")))
     assert client.feed(whole[:cut]) == []
-    shut(broker, MEMORY)
+    raise_alarm(broker, MEMORY)
     assert client.feed(whole[cut:]) == [BLOCKED]
-    opened(broker, MEMORY)
-    assert client.said() == [UNBLOCKED]
-    assert ready(broker) == 1
+    clear_alarm(broker, MEMORY)
+    assert client.read() == [UNBLOCKED]
+    assert ready_count(broker) == 1
 
 
 def test_publishes_that_raise_the_alarm_block_the_following_ones(
@@ -249,74 +251,78 @@ def test_publishes_that_raise_the_alarm_block_the_following_ones(
     client.declare(1, "q")
     many = b"".join(publishing(1, bytes(300), key="q") for _ in range(10))
     assert client.feed(many) == [BLOCKED]
-    held = ready(broker)
+    held = ready_count(broker)
     assert 0 < held < 10
     rounds = 0
-    while (count := ready(broker)) < 10 - 3 * rounds and rounds < 10:
-        relieve(broker)
-        client.said()
+    while (count := ready_count(broker)) < 10 - 3 * rounds and rounds < 10:
+        free_memory(broker)
+        client.read()
         rounds += 1
         assert count
-    relieve(broker)
-    client.said()
+    free_memory(broker)
+    client.read()
     assert client.server.reading
 
 
-def test_a_client_that_disconnects_while_blocked_publishes_nothing(short: Broker) -> None:
-    client = Client(short).open(1)
+def test_a_client_that_disconnects_while_blocked_publishes_nothing(full_broker: Broker) -> None:
+    client = Client(full_broker).open(1)
     client.publish(1, b"m", key="q")
     client.server.lost()
     woken = client.outlet.woken_times
-    relieve(short)
+    free_memory(full_broker)
     assert client.outlet.woken_times == woken
-    assert client.said() == []
-    assert ready(short) == 0
+    assert client.read() == []
+    assert ready_count(full_broker) == 0
 
 
-def test_content_for_a_closed_channel_is_not_blocked(short: Broker) -> None:
-    client = Client(short).open(1)
+def test_content_for_a_closed_channel_is_not_blocked(full_broker: Broker) -> None:
+    client = Client(full_broker).open(1)
     client.send(1, spec.BasicGet("nowhere"))
     assert client.publish(1, b"m", key="q") == []
     assert client.server.reading
 
 
 @pytest.mark.parametrize("header", [PLAIN, b"\x08\x00\x05"])
-def test_an_invalid_blocked_publish_fails_after_unblocking(short: Broker, header: bytes) -> None:
-    client = Client(short).open(1)
+def test_an_invalid_blocked_publish_fails_after_unblocking(
+    full_broker: Broker, header: bytes
+) -> None:
+    client = Client(full_broker).open(1)
     assert client.publish(1, b"m", exchange="nowhere", header=header) == [BLOCKED]
-    relieve(short)
-    unblocked, close = client.said()
+    free_memory(full_broker)
+    unblocked, close = client.read()
     assert unblocked == UNBLOCKED
     assert isinstance(close.method, spec.ChannelClose)
     assert close.method[0] == 404
 
 
-def test_a_blocked_client_can_complete_a_close_started_by_the_broker(short: Broker) -> None:
-    client = Client(short).open(1)
+def test_a_blocked_client_can_complete_a_close_started_by_the_broker(full_broker: Broker) -> None:
+    client = Client(full_broker).open(1)
     client.publish(1, b"m", key="q")
-    for connection in list(short.vhosts["/"].connections):
+    for connection in list(full_broker.vhosts["/"].connections):
         connection.close()
-    (close,) = client.said()
+    (close,) = client.read()
     assert isinstance(close.method, spec.ConnectionClose)
     assert close.method.reply_code == 320
     assert client.server.reading
     assert client.send(0, spec.ConnectionCloseOk()) == []
     assert client.server.ending
-    relieve(short)
-    assert ready(short) == 0
+    free_memory(full_broker)
+    assert ready_count(full_broker) == 0
     assert client.raw() == b""
 
 
-def test_a_close_queued_behind_a_blocked_publish_completes_the_brokers_close(short: Broker) -> None:
-    client = Client(short).open(1)
+def test_a_close_queued_behind_a_blocked_publish_completes_the_brokers_close(
+    full_broker: Broker,
+) -> None:
+    client = Client(full_broker).open(1)
     goodbye = method_frame(0, spec.ConnectionClose())
     assert client.feed(publishing(1, b"m", key="q") + goodbye) == [BLOCKED]
     client.server.fail(ConnectionForced("shutdown"))
-    close, answer = client.said()
+    close, answer = client.read()
     assert isinstance(close.method, spec.ConnectionClose)
     assert answer == Received(0, spec.ConnectionCloseOk())
     assert client.server.discarding
-    assert ready(short) == 1
+    assert ready_count(full_broker) == 1
 
 
 @pytest.mark.parametrize(

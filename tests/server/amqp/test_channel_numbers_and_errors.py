@@ -25,9 +25,11 @@ if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
 
 
-def closed(said: list[Received], code: int, text: str, class_id: int, method_id: int) -> None:
+def assert_closed(
+    received: list[Received], code: int, text: str, class_id: int, method_id: int
+) -> None:
     """Assert that the only reply is `connection.close` with these fields."""
-    assert said == [Received(0, spec.ConnectionClose(code, text, class_id, method_id))]
+    assert received == [Received(0, spec.ConnectionClose(code, text, class_id, method_id))]
 
 
 # -- Closing
@@ -40,7 +42,7 @@ def test_close_ok_is_sent_after_exclusive_queues_are_deleted(
     client.declare(1, "mine", exclusive=True, durable=False)
     client.server.receive(method_frame(0, spec.ConnectionClose(200, "bye")))
     assert "mine" not in broker.vhosts["/"].queues
-    assert client.said() == [Received(0, spec.ConnectionCloseOk())]
+    assert client.read() == [Received(0, spec.ConnectionCloseOk())]
     assert client.server.discarding
     assert client.server.state is CLOSED
     assert broker.vhosts["/"].connections == set()
@@ -68,8 +70,8 @@ def test_earlier_deliveries_precede_close_ok(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "tag"))
     piece = publishing(1, b"m", key="q") + method_frame(0, spec.ConnectionClose())
-    said = client.feed(piece)
-    assert [type(each.method) for each in said] == [spec.BasicDeliver, spec.ConnectionCloseOk]
+    received = client.feed(piece)
+    assert [type(each.method) for each in received] == [spec.BasicDeliver, spec.ConnectionCloseOk]
 
 
 def test_connection_close_withdraws_unsent_channel_close_oks(broker: Broker) -> None:
@@ -88,8 +90,11 @@ def test_connection_close_withdraws_unsent_channel_close_oks(broker: Broker) -> 
 
 def test_both_sides_may_close_at_the_same_time(client: Client) -> None:
     client.server.fail(ConnectionForced("shutdown"))
-    said = client.send(0, spec.ConnectionClose())
-    assert [type(each.method) for each in said] == [spec.ConnectionClose, spec.ConnectionCloseOk]
+    received = client.send(0, spec.ConnectionClose())
+    assert [type(each.method) for each in received] == [
+        spec.ConnectionClose,
+        spec.ConnectionCloseOk,
+    ]
     assert client.server.discarding
 
 
@@ -101,15 +106,15 @@ def test_both_sides_may_close_at_the_same_time(client: Client) -> None:
 def test_an_unopened_channel_accepts_only_channel_open(
     client: Client, record: type[MethodRecord]
 ) -> None:
-    said = client.feed(method_frame(2, record()))
+    received = client.feed(method_frame(2, record()))
     if record is spec.ChannelOpen:
-        assert said == [Received(2, spec.ChannelOpenOk())]
+        assert received == [Received(2, spec.ChannelOpenOk())]
         return
     class_id, method_id, _ = LAYOUTS[record]
-    closed(said, 504, "CHANNEL_ERROR - expected 'channel.open'", class_id, method_id)
+    assert_closed(received, 504, "CHANNEL_ERROR - expected 'channel.open'", class_id, method_id)
 
 
-OF_CONNECTION = {spec.ConnectionClose, spec.ConnectionUpdateSecret}
+CONNECTION_METHODS = {spec.ConnectionClose, spec.ConnectionUpdateSecret}
 
 
 @pytest.mark.semantics(7)
@@ -117,39 +122,41 @@ OF_CONNECTION = {spec.ConnectionClose, spec.ConnectionUpdateSecret}
 def test_channel_0_accepts_only_connection_methods(
     client: Client, record: type[MethodRecord]
 ) -> None:
-    said = client.feed(method_frame(0, record()))
-    if record in OF_CONNECTION:
-        assert isinstance(said[0].method, spec.ConnectionCloseOk | spec.ConnectionUpdateSecretOk)
+    received = client.feed(method_frame(0, record()))
+    if record in CONNECTION_METHODS:
+        assert isinstance(
+            received[0].method, spec.ConnectionCloseOk | spec.ConnectionUpdateSecretOk
+        )
         return
     class_id, method_id, _ = LAYOUTS[record]
     text = "CHANNEL_ERROR - unexpected method in connection state running"
-    closed(said, 504, text, class_id, method_id)
+    assert_closed(received, 504, text, class_id, method_id)
 
 
 @pytest.mark.semantics(7)
 def test_a_channel_that_is_open_cannot_be_opened(client: Client) -> None:
-    said = client.send(1, spec.ChannelOpen())
-    closed(said, 504, "CHANNEL_ERROR - second 'channel.open' seen", 20, 10)
+    received = client.send(1, spec.ChannelOpen())
+    assert_closed(received, 504, "CHANNEL_ERROR - second 'channel.open' seen", 20, 10)
 
 
 @pytest.mark.semantics(6)
 def test_content_on_an_unopened_channel_is_an_error(broker: Broker) -> None:
     for kind, payload in ((HEADER, bytes(14)), (BODY, b"x")):
-        said = Client(broker).open(1).feed(frame(kind, 0, payload))
+        received = Client(broker).open(1).feed(frame(kind, 0, payload))
         octets = ",".join(map(str, payload)) if kind == HEADER else '"x"'
         text = f"UNEXPECTED_FRAME - type {kind}, all octets = <<{octets}>>"
-        closed(said, 505, text, 0, 0)
-        said = Client(broker).open(1).feed(frame(kind, 2, payload))
+        assert_closed(received, 505, text, 0, 0)
+        received = Client(broker).open(1).feed(frame(kind, 2, payload))
         text = "UNEXPECTED_FRAME - expected method frame, got non method frame instead"
-        closed(said, 505, text, 0, 0)
+        assert_closed(received, 505, text, 0, 0)
 
 
 def test_an_unknown_method_closes_the_connection(broker: Broker) -> None:
     for channel in (0, 1, 2):
-        (said,) = Client(broker).open(1).feed(raw_method(channel, 60, 99, b"x"))
-        assert isinstance(said.method, spec.ConnectionClose)
-        assert said.method.reply_code == 503
-        assert said.method[2:] == (60, 99)
+        (received,) = Client(broker).open(1).feed(raw_method(channel, 60, 99, b"x"))
+        assert isinstance(received.method, spec.ConnectionClose)
+        assert received.method.reply_code == 503
+        assert received.method[2:] == (60, 99)
 
 
 @pytest.mark.semantics(137)
@@ -158,10 +165,10 @@ def test_malformed_fields_close_the_connection_and_name_the_method(
 ) -> None:
     whole = encode_method(spec.QueueDeclare("q", arguments={"x-max-length": 5}))
     for cut in range(4, len(whole)):
-        (said,) = Client(broker).open(1).feed(frame(1, 1, whole[:cut]))
-        assert isinstance(said.method, spec.ConnectionClose)
-        assert said.method.reply_code in {501, 502}
-        assert said.method[2:] == (50, 10)
+        (received,) = Client(broker).open(1).feed(frame(1, 1, whole[:cut]))
+        assert isinstance(received.method, spec.ConnectionClose)
+        assert received.method.reply_code in {501, 502}
+        assert received.method[2:] == (50, 10)
     assert broker.vhosts["/"].queues == {}
 
 
@@ -172,7 +179,7 @@ def test_malformed_fields_close_the_connection_and_name_the_method(
 def test_exceeding_channel_max_closes_the_connection(broker: Broker) -> None:
     client = Client(broker).open(7, 65535, channel_max=2)
     text = "number of channels opened (2) has reached the negotiated channel_max (2)"
-    closed(client.send(1, spec.ChannelOpen()), 530, f"NOT_ALLOWED - {text}", 0, 0)
+    assert_closed(client.send(1, spec.ChannelOpen()), 530, f"NOT_ALLOWED - {text}", 0, 0)
 
 
 @pytest.mark.semantics(8)
@@ -187,8 +194,8 @@ def test_channel_max_limits_the_channel_count_not_the_channel_number(broker: Bro
 def test_all_65535_channels_can_be_open_at_one_time(broker: Broker) -> None:
     client = Client(broker, ServerSettings(channel_max=0)).open(channel_max=0)
     opening = b"".join(method_frame(number, spec.ChannelOpen()) for number in range(1, 65536))
-    said = client.feed(opening)
-    assert [each.channel for each in said] == list(range(1, 65536))
+    received = client.feed(opening)
+    assert [each.channel for each in received] == list(range(1, 65536))
     client.declare(65535, "q")
     client.send(65535, spec.BasicConsume("q", "t", no_ack=True))
     (delivered,) = client.publish(1, b"m", key="q")
@@ -209,14 +216,14 @@ def test_update_secret_rechecks_permissions(make_broker: Callable[..., Broker]) 
     client.declare(1, "open")
     client.send(1, spec.BasicConsume("q", "A"), spec.BasicConsume("open", "B"))
     broker.set_permissions("guest", "/", read="open")
-    said = client.send(0, spec.ConnectionUpdateSecret(b"new", "because"))
-    assert sorted(said, key=lambda each: each.channel) == [
+    received = client.send(0, spec.ConnectionUpdateSecret(b"new", "because"))
+    assert sorted(received, key=lambda each: each.channel) == [
         Received(0, spec.ConnectionUpdateSecretOk()),
         Received(1, spec.BasicCancel("A", nowait=True)),
     ]
-    said = client.send(1, spec.BasicGet("q"))
-    assert isinstance(said[0].method, spec.ChannelClose)
-    assert said[0].method.reply_code == 403
+    received = client.send(1, spec.BasicGet("q"))
+    assert isinstance(received[0].method, spec.ChannelClose)
+    assert received[0].method.reply_code == 403
 
 
 @pytest.mark.semantics(14)
@@ -226,14 +233,14 @@ def test_update_secret_fails_for_a_user_who_lost_access(make_broker: Callable[..
     broker.set_permissions("guest", "/")
     client = Client(broker).open(1)
     broker.users.get("guest").permissions.clear()
-    (said,) = client.send(0, spec.ConnectionUpdateSecret(b"new", "because"))
-    assert isinstance(said.method, spec.ConnectionClose)
-    assert said.method.reply_code == 530
+    (received,) = client.send(0, spec.ConnectionUpdateSecret(b"new", "because"))
+    assert isinstance(received.method, spec.ConnectionClose)
+    assert received.method.reply_code == 530
 
 
 def test_update_secret_is_invalid_on_a_channel(client: Client) -> None:
-    said = client.send(1, spec.ConnectionUpdateSecret())
-    closed(said, 503, "COMMAND_INVALID - unimplemented method", 10, 70)
+    received = client.send(1, spec.ConnectionUpdateSecret())
+    assert_closed(received, 503, "COMMAND_INVALID - unimplemented method", 10, 70)
 
 
 # -- Output
@@ -248,7 +255,7 @@ def test_a_client_with_a_reply_backlog_is_not_read_until_it_is_written(client: C
         assert client.server.reading
         client.server.receive(get)
     assert not client.server.reading
-    client.said()
+    client.read()
     assert client.server.reading
 
 
@@ -262,15 +269,15 @@ def test_replies_to_one_read_are_bounded_and_all_arrive(client: Client) -> None:
     )
     client.server.receive(piece + method_frame(1, spec.BasicQos()))
     assert not client.server.reading
-    said: list[Received] = []
+    received: list[Received] = []
     woken = -1
     while client.outlet.woken_times > woken:
         woken = client.outlet.woken_times
-        answers = client.said()
+        answers = client.read()
         assert sum(len(each.body) for each in answers) <= MAX_REPLY_BACKLOG + 2 * size
-        said += answers
-    assert len(said) == count + 1
-    assert said[-1] == Received(1, spec.BasicQosOk())
+        received += answers
+    assert len(received) == count + 1
+    assert received[-1] == Received(1, spec.BasicQosOk())
     assert client.server.reading
 
 
@@ -283,7 +290,7 @@ def test_a_client_with_a_reply_backlog_does_not_miss_heartbeats(
     client.server.receive(method_frame(1, spec.BasicGet("q")) * 2)
     clock.advance("1m")
     assert not client.server.ending
-    assert [len(each.body) for each in client.said()] == [MAX_REPLY_BACKLOG, 0]
+    assert [len(each.body) for each in client.read()] == [MAX_REPLY_BACKLOG, 0]
     clock.advance("1m")
     assert client.server.aborted
 
@@ -293,7 +300,7 @@ def test_a_client_with_a_reply_backlog_can_be_closed(client: Client) -> None:
     client.publish(1, bytes(MAX_REPLY_BACKLOG), key="q")
     client.server.receive(method_frame(1, spec.BasicGet("q")) * 3)
     client.server.fail(ConnectionForced("shutdown"))
-    kinds = [type(each.method).__name__ for each in (*client.said(), *client.said())]
+    kinds = [type(each.method).__name__ for each in (*client.read(), *client.read())]
     assert kinds == ["BasicGetOk", "ConnectionClose"]
     assert client.server.reading
     client.send(0, spec.ConnectionCloseOk())
@@ -303,13 +310,13 @@ def test_a_client_with_a_reply_backlog_can_be_closed(client: Client) -> None:
 def test_the_owner_is_woken_once_until_output_is_taken(broker: Broker, client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
-    client.said()
+    client.read()
     woken = client.outlet.woken_times
     other = broker.connect().channel()
     for _ in range(5):
         other.publish("", "q", b"m")
     assert client.outlet.woken_times == woken + 1
-    assert len(client.said()) == 5
+    assert len(client.read()) == 5
     other.publish("", "q", b"m")
     assert client.outlet.woken_times == woken + 2
 
@@ -324,8 +331,8 @@ def test_two_channels_may_interleave_their_content_frames(broker: Broker) -> Non
             header_frame(channel, 3, PLAIN),
             *(frame(BODY, channel, body[at : at + 1]) for at in range(3)),
         ])  # fmt: skip
-    said = client.feed(b"".join(b"".join(pair) for pair in zip(*pieces, strict=True)))
-    assert said == []
+    received = client.feed(b"".join(b"".join(pair) for pair in zip(*pieces, strict=True)))
+    assert received == []
     got = client.send(1, spec.BasicGet("q"), spec.BasicGet("q"))
     assert [each.body for each in got] == [b"one", b"two"]
 
@@ -338,15 +345,15 @@ def test_a_closed_broker_notifies_its_clients(make_broker: Callable[..., Broker]
     broker = make_broker()
     client = Client(broker).open(1)
     broker.close()
-    (said,) = client.said()
-    assert isinstance(said.method, spec.ConnectionClose)
-    assert said.method.reply_code == 320
+    (received,) = client.read()
+    assert isinstance(received.method, spec.ConnectionClose)
+    assert received.method.reply_code == 320
     late = Client(broker)
     late.login()
     late.send(0, spec.ConnectionTuneOk(2047, 131_072, 0))
-    (said,) = late.send(0, spec.ConnectionOpen("/"))
-    assert isinstance(said.method, spec.ConnectionClose)
-    assert said.method.reply_code == 320
+    (received,) = late.send(0, spec.ConnectionOpen("/"))
+    assert isinstance(received.method, spec.ConnectionClose)
+    assert received.method.reply_code == 320
 
 
 def test_input_on_a_connection_that_the_broker_just_closed_is_ignored(broker: Broker) -> None:
@@ -354,9 +361,9 @@ def test_input_on_a_connection_that_the_broker_just_closed_is_ignored(broker: Br
         broker.add_vhost("v")
         client = Client(broker).open(1, vhost="v")
         broker.delete_vhost("v")
-        (said,) = client.send(1, method)
+        (received,) = client.send(1, method)
         text = "CONNECTION_FORCED - vhost 'v' is deleted"
-        assert said == Received(0, spec.ConnectionClose(320, text, 0, 0))
+        assert received == Received(0, spec.ConnectionClose(320, text, 0, 0))
 
 
 def test_a_client_that_does_not_answer_close_is_disconnected(
@@ -375,5 +382,5 @@ def test_a_client_that_does_not_answer_close_is_disconnected(
 
 
 def test_close_carries_the_reply_codes_and_ids_of_the_specification(client: Client) -> None:
-    said = client.feed(raw_method(1, 60, 10, struct.pack(">IHB", 1, 0, 0)))
-    closed(said, 540, "NOT_IMPLEMENTED - prefetch_size!=0 (1)", 60, 10)
+    received = client.feed(raw_method(1, 60, 10, struct.pack(">IHB", 1, 0, 0)))
+    assert_closed(received, 540, "NOT_IMPLEMENTED - prefetch_size!=0 (1)", 60, 10)

@@ -35,7 +35,7 @@ def test_the_broker_closes_a_connection_and_waits_for_close_ok(
     client.server.fail(SHUTDOWN)
     assert client.outlet.woken_times > woken
     assert "mine" not in broker.vhosts["/"].queues
-    assert client.said() == [CLOSE]
+    assert client.read() == [CLOSE]
     assert (client.server.state, client.server.ending) == (CLOSING, False)
     assert client.send(0, spec.ConnectionCloseOk()) == []
     assert (client.server.state, client.server.ending) == (CLOSED, True)
@@ -46,12 +46,12 @@ def test_a_connection_is_closed_only_once_despite_further_errors(client: Client)
     client.server.fail(SHUTDOWN)
     client.server.fail(NotFound("again"), 1, 2)
     client.server.poll_broker()
-    assert client.said() == [CLOSE]
+    assert client.read() == [CLOSE]
     client.server.lost()
     client.server.lost()
     client.server.abort("again")
     client.server.fail(SHUTDOWN)
-    assert client.said() == []
+    assert client.read() == []
     assert reasons(client) == ["the client disconnected"]
 
 
@@ -84,9 +84,9 @@ def test_a_client_is_notified_when_the_broker_closes_its_model_connection(
     other = Client(broker).open(1, vhost="gone")
     broker.delete_vhost("gone")
     assert other.outlet.woken_times
-    (said,) = other.said()
-    assert isinstance(said.method, spec.ConnectionClose)
-    assert said.method.reply_code == 320
+    (received,) = other.read()
+    assert isinstance(received.method, spec.ConnectionClose)
+    assert received.method.reply_code == 320
     assert client.server.state is OPEN
 
 
@@ -99,13 +99,13 @@ def test_a_closed_model_is_noticed_without_taking_the_output(
         connection.close(ConnectionForced("by an operator"))
     client.server.poll_broker()
     assert client.server.state is CLOSING
-    (said,) = client.said()
+    (received,) = client.read()
     text = "CONNECTION_FORCED - by an operator"
-    assert said == Received(0, spec.ConnectionClose(320, text, 0, 0))
+    assert received == Received(0, spec.ConnectionClose(320, text, 0, 0))
 
 
 def test_an_aborted_client_is_sent_nothing_more(broker: Broker, client: Client) -> None:
-    client.said()
+    client.read()
     client.server.abort("why not")
     assert client.server.aborted
     assert client.raw() == b""
@@ -120,7 +120,7 @@ def test_pending_deliveries_are_sent_before_close_and_then_requeued(client: Clie
     client.send(1, spec.BasicConsume("q", "t"))
     client.server.receive(publishing(1, b"m", key="q"))
     client.server.fail(SHUTDOWN)
-    delivered, close = client.said()
+    delivered, close = client.read()
     assert (delivered.body, close) == (b"m", CLOSE)
 
 

@@ -16,7 +16,7 @@ class Publisher:
         self.outstanding: set[int] = set()
         self.answered: dict[int, bool] = {}
 
-    def hear(self, answers: list[BasicAck | BasicNack]) -> None:
+    def record(self, answers: list[BasicAck | BasicNack]) -> None:
         """Record confirms, and assert that each one covers an outstanding publish."""
         for answer in answers:
             tag = answer.delivery_tag
@@ -68,7 +68,7 @@ def test_each_publish_is_confirmed_once_with_its_result(
             meant = [each for each in client.outstanding if each <= tag] if multiple else [tag]
             expected.update({each: ok for each in meant if each not in expected})
         else:
-            client.hear(confirms.take())
+            client.record(confirms.take())
             assert client.answered == expected
     assert confirms.take() == []
 

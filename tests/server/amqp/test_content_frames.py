@@ -29,16 +29,16 @@ METHOD = method_frame(1, spec.BasicPublish("", "q"))
 GET = spec.BasicGet("q", no_ack=True)
 
 
-def ended(said: list[Received]) -> spec.ConnectionClose:
+def connection_close(received: list[Received]) -> spec.ConnectionClose:
     """Return the only reply, which must be `connection.close`."""
-    (one,) = said
+    (one,) = received
     assert isinstance(one.method, spec.ConnectionClose)
     return one.method
 
 
-def opened(said: list[Received]) -> spec.ChannelClose:
+def channel_close(received: list[Received]) -> spec.ChannelClose:
     """Return the only reply, which must be `channel.close`."""
-    (one,) = said
+    (one,) = received
     assert isinstance(one.method, spec.ChannelClose)
     return one.method
 
@@ -110,7 +110,7 @@ def test_properties_pass_through_unchanged(client: Client) -> None:
 # -- Invalid content
 
 
-WRONG: list[tuple[bytes, str]] = [
+INVALID_CONTENT: list[tuple[bytes, str]] = [
     (
         METHOD + method_frame(1, GET),
         "UNEXPECTED_FRAME - expected content header for class 60, got non content header frame "
@@ -137,23 +137,25 @@ WRONG: list[tuple[bytes, str]] = [
 
 
 @pytest.mark.semantics(6)
-@pytest.mark.parametrize(("data", "text"), WRONG)
+@pytest.mark.parametrize(("data", "text"), INVALID_CONTENT)
 def test_an_unexpected_frame_within_content_closes_the_connection(
     client: Client, data: bytes, text: str
 ) -> None:
-    assert ended(client.feed(data)) == spec.ConnectionClose(505, text, 60, 40)
+    assert connection_close(client.feed(data)) == spec.ConnectionClose(505, text, 60, 40)
 
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("data", [header_frame(1, 5, PLAIN), frame(BODY, 1, b"x")])
 def test_content_without_a_method_is_an_error(client: Client, data: bytes) -> None:
     text = "UNEXPECTED_FRAME - expected method frame, got non method frame instead"
-    assert ended(client.feed(data)) == spec.ConnectionClose(505, text, 0, 0)
+    assert connection_close(client.feed(data)) == spec.ConnectionClose(505, text, 0, 0)
 
 
 def test_a_body_longer_than_announced_is_rejected(client: Client) -> None:
     client.declare(1, "q")
-    close = ended(client.feed(METHOD + header_frame(1, 2, PLAIN) + frame(BODY, 1, b"abc")))
+    close = connection_close(
+        client.feed(METHOD + header_frame(1, 2, PLAIN) + frame(BODY, 1, b"abc"))
+    )
     assert close.reply_code in {501, 505}
     other = Client(client.server.broker).open(1)  # type: ignore[arg-type]  # it is a broker
     assert other.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 0
@@ -168,9 +170,9 @@ def test_malformed_properties_close_the_connection(client: Client, header: bytes
     client.declare(1, "q")
     slowly = Client(client.server.broker).open(1)  # type: ignore[arg-type]  # it is a broker
     whole = publishing(1, b"m", key="q", header=header)
-    for said in (client.feed(whole), slowly.feed(whole[:30]) + slowly.feed(whole[30:])):
-        assert ended(said).reply_code in {501, 502}
-        assert ended(said)[2:] == (60, 40)
+    for received in (client.feed(whole), slowly.feed(whole[:30]) + slowly.feed(whole[30:])):
+        assert connection_close(received).reply_code in {501, 502}
+        assert connection_close(received)[2:] == (60, 40)
 
 
 def test_bytes_after_the_properties_are_rejected() -> None:
@@ -203,7 +205,7 @@ def test_an_oversized_message_closes_the_channel_once_received(
     content = client.server.channels[1].content
     assert content is not None
     assert content.parts == []
-    close = opened(client.feed(frame(BODY, 1, bytes(rest))))
+    close = channel_close(client.feed(frame(BODY, 1, bytes(rest))))
     assert close == spec.ChannelClose(
         406,
         f"PRECONDITION_FAILED - message size {most + 1} is larger than configured max size {most}",
@@ -217,7 +219,7 @@ def test_an_oversized_message_closes_the_channel_once_received(
 def test_a_body_over_the_absolute_limit_is_rejected_when_announced(
     client: Client, size: int
 ) -> None:
-    close = ended(client.feed(METHOD + header_frame(1, size, PLAIN)))
+    close = connection_close(client.feed(METHOD + header_frame(1, size, PLAIN)))
     assert close.reply_code == 501
     assert close[2:] == (60, 40)
 
@@ -228,7 +230,7 @@ def test_a_body_over_the_absolute_limit_is_rejected_when_announced(
 @pytest.mark.semantics(22)
 def test_a_closing_channel_ignores_frames_until_close_ok(client: Client) -> None:
     client.declare(1, "q")
-    opened(client.send(1, spec.BasicGet("nowhere")))
+    channel_close(client.send(1, spec.BasicGet("nowhere")))
     ignored: list[bytes] = [
         publishing(1, b"m", key="q"),
         PUBLISH,
@@ -252,7 +254,7 @@ def test_a_closing_channel_ignores_frames_until_close_ok(client: Client) -> None
 def test_a_channel_number_is_free_after_close_ok(client: Client) -> None:
     client.declare(1, "q")
     for _ in range(3):
-        opened(client.send(1, spec.BasicGet("nowhere")))
+        channel_close(client.send(1, spec.BasicGet("nowhere")))
         assert client.send(1, spec.ChannelCloseOk()) == []
         client.ask(1, spec.ChannelOpen(), spec.ChannelOpenOk)
         assert client.publish(1, b"m", key="q") == []
@@ -261,7 +263,7 @@ def test_a_channel_number_is_free_after_close_ok(client: Client) -> None:
 
 @pytest.mark.semantics(22)
 def test_both_sides_may_close_a_channel_at_the_same_time(client: Client) -> None:
-    opened(client.send(1, spec.BasicGet("nowhere")))
+    channel_close(client.send(1, spec.BasicGet("nowhere")))
     assert client.send(1, spec.ChannelClose()) == [Received(1, spec.ChannelCloseOk())]
     assert client.send(1, spec.ChannelCloseOk(), spec.ChannelOpen()) == [
         Received(1, spec.ChannelOpenOk())
@@ -270,8 +272,8 @@ def test_both_sides_may_close_a_channel_at_the_same_time(client: Client) -> None
 
 @pytest.mark.semantics(22)
 def test_a_closing_channel_cannot_be_opened(client: Client) -> None:
-    opened(client.send(1, spec.BasicGet("nowhere")))
-    assert ended(client.send(1, spec.ChannelOpen())).reply_code == 504
+    channel_close(client.send(1, spec.BasicGet("nowhere")))
+    assert connection_close(client.send(1, spec.ChannelOpen())).reply_code == 504
 
 
 def test_unacked_messages_are_requeued_whichever_side_closes_the_channel(broker: Broker) -> None:
@@ -293,7 +295,7 @@ def test_unacked_messages_are_requeued_whichever_side_closes_the_channel(broker:
 def test_server_only_methods_are_invalid_commands(
     client: Client, record: type[MethodRecord]
 ) -> None:
-    close = ended(client.feed(method_frame(1, record())))
+    close = connection_close(client.feed(method_frame(1, record())))
     text = "COMMAND_INVALID - unimplemented method"
     assert close == spec.ConnectionClose(503, text, *LAYOUTS[record][:2])
 
@@ -307,7 +309,7 @@ def test_the_consumer_timeout_closes_the_channel(
     client.publish(1, b"m", key="q")
     client.send(1, spec.BasicConsume("q", "t"))
     broker.clock.advance("2h")  # type: ignore[attr-defined]  # it is a ManualClock
-    close = opened(client.said())
+    close = channel_close(client.read())
     assert close.reply_code == 406
     assert close[2:] == (0, 0)
     assert close.reply_text.startswith(
@@ -334,7 +336,7 @@ def test_frames_for_a_channel_that_the_broker_just_closed_are_ignored(
     client.publish(1, b"m", key="q")
     client.send(1, spec.BasicConsume("q", "t"))
     clock.advance("2h")
-    opened(client.feed(data))
+    channel_close(client.feed(data))
     assert client.send(1, spec.ChannelCloseOk(), spec.ChannelOpen()) == [
         Received(1, spec.ChannelOpenOk())
     ]
@@ -366,7 +368,7 @@ def test_partial_content_is_discarded_when_the_broker_closes_the_channel(
     client.send(1, spec.BasicConsume("q", "t"))
     assert client.feed(METHOD + header_frame(1, 2, PLAIN)) == []
     clock.advance("2h")
-    opened(client.feed(frame(BODY, 1, b"x")))
+    channel_close(client.feed(frame(BODY, 1, b"x")))
     assert client.feed(frame(BODY, 1, b"x")) == []
     client.send(1, spec.ChannelCloseOk(), spec.ChannelOpen())
     assert client.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 1

@@ -74,9 +74,9 @@ def test_bodies_are_split_at_the_negotiated_frame_size(
     DeliveryEncoder(frame_max, unshortened).deliver(entry, out)
     frames = FrameDecoder()
     frames.frame_max = frame_max
-    (said,) = frames.read(b"".join(out))
-    assert said.method == spec.BasicDeliver("t", 1, False, "", "q")
-    assert said.body == bytes(size)
+    (received,) = frames.read(b"".join(out))
+    assert received.method == spec.BasicDeliver("t", 1, False, "", "q")
+    assert received.body == bytes(size)
 
 
 def test_properties_are_encoded_once_for_all_consumers() -> None:
@@ -93,8 +93,8 @@ def test_a_reused_consumer_tag_does_not_use_the_old_consumers_template(
     client.declare(1, "q")
     for channel in (1, 2, 1):
         client.ask(channel, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
-        (said,) = client.publish(channel, b"m", key="q")
-        assert said.channel == channel
+        (received,) = client.publish(channel, b"m", key="q")
+        assert received.channel == channel
         client.ask(channel, spec.BasicCancel("t"), spec.BasicCancelOk)
 
 
@@ -106,8 +106,8 @@ def test_the_template_cache_is_bounded(client: Client) -> None:
     data = b"".join(
         publishing(1, b"", exchange="amq.fanout", key=str(number)) for number in range(count)
     )
-    said = client.feed(data)
-    keys = [each.method.routing_key for each in said]  # type: ignore[attr-defined]  # deliveries
+    received = client.feed(data)
+    keys = [each.method.routing_key for each in received]  # type: ignore[attr-defined]  # deliveries
     assert keys == list(map(str, range(count)))
     assert isinstance(client.server.deliveries, DeliveryEncoder)
     assert len(client.server.deliveries._templates) <= CACHE_SIZE

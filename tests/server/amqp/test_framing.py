@@ -19,9 +19,9 @@ from ...support.raw_client import Received
 from ..pair import PLAIN, Client, frame, publishing, raw_method
 
 
-def close_of(said: list[Received]) -> spec.ConnectionClose:
+def connection_close(received: list[Received]) -> spec.ConnectionClose:
     """Return the only reply, which must be `connection.close`."""
-    (one,) = said
+    (one,) = received
     assert one.channel == 0
     assert isinstance(one.method, spec.ConnectionClose)
     return one.method
@@ -50,8 +50,8 @@ SESSION = b"".join(
 def run(broker: Broker, *pieces: bytes) -> list[Received]:
     """Send a session in pieces and return the replies. Only the position of deliveries may vary."""
     client = Client(broker).open(1)
-    said = [each for piece in pieces for each in client.feed(piece)]
-    return [*said, *client.said()]
+    received = [each for piece in pieces for each in client.feed(piece)]
+    return [*received, *client.read()]
 
 
 def test_a_session_split_at_any_byte_gives_the_same_result(broker: Broker) -> None:
@@ -70,21 +70,21 @@ def test_a_session_sent_byte_by_byte_gives_the_same_result(broker: Broker) -> No
     whole = run(broker, SESSION)
     client = Client(broker).open(1)
     client.ask(1, spec.QueueDelete("s"), spec.QueueDeleteOk)
-    said = run(broker, *(SESSION[at : at + 1] for at in range(len(SESSION))))
-    assert said == whole
+    received = run(broker, *(SESSION[at : at + 1] for at in range(len(SESSION))))
+    assert received == whole
 
 
 def test_many_frames_in_one_read_are_all_handled(client: Client) -> None:
     client.declare(1, "q")
     count = 3000
-    said = client.feed(
+    received = client.feed(
         b"".join(
             publishing(1, str(number).encode(), key="q")
             + method_frame(1, spec.BasicGet("q", no_ack=True))
             for number in range(count)
         )
     )
-    assert [each.body for each in said] == [str(number).encode() for number in range(count)]
+    assert [each.body for each in received] == [str(number).encode() for number in range(count)]
 
 
 # -- Invalid frames
@@ -99,7 +99,7 @@ def test_an_oversized_frame_is_rejected_as_soon_as_its_size_is_known(
     client.frames.frame_max = 131_072
     begin = struct.pack(">BHI", BODY, 1, frame_max + 1) + b"x"
     why = f"{{frame_too_large,{frame_max + 1},{frame_max - 8}}}"
-    assert close_of(client.feed(begin)) == spec.ConnectionClose(
+    assert connection_close(client.feed(begin)) == spec.ConnectionClose(
         501, f"FRAME_ERROR - type 3, all octets = <<>>: {why}", 0, 0
     )
 
@@ -107,7 +107,7 @@ def test_an_oversized_frame_is_rejected_as_soon_as_its_size_is_known(
 @pytest.mark.semantics(6)
 def test_an_oversized_frame_is_rejected_when_its_header_arrives_alone(client: Client) -> None:
     assert client.feed(b"\x01\x00\x01\xff\xff\xff\xff") == []
-    assert close_of(client.feed(bytes(1))).reply_code == 501
+    assert connection_close(client.feed(bytes(1))).reply_code == 501
 
 
 @pytest.mark.semantics(6)
@@ -132,7 +132,7 @@ WRONG_ENDS = [
 def test_a_frame_without_an_end_marker_is_rejected(
     client: Client, begin: bytes, kind: int, octets: str
 ) -> None:
-    close = close_of(client.feed(begin + b"\x00" + b"x" * 20))
+    close = connection_close(client.feed(begin + b"\x00" + b"x" * 20))
     assert close == spec.ConnectionClose(
         501,
         f"FRAME_ERROR - type {kind}, all octets = <<{octets}>>: {{invalid_frame_end_marker,0}}",
@@ -151,14 +151,14 @@ def test_a_publish_without_an_end_marker_is_rejected_and_not_published(client: C
     for end in ends:
         other = Client(broker).open(1)  # type: ignore[arg-type]  # it is a broker
         damaged = whole[:end] + b"\xcd" + whole[end + 1 :]
-        assert close_of(other.feed(damaged + HEARTBEAT_FRAME)).reply_code == 501
+        assert connection_close(other.feed(damaged + HEARTBEAT_FRAME)).reply_code == 501
     assert client.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 0
 
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("kind", [0, 4, 5, 7, 9, 255])
 def test_a_frame_of_an_unknown_type_is_rejected(client: Client, kind: int) -> None:
-    close = close_of(client.feed(frame(kind, 1, bytes(20))))
+    close = connection_close(client.feed(frame(kind, 1, bytes(20))))
     assert close == spec.ConnectionClose(
         501,
         f"FRAME_ERROR - type {kind}, first 16 octets = <<{','.join(['0'] * 16)}>>: unknown_frame",
@@ -170,23 +170,23 @@ def test_a_frame_of_an_unknown_type_is_rejected(client: Client, kind: int) -> No
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("payload", [b"", b"\x00", b"\x00\x14\x00"])
 def test_a_method_frame_without_a_method_is_rejected(client: Client, payload: bytes) -> None:
-    assert close_of(client.feed(frame(METHOD, 1, payload))).reply_code == 501
+    assert connection_close(client.feed(frame(METHOD, 1, payload))).reply_code == 501
 
 
 @pytest.mark.semantics(6)
 @pytest.mark.parametrize("length", [0, 11])
 def test_a_truncated_content_header_is_rejected(client: Client, length: int) -> None:
-    assert close_of(client.feed(frame(HEADER, 1, bytes(length)))).reply_code == 501
+    assert connection_close(client.feed(frame(HEADER, 1, bytes(length)))).reply_code == 501
 
 
 @pytest.mark.semantics(6)
 def test_a_heartbeat_on_a_channel_is_an_error(client: Client) -> None:
-    close = close_of(client.feed(frame(8, 1, b"")))
+    close = connection_close(client.feed(frame(8, 1, b"")))
     assert close == spec.ConnectionClose(505, "UNEXPECTED_FRAME - type 8, all octets = <<>>", 0, 0)
 
 
 def test_a_heartbeat_with_a_payload_is_rejected(client: Client) -> None:
-    assert close_of(client.feed(frame(8, 0, b"hello"))).reply_code == 501
+    assert connection_close(client.feed(frame(8, 0, b"hello"))).reply_code == 501
 
 
 @pytest.mark.parametrize(
@@ -210,7 +210,7 @@ def test_after_an_error_everything_but_close_ok_is_ignored(client: Client) -> No
     client.declare(1, "q")
     wrong = frame(9, 0, b"")
     after = publishing(1, b"m", key="q") + method_frame(1, spec.QueueDelete("q"))
-    close_of(client.feed(wrong + after))
+    connection_close(client.feed(wrong + after))
     assert client.feed(after + frame(9, 0, b"") + b"half") == []
     assert client.server.state is CLOSING
     other = Client(client.server.broker).open(1)  # type: ignore[arg-type]  # it is a broker
@@ -218,7 +218,7 @@ def test_after_an_error_everything_but_close_ok_is_ignored(client: Client) -> No
 
 
 def test_close_ok_is_read_in_the_next_chunk_after_a_malformed_frame(client: Client) -> None:
-    close_of(client.feed(frame(9, 0, b"")))
+    connection_close(client.feed(frame(9, 0, b"")))
     assert client.send(0, spec.ConnectionCloseOk()) == []
     assert client.server.ending
 
@@ -226,8 +226,8 @@ def test_close_ok_is_read_in_the_next_chunk_after_a_malformed_frame(client: Clie
 def test_closing_the_connection_discards_the_rest_of_the_read(client: Client) -> None:
     client.declare(1, "q")
     piece = method_frame(0, spec.ConnectionClose()) + publishing(1, b"m", key="q") + b"half"
-    (said,) = client.feed(piece)
-    assert said.method == spec.ConnectionCloseOk()
+    (received,) = client.feed(piece)
+    assert received.method == spec.ConnectionCloseOk()
     assert client.server.discarding
     assert client.feed(publishing(1, b"m", key="q")) == []
 
@@ -250,7 +250,7 @@ def test_acks_are_read_in_any_form(client: Client) -> None:
 
 def test_an_ack_of_the_wrong_length_is_rejected(client: Client) -> None:
     long = raw_method(1, 60, 80, struct.pack(">QB", 5, 0) + b"x")
-    assert close_of(client.feed(long)).reply_code == 501
+    assert connection_close(client.feed(long)).reply_code == 501
 
 
 @given(st.lists(st.tuples(st.integers(0, 13), st.integers(1, 9), st.booleans()), max_size=4))
@@ -265,7 +265,9 @@ def test_acks_in_one_read_settle_the_same_as_separate_acks(
             client.send(1, spec.BasicConsume(queue))
             for _ in range(12):
                 client.publish(1, b"x", key=queue)
-        assert together.send(1, *acks) == [said for ack in acks for said in alone.send(1, ack)]
+        assert together.send(1, *acks) == [
+            received for ack in acks for received in alone.send(1, ack)
+        ]
         left = [list(client.server.channels[1].model.unacked) for client in (together, alone)]
         assert left[0] == left[1]
         broker._check()

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
 
 
-def refused(client: Client, method: MethodRecord, code: int, text: str, *ids: int) -> None:
+def assert_rejected(client: Client, method: MethodRecord, code: int, text: str, *ids: int) -> None:
     """Assert that the server replies with `connection.close` and enters the closing state."""
     close = client.ask(0, method, spec.ConnectionClose)
     assert close == spec.ConnectionClose(code, text, *ids)
@@ -38,14 +38,14 @@ def refused(client: Client, method: MethodRecord, code: int, text: str, *ids: in
 @pytest.mark.parametrize("header", [PROTOCOL_HEADER, b"AMQP\x01\x01\x00\x09"])
 def test_every_0_9_1_protocol_header_is_accepted(broker: Broker, header: bytes) -> None:
     client = Client(broker)
-    (said,) = client.feed(header)
-    assert isinstance(said.method, spec.ConnectionStart)
-    assert (said.method.version_major, said.method.version_minor) == (0, 9)
-    assert said.method.mechanisms == b"PLAIN AMQPLAIN"
-    assert said.method.locales == b"en_US"
+    (received,) = client.feed(header)
+    assert isinstance(received.method, spec.ConnectionStart)
+    assert (received.method.version_major, received.method.version_minor) == (0, 9)
+    assert received.method.mechanisms == b"PLAIN AMQPLAIN"
+    assert received.method.locales == b"en_US"
 
 
-OTHERS = [
+UNSUPPORTED_HEADERS = [
     b"GET / HTTP/1.1\r\n\r\n",
     b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc",  # TLS
     b"AMQP\x00\x01\x00\x00",
@@ -58,7 +58,7 @@ OTHERS = [
 
 
 @pytest.mark.semantics(1)
-@pytest.mark.parametrize("header", OTHERS)
+@pytest.mark.parametrize("header", UNSUPPORTED_HEADERS)
 @pytest.mark.parametrize("profile", ["rabbitmq-3.10", "rabbitmq-4.2"])
 def test_any_other_header_is_answered_with_0_9_1_and_a_disconnect(
     make_broker: Callable[..., Broker], header: bytes, profile: str
@@ -84,10 +84,10 @@ def test_profiles_up_to_3_13_also_support_amqp_0_8(
     make_broker: Callable[..., Broker], header: bytes
 ) -> None:
     client = Client(make_broker(profile="rabbitmq-3.13"))
-    (said,) = client.feed(header)
-    assert isinstance(said.method, spec.ConnectionStart)
-    assert (said.method.version_major, said.method.version_minor) == (8, 0)
-    assert said.method.server_properties["capabilities"] == {}
+    (received,) = client.feed(header)
+    assert isinstance(received.method, spec.ConnectionStart)
+    assert (received.method.version_major, received.method.version_minor) == (8, 0)
+    assert received.method.server_properties["capabilities"] == {}
     response = b"\0guest\0guest"
     client.send(0, spec.ConnectionStartOk({}, "PLAIN", response, "en_US"))
     client.server.receive(method_frame(0, spec.ConnectionTuneOk(0x7FF, 4096, 0)))
@@ -110,8 +110,8 @@ def test_for_amqp_0_8_the_log_names_a_profile_that_supports_it(
     client = Client(make_broker(profile="rabbitmq-4.2"))
     client.server.receive(header)
     assert client.raw() == PROTOCOL_HEADER
-    ((_, told),) = client.outlet.events
-    assert str(told["reason"]).endswith("; the profile rabbitmq-3.13 accepts it")
+    ((_, events),) = client.outlet.events
+    assert str(events["reason"]).endswith("; the profile rabbitmq-3.13 accepts it")
 
 
 def test_the_header_may_arrive_byte_by_byte_or_with_the_next_frame(broker: Broker) -> None:
@@ -122,8 +122,8 @@ def test_the_header_may_arrive_byte_by_byte_or_with_the_next_frame(broker: Broke
 
     eager = Client(broker)
     start_ok = raw_method(0, 10, 11, b"\0\0\0\0\x05PLAIN\0\0\0\x0c\0guest\0guest\x05en_US")
-    said = eager.feed(PROTOCOL_HEADER + start_ok)
-    assert [type(each.method) for each in said] == [spec.ConnectionStart, spec.ConnectionTune]
+    received = eager.feed(PROTOCOL_HEADER + start_ok)
+    assert [type(each.method) for each in received] == [spec.ConnectionStart, spec.ConnectionTune]
 
 
 # -- Server properties
@@ -135,11 +135,11 @@ def test_product_and_version_come_from_the_profile(
     make_broker: Callable[..., Broker], profile: str
 ) -> None:
     broker = make_broker(profile=profile)
-    said = Client(broker).greet().server_properties
-    assert said["product"] == "RabbitMQ"
-    assert str(said["version"]).startswith(profile.removeprefix("rabbitmq-"))
-    assert said == server_properties(broker.profile)
-    assert set(said) >= {"platform", "copyright", "information", "cluster_name"}
+    received = Client(broker).greet().server_properties
+    assert received["product"] == "RabbitMQ"
+    assert str(received["version"]).startswith(profile.removeprefix("rabbitmq-"))
+    assert received == server_properties(broker.profile)
+    assert set(received) >= {"platform", "copyright", "information", "cluster_name"}
 
 
 @pytest.mark.semantics(13)
@@ -227,7 +227,7 @@ def test_a_failed_login_is_reported_to_clients_with_the_capability(broker: Broke
         "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. "
         "For details see the broker logfile."
     )
-    refused(client, wrong, 403, text, 0, 0)
+    assert_rejected(client, wrong, 403, text, 0, 0)
     assert ("login refused", {"user": "guest", "reason": "wrong password"}) in client.outlet.events
     assert client.send(0, spec.ConnectionCloseOk()) == []
     assert client.server.ending
@@ -262,16 +262,18 @@ def test_an_unknown_mechanism_is_an_invalid_command(broker: Broker) -> None:
     client = Client(broker)
     client.greet()
     text = "COMMAND_INVALID - unknown authentication mechanism 'CRAM-MD5'"
-    refused(client, client.start_ok()._replace(mechanism="CRAM-MD5"), 503, text, 10, 11)
+    assert_rejected(client, client.start_ok()._replace(mechanism="CRAM-MD5"), 503, text, 10, 11)
 
 
-@pytest.mark.parametrize("said", [{}, {"capabilities": True}, {"capabilities": {"basic.nack": 1}}])
-def test_only_capabilities_set_to_true_count(broker: Broker, said: Any) -> None:
+@pytest.mark.parametrize(
+    "expected", [{}, {"capabilities": True}, {"capabilities": {"basic.nack": 1}}]
+)
+def test_only_capabilities_set_to_true_count(broker: Broker, expected: Any) -> None:
     client = Client(broker)
     client.greet()
-    client.ask(0, client.start_ok(said), spec.ConnectionTune)
+    client.ask(0, client.start_ok(expected), spec.ConnectionTune)
     assert client.server.capabilities == frozenset()
-    assert client.server.client_properties == said
+    assert client.server.client_properties == expected
 
 
 # -- Tuning
@@ -288,7 +290,7 @@ def test_tune_offers_the_configured_limits(broker: Broker) -> None:
     assert Client(broker, settings).login() == spec.ConnectionTune(0, 0, 7)
 
 
-TOO_MUCH = [
+INVALID_TUNING = [
     ((2048, 131_072), "channel_max = 2048 is higher than the maximum allowed value (2047)"),
     ((0, 131_072), "channel_max = 0 is higher than the maximum allowed value (2047)"),
     ((2047, 131_073), "frame_max = 131073 is higher than the maximum allowed value (131072)"),
@@ -299,13 +301,13 @@ TOO_MUCH = [
 
 
 @pytest.mark.semantics(5)
-@pytest.mark.parametrize(("chosen", "text"), TOO_MUCH)
+@pytest.mark.parametrize(("chosen", "text"), INVALID_TUNING)
 def test_negotiating_outside_the_offered_limits_is_not_allowed(
     broker: Broker, chosen: tuple[int, int], text: str
 ) -> None:
     client = Client(broker)
     client.login()
-    refused(
+    assert_rejected(
         client, spec.ConnectionTuneOk(*chosen, 0), 530, f"NOT_ALLOWED - negotiated {text}", 10, 31
     )
 
@@ -347,15 +349,15 @@ def test_before_tuning_the_minimum_frame_size_applies(
     assert len(whole) == most + 8
     longer = Client(make_broker(profile=profile))
     longer.greet()
-    (said,) = longer.feed(b"\x01\x00\x00" + (most + 1).to_bytes(4, "big") + b"\0\0")
-    assert said.method == spec.ConnectionClose(
+    (received,) = longer.feed(b"\x01\x00\x00" + (most + 1).to_bytes(4, "big") + b"\0\0")
+    assert received.method == spec.ConnectionClose(
         501,
         f"FRAME_ERROR - type 1, all octets = <<>>: {{frame_too_large,{most + 1},{most - 8}}}",
         0,
         0,
     )
-    (said,) = client.feed(whole)
-    assert isinstance(said.method, spec.ConnectionTune)
+    (received,) = client.feed(whole)
+    assert isinstance(received.method, spec.ConnectionTune)
 
 
 # -- The virtual host
@@ -366,7 +368,7 @@ def test_an_unknown_virtual_host_is_not_allowed(broker: Broker) -> None:
     client = Client(broker)
     client.login()
     client.send(0, spec.ConnectionTuneOk(2047, 131_072, 0))
-    refused(
+    assert_rejected(
         client, spec.ConnectionOpen("nowhere"), 530, "NOT_ALLOWED - vhost nowhere not found", 10, 40
     )
 
@@ -380,7 +382,7 @@ def test_a_virtual_host_without_permissions_is_not_allowed(broker: Broker) -> No
     client.login()
     client.send(0, spec.ConnectionTuneOk(2047, 131_072, 0))
     text = "NOT_ALLOWED - access to vhost 'theirs' refused for user 'guest'"
-    refused(client, spec.ConnectionOpen("theirs"), 530, text, 10, 40)
+    assert_rejected(client, spec.ConnectionOpen("theirs"), 530, text, 10, 40)
 
 
 def test_connecting_to_a_virtual_host_is_logged(client: Client, broker: Broker) -> None:

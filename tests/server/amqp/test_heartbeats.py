@@ -18,11 +18,11 @@ from ..pair import Client
 if TYPE_CHECKING:
     from minibroker import Broker
 
-TEN = 10
+INTERVAL = 10
 """The heartbeat interval, in seconds."""
 
 
-class Beating:
+class HeartbeatRecorder:
     """Runs `Heartbeats` on a manual clock, and records the times of heartbeats and timeouts."""
 
     def __init__(self) -> None:
@@ -45,62 +45,62 @@ class Beating:
 
 @pytest.mark.semantics(9)
 def test_a_heartbeat_is_sent_after_half_an_interval_without_output() -> None:
-    beating = Beating()
-    beating.heartbeats.start(0, TEN)
-    beating.advance(15_000)
-    assert beating.sent == [5_000, 10_000, 15_000]
-    beating.heartbeats.sent = True
-    beating.advance(10_000)
-    assert beating.sent[3:] == [25_000]
+    recorder = HeartbeatRecorder()
+    recorder.heartbeats.start(0, INTERVAL)
+    recorder.advance(15_000)
+    assert recorder.sent == [5_000, 10_000, 15_000]
+    recorder.heartbeats.sent = True
+    recorder.advance(10_000)
+    assert recorder.sent[3:] == [25_000]
 
 
 @pytest.mark.semantics(9)
 def test_two_silent_intervals_time_out_and_one_does_not() -> None:
-    beating = Beating()
-    beating.heartbeats.start(0, TEN)
-    beating.heartbeats.received = True
-    beating.advance(29_999)  # active in the first interval, silent in the second
-    assert beating.gone == []
-    beating.heartbeats.received = True
-    beating.advance(20_001)
-    assert beating.gone == [50_000]
+    recorder = HeartbeatRecorder()
+    recorder.heartbeats.start(0, INTERVAL)
+    recorder.heartbeats.received = True
+    recorder.advance(29_999)  # active in the first interval, silent in the second
+    assert recorder.gone == []
+    recorder.heartbeats.received = True
+    recorder.advance(20_001)
+    assert recorder.gone == [50_000]
 
 
 @pytest.mark.semantics(9)
 def test_a_client_that_never_sends_times_out_after_two_intervals() -> None:
-    beating = Beating()
-    beating.heartbeats.start(0, TEN)
-    beating.advance(19_999)
-    assert beating.gone == []
-    beating.advance(1)
-    assert beating.gone == [20_000]
+    recorder = HeartbeatRecorder()
+    recorder.heartbeats.start(0, INTERVAL)
+    recorder.advance(19_999)
+    assert recorder.gone == []
+    recorder.advance(1)
+    assert recorder.gone == [20_000]
 
 
 @pytest.mark.semantics(17)
 def test_a_client_does_not_time_out_while_reading_is_paused() -> None:
-    beating = Beating()
-    beating.heartbeats.start(0, TEN)
-    beating.heartbeats.paused = True
-    beating.advance(100_000)
-    assert beating.gone == []
-    beating.heartbeats.paused = False
-    beating.advance(20_000)
-    assert beating.gone == [120_000]
+    recorder = HeartbeatRecorder()
+    recorder.heartbeats.start(0, INTERVAL)
+    recorder.heartbeats.paused = True
+    recorder.advance(100_000)
+    assert recorder.gone == []
+    recorder.heartbeats.paused = False
+    recorder.advance(20_000)
+    assert recorder.gone == [120_000]
 
 
 @pytest.mark.semantics(9)
 def test_an_interval_of_0_disables_heartbeats() -> None:
-    beating = Beating()
-    beating.heartbeats.start(0, 0)
-    assert beating.timers.next is None
+    recorder = HeartbeatRecorder()
+    recorder.heartbeats.start(0, 0)
+    assert recorder.timers.next is None
 
 
 def test_no_timer_fires_after_stop() -> None:
-    beating = Beating()
-    beating.heartbeats.start(0, TEN)
-    beating.heartbeats.stop()
-    beating.advance(100_000)
-    assert (beating.sent, beating.gone) == ([], [])
+    recorder = HeartbeatRecorder()
+    recorder.heartbeats.start(0, INTERVAL)
+    recorder.heartbeats.stop()
+    recorder.advance(100_000)
+    assert (recorder.sent, recorder.gone) == ([], [])
 
 
 # -- On a connection
@@ -108,7 +108,7 @@ def test_no_timer_fires_after_stop() -> None:
 
 @pytest.mark.semantics(9)
 def test_an_idle_connection_sends_heartbeats(broker: Broker, clock: ManualClock) -> None:
-    client = Client(broker).open(1, heartbeat=TEN)
+    client = Client(broker).open(1, heartbeat=INTERVAL)
     client.raw()
     woken = client.outlet.woken_times
     clock.advance(5)  # the handshake counts as output
@@ -123,7 +123,7 @@ def test_an_idle_connection_sends_heartbeats(broker: Broker, clock: ManualClock)
 
 @pytest.mark.semantics(9)
 def test_any_input_keeps_a_connection_alive(broker: Broker, clock: ManualClock) -> None:
-    client = Client(broker).open(1, heartbeat=TEN)
+    client = Client(broker).open(1, heartbeat=INTERVAL)
     for _ in range(10):
         clock.advance(19)
         client.feed(HEARTBEAT_FRAME[:1])
@@ -136,7 +136,7 @@ def test_any_input_keeps_a_connection_alive(broker: Broker, clock: ManualClock) 
 
 @pytest.mark.semantics(9)
 def test_a_dead_clients_messages_are_requeued(broker: Broker, clock: ManualClock) -> None:
-    dead, other = Client(broker).open(1, heartbeat=TEN), Client(broker).open(1)
+    dead, other = Client(broker).open(1, heartbeat=INTERVAL), Client(broker).open(1)
     dead.declare(1, "mine", exclusive=True, durable=False)
     dead.declare(1, "q")
     dead.publish(1, b"m", key="q")

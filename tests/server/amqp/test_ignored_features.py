@@ -29,14 +29,14 @@ STREAM: Table = {"x-queue-type": "stream"}
 
 
 @pytest.fixture
-def newer(make_broker: Callable[..., Broker]) -> Client:
+def client_4_2(make_broker: Callable[..., Broker]) -> Client:
     """Return a client with channel 1 open. The RabbitMQ 4.2 profile supports these arguments."""
     return Client(make_broker(profile="rabbitmq-4.2")).open(1)
 
 
-def bodies(said: list[Received]) -> list[bytes]:
+def bodies(received: list[Received]) -> list[bytes]:
     """Return the bodies of the deliveries."""
-    return [each.body for each in said if isinstance(each.method, spec.BasicDeliver)]
+    return [each.body for each in received if isinstance(each.method, spec.BasicDeliver)]
 
 
 # -- Handshake
@@ -53,8 +53,8 @@ def test_obsolete_fields_of_connection_open_are_ignored(broker: Broker) -> None:
     client.login()
     client.send(0, spec.ConnectionTuneOk(2047, 131_072, 0))
     capabilities, insist = b"\x04none", b"\x01"
-    said = client.feed(raw_method(0, 10, 40, b"\x01/" + capabilities + insist))
-    assert said == [Received(0, spec.ConnectionOpenOk())]
+    received = client.feed(raw_method(0, 10, 40, b"\x01/" + capabilities + insist))
+    assert received == [Received(0, spec.ConnectionOpenOk())]
 
 
 def test_a_client_may_use_capabilities_it_did_not_announce(broker: Broker) -> None:
@@ -65,8 +65,8 @@ def test_a_client_may_use_capabilities_it_did_not_announce(broker: Broker) -> No
     client.ask(1, spec.ExchangeBind("amq.fanout", "x"), spec.ExchangeBindOk)
     client.ask(1, spec.BasicConsume("q", arguments={"x-priority": 5}), spec.BasicConsumeOk)
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    said = client.feed(publishing(1, b"m", key="nowhere") + publishing(1, b"m", key="q"))
-    assert said == [
+    received = client.feed(publishing(1, b"m", key="nowhere") + publishing(1, b"m", key="q"))
+    assert received == [
         Received(1, spec.BasicAck(1)),
         Received(1, spec.BasicNack(2, multiple=False, requeue=False)),
     ]
@@ -89,7 +89,7 @@ VALUES: dict[str, FieldValue] = {
     "x-single-active-consumer": True, "x-stream-filter-size-bytes": 32,
     "x-stream-max-segment-size-bytes": 1_000,
 }  # fmt: skip
-TAKEN = [
+ACCEPTED = [
     (kind, key)
     for kind in KINDS
     for key, each in QUEUE_ARGUMENTS.items()
@@ -101,18 +101,18 @@ TAKEN = [
 ]
 
 
-@pytest.mark.parametrize(("kind", "key"), TAKEN)
+@pytest.mark.parametrize(("kind", "key"), ACCEPTED)
 def test_every_queue_argument_is_accepted_and_the_queue_works(
-    newer: Client, kind: str, key: str
+    client_4_2: Client, kind: str, key: str
 ) -> None:
     needed: Table = {"x-dead-letter-exchange": ""} if key == "x-dead-letter-routing-key" else {}
     arguments: Table = {"x-queue-type": kind, key: VALUES[key], **needed}
     for _ in range(2):
-        newer.declare(1, "q", arguments=arguments)
-    newer.ask(1, spec.BasicQos(0, 5), spec.BasicQosOk)
-    newer.send(1, spec.BasicConsume("q", "t"))
-    assert bodies(newer.publish(1, b"m", key="q")) == [b"m"]
-    assert newer.send(1, spec.BasicAck(1)) == []
+        client_4_2.declare(1, "q", arguments=arguments)
+    client_4_2.ask(1, spec.BasicQos(0, 5), spec.BasicQosOk)
+    client_4_2.send(1, spec.BasicConsume("q", "t"))
+    assert bodies(client_4_2.publish(1, b"m", key="q")) == [b"m"]
+    assert client_4_2.send(1, spec.BasicAck(1)) == []
 
 
 @pytest.mark.parametrize(
@@ -125,23 +125,25 @@ def test_these_consumer_arguments_are_accepted_on_a_classic_queue(
 ) -> None:
     client.declare(1, "q")
     client.feed(publishing(1, b"m", key="q") * 3)
-    said = client.send(1, spec.BasicConsume("q", "t", arguments={key: value}))
-    assert bodies(said) == [b"m"] * 3
+    received = client.send(1, spec.BasicConsume("q", "t", arguments={key: value}))
+    assert bodies(received) == [b"m"] * 3
 
 
 @pytest.mark.semantics(139)
-def test_the_x_credit_consumer_argument_has_no_effect(newer: Client) -> None:
-    newer.declare(1, "q")
-    newer.feed(publishing(1, b"m", key="q") * 3)
+def test_the_x_credit_consumer_argument_has_no_effect(client_4_2: Client) -> None:
+    client_4_2.declare(1, "q")
+    client_4_2.feed(publishing(1, b"m", key="q") * 3)
     arguments: Table = {"x-credit": {"credit": 1, "drain": False}}
-    assert bodies(newer.send(1, spec.BasicConsume("q", "t", arguments=arguments))) == [b"m"] * 3
+    assert (
+        bodies(client_4_2.send(1, spec.BasicConsume("q", "t", arguments=arguments))) == [b"m"] * 3
+    )
 
 
 @pytest.mark.parametrize("key", ["x-stream-filter", "x-stream-match-unfiltered"])
-def test_filters_of_another_queue_type_are_rejected(newer: Client, key: str) -> None:
-    newer.declare(1, "q")
+def test_filters_of_another_queue_type_are_rejected(client_4_2: Client, key: str) -> None:
+    client_4_2.declare(1, "q")
     consume = spec.BasicConsume("q", "t", arguments={key: True})
-    close = newer.ask(1, consume, spec.ChannelClose)
+    close = client_4_2.ask(1, consume, spec.ChannelClose)
     assert close.reply_code == 406
     assert f"invalid arg '{key}' for queue 'q'" in close.reply_text
 
@@ -158,15 +160,15 @@ def test_no_local_has_no_effect(client: Client) -> None:
 
 @pytest.mark.semantics(133)
 def test_errors_are_reported_despite_nowait(client: Client) -> None:
-    said = client.send(1, spec.QueueBind("nowhere", "amq.fanout", nowait=True))
+    received = client.send(1, spec.QueueBind("nowhere", "amq.fanout", nowait=True))
     text = "NOT_FOUND - no queue 'nowhere' in vhost '/'"
-    assert said == [Received(1, spec.ChannelClose(404, text, *LAYOUTS[spec.QueueBind][:2]))]
+    assert received == [Received(1, spec.ChannelClose(404, text, *LAYOUTS[spec.QueueBind][:2]))]
 
 
 # -- Unsupported methods
 
 
-ABSENT = [
+UNSUPPORTED = [
     (60, 200),  # basic.credit, used by the AMQP 1.0 plugin up to RabbitMQ 3.13
     (70, 10),  # file.qos
     (80, 10),  # stream.qos
@@ -175,28 +177,30 @@ ABSENT = [
 ]
 
 
-@pytest.mark.parametrize(("class_id", "method_id"), ABSENT)
+@pytest.mark.parametrize(("class_id", "method_id"), UNSUPPORTED)
 @pytest.mark.semantics(136)
 def test_methods_of_other_specifications_are_invalid_commands(
     client: Client, class_id: int, method_id: int
 ) -> None:
-    (said,) = client.feed(raw_method(1, class_id, method_id, b"\0\0"))
-    assert isinstance(said.method, spec.ConnectionClose)
-    assert (said.method.reply_code, *said.method[2:]) == (503, class_id, method_id)
+    (received,) = client.feed(raw_method(1, class_id, method_id, b"\0\0"))
+    assert isinstance(received.method, spec.ConnectionClose)
+    assert (received.method.reply_code, *received.method[2:]) == (503, class_id, method_id)
 
 
 SETTLING = {spec.BasicAck, spec.BasicNack, spec.BasicReject}
-OF_CLIENTS = {*METHODS, *HANDLERS, *SETTLING, spec.BasicPublish, spec.ChannelOpen}
+CLIENT_METHODS = {*METHODS, *HANDLERS, *SETTLING, spec.BasicPublish, spec.ChannelOpen}
 
 
 @pytest.mark.parametrize(
-    "record", [each for each in LAYOUTS if each not in OF_CLIENTS], ids=lambda each: each.__name__
+    "record",
+    [each for each in LAYOUTS if each not in CLIENT_METHODS],
+    ids=lambda each: each.__name__,
 )
 @pytest.mark.semantics(136)
 def test_server_replies_are_invalid_commands(client: Client, record: type[MethodRecord]) -> None:
     text = "COMMAND_INVALID - unimplemented method"
-    said = client.feed(method_frame(1, record()))
-    assert said == [Received(0, spec.ConnectionClose(503, text, *LAYOUTS[record][:2]))]
+    received = client.feed(method_frame(1, record()))
+    assert received == [Received(0, spec.ConnectionClose(503, text, *LAYOUTS[record][:2]))]
 
 
 @pytest.mark.parametrize("name", ["x-random", "x-modulus-hash", "x-recent-history", "x-jms-topic"])
@@ -206,10 +210,10 @@ def test_exchange_types_of_other_plugins_are_unknown(
     make_broker: Callable[..., Broker], name: str, profile: str, code: int
 ) -> None:
     client = Client(make_broker(profile=profile)).open(1)
-    (said,) = client.send(1, spec.ExchangeDeclare("x", name))
-    assert isinstance(said.method, spec.ConnectionClose | spec.ChannelClose)
-    assert said.method.reply_code == code
-    assert f"exchange type '{name}'" in said.method.reply_text
+    (received,) = client.send(1, spec.ExchangeDeclare("x", name))
+    assert isinstance(received.method, spec.ConnectionClose | spec.ChannelClose)
+    assert received.method.reply_code == code
+    assert f"exchange type '{name}'" in received.method.reply_text
 
 
 @pytest.mark.semantics(27)

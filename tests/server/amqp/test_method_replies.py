@@ -82,10 +82,10 @@ def test_each_method_gets_its_reply(
     assert prepared.send(1, method) == [Received(1, answer)]
 
 
-CAN_BE_SILENT = [method for method, _ in ANSWERED if hasattr(method, "nowait")]
+WITH_NOWAIT = [method for method, _ in ANSWERED if hasattr(method, "nowait")]
 
 
-@pytest.mark.parametrize("method", CAN_BE_SILENT, ids=lambda each: type(each).__name__)
+@pytest.mark.parametrize("method", WITH_NOWAIT, ids=lambda each: type(each).__name__)
 @pytest.mark.semantics(133)
 def test_nowait_suppresses_the_reply(prepared: Client, method: MethodRecord) -> None:
     silent: MethodRecord = method._replace(nowait=True)  # type: ignore[attr-defined]  # a NamedTuple
@@ -228,22 +228,22 @@ def test_an_error_names_its_reason_and_the_failed_method(
     owner.declare(1, "locked", exclusive=True, durable=False)
     owner.ask(1, spec.QueueBind("locked", "e", "k"), spec.QueueBindOk)
     ids = LAYOUTS[type(method)][:2]
-    before = described(broker)
-    (said,) = prepared.send(1, method)
+    before = snapshot(broker)
+    (received,) = prepared.send(1, method)
     text = text[:255]
     if code < 500:
-        assert said == Received(1, spec.ChannelClose(code, text, *ids))
+        assert received == Received(1, spec.ChannelClose(code, text, *ids))
         assert prepared.send(1, spec.ChannelCloseOk(), spec.ChannelOpen()) == [
             Received(1, spec.ChannelOpenOk())
         ]
     else:
-        assert said == Received(0, spec.ConnectionClose(code, text, *ids))
+        assert received == Received(0, spec.ConnectionClose(code, text, *ids))
         before = {name: each for name, each in before.items() if name != "mine"}  # exclusive queue
-    assert described(broker) == before
+    assert snapshot(broker) == before
     owner.ask(1, spec.BasicQos(), spec.BasicQosOk)
 
 
-def described(broker: Broker) -> dict[str, object]:
+def snapshot(broker: Broker) -> dict[str, object]:
     """Return the broker state that is visible to a client."""
     host = broker.vhosts["/"]
     seen: dict[str, object] = {
@@ -297,10 +297,10 @@ ORDERED: list[tuple[list[MethodRecord], int, str]] = [
 def test_errors_that_depend_on_earlier_methods(
     prepared: Client, methods: list[MethodRecord], code: int, text: str
 ) -> None:
-    *_, said = prepared.send(1, *methods)
+    *_, received = prepared.send(1, *methods)
     ids = LAYOUTS[type(methods[-1])][:2]
     kind = spec.ChannelClose if code < 500 else spec.ConnectionClose
-    assert said.method == kind(code, text, *ids)
+    assert received.method == kind(code, text, *ids)
 
 
 @pytest.mark.parametrize(
@@ -313,16 +313,16 @@ def test_an_empty_queue_name_means_the_last_declared_queue_or_not_found(
     client = Client(broker).open(1, 2)
     client.ask(1, spec.QueueDeclare(exclusive=True), spec.QueueDeclareOk)
     assert not isinstance(client.send(1, method)[0].method, spec.ChannelClose)
-    (said,) = client.send(2, method)
+    (received,) = client.send(2, method)
     text = "NOT_FOUND - no previously declared queue"
-    assert said == Received(2, spec.ChannelClose(404, text, *LAYOUTS[type(method)][:2]))
+    assert received == Received(2, spec.ChannelClose(404, text, *LAYOUTS[type(method)][:2]))
 
 
 def test_the_general_ack_path_matches_the_fast_path(prepared: Client) -> None:
     prepared.send(1, spec.BasicGet("q"), spec.BasicGet("q"))
     channel = prepared.server.channels[1]
     channel.method(spec.BasicAck(2, multiple=True))
-    assert prepared.said() == []
+    assert prepared.read() == []
     assert channel.model.unacked == {}
 
 
@@ -331,8 +331,10 @@ def test_the_general_ack_path_matches_the_fast_path(prepared: Client) -> None:
 
 @pytest.mark.semantics(79)
 def test_get_returns_the_message_and_the_remaining_count(prepared: Client) -> None:
-    said = prepared.send(1, spec.BasicGet("q"), spec.BasicGet("q", no_ack=True), spec.BasicGet("q"))
-    assert said == [
+    received = prepared.send(
+        1, spec.BasicGet("q"), spec.BasicGet("q", no_ack=True), spec.BasicGet("q")
+    )
+    assert received == [
         Received(1, spec.BasicGetOk(1, False, "", "q", 1), b"\0\0", b"1"),
         Received(1, spec.BasicGetOk(2, False, "", "q", 0), b"\0\0", b"2"),
         Received(1, spec.BasicGetEmpty()),
@@ -360,11 +362,11 @@ def test_a_transaction_takes_effect_at_commit_and_returns_precede_commit_ok(
     prepared.publish(1, b"seen", key="mine")
     prepared.publish(1, b"back", key="nowhere", mandatory=True)
     assert prepared.send(1, spec.BasicGet("mine")) == [Received(1, spec.BasicGetEmpty())]
-    said = prepared.send(1, spec.TxCommit(), spec.BasicGet("mine"))
-    assert [type(each.method).__name__ for each in said] == [
+    received = prepared.send(1, spec.TxCommit(), spec.BasicGet("mine"))
+    assert [type(each.method).__name__ for each in received] == [
         "BasicReturn", "TxCommitOk", "BasicGetOk",
     ]  # fmt: skip
-    assert [each.body for each in said] == [b"back", b"", b"seen"]
+    assert [each.body for each in received] == [b"back", b"", b"seen"]
     prepared.publish(1, b"never", key="mine")
     prepared.ask(1, spec.TxRollback(), spec.TxRollbackOk)
     prepared.ask(1, spec.TxCommit(), spec.TxCommitOk)
@@ -372,8 +374,8 @@ def test_a_transaction_takes_effect_at_commit_and_returns_precede_commit_ok(
 
 
 def test_a_cancelled_consumer_gets_its_last_messages_before_cancel_ok(prepared: Client) -> None:
-    said = prepared.send(1, spec.BasicConsume("q", "t"), spec.BasicCancel("t"))
-    assert [type(each.method).__name__ for each in said] == [
+    received = prepared.send(1, spec.BasicConsume("q", "t"), spec.BasicCancel("t"))
+    assert [type(each.method).__name__ for each in received] == [
         "BasicConsumeOk", "BasicDeliver", "BasicDeliver", "BasicCancelOk",
     ]  # fmt: skip
 
@@ -387,6 +389,6 @@ def test_newer_profiles_close_only_the_channel_for_an_unknown_exchange_type(
     make_broker: Callable[..., Broker],
 ) -> None:
     client = Client(make_broker(profile="rabbitmq-4.2")).open(1)
-    (said,) = client.send(1, spec.ExchangeDeclare("n", "strange"))
-    assert isinstance(said.method, spec.ChannelClose)
-    assert said.method.reply_code == 406
+    (received,) = client.send(1, spec.ExchangeDeclare("n", "strange"))
+    assert isinstance(received.method, spec.ChannelClose)
+    assert received.method.reply_code == 406

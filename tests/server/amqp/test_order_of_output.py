@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from minibroker import Broker
 
 
-def kinds(said: list[Received]) -> list[str]:
-    return [type(each.method).__name__ for each in said]
+def method_names(received: list[Received]) -> list[str]:
+    return [type(each.method).__name__ for each in received]
 
 
 # -- Order
@@ -33,8 +33,8 @@ def kinds(said: list[Received]) -> list[str]:
 def test_a_message_is_returned_before_it_is_confirmed(client: Client) -> None:
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     properties = Properties(priority=5)
-    said = client.publish(1, b"back", key="nowhere", mandatory=True, properties=properties)
-    assert said == [
+    received = client.publish(1, b"back", key="nowhere", mandatory=True, properties=properties)
+    assert received == [
         Received(1, spec.BasicReturn(312, "NO_ROUTE", "", "nowhere"), b"\x08\x00\x05", b"back"),
         Received(1, spec.BasicAck(1)),
     ]
@@ -46,16 +46,16 @@ def test_returns_between_confirmed_messages_keep_their_order(client: Client) -> 
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     good = publishing(1, b"m", key="q", mandatory=True)
     lost = publishing(1, b"m", key="nowhere", mandatory=True)
-    said = client.feed(good + lost + good + lost)
-    assert kinds(said) == ["BasicReturn", "BasicReturn", "BasicAck"]
-    assert said[-1].method == spec.BasicAck(4, multiple=True)
+    received = client.feed(good + lost + good + lost)
+    assert method_names(received) == ["BasicReturn", "BasicReturn", "BasicAck"]
+    assert received[-1].method == spec.BasicAck(4, multiple=True)
 
 
 def test_consume_ok_comes_before_the_deliveries(client: Client) -> None:
     client.declare(1, "q")
     client.feed(publishing(1, b"m", key="q") * 3)
-    said = client.send(1, spec.BasicConsume("q", "t"))
-    assert kinds(said) == ["BasicConsumeOk", *["BasicDeliver"] * 3]
+    received = client.send(1, spec.BasicConsume("q", "t"))
+    assert method_names(received) == ["BasicConsumeOk", *["BasicDeliver"] * 3]
 
 
 @pytest.mark.parametrize(
@@ -73,16 +73,16 @@ def test_consume_ok_comes_before_the_deliveries(client: Client) -> None:
 def test_earlier_deliveries_precede_a_reply(client: Client, method: object) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
-    said = client.feed(publishing(1, b"m", key="q") + method_frame(1, method))  # type: ignore[arg-type]  # a method
-    assert kinds(said)[0] == "BasicDeliver"
-    assert kinds(said)[1].startswith(type(method).__name__)
+    received = client.feed(publishing(1, b"m", key="q") + method_frame(1, method))  # type: ignore[arg-type]  # a method
+    assert method_names(received)[0] == "BasicDeliver"
+    assert method_names(received)[1].startswith(type(method).__name__)
 
 
 def test_earlier_deliveries_precede_channel_close(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t", no_ack=True))
     data = publishing(1, b"m", key="q") + publishing(1, b"m", exchange="nowhere")
-    assert kinds(client.feed(data)) == ["BasicDeliver", "ChannelClose"]
+    assert method_names(client.feed(data)) == ["BasicDeliver", "ChannelClose"]
 
 
 # -- Confirms
@@ -93,8 +93,8 @@ def test_a_full_queue_causes_a_nack(client: Client) -> None:
     arguments = {"x-max-length": 2, "x-overflow": "reject-publish"}
     client.declare(1, "q", arguments=arguments)
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    said = client.feed(publishing(1, b"m", key="q") * 4)
-    assert said == [
+    received = client.feed(publishing(1, b"m", key="q") * 4)
+    assert received == [
         Received(1, spec.BasicAck(2, multiple=True)),
         Received(1, spec.BasicNack(3, multiple=False, requeue=False)),
         Received(1, spec.BasicNack(4, multiple=False, requeue=False)),
@@ -107,8 +107,8 @@ def test_each_channel_has_its_own_confirms(broker: Broker) -> None:
     client.declare(1, "q")
     for channel in (1, 2):
         client.ask(channel, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    said = client.feed(b"".join(publishing(number, b"m", key="q") for number in (1, 2, 3, 1)))
-    assert sorted(said, key=lambda each: each.channel) == [
+    received = client.feed(b"".join(publishing(number, b"m", key="q") for number in (1, 2, 3, 1)))
+    assert sorted(received, key=lambda each: each.channel) == [
         Received(1, spec.BasicAck(2, multiple=True)), Received(2, spec.BasicAck(1)),
     ]  # fmt: skip
 
@@ -118,14 +118,14 @@ def test_confirms_of_a_closed_channel_are_not_sent_to_its_successor(
 ) -> None:
     client.declare(1, "q")
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    said = client.feed(
+    received = client.feed(
         publishing(1, b"m", key="q")
         + method_frame(1, spec.ChannelClose())
         + method_frame(1, spec.ChannelOpen())
         + publishing(1, b"m", key="q")
     )
-    assert kinds(said)[-2:] == ["ChannelCloseOk", "ChannelOpenOk"]
-    assert kinds(said)[:-2] in ([], ["BasicAck"])
+    assert method_names(received)[-2:] == ["ChannelCloseOk", "ChannelOpenOk"]
+    assert method_names(received)[:-2] in ([], ["BasicAck"])
 
 
 @pytest.mark.semantics(62)
@@ -142,7 +142,7 @@ def test_with_a_data_directory_a_confirm_waits_for_the_disk(
     woken = client.outlet.woken_times
     broker.sync()
     assert client.outlet.woken_times == woken + 1
-    assert client.said() == [Received(1, spec.BasicAck(4, multiple=True))]
+    assert client.read() == [Received(1, spec.BasicAck(4, multiple=True))]
 
 
 @pytest.mark.parametrize("again", [True, False])
@@ -159,7 +159,7 @@ def test_a_commit_after_a_channel_closed_confirms_nothing_to_its_successor(
     if again:
         client.ask(1, spec.ChannelOpen(), spec.ChannelOpenOk)
     broker.sync()
-    assert client.said() == []
+    assert client.read() == []
 
 
 @pytest.mark.parametrize("again", [True, False])
@@ -170,12 +170,12 @@ def test_events_of_a_closed_channel_are_dropped(client: Client, again: bool) -> 
         client.ask(1, spec.ChannelOpen(), spec.ChannelOpenOk)
     gone.connection.send(Confirmed(gone, 1, False, True))
     gone.connection.send(ChannelClosed(gone, NotFound("no more")))
-    assert client.said() == []
+    assert client.read() == []
 
 
 # -- Unencodable messages
 
-CANNOT_BE_CARRIED = [
+UNENCODABLE = [
     Properties(headers={"n": 2**70}),
     Properties(headers={"n": object()}),  # type: ignore[dict-item]  # invalid on purpose
     Properties(content_type="a" * 256),
@@ -183,7 +183,7 @@ CANNOT_BE_CARRIED = [
 ]
 
 
-@pytest.mark.parametrize("properties", CANNOT_BE_CARRIED)
+@pytest.mark.parametrize("properties", UNENCODABLE)
 @pytest.mark.parametrize("no_ack", [True, False])
 def test_an_unencodable_delivery_is_dropped_and_logged(
     broker: Broker, client: Client, properties: Properties, no_ack: bool
@@ -195,13 +195,13 @@ def test_an_unencodable_delivery_is_dropped_and_logged(
     properties.checked = True  # simulates a change after validation
     channel.publish("", "q", b"no", properties)
     channel.publish("", "q", b"yes")
-    said = [*client.said(), *client.said()]
-    assert [each.body for each in said] == [b"yes"]
+    received = [*client.read(), *client.read()]
+    assert [each.body for each in received] == [b"yes"]
     assert [event for event, _ in client.outlet.events] == ["connected", "dropped"]
     assert broker.vhosts["/"].queues["q"].message_count == 0
 
 
-@pytest.mark.parametrize("properties", CANNOT_BE_CARRIED)
+@pytest.mark.parametrize("properties", UNENCODABLE)
 def test_get_never_delivers_an_unencodable_message(
     broker: Broker, client: Client, properties: Properties
 ) -> None:
@@ -209,33 +209,35 @@ def test_get_never_delivers_an_unencodable_message(
     properties.checked = True  # simulates a change after validation
     broker.connect().channel().publish("", "q", b"no", properties)
     try:
-        said = client.send(1, spec.BasicGet("q"))
+        received = client.send(1, spec.BasicGet("q"))
     except (TypeError, ValueError):
         return  # the socket layer closes the connection with 541
-    assert isinstance(said[0].method, spec.BasicGetEmpty | spec.ConnectionClose | spec.ChannelClose)
+    assert isinstance(
+        received[0].method, spec.BasicGetEmpty | spec.ConnectionClose | spec.ChannelClose
+    )
 
 
 # -- Cancels
 
 
-@pytest.mark.parametrize("told", [True, False])
+@pytest.mark.parametrize("events", [True, False])
 @pytest.mark.semantics(85)
 def test_a_client_with_the_capability_is_notified_when_its_queue_is_deleted(
-    broker: Broker, told: bool
+    broker: Broker, events: bool
 ) -> None:
-    client = Client(broker, capabilities=("consumer_cancel_notify",) if told else ()).open(1)
+    client = Client(broker, capabilities=("consumer_cancel_notify",) if events else ()).open(1)
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
     Client(broker).open(1).ask(1, spec.QueueDelete("q"), spec.QueueDeleteOk)
-    expected = [Received(1, spec.BasicCancel("t", nowait=True))] if told else []
-    assert client.said() == expected
+    expected = [Received(1, spec.BasicCancel("t", nowait=True))] if events else []
+    assert client.read() == expected
     assert client.send(1, spec.BasicCancel("t")) == [Received(1, spec.BasicCancelOk("t"))]
 
 
 # -- The delivery window
 
 
-def filled(broker: Broker, count: int, size: int) -> None:
+def fill_queue(broker: Broker, count: int, size: int) -> None:
     """Declare queue `q` and publish `count` numbered messages of `size` bytes."""
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
@@ -248,15 +250,15 @@ MANY = 4 * DELIVERY_WINDOW // SIZE
 """The number of messages that fill four delivery windows."""
 
 
-def taken(said: list[Received]) -> list[int]:
+def delivered_numbers(received: list[Received]) -> list[int]:
     """Return the sequence numbers of the delivered messages."""
-    return [int.from_bytes(each.body[:4], "big") for each in said if each.body]
+    return [int.from_bytes(each.body[:4], "big") for each in received if each.body]
 
 
 @pytest.mark.parametrize("no_ack", [True, False])
 @pytest.mark.semantics(134)
 def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no_ack: bool) -> None:
-    filled(broker, MANY, SIZE)
+    fill_queue(broker, MANY, SIZE)
     client = Client(broker).open(1)
     client.server.receive(method_frame(1, spec.BasicConsume("q", "t", no_ack=no_ack)))
     (connection,) = (each for each in broker.vhosts["/"].connections if each.channels[0].consumers)
@@ -269,7 +271,7 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
     seen: list[int] = []
     rounds = 0
     while len(seen) < MANY:
-        seen += taken(client.said())
+        seen += delivered_numbers(client.read())
         rounds += 1
         assert len(connection.delivery_queue) * SIZE <= DELIVERY_WINDOW + SIZE
         broker._check()
@@ -279,45 +281,45 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
 
 def test_other_consumers_get_the_messages_when_one_does_not_read(broker: Broker) -> None:
     slow, quick = Client(broker).open(1), Client(broker).open(1)
-    filled(broker, 0, SIZE)
+    fill_queue(broker, 0, SIZE)
     for client in (slow, quick):
         client.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
     channel = broker.connect().channel()
     got = 0
     for _ in range(MANY):
         channel.publish("", "q", bytes(SIZE))
-        got += len(taken(quick.said()))
-    left = len(taken_all(slow))
+        got += len(delivered_numbers(quick.read()))
+    left = len(drain_deliveries(slow))
     assert got + left == MANY
     assert left * SIZE <= DELIVERY_WINDOW + SIZE
     assert broker.vhosts["/"].queues["q"].message_count == 0
 
 
-def taken_all(client: Client) -> list[Received]:
+def drain_deliveries(client: Client) -> list[Received]:
     """Read until the server has no more output, and return the deliveries."""
-    said: list[Received] = []
-    while more := client.said():
-        said += more
-    return [each for each in said if isinstance(each.method, spec.BasicDeliver)]
+    received: list[Received] = []
+    while more := client.read():
+        received += more
+    return [each for each in received if isinstance(each.method, spec.BasicDeliver)]
 
 
 @pytest.mark.semantics(134)
 def test_a_message_larger_than_the_window_is_delivered(broker: Broker) -> None:
-    filled(broker, 3, 2 * DELIVERY_WINDOW)
+    fill_queue(broker, 3, 2 * DELIVERY_WINDOW)
     client = Client(broker).open(1)
     first = client.send(1, spec.BasicConsume("q", "t"))
-    assert kinds(first) == ["BasicConsumeOk", "BasicDeliver"]
-    assert [len(each.body) for each in taken_all(client)] == [2 * DELIVERY_WINDOW] * 2
+    assert method_names(first) == ["BasicConsumeOk", "BasicDeliver"]
+    assert [len(each.body) for each in drain_deliveries(client)] == [2 * DELIVERY_WINDOW] * 2
 
 
 def test_a_congested_consumer_may_be_cancelled_and_its_channel_closed(broker: Broker) -> None:
     for method in (spec.BasicCancel("t"), spec.ChannelClose()):
-        filled(broker, MANY, SIZE)
+        fill_queue(broker, MANY, SIZE)
         client = Client(broker).open(1, 2)
         client.server.receive(method_frame(1, spec.BasicConsume("q", "t")))
         client.server.receive(method_frame(1, method))
         broker._check()
-        delivered = len(taken_all(client))
+        delivered = len(drain_deliveries(client))
         if isinstance(method, spec.ChannelClose):
             assert broker.vhosts["/"].queues["q"].message_count == MANY
         else:
@@ -330,13 +332,13 @@ def test_a_congested_consumer_may_be_cancelled_and_its_channel_closed(broker: Br
 def test_acks_on_a_congested_connection_do_not_exceed_the_window(
     broker: Broker,
 ) -> None:
-    filled(broker, MANY, SIZE)
+    fill_queue(broker, MANY, SIZE)
     client = Client(broker).open(1)
     client.ask(1, spec.BasicQos(0, 2 * DELIVERY_WINDOW // SIZE), spec.BasicQosOk)
-    said = client.send(1, spec.BasicConsume("q", "t"))
-    assert len(said) > 1
+    received = client.send(1, spec.BasicConsume("q", "t"))
+    assert len(received) > 1
     (connection,) = (each for each in broker.vhosts["/"].connections if each.channels[0].consumers)
-    for tag in range(1, len(said)):
+    for tag in range(1, len(received)):
         client.server.receive(method_frame(1, spec.BasicAck(tag)))
         assert len(connection.delivery_queue) * SIZE <= DELIVERY_WINDOW + SIZE
     broker._check()

@@ -23,9 +23,9 @@ GET = spec.BasicGet("q", no_ack=True)
 HEADERS = Properties(headers={"n": 1}, delivery_mode=2, content_type="text/plain")
 
 
-def slowly(client: Client, data: bytes) -> list[Received]:
+def feed_bytewise(client: Client, data: bytes) -> list[Received]:
     """Send the data one byte at a time, which bypasses the fast path."""
-    return [said for at in range(len(data)) for said in client.feed(data[at : at + 1])]
+    return [received for at in range(len(data)) for received in client.feed(data[at : at + 1])]
 
 
 PUBLISHES: dict[str, bytes] = {
@@ -76,24 +76,24 @@ PUBLISHES: dict[str, bytes] = {
 @pytest.mark.parametrize("name", PUBLISHES)
 def test_a_publish_in_one_read_equals_one_sent_byte_by_byte(broker: Broker, name: str) -> None:
     seen = []
-    for way in (slowly, Client.feed):
+    for way in (feed_bytewise, Client.feed):
         client = Client(broker).open(1)
         client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
         client.declare(1, "q")
         client.ask(1, spec.QueueBind("q", "amq.fanout"), spec.QueueBindOk)
         # After two similar publishes, the fast path compares the next one with them.
-        said = way(client, PUBLISHES["plain"] * 3 + PUBLISHES[name] + PUBLISHES["plain"])
+        received = way(client, PUBLISHES["plain"] * 3 + PUBLISHES[name] + PUBLISHES["plain"])
         other = Client(broker).open(1)
         got = [each for _ in range(6) for each in other.send(1, GET)]
-        seen.append((answered(said), got))
+        seen.append((normalize(received), got))
     assert seen[0] == seen[1]
 
 
-def answered(said: list[Received]) -> list[object]:
+def normalize(received: list[Received]) -> list[object]:
     """Return the replies with confirms as a set of tags, because batching depends on read sizes."""
     tags: set[int] = set()
     rest: list[object] = []
-    for each in said:
+    for each in received:
         if isinstance(each.method, spec.BasicAck):
             first = max(tags, default=0) + 1 if each.method.multiple else each.method.delivery_tag
             tags.update(range(first, each.method.delivery_tag + 1))
@@ -112,14 +112,14 @@ def test_messages_that_match_the_template_keep_their_own_bodies(client: Client) 
 def test_confirms_for_one_read_are_one_frame(client: Client) -> None:
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     client.declare(1, "q")
-    said = client.feed(PUBLISHES["plain"] * 100)
-    assert said == [Received(1, spec.BasicAck(100, multiple=True))]
+    received = client.feed(PUBLISHES["plain"] * 100)
+    assert received == [Received(1, spec.BasicAck(100, multiple=True))]
 
 
 def test_a_rejected_message_is_consumed_and_later_frames_are_handled(client: Client) -> None:
     client.ask(2, spec.ChannelOpen(), spec.ChannelOpenOk)
     client.declare(1, "q")
-    said = client.feed(
+    received = client.feed(
         PUBLISHES["plain"]
         + PUBLISHES["no exchange"]
         + PUBLISHES["plain"]
@@ -127,7 +127,7 @@ def test_a_rejected_message_is_consumed_and_later_frames_are_handled(client: Cli
         + method_frame(2, spec.QueueDeclare("q", passive=True))
     )
     text = "NOT_FOUND - no exchange 'nowhere' in vhost '/'"
-    assert said == [
+    assert received == [
         Received(1, spec.ChannelClose(404, text, 60, 40)),
         Received(2, spec.QueueDeclareOk("q", 2, 0)),
     ]
@@ -138,9 +138,9 @@ def test_the_fast_path_rejects_an_oversized_body_frame(broker: Broker) -> None:
     client = Client(broker).open(1, frame_max=4096)
     client.declare(1, "q")
     most = publishing(1, bytes(4088), key="q")
-    (said,) = client.feed(most + publishing(1, bytes(4097), key="q"))
-    assert isinstance(said.method, spec.ConnectionClose)
-    assert said.method.reply_code == 501
+    (received,) = client.feed(most + publishing(1, bytes(4097), key="q"))
+    assert isinstance(received.method, spec.ConnectionClose)
+    assert received.method.reply_code == 501
     other = Client(broker).open(1)
     assert other.ask(1, spec.QueueDeclare("q", passive=True), spec.QueueDeclareOk)[1] == 1
 
@@ -154,8 +154,8 @@ def test_the_fast_path_rejects_an_oversized_content_header(broker: Broker, longe
     value = struct.pack(">I", filling) + bytes(filling)
     header = b"\x20\x00" + struct.pack(">I", len(value) + 3) + b"\x01kS" + value
     assert len(header) + 12 == 4096 + longer
-    said = client.publish(1, b"m", key="q", header=header)
-    assert [each.method.reply_code for each in said] == [501] * longer  # type: ignore[attr-defined]  # a close
+    received = client.publish(1, b"m", key="q", header=header)
+    assert [each.method.reply_code for each in received] == [501] * longer  # type: ignore[attr-defined]  # a close
 
 
 def test_names_may_contain_any_utf_8_byte(client: Client) -> None:
@@ -183,13 +183,13 @@ def test_the_caches_are_bounded(client: Client) -> None:
     publisher = client.server.publisher
     assert len(publisher._methods) <= CACHE_SIZE
     assert len(client.server.properties.known) <= CACHE_SIZE
-    assert client.said() == []
+    assert client.read() == []
 
 
 def test_immediate_is_rejected_after_repeated_ordinary_publishes(client: Client) -> None:
     client.declare(1, "q")
-    said = client.feed(PUBLISHES["plain"] * 2 + PUBLISHES["immediate"] + PUBLISHES["plain"])
-    assert said == [
+    received = client.feed(PUBLISHES["plain"] * 2 + PUBLISHES["immediate"] + PUBLISHES["plain"])
+    assert received == [
         Received(0, spec.ConnectionClose(540, "NOT_IMPLEMENTED - immediate=true", 60, 40))
     ]
 
@@ -210,6 +210,6 @@ def test_unroutable_messages_are_returned_before_commit_ok(
     client.ask(1, spec.TxSelect(), spec.TxSelectOk)
     assert client.feed(publishing(1, b"body", key="q", mandatory=True)) == []
     client.ask(1, spec.QueueDelete("q"), spec.QueueDeleteOk)
-    said = [each.method for each in client.send(1, spec.TxCommit())]
-    assert [type(method) for method in said] == [spec.BasicReturn, spec.TxCommitOk]
-    assert said[0].reply_code == 312
+    received = [each.method for each in client.send(1, spec.TxCommit())]
+    assert [type(method) for method in received] == [spec.BasicReturn, spec.TxCommitOk]
+    assert received[0].reply_code == 312

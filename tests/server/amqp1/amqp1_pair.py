@@ -26,7 +26,7 @@ from minibroker.wire.amqp1.records import (
 )
 from minibroker.wire.amqp1.sections import DATA, section
 
-from ..pair import Outlet
+from ..pair import FakeSocketOwner
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -46,7 +46,7 @@ class Client:
     """Sends AMQP 1.0 records and collects the server's frames."""
 
     def __init__(self, broker: Broker, settings: ServerSettings | None = None) -> None:
-        self.outlet = Outlet()
+        self.outlet = FakeSocketOwner()
         self.server = AMQP1Connection(
             broker, settings or ServerSettings(heartbeat=0), Peer(loopback=True), self.outlet
         )

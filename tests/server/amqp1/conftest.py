@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 @pytest.fixture
 def broker() -> Iterator[Broker]:
     """Yield a broker with the default profile, and check its invariants after the test."""
-    with Broker(clock=ManualClock()) as made:
-        yield made
-        made._check()
+    with Broker(clock=ManualClock()) as broker:
+        yield broker
+        broker._check()
 
 
 @pytest.fixture
@@ -33,6 +33,6 @@ def client(broker: Broker) -> Client:
 @pytest.fixture
 def channel(broker: Broker) -> Channel:
     """Return an in-process channel that has declared queue `q`."""
-    made = broker.connect().channel()
-    made.declare_queue("q", durable=True)
-    return made
+    channel = broker.connect().channel()
+    channel.declare_queue("q", durable=True)
+    return channel

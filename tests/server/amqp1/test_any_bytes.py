@@ -29,7 +29,7 @@ FIELDS = st.one_of(
         st.lists(st.sampled_from([None, True, "/queues/q", "/management"]), max_size=5),
     ),
 )
-ASKED = st.builds(
+REQUESTS = st.builds(
     lambda code, items: encode(Described(UnsignedLong(code), items)),
     st.sampled_from([code for code in RECORDS if isinstance(code, int) and 0x11 <= code <= 0x17]),
     st.lists(FIELDS, max_size=14),
@@ -49,7 +49,7 @@ def connected(broker: Broker) -> Client:
     return client
 
 
-@given(st.lists(st.tuples(ASKED, MESSAGES), max_size=8))
+@given(st.lists(st.tuples(REQUESTS, MESSAGES), max_size=8))
 @settings(deadline=None, max_examples=50)
 def test_arbitrary_records_are_answered_or_rejected(asked: list[tuple[bytes, bytes]]) -> None:
     with Broker(clock=ManualClock()) as broker:

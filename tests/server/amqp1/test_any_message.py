@@ -1,4 +1,4 @@
-"""Whatever a publisher in one protocol sets, consumers in the others receive the message."""
+"""A message with any properties reaches the consumers of every other protocol."""
 
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -147,9 +147,9 @@ def test_every_accepted_message_reaches_every_protocol(tmp_path, publish, logged
             receive_1_0(broker, "jobs", Modified(True, False, added))
             receive_1_0(broker, "jobs", Rejected())
             receive_1_0(broker, "dead", Rejected())
-            (said,) = old.send(1, spec.BasicGet("q", no_ack=True))
-            assert isinstance(said.method, spec.BasicGetOk)
-            headers = decode_properties(said.header)[0].headers
+            (received,) = old.send(1, spec.BasicGet("q", no_ack=True))
+            assert isinstance(received.method, spec.BasicGetOk)
+            headers = decode_properties(received.header)[0].headers
             assert over_mqtt or "x-mqtt-due" in headers  # this header can make it expire
         broker._check()
     assert accepted > ROUNDS // 5

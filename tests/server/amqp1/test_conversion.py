@@ -138,9 +138,13 @@ def test_a_1_0_consumer_gets_a_message_published_over_0_9_1(
         "x-own": 1, "x-basic-type": "kind", "x-exchange": "", "x-routing-key": "q",
     }  # fmt: skip
     assert message.application == {"text": "t"}
-    said = message.properties
-    assert (said.message_id, said.correlation_id, said.reply_to) == (ID, "c", "/queues/a%20b")
-    assert (said.creation_time, said.group_id) == (1_700_000_000_000, "group")
+    properties = message.properties
+    assert (properties.message_id, properties.correlation_id, properties.reply_to) == (
+        ID,
+        "c",
+        "/queues/a%20b",
+    )
+    assert (properties.creation_time, properties.group_id) == (1_700_000_000_000, "group")
 
 
 @pytest.mark.parametrize("logged", [False, True])
@@ -224,8 +228,8 @@ def test_a_header_becomes_a_string_unless_it_is_very_long_or_contains_nul(text, 
 )
 def test_a_message_is_durable_only_if_its_header_says_so(client, channel, subject, header, mode):
     client.sender("/queues/q")
-    said = MessageProperties("id", subject=subject).encoded()
-    client.publish(b"1", before=(header.encoded() if header else b"") + said)
+    encoded = MessageProperties("id", subject=subject).encoded()
+    client.publish(b"1", before=(header.encoded() if header else b"") + encoded)
     assert channel.get("q").entry.message.properties.delivery_mode == mode
 
 
@@ -298,7 +302,7 @@ def test_a_priority_beyond_one_byte_is_rejected_rather_than_lost(
     assert channel.declare_queue("q", passive=True).message_count == 1
 
 
-def some_properties(dice: random.Random) -> MessageProperties:
+def some_properties(rng: random.Random) -> MessageProperties:
     """Return random properties, including some values that require the slow path."""
     texts = [None, "", "some text", "é", "x" * 300]
     identifiers = [*texts, 7, 1 << 40, UUID(int=5), b"bytes"]
@@ -310,14 +314,14 @@ def some_properties(dice: random.Random) -> MessageProperties:
         "absolute_expiry_time": [None, 5], "creation_time": [None, 1_700_000_000_000],
         "group_id": texts, "group_sequence": [None, 0, 3, 70_000], "reply_to_group_id": texts,
     }.items():  # fmt: skip
-        if dice.random() < 0.4:
-            values[name] = dice.choice(choices)
+        if rng.random() < 0.4:
+            values[name] = rng.choice(choices)
     return MessageProperties(**values)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_lazily_decoded_properties_equal_eagerly_decoded_ones(seed: int) -> None:
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     headers = [
         b"",
         Header(durable=False).encoded(),
@@ -326,7 +330,7 @@ def test_lazily_decoded_properties_equal_eagerly_decoded_ones(seed: int) -> None
     ]
     taken = 0
     for _ in range(100):
-        head = dice.choice(headers) + some_properties(dice).encoded()
+        head = rng.choice(headers) + some_properties(rng).encoded()
         data = head + section(DATA, b"body")
         found = lazy_properties(data, find_data_body(data)) if find_data_body(data) else None
         if found is not None:
@@ -339,12 +343,12 @@ def test_lazily_decoded_properties_equal_eagerly_decoded_ones(seed: int) -> None
 
 
 def test_lazy_decoding_never_accepts_invalid_bytes() -> None:
-    dice = random.Random(1)
+    rng = random.Random(1)
     good = Header(True, 5).encoded() + MessageProperties("id", subject="s").encoded()
     for _ in range(3000):
         data = bytearray(good + section(DATA, b"body"))
-        for _ in range(dice.randint(1, 3)):
-            data[dice.randrange(len(data))] = dice.randrange(256)
+        for _ in range(rng.randint(1, 3)):
+            data[rng.randrange(len(data))] = rng.randrange(256)
         start = find_data_body(bytes(data))
         with suppress(SyntaxInvalid):
             found = lazy_properties(bytes(data), start) if start else None

@@ -1,4 +1,4 @@
-"""What one AMQP 1.0 client can make the broker decode, buffer or scan is bounded."""
+"""Limits on the data that one AMQP 1.0 client can make the broker decode, buffer or scan."""
 
 from dataclasses import replace
 from random import Random

@@ -117,14 +117,16 @@ def test_a_message_with_an_unusable_to_address_is_rejected(
     client: Client, channel: Channel, to: str | None, expected: str
 ) -> None:
     client.sender(None)
-    said = MessageProperties(to=to).encoded()
-    client.publish(b"1", before=said)
+    encoded = MessageProperties(to=to).encoded()
+    client.publish(b"1", before=encoded)
     state = record_of(client.heard(Disposition).state)
     assert isinstance(state, Rejected)
     assert condition(state.error) == expected
     client.publish(b"2", before=MessageProperties(to="/queues/q").encoded())
     assert outcome(client) is Accepted
-    number = client.publish(b"3", before=said, settled=True)  # pre-settled, so no outcome is sent
+    number = client.publish(
+        b"3", before=encoded, settled=True
+    )  # pre-settled, so no outcome is sent
     error = record_of(client.heard(Detach).error)
     assert isinstance(error, Error)
     assert (error.condition, error.info) == (expected, {"delivery-tag": b"%d" % number})
@@ -140,8 +142,12 @@ def test_a_publisher_link_is_detached_when_its_queue_is_deleted(
     client.said.clear()
     channel.delete_queue("q")
     client.look()
-    (said,) = (each.record for each in client.said if isinstance(each.record, Detach))
-    assert (said.handle, said.closed, condition(said.error)) == (0, True, "amqp:resource-deleted")
+    (received,) = (each.record for each in client.said if isinstance(each.record, Detach))
+    assert (received.handle, received.closed, condition(received.error)) == (
+        0,
+        True,
+        "amqp:resource-deleted",
+    )
     client.publish(b"1", handle=1)
     assert outcome(client) is Accepted
 
@@ -203,8 +209,8 @@ def test_outcomes_are_batched(client: Client, channel: Channel) -> None:
         client.publish(b"1")
     del client.server.take
     client.look()
-    said = client.heard(Disposition)
-    assert (said.first, said.last) == (0, 4)
+    received = client.heard(Disposition)
+    assert (received.first, received.last) == (0, 4)
 
 
 def test_a_presettled_message_gets_no_disposition(client: Client, channel: Channel) -> None:
@@ -233,8 +239,8 @@ def test_credit_is_renewed(client: Client, channel: Channel) -> None:
     assert client.heard(Flow).link_credit == 1000
     for _ in range(500):
         client.publish(b"1", settled=True)
-    said = client.heard(Flow)
-    assert (said.delivery_count, said.link_credit) == (500, 1000)
+    received = client.heard(Flow)
+    assert (received.delivery_count, received.link_credit) == (500, 1000)
 
 
 # -- Consuming
@@ -257,8 +263,8 @@ def test_draining_ends_with_the_credit_used_up(client: Client, channel: Channel)
     channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=0)
     client.grant(10, drain=True)
-    said = client.heard(Flow)
-    assert (said.delivery_count, said.link_credit, said.drain) == (10, 0, True)
+    received = client.heard(Flow)
+    assert (received.delivery_count, received.link_credit, received.drain) == (10, 0, True)
     client.said.clear()
     channel.publish("", "q", b"2")
     client.look()
@@ -569,16 +575,16 @@ def test_a_message_must_follow_the_links_settle_mode(client, channel, mode, sett
 
 
 @pytest.mark.parametrize(
-    "said",
+    "expected",
     [
         MessageProperties(to="/queues/q", user_id=b"other"),
         MessageProperties(to="/queues/q", user_id=b"x" * 300),
         MessageProperties(to="/exchanges/amq.rabbitmq.trace"),
     ],
 )
-def test_a_forbidden_message_detaches_its_link(client, channel, said):
+def test_a_forbidden_message_detaches_its_link(client, channel, expected):
     client.sender(None)
-    client.publish(b"1", before=said.encoded())
+    client.publish(b"1", before=expected.encoded())
     assert condition(client.heard(Detach).error) == "amqp:unauthorized-access"
 
 

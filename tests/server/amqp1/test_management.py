@@ -44,12 +44,12 @@ def manager(broker: Broker) -> Manager:
     return paired(Manager(broker))
 
 
-def paired(made: Manager, **login: bytes) -> Manager:
-    made.login(**login)
-    made.sender("/management", 0, name="pair", properties=PAIRED, snd_settle_mode=1)
-    made.receiver("/management", 1, 100, name="pair", properties=PAIRED)
-    made.said.clear()
-    return made
+def paired(client: Manager, **login: bytes) -> Manager:
+    client.login(**login)
+    client.sender("/management", 0, name="pair", properties=PAIRED, snd_settle_mode=1)
+    client.receiver("/management", 1, 100, name="pair", properties=PAIRED)
+    client.said.clear()
+    return client
 
 
 def test_a_queue_is_declared_shown_purged_and_deleted(manager: Manager) -> None:

@@ -33,7 +33,7 @@ def declare(channel: Channel, kind: str = "quorum", **more: Any) -> None:
     channel.declare_queue("jobs", durable=True, arguments=arguments)
 
 
-def notes_of(message: bytes) -> dict[Any, Any]:
+def annotations_of(message: bytes) -> dict[Any, Any]:
     """Return a message's annotations, except for the ones that the broker adds."""
     own = {"x-exchange", "x-routing-key", "x-delivery-count", "x-acquired-count"}
     return {name: value for name, value in read(message).annotations.items() if name not in own}
@@ -49,12 +49,12 @@ def test_a_quorum_queue_keeps_added_annotations(client: Client, channel: Channel
     (first,) = client.bodies()
     client.settle(0, Modified(delivery_failed=True, message_annotations=ADDED))
     (second,) = client.bodies()
-    assert notes_of(second) == {"x-mine": 1, **ADDED}
+    assert annotations_of(second) == {"x-mine": 1, **ADDED}
     assert read(second).header.delivery_count == 1
     assert second[-30:] == first[-30:]  # the bare message is unchanged
     client.settle(1, Modified(message_annotations={Symbol("x-times"): 3}))
     (third,) = client.bodies()
-    assert notes_of(third) == {"x-mine": 1, **ADDED, "x-times": 3}
+    assert annotations_of(third) == {"x-mine": 1, **ADDED, "x-times": 3}
     client.settle(2, Accepted())
     assert channel.get("jobs") is None
 
@@ -66,7 +66,7 @@ def test_a_classic_queue_discards_added_annotations(client: Client, channel: Cha
     client.said.clear()
     client.settle(0, Modified(message_annotations=ADDED))
     (again,) = client.bodies()
-    assert notes_of(again) == {}
+    assert annotations_of(again) == {}
 
 
 def test_amqp_0_9_1_clients_see_simple_values_as_headers(client: Client, channel: Channel) -> None:
@@ -78,7 +78,7 @@ def test_amqp_0_9_1_clients_see_simple_values_as_headers(client: Client, channel
     client.settle(0, Modified(message_annotations=ADDED))
     client.grant(1, count=1)
     (again,) = client.bodies()
-    assert notes_of(again) == {**notes_of(first), **ADDED}
+    assert annotations_of(again) == {**annotations_of(first), **ADDED}
     client.settle(1, Modified())
     got = channel.get("jobs")
     assert got is not None
@@ -115,7 +115,7 @@ def test_added_annotations_survive_a_restart(tmp_path: Path) -> None:
         client.receiver("/queues/jobs", credit=2)
         first, second = client.bodies()
         assert (first[-1:], second[-1:]) == (b"1", b"2")
-        assert (notes_of(first), notes_of(second)) == (ADDED, {})
+        assert (annotations_of(first), annotations_of(second)) == (ADDED, {})
         assert read(first).header.delivery_count == 1
         client.settle(0, Accepted())
         client.settle(1, Accepted())

@@ -69,5 +69,5 @@ def test_a_large_message_is_sent_frame_by_frame_under_one_delivery_id(broker, ch
 def test_a_client_with_a_full_window_can_still_publish(broker, channel):
     client = with_room_for_one(broker, channel)
     client.sender("/queues/q")
-    said = client.heard(Flow)
-    assert (said.handle, said.link_credit) == (0, 1000)
+    received = client.heard(Flow)
+    assert (received.handle, received.link_credit) == (0, 1000)

@@ -31,7 +31,7 @@ MESSAGE = Sections(
 )  # fmt: skip
 
 
-def fulfils(expression: str, message: Sections = MESSAGE) -> bool:
+def matches(expression: str, message: Sections = MESSAGE) -> bool:
     return compile_filter(expression, lambda: NOW)(message)
 
 
@@ -62,7 +62,7 @@ def fulfils(expression: str, message: Sections = MESSAGE) -> bool:
     ],
 )
 def test_an_expression_matches(expression: str) -> None:
-    assert fulfils(expression)
+    assert matches(expression)
 
 
 @pytest.mark.parametrize(
@@ -82,7 +82,7 @@ def test_an_expression_matches(expression: str) -> None:
     ],
 )
 def test_an_expression_does_not_match(expression: str) -> None:
-    assert not fulfils(expression)
+    assert not matches(expression)
 
 
 @pytest.mark.parametrize(
@@ -100,9 +100,9 @@ def test_an_expression_does_not_match(expression: str) -> None:
 )
 def test_unknown_is_neither_true_nor_false(unknown: str) -> None:
     for expression in (unknown, f"NOT ({unknown})", f"{unknown} AND rush", f"gift OR {unknown}"):
-        assert not fulfils(expression)
-    assert fulfils(f"rush OR {unknown}")
-    assert fulfils(f"NOT ({unknown} AND gift)")
+        assert not matches(expression)
+    assert matches(f"rush OR {unknown}")
+    assert matches(f"NOT ({unknown} AND gift)")
 
 
 @pytest.mark.parametrize(
@@ -128,23 +128,23 @@ def test_unknown_is_neither_true_nor_false(unknown: str) -> None:
 def test_a_like_pattern_must_match_the_whole_string(
     text: str, pattern: str, expected: bool
 ) -> None:
-    assert fulfils(f"t LIKE '{pattern}'", Sections(application={"t": text})) is expected
-    assert fulfils(f"t NOT LIKE '{pattern}'", Sections(application={"t": text})) is not expected
+    assert matches(f"t LIKE '{pattern}'", Sections(application={"t": text})) is expected
+    assert matches(f"t NOT LIKE '{pattern}'", Sections(application={"t": text})) is not expected
 
 
 def test_an_escape_character_makes_a_wildcard_literal() -> None:
     message = Sections(application={"t": "_5%"})
-    assert fulfils("t LIKE '!_%!%' ESCAPE '!'", message)
-    assert not fulfils("t LIKE '!%%' ESCAPE '!'", message)
+    assert matches("t LIKE '!_%!%' ESCAPE '!'", message)
+    assert not matches("t LIKE '!%%' ESCAPE '!'", message)
 
 
 def test_a_long_near_match_fails_without_backtracking() -> None:
     pattern = "%a" * MAX_TOKENS
-    assert not fulfils(f"t LIKE '{pattern[:-2]}b'", Sections(application={"t": "a" * 100_000}))
+    assert not matches(f"t LIKE '{pattern[:-2]}b'", Sections(application={"t": "a" * 100_000}))
 
 
 def test_an_explicit_priority_overrides_the_default() -> None:
-    assert fulfils("header.priority > 6", Sections(header=Header(priority=7)))
+    assert matches("header.priority > 6", Sections(header=Header(priority=7)))
 
 
 @pytest.mark.parametrize(
@@ -164,20 +164,20 @@ def test_an_invalid_expression_is_rejected(expression: str) -> None:
 
 
 def test_the_most_deeply_nested_expression_is_accepted() -> None:
-    assert fulfils("(" * 99 + "rush" + ")" * 99)
-    assert fulfils("NOT " * 198 + "rush")
+    assert matches("(" * 99 + "rush" + ")" * 99)
+    assert matches("NOT " * 198 + "rush")
 
 
 @pytest.mark.parametrize("pattern", ["%{}b%", "%{}b", "%a%{}b%", "{}%_b"])
 def test_like_takes_linear_time_on_a_long_value(pattern: str) -> None:
     like = f"t NOT LIKE '{pattern.format('a' * 4000)}'"
-    assert fulfils(like, Sections(application={"t": "a" * 10_000_000}))
+    assert matches(like, Sections(application={"t": "a" * 10_000_000}))
 
 
 def test_a_search_with_underscores_in_a_very_long_value_is_unknown() -> None:
     def results(length: int) -> list[bool]:
         message = Sections(application={"t": "a" * length})
-        return [fulfils(f"t {like} '%{'a_' * 500}%'", message) for like in ("LIKE", "NOT LIKE")]
+        return [matches(f"t {like} '%{'a_' * 500}%'", message) for like in ("LIKE", "NOT LIKE")]
 
     assert results(MAX_LIKE_COMPARISONS // 1000) == [True, False]
     assert results(MAX_LIKE_COMPARISONS // 1000 + 1) == [False, False]
@@ -186,10 +186,10 @@ def test_a_search_with_underscores_in_a_very_long_value_is_unknown() -> None:
 @given(st.text("ab%_", max_size=7), st.text("ab", max_size=7))
 def test_like_agrees_with_a_regular_expression(pattern: str, text: str) -> None:
     expected = re.fullmatch(pattern.replace("%", ".*").replace("_", "."), text) is not None
-    assert fulfils(f"t LIKE '{pattern}'", Sections(application={"t": text})) is expected
+    assert matches(f"t LIKE '{pattern}'", Sections(application={"t": text})) is expected
 
 
 def test_integers_may_exceed_the_range_of_a_float() -> None:
     huge = "9" * 400
-    assert fulfils(f"price < {huge} AND {huge} * {huge} > {huge} AND {huge} % 2 = 1")
-    assert not fulfils(f"price + {huge} > 0 OR {huge} / count > 0")
+    assert matches(f"price < {huge} AND {huge} * {huge} > {huge} AND {huge} % 2 = 1")
+    assert not matches(f"price + {huge} > 0 OR {huge} / count > 0")

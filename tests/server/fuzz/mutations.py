@@ -16,7 +16,7 @@ from .wild import wild_field
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["damaged_session", "pieces"]
+__all__ = ["mutated_session", "pieces"]
 
 
 def _repeat(frames: list[bytes], random: random.Random) -> None:
@@ -49,7 +49,7 @@ def _kind(frames: list[bytes], random: random.Random) -> None:
     frames[at] = bytes((random.choice((0, 1, 2, 3, 4, 8, 255)),)) + frames[at][1:]
 
 
-def _inside(frames: list[bytes], random: random.Random) -> None:
+def _payload(frames: list[bytes], random: random.Random) -> None:
     """Mutate a frame's payload, and update its size field to match."""
     at = random.randrange(len(frames))
     payload = bytearray(frames[at][7:-1])
@@ -68,12 +68,12 @@ def _field(frames: list[bytes], random: random.Random) -> None:
 
 
 FRAMES: list[Callable[[list[bytes], random.Random], None]] = [
-    _repeat, _lose, _swap, _foreign, _channel, _kind, _inside, _inside, _field, _field, _field,
+    _repeat, _lose, _swap, _foreign, _channel, _kind, _payload, _payload, _field, _field, _field,
     _field, _field
 ]  # fmt: skip
 
 
-def damaged_session(seed: int, number: int) -> tuple[list[bytes], bytes]:
+def mutated_session(seed: int, number: int) -> tuple[list[bytes], bytes]:
     """Return a session's intact first frames, and the mutated bytes that follow them."""
     source = random.Random(seed * 1_000_003 + number)
     frames = list(source.choice(SESSIONS))

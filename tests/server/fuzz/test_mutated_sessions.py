@@ -14,7 +14,7 @@ from minibroker.wire.amqp import spec
 
 from ...support.raw_client import Received
 from ..pair import Client
-from .mutations import damaged_session, pieces
+from .mutations import mutated_session, pieces
 from .sessions import HANDSHAKE, SESSIONS
 from .world import World
 
@@ -22,26 +22,26 @@ INPUTS = int(os.environ.get("MINIBROKER_FUZZ_INPUTS", "34000"))
 SEED = int(os.environ.get("MINIBROKER_FUZZ_SEED", "1"))
 CLOSES = (spec.ChannelClose, spec.ConnectionClose)
 PARTS = 20
-EACH = 250
+INPUTS_PER_BROKER = 250
 """The number of inputs before the broker is replaced."""
 
 
 def try_one(world: World, seed: int, number: int) -> list[Received]:
     """Send one mutated session on a new connection, and return the replies."""
-    before, data = damaged_session(seed, number)
+    before, data = mutated_session(seed, number)
     client = world.newcomer()
-    said = world.feed(client, [b"".join(before), *pieces(seed, number, data)])
+    received = world.feed(client, [b"".join(before), *pieces(seed, number, data)])
     world.after(client)
-    return said
+    return received
 
 
 @pytest.mark.parametrize("part", range(PARTS))
 def test_mutated_sessions_do_not_affect_other_clients(part: int, every: int) -> None:
     inputs = INPUTS // every
     numbers = range(part * inputs // PARTS, (part + 1) * inputs // PARTS)
-    for first in range(numbers.start, numbers.stop, EACH):
-        world = World(first // EACH)
-        for number in range(first, min(first + EACH, numbers.stop)):
+    for first in range(numbers.start, numbers.stop, INPUTS_PER_BROKER):
+        world = World(first // INPUTS_PER_BROKER)
+        for number in range(first, min(first + INPUTS_PER_BROKER, numbers.stop)):
             try:
                 try_one(world, SEED, number)
             except BaseException as error:
@@ -54,9 +54,9 @@ def test_mutated_sessions_do_not_affect_other_clients(part: int, every: int) -> 
 def test_the_seed_sessions_are_valid(number: int) -> None:
     world = World()
     client: Client = world.newcomer()
-    said = world.feed(client, [*HANDSHAKE, *SESSIONS[number]])
-    assert not [each for each in said if isinstance(each.method, spec.ConnectionClose)]
-    closed = [each for each in said if isinstance(each.method, spec.ChannelClose)]
+    received = world.feed(client, [*HANDSHAKE, *SESSIONS[number]])
+    assert not [each for each in received if isinstance(each.method, spec.ConnectionClose)]
+    closed = [each for each in received if isinstance(each.method, spec.ChannelClose)]
     assert bool(closed) == (number == len(SESSIONS) - 1)
     world.after(client)
     world.close()
@@ -67,8 +67,8 @@ def test_mutations_reach_every_part_of_the_protocol() -> None:
     healthy = 0
     world = World()
     for number in range(300):
-        said = try_one(world, 0, number)
-        closes = [each.method for each in said if isinstance(each.method, CLOSES)]
+        received = try_one(world, 0, number)
+        closes = [each.method for each in received if isinstance(each.method, CLOSES)]
         codes |= {close.reply_code for close in closes}
         healthy += not closes
     assert codes >= {403, 404, 406, 501, 502, 503, 504, 505, 530, 540}

@@ -23,7 +23,7 @@ from minibroker.wire.native import METHOD, frame
 from ...fuzz.mutate import BYTE_MUTATIONS
 from ..native.native_pair import CLOSE, NativeClient
 from .native_sessions import HANDSHAKE, SESSIONS
-from .world import REPLY_CODES, World, described
+from .world import REPLY_CODES, World, snapshot
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -32,10 +32,10 @@ INPUTS = int(os.environ.get("MINIBROKER_FUZZ_INPUTS", "34000")) // 2
 SEED = int(os.environ.get("MINIBROKER_FUZZ_SEED", "1"))
 SETTINGS = ServerSettings(native_frame_max=65_536)
 PARTS = 10
-EACH = 250
+INPUTS_PER_BROKER = 250
 
 
-def damaged(seed: int, number: int) -> list[bytes]:
+def mutated_session(seed: int, number: int) -> list[bytes]:
     """Return a session with mutated bytes, split at random positions."""
     drawn = random.Random(f"{seed} {number}")
     session = drawn.choice(SESSIONS)
@@ -58,23 +58,23 @@ def damaged(seed: int, number: int) -> list[bytes]:
 def feed(world: World, pieces: Iterable[bytes]) -> list[list[Any]]:
     """Send the pieces on a new connection, and check that the replies are valid and bounded."""
     client = NativeClient(world.broker, SETTINGS)
-    said: list[list[Any]] = []
+    received: list[list[Any]] = []
     for piece in pieces:
         if piece:
-            said += client.raw(piece)
+            received += client.raw(piece)
         check(client, piece)
-    said += client.settle()
-    closes = [each[2] for each in said if each[0] == METHOD and isinstance(each[2], CLOSE)]
+    received += client.settle()
+    closes = [each[2] for each in received if each[0] == METHOD and isinstance(each[2], CLOSE)]
     assert all(close.reply_code in REPLY_CODES for close in closes)
     assert sum(isinstance(close, spec.ConnectionClose) for close in closes) <= 1
     if any(isinstance(close, spec.ConnectionClose) for close in closes):
         assert client.server.state in {CLOSING, CLOSED}
     world.inputs += 1
     client.server.lost()
-    assert world.witness.send(1, spec.BasicQos(0, 1))[0].method == spec.BasicQosOk()
+    assert world.bystander.send(1, spec.BasicQos(0, 1))[0].method == spec.BasicQosOk()
     if world.inputs % 50 == 0:
-        world.look()
-    return said
+        world.check_invariants()
+    return received
 
 
 def check(client: NativeClient, piece: bytes) -> None:
@@ -92,11 +92,11 @@ def check(client: NativeClient, piece: bytes) -> None:
 def test_mutated_native_sessions_do_not_affect_other_clients(part: int, every: int) -> None:
     inputs = INPUTS // every
     numbers = range(part * inputs // PARTS, (part + 1) * inputs // PARTS)
-    for first in range(numbers.start, numbers.stop, EACH):
-        world = World(first // EACH)
-        for number in range(first, min(first + EACH, numbers.stop)):
+    for first in range(numbers.start, numbers.stop, INPUTS_PER_BROKER):
+        world = World(first // INPUTS_PER_BROKER)
+        for number in range(first, min(first + INPUTS_PER_BROKER, numbers.stop)):
             try:
-                feed(world, damaged(SEED, number))
+                feed(world, mutated_session(SEED, number))
             except BaseException as error:
                 error.add_note(f"input {number} of seed {SEED}; its world began with {first}")
                 raise
@@ -106,8 +106,8 @@ def test_mutated_native_sessions_do_not_affect_other_clients(part: int, every: i
 @pytest.mark.parametrize("number", range(len(SESSIONS)))
 def test_the_native_seed_sessions_are_valid(number: int) -> None:
     world = World()
-    said = feed(world, [*HANDSHAKE, *SESSIONS[number]])
-    assert not [each for each in said if each[0] == METHOD and isinstance(each[2], CLOSE)]
+    received = feed(world, [*HANDSHAKE, *SESSIONS[number]])
+    assert not [each for each in received if each[0] == METHOD and isinstance(each[2], CLOSE)]
     world.close()
 
 
@@ -116,8 +116,8 @@ def test_mutations_reach_every_part_of_the_native_protocol() -> None:
     healthy = 0
     world = World()
     for number in range(1500):
-        said = feed(world, damaged(0, number))
-        closes = [each[2] for each in said if each[0] == METHOD and isinstance(each[2], CLOSE)]
+        received = feed(world, mutated_session(0, number))
+        closes = [each[2] for each in received if each[0] == METHOD and isinstance(each[2], CLOSE)]
         codes |= {close.reply_code for close in closes}
         healthy += not closes
     world.close()
@@ -160,8 +160,8 @@ def test_generated_payloads_get_a_reply_or_a_reply_code(payloads: list[list[Any]
 def test_a_rejected_frame_changes_nothing() -> None:
     world = World()
     feed(world, [*HANDSHAKE, *SESSIONS[0][:2]])
-    before = described(world.broker)
+    before = snapshot(world.broker)
     for payload in ([5, 1, [["no", "q", b"", False], b"x"]], [7, 1, [5, 5]], [4, 1, 3276811, "q"]):
         feed(world, [*HANDSHAKE, SESSIONS[0][0], frame(payload)])
-        assert described(world.broker) == before
+        assert snapshot(world.broker) == before
     world.close()

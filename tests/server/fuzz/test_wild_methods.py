@@ -28,7 +28,7 @@ from .wild import (
     wild_method,
     wild_value,
 )
-from .world import World, described
+from .world import World, snapshot
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
@@ -47,7 +47,7 @@ HEADERS: tuple[Any, ...] = (
     {"BCC": ["p"]},
     {"x-delay": 5},
 )
-QUEUES_MADE: dict[str, Table] = {
+DECLARED_QUEUES: dict[str, Table] = {
     "q": {},
     "p": {"x-dead-letter-exchange": "f", "x-message-ttl": 50},
     "c": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q", "x-max-length": 3},
@@ -56,7 +56,7 @@ QUEUES_MADE: dict[str, Table] = {
     "pp": {"x-max-priority": 5},
     "full": {"x-max-length": 1, "x-overflow": "reject-publish"},
 }
-EXCHANGES_MADE: dict[str, tuple[str, Table]] = {
+DECLARED_EXCHANGES: dict[str, tuple[str, Table]] = {
     "t": ("topic", {}),
     "f": ("fanout", {"alternate-exchange": "t"}),
     "h": ("headers", {}),
@@ -69,11 +69,11 @@ def prepare(client: Client) -> list[Received]:
     """Declare queues and exchanges of every type."""
     methods: list[MethodRecord] = [
         spec.QueueDeclare(name, durable=True, arguments=arguments)
-        for name, arguments in QUEUES_MADE.items()
+        for name, arguments in DECLARED_QUEUES.items()
     ]
     methods += [
         spec.ExchangeDeclare(name, kind, durable=True, arguments=arguments)
-        for name, (kind, arguments) in EXCHANGES_MADE.items()
+        for name, (kind, arguments) in DECLARED_EXCHANGES.items()
     ]
     methods += [spec.QueueBind(queue, "t", "#") for queue in ("q", "c", "qq")]
     methods += [spec.QueueBind(queue, "f") for queue in ("q", "ss", "pp")]
@@ -113,12 +113,12 @@ def next_frame(source: random.Random) -> tuple[int, bytes]:
     return channel, method_frame(channel, wild_method(source))
 
 
-def answer_closes(world: World, client: Client, said: list[Received]) -> bool:
+def answer_closes(world: World, client: Client, received: list[Received]) -> bool:
     """Confirm each close and reopen closed channels. Return whether the connection is open."""
     if client.server.state is not OPEN:
         world.feed(client, [method_frame(0, spec.ConnectionCloseOk())])
         return False
-    for each in said:
+    for each in received:
         if isinstance(each.method, spec.ChannelClose):
             number = each.channel
             again = method_frame(number, spec.ChannelCloseOk())
@@ -136,11 +136,11 @@ def run(world: World, source: random.Random) -> int:
     done = 0
     for _ in range(LENGTH):
         done += 1
-        said = world.feed(client, [next_frame(source)[1]])
+        received = world.feed(client, [next_frame(source)[1]])
         if source.random() < 0.05:
             world.clock.advance(source.choice((0.01, 1, 60, 4000)))
-            said += client.said()
-        if not answer_closes(world, client, said):
+            received += client.read()
+        if not answer_closes(world, client, received):
             break
     world.after(client)
     return done
@@ -173,18 +173,18 @@ def test_a_rejected_method_changes_nothing(part: int, every: int) -> None:
         if number % 20 == 0:
             client = world.newcomer().open(1)
             prepare(client)
-            client.feed(b"".join(publishing(1, b"m", key=name) for name in QUEUES_MADE))
+            client.feed(b"".join(publishing(1, b"m", key=name) for name in DECLARED_QUEUES))
             world.after(client)
-        before = described(world.broker)
+        before = snapshot(world.broker)
         client = world.newcomer().open(1)
         frame = next_frame(random.Random(source.randrange(2**32)))
-        said = world.feed(
+        received = world.feed(
             client, [frame[1] if frame[0] == 1 else method_frame(1, wild_method(source))]
         )
-        closes = [each for each in said if isinstance(each.method, CLOSES)]
+        closes = [each for each in received if isinstance(each.method, CLOSES)]
         if closes:
             refused += 1
-            assert described(world.broker) == before, (number, closes)
+            assert snapshot(world.broker) == before, (number, closes)
         world.after(client)
     world.close()
     assert refused > PROGRAMS // 20 // every

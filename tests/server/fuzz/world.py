@@ -19,16 +19,16 @@ from ..pair import Client
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["REPLY_CODES", "World", "described"]
+__all__ = ["REPLY_CODES", "World", "snapshot"]
 
 REPLY_CODES = frozenset({311, 312, 313, 320, 402, 403, 404, 405, 406}) | frozenset(
     {501, 502, 503, 504, 505, 506, 530, 540, 541}
 )
 """The reply codes that the specification defines."""
-LARGEST_ANSWER = 8 << 20
+MAX_REPLY_SIZE = 8 << 20
 """The maximum reply size for one piece of input, in bytes. The messages here are small."""
 SETTINGS = ServerSettings(frame_max=131_072, channel_max=2047)
-PLACES: list[dict[str, Any]] = [
+BROKER_OPTIONS: list[dict[str, Any]] = [
     {"profile": "rabbitmq-3.10"},
     {"profile": "rabbitmq-4.2"},
     {"profile": "rabbitmq-4.3", "memory_limit": 20_000},
@@ -41,11 +41,11 @@ class World:
     """A broker under test, and a bystander client that must remain unaffected."""
 
     def __init__(self, number: int = 0) -> None:
-        self.options = dict(PLACES[number % len(PLACES)])
+        self.options = dict(BROKER_OPTIONS[number % len(BROKER_OPTIONS)])
         self.files = FaultyFiles() if self.options.pop("logged", False) else None
         self.clock = ManualClock()
         self.broker = self._broker()
-        self.witness = Client(self.broker, SETTINGS).open(1)
+        self.bystander = Client(self.broker, SETTINGS).open(1)
         self.inputs = 0
 
     def _broker(self) -> Broker:
@@ -57,25 +57,25 @@ class World:
 
     def feed(self, client: Client, data: Iterable[bytes]) -> list[Received]:
         """Send bytes, and check that the replies are valid and bounded."""
-        said: list[Received] = []
+        received: list[Received] = []
         for piece in data:
-            said += hear(client, piece)
+            received += send_and_read(client, piece)
             check_size(client, piece)
-        said += client.said() if client.server.state is OPEN else []
-        check_end(client, said)
+        received += client.read() if client.server.state is OPEN else []
+        check_closes(client, received)
         self.inputs += 1
-        return said
+        return received
 
     def after(self, client: Client) -> None:
         """Disconnect the client, and check that the broker still serves the bystander."""
         client.server.lost()
         assert client.server.state is CLOSED
-        witness = self.witness
-        assert witness.send(1, spec.BasicQos(0, 1)) == [Received(1, spec.BasicQosOk())]
+        bystander = self.bystander
+        assert bystander.send(1, spec.BasicQos(0, 1)) == [Received(1, spec.BasicQosOk())]
         if self.inputs % 50 == 0:
-            self.look()
+            self.check_invariants()
 
-    def look(self) -> None:
+    def check_invariants(self) -> None:
         """Check the broker's invariants, and that the bystander can publish and get a message."""
         self.broker.sync()
         self.broker._check()
@@ -87,26 +87,26 @@ class World:
                 for queue in list(host.queues.values()):
                     host.remove_queue(queue)
             assert not self.broker.model.flow_control.blocked
-        self.witness.said()
-        self.witness.declare(1, "witness", durable=False, exclusive=True)
-        self.witness.publish(1, b"still here", key="witness")
-        (got,) = self.witness.send(1, spec.BasicGet("witness", no_ack=True))
+        self.bystander.read()
+        self.bystander.declare(1, "bystander", durable=False, exclusive=True)
+        self.bystander.publish(1, b"still here", key="bystander")
+        (got,) = self.bystander.send(1, spec.BasicGet("bystander", no_ack=True))
         assert got.body == b"still here"
 
     def close(self) -> None:
         """Check and close the broker. If it has storage, check that it can be reopened."""
-        self.look()
+        self.check_invariants()
         self.broker.close()
         if self.files is not None:
             with self._broker() as again:
                 again._check()
 
 
-def hear(client: Client, piece: bytes) -> list[Received]:
+def send_and_read(client: Client, piece: bytes) -> list[Received]:
     """Send bytes and return the replies, or none if the server rejects the protocol header."""
     client.server.receive(piece)
     raw = client.raw()
-    assert len(raw) <= LARGEST_ANSWER
+    assert len(raw) <= MAX_REPLY_SIZE
     frame_max: int = client.server.deliveries.frame_max  # type: ignore[attr-defined]  # of AMQP
     client.frames.frame_max = max(frame_max, 8192) if frame_max else 0
     if raw.startswith(b"AMQP"):
@@ -130,13 +130,13 @@ def check_size(client: Client, piece: bytes) -> None:
         assert not server.model.closed or not server.channels
 
 
-def check_end(client: Client, said: list[Received]) -> None:
+def check_closes(client: Client, received: list[Received]) -> None:
     """Assert that every close has a standard reply code that is not an internal error."""
-    for each in said:
+    for each in received:
         if isinstance(each.method, spec.ConnectionClose | spec.ChannelClose):
             assert each.method.reply_code in REPLY_CODES
             assert each.method.reply_text
-    closes = [each for each in said if isinstance(each.method, spec.ConnectionClose)]
+    closes = [each for each in received if isinstance(each.method, spec.ConnectionClose)]
     assert len(closes) <= 1
     if closes:
         assert client.server.state in {CLOSING, CLOSED}
@@ -144,7 +144,7 @@ def check_end(client: Client, said: list[Received]) -> None:
         assert not client.server.channels
 
 
-def described(broker: Broker) -> dict[str, object]:
+def snapshot(broker: Broker) -> dict[str, object]:
     """Return the broker state that a rejected method must not change."""
     host = broker.vhosts["/"]
     seen: dict[str, object] = {}

@@ -11,7 +11,7 @@ from minibroker.server.sasl import Peer
 from minibroker.wire import mqtt
 from minibroker.wire.mqtt import MQTT5, Reader
 
-from ..pair import Outlet
+from ..pair import FakeSocketOwner
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -41,7 +41,7 @@ class Device:
 
     def __init__(self, broker: Broker, version: int = 4, settings: ServerSettings | None = None):
         self.version = version
-        self.outlet = Outlet()
+        self.outlet = FakeSocketOwner()
         self.peer = Peer(loopback=True)
         settings = settings or ServerSettings()
         self.server = MQTTConnection(broker, settings, self.peer, self.outlet)
@@ -62,33 +62,33 @@ class Device:
 
     def hear(self) -> list[Said]:
         """Return the packets that the server has sent since the last call."""
-        data, at, said = b"".join(map(bytes, self.server.take())), 0, []
+        data, at, received = b"".join(map(bytes, self.server.take())), 0, []
         while at < len(data):
-            place = mqtt.split(data, at, UNLIMITED)
-            assert place is not None
-            said.append(self._read(data[at], Reader(data, *place)))
-            at = place[1]
-        return said
+            span = mqtt.split(data, at, UNLIMITED)
+            assert span is not None
+            received.append(self._read(data[at], Reader(data, *span)))
+            at = span[1]
+        return received
 
     def _read(self, first: int, reader: Reader) -> Said:
-        said = Said(first >> 4)
-        if said.kind == mqtt.PUBLISH:
-            said.topic, said.qos = reader.text(), first >> 1 & 3
-            said.retain, said.dup = bool(first & 1), bool(first & 8)
-            said.identifier = reader.number() if said.qos else 0
-            said.values = reader.properties() if self.is_5 else {}
-            said.body = reader.rest()
-            return said
-        if said.kind == mqtt.CONNACK:
-            said.codes = bytes((reader.byte(), reader.byte()))
-            said.values = reader.properties() if self.is_5 else {}
-            return said
-        if said.kind not in {mqtt.DISCONNECT, mqtt.PINGRESP}:
-            said.identifier = reader.number()
-            if self.is_5 and said.kind in {mqtt.SUBACK, mqtt.UNSUBACK}:
-                said.values = reader.properties()
-        said.codes = reader.rest()
-        return said
+        received = Said(first >> 4)
+        if received.kind == mqtt.PUBLISH:
+            received.topic, received.qos = reader.text(), first >> 1 & 3
+            received.retain, received.dup = bool(first & 1), bool(first & 8)
+            received.identifier = reader.number() if received.qos else 0
+            received.values = reader.properties() if self.is_5 else {}
+            received.body = reader.rest()
+            return received
+        if received.kind == mqtt.CONNACK:
+            received.codes = bytes((reader.byte(), reader.byte()))
+            received.values = reader.properties() if self.is_5 else {}
+            return received
+        if received.kind not in {mqtt.DISCONNECT, mqtt.PINGRESP}:
+            received.identifier = reader.number()
+            if self.is_5 and received.kind in {mqtt.SUBACK, mqtt.UNSUBACK}:
+                received.values = reader.properties()
+        received.codes = reader.rest()
+        return received
 
     def connect(
         self,
@@ -141,16 +141,16 @@ class Device:
         contents = mqtt.text(topic) + known + self.more(**values) + body
         return self.send(mqtt.PUBLISH, contents, qos << 1 | retain)
 
-    def ack(self, said: Said) -> list[Said]:
+    def ack(self, received: Said) -> list[Said]:
         """Send PUBACK for a message."""
-        return self.send(mqtt.PUBACK, mqtt.number(said.identifier))
+        return self.send(mqtt.PUBACK, mqtt.number(received.identifier))
 
     def bodies(self) -> list[bytes]:
         """Ack all new messages and return their bodies."""
         found = []
-        while said := [each for each in self.hear() if each.kind == mqtt.PUBLISH]:
-            found += [each.body for each in said]
-            for each in said:
+        while received := [each for each in self.hear() if each.kind == mqtt.PUBLISH]:
+            found += [each.body for each in received]
+            for each in received:
                 if each.qos:
                     self.server.receive(mqtt.packet(mqtt.PUBACK, mqtt.number(each.identifier)))
         return found

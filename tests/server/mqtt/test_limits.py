@@ -34,7 +34,7 @@ def filter_packet(kind, filters):
     return mqtt.packet(kind, b"\0\1\0" + b"".join(mqtt.text(each) + options for each in filters), 2)
 
 
-def turns(device):
+def packets_by_iteration(device):
     """Return the packets of each event-loop iteration, for as long as the server requests one."""
     found = []
     while True:
@@ -45,7 +45,7 @@ def turns(device):
 
 
 def packets(device):
-    return [packet for turn in turns(device) for packet in turn]
+    return [packet for turn in packets_by_iteration(device) for packet in turn]
 
 
 # -- Properties
@@ -162,7 +162,7 @@ def test_matching_many_filter_shapes_is_spread_over_iterations(make_broker):
     device.subscribe(*shapes, qos=0, subscription_id=[1])
     for _ in range(100):
         channel.publish("amq.topic", "0.0.0.0.0.0.0", b"")
-    sizes = [len(turn) for turn in turns(device)]
+    sizes = [len(turn) for turn in packets_by_iteration(device)]
     assert (sum(sizes), max(sizes) < 50) == (100, True)
 
 
@@ -176,7 +176,7 @@ def test_retained_messages_are_sent_as_the_client_reads(make_broker, qos):
     device = connected(broker)
     subscribe = mqtt.packet(mqtt.SUBSCRIBE, b"\0\1\0" + (mqtt.text("#") + bytes((qos,))) * 50, 2)
     assert cost_of(device.server.receive, subscribe * 2).memory < 3 * len(body)
-    sent = turns(device)
+    sent = packets_by_iteration(device)
     assert max(sum(len(each.body) for each in turn) for turn in sent) == len(body)
     assert [each.topic for turn in sent for each in turn if each.body] == [
         "0", *map(str, range(20))
@@ -242,7 +242,7 @@ def test_large_properties_are_encoded_as_the_client_reads(make_broker):
     device.subscribe("a", qos=0)
     for _ in range(30):
         publisher.publish("a", b"", 0, user=[("a", "b" * 60_000)])
-    sizes = [len(turn) for turn in turns(device)]
+    sizes = [len(turn) for turn in packets_by_iteration(device)]
     assert (sum(sizes), max(sizes) <= 5) == (30, True)
 
 
@@ -257,8 +257,8 @@ def test_an_alarm_caused_by_retained_messages_can_be_ended(make_broker, clock, h
     assert not publisher.publish("b", retain=True)
     if how == "clear":
         other.subscribe("a")
-        said = other.publish("a", b"", retain=True)
-        assert [(each.kind, each.body) for each in said] == [
+        received = other.publish("a", b"", retain=True)
+        assert [(each.kind, each.body) for each in received] == [
             (mqtt.PUBLISH, b""),
             (mqtt.PUBACK, b""),
         ]

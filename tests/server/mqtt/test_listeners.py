@@ -12,12 +12,12 @@ CONNECT = mqtt.packet(mqtt.CONNECT, mqtt.text("MQTT") + b"\4\2\0\0" + mqtt.text(
 CONNACK = mqtt.packet(mqtt.CONNACK, b"\0\0")
 
 
-def test_all_listeners_are_served_and_share_client_identifiers(running):
+def test_all_listeners_are_served_and_share_client_identifiers(realtime_broker):
     async def main():
-        server, streams = Server(running), []
+        server, streams = Server(realtime_broker), []
         for _ in range(2):
             await server.listen_mqtt("127.0.0.1", 0)
-        assert [each.protocol for each in running.listeners] == ["mqtt", "mqtt"]
+        assert [each.protocol for each in realtime_broker.listeners] == ["mqtt", "mqtt"]
         for url in server.mqtt_urls:
             reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
             streams.append((reader, writer))

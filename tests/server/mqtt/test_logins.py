@@ -105,8 +105,12 @@ def test_invalid_packets_close_the_connection(
     device = Device(make_broker(), MQTT5)
     device.connect()
     device.server.receive(data)
-    (said,) = device.hear()
-    assert (said.kind, said.codes[0], device.server.ending) == (mqtt.DISCONNECT, reason, True)
+    (received,) = device.hear()
+    assert (received.kind, received.codes[0], device.server.ending) == (
+        mqtt.DISCONNECT,
+        reason,
+        True,
+    )
 
 
 def test_an_unknown_protocol_version_is_rejected(make_broker: Callable[..., Broker]) -> None:

@@ -39,8 +39,8 @@ def test_a_message_is_delivered_with_the_lower_qos(
     sensor.publish("a/b/c", b"none", 0)
     assert [each.kind for each in sensor.publish("a/b/c", b"one", 1)] == [mqtt.PUBACK]
     sensor.publish("low/x", b"low", 1)
-    heard = [(each.topic, each.body, each.qos) for each in reader.hear()]
-    assert heard == [("a/b/c", b"none", 0), ("a/b/c", b"one", 1), ("low/x", b"low", 0)]
+    packets = [(each.topic, each.body, each.qos) for each in reader.hear()]
+    assert packets == [("a/b/c", b"none", 0), ("a/b/c", b"one", 1), ("low/x", b"low", 0)]
 
 
 def test_qos_2_from_older_clients_is_published_once(make_broker: Callable[..., Broker]) -> None:
@@ -125,9 +125,9 @@ def test_messages_go_to_amqp_and_back(make_broker: Callable[..., Broker]) -> Non
 
     answer = Properties(headers={"ok": True, "table": {}}, correlation_id="id", delivery_mode=2)
     channel.publish("amq.topic", "replies.7", b"done", answer)
-    (said,) = device.hear()
-    assert (said.topic, said.body, said.qos) == ("replies/7", b"done", 1)
-    assert said.values == {"correlation_data": b"id", "user": [("ok", "true")]}
+    (received,) = device.hear()
+    assert (received.topic, received.body, received.qos) == ("replies/7", b"done", 1)
+    assert received.values == {"correlation_data": b"id", "user": [("ok", "true")]}
 
 
 def test_a_subscriber_gets_the_remaining_expiry(
@@ -175,8 +175,8 @@ def test_no_local_excludes_a_clients_own_messages(make_broker: Callable[..., Bro
     bridge.subscribe("#", options=4, subscription_id=[5])
     assert [each.kind for each in bridge.publish("a", b"own")] == [mqtt.PUBACK]
     other.publish("a", b"foreign")
-    (said,) = bridge.hear()
-    assert (said.body, said.values) == (b"foreign", {"subscription_id": [5]})
+    (received,) = bridge.hear()
+    assert (received.body, received.values) == (b"foreign", {"subscription_id": [5]})
 
 
 def test_deliveries_respect_the_receive_maximum(make_broker: Callable[..., Broker]) -> None:
@@ -201,16 +201,16 @@ def test_retained_messages_count_towards_the_receive_maximum(
     sender.connect("sender")
     for number in range(3):
         sender.publish(f"a/{number}", b"kept", retain=True)
-    _, *heard = reader.subscribe("a/#")
+    _, *packets = reader.subscribe("a/#")
     for _ in range(3):
         sender.publish("a/new", b"new")
     sender.publish("a/new", b"none", 0)
     bodies = []
-    while heard:
-        assert len([each for each in heard if each.qos]) <= 2
-        first, *heard = heard
+    while packets:
+        assert len([each for each in packets if each.qos]) <= 2
+        first, *packets = packets
         bodies.append(first.body)
-        heard += reader.ack(first) if first.qos else []
+        packets += reader.ack(first) if first.qos else []
     assert sorted(bodies) == [b"kept"] * 3 + [b"new"] * 3 + [b"none"]
 
 
@@ -241,8 +241,8 @@ def test_own_messages_are_delivered_for_another_subscription_without_no_local(ma
     device.connect()
     device.subscribe("#", options=4, subscription_id=[5])
     device.subscribe("a")
-    said = [each for each in device.publish("a", b"own") if each.kind == mqtt.PUBLISH]
-    assert [(each.body, each.values) for each in said] == [(b"own", {})]
+    received = [each for each in device.publish("a", b"own") if each.kind == mqtt.PUBLISH]
+    assert [(each.body, each.values) for each in received] == [(b"own", {})]
 
 
 @pytest.mark.parametrize("topic", ["a/2*3", "a/*"])
@@ -276,11 +276,11 @@ def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(
     sender.publish("first", retain=True)
     sender.publish("state", b"old", retain=True)
     _, first = reader.subscribe("first")
-    _, *heard = reader.subscribe("state", qos=qos)
+    _, *packets = reader.subscribe("state", qos=qos)
     sender.publish("state", b"new", retain=retain)
-    heard += reader.hear() + reader.ack(first)
-    heard += reader.ack(heard[-1])
-    assert [each.body for each in heard] == expected
+    packets += reader.hear() + reader.ack(first)
+    packets += reader.ack(packets[-1])
+    assert [each.body for each in packets] == expected
 
 
 def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker):
@@ -353,8 +353,8 @@ def test_a_message_has_the_identifiers_of_all_matching_subscriptions(make_broker
     device.connect()
     for number, each in enumerate(filters, 1):
         device.subscribe(each, qos=0, subscription_id=[number])
-    (said,) = device.publish(topic, qos=0)
-    found = [filters[number - 1] for number in sorted(said.values["subscription_id"])]
+    (received,) = device.publish(topic, qos=0)
+    found = [filters[number - 1] for number in sorted(received.values["subscription_id"])]
     patterns = [
         each.replace("+", "[^/]*").replace("/#", "(/.*)?").replace("#", ".*") for each in filters
     ]
@@ -389,8 +389,8 @@ def test_correlation_data_that_is_not_a_short_string_becomes_a_long_string(make_
     device = Device(broker, MQTT5)
     device.connect()
     device.subscribe("a", qos=0)
-    (said,) = device.publish("a", qos=0, correlation_data=data)
-    assert said.values == {"correlation_data": data}
+    (received,) = device.publish("a", qos=0, correlation_data=data)
+    assert received.values == {"correlation_data": data}
     assert type_name(channel.get("q").entry.message.headers["x-correlation-id"]) == "longstr"
 
 
@@ -399,7 +399,7 @@ SENT = {
 }  # fmt: skip
 
 
-def passed_on(broker, headers, **changes):
+def republish(broker, headers, **changes):
     """Return a message's MQTT properties after an AMQP client modifies and republishes it."""
     channel = broker.connect().channel()
     channel.declare_queue("q")
@@ -411,8 +411,8 @@ def passed_on(broker, headers, **changes):
     came = channel.get("q").entry.message.properties
     changed = came.replace(headers={**came.headers, **headers}, **changes)
     channel.publish("amq.topic", "out", b"x", changed)
-    (said,) = device.hear()
-    return said.values
+    (received,) = device.hear()
+    return received.values
 
 
 @pytest.mark.parametrize(
@@ -425,11 +425,11 @@ def passed_on(broker, headers, **changes):
     ],
 )
 def test_headers_changed_by_an_amqp_client_are_delivered_as_changed(make_broker, headers, changed):
-    assert passed_on(make_broker(), headers) == SENT | changed
+    assert republish(make_broker(), headers) == SENT | changed
 
 
 def test_a_content_type_set_by_an_amqp_client_is_delivered(make_broker):
-    assert passed_on(make_broker(), {}, content_type="a/b") == SENT | {"content_type": "a/b"}
+    assert republish(make_broker(), {}, content_type="a/b") == SENT | {"content_type": "a/b"}
 
 
 def test_a_truncated_mqtt_properties_header_is_ignored():

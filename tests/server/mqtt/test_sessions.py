@@ -129,8 +129,8 @@ def test_a_client_identifier_has_only_one_connection(make_broker: Callable[..., 
     first.connect()
     first.subscribe("a")
     second.connect()
-    (said,) = first.hear()
-    assert (said.kind, said.codes[0]) == (mqtt.DISCONNECT, Reason.SESSION_TAKEN_OVER)
+    (received,) = first.hear()
+    assert (received.kind, received.codes[0]) == (mqtt.DISCONNECT, Reason.SESSION_TAKEN_OVER)
     second.subscribe("a")
     second.publish("a", b"x")
     first.vanish()
@@ -175,8 +175,8 @@ def test_a_delayed_will_waits_for_the_client_to_reconnect(
     Device(broker, MQTT5).connect("back", clean=False, session_expiry=100)
     assert not watcher.hear()
     clock.advance("1s")
-    (said,) = watcher.hear()
-    assert (said.topic, said.body, said.values) == ("gone", b"bye", {})
+    (received,) = watcher.hear()
+    assert (received.topic, received.body, received.values) == ("gone", b"bye", {})
 
 
 def test_a_delayed_will_is_retained_and_expires(
@@ -287,9 +287,9 @@ def test_subscribing_costs_the_same_however_many_other_devices_have_retained(mak
     assert beside(20) >= beside(200)
 
 
-@pytest.mark.parametrize(("version", "said"), [(4, []), (MQTT5, [Reason.KEEP_ALIVE_TIMEOUT])])
+@pytest.mark.parametrize(("version", "expected"), [(4, []), (MQTT5, [Reason.KEEP_ALIVE_TIMEOUT])])
 def test_a_silent_client_times_out_after_one_and_a_half_intervals(
-    make_broker, clock, version, said
+    make_broker, clock, version, expected
 ):
     device = Device(make_broker(), version)
     device.connect(keep_alive=20)
@@ -299,7 +299,7 @@ def test_a_silent_client_times_out_after_one_and_a_half_intervals(
     assert not device.server.ending
     clock.advance("16s")
     assert device.server.ending
-    assert [each.codes[0] for each in device.hear()] == said
+    assert [each.codes[0] for each in device.hear()] == expected
 
 
 @pytest.mark.parametrize("topic", ["", "a/#", "a" * 256], ids=["empty", "wildcard", "long"])
@@ -485,8 +485,8 @@ def test_the_consumer_timeout_does_not_apply(make_broker, clock):
 
 def test_a_will_with_a_subscription_identifier_is_rejected_at_connect(make_broker):
     device = Device(make_broker(), MQTT5)
-    said = device.connect(will=("a", b"bye", 1, False), will_values={"subscription_id": [1]})
-    assert said.codes[1] == Reason.PROTOCOL_ERROR
+    received = device.connect(will=("a", b"bye", 1, False), will_values={"subscription_id": [1]})
+    assert received.codes[1] == Reason.PROTOCOL_ERROR
 
 
 def test_a_message_is_retained_despite_the_queue_limit(make_broker):

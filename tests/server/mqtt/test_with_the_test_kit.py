@@ -13,7 +13,7 @@ from ...support.waiting import TIMEOUT
 from .mqtt_pair import Device
 
 
-def greeting(url: str | None) -> bytes:
+def connack(url: str | None) -> bytes:
     """Connect over MQTT and return the CONNACK packet."""
     assert url is not None
     with socket.create_connection(
@@ -26,13 +26,13 @@ def greeting(url: str | None) -> bytes:
 def test_a_killed_test_broker_serves_mqtt_again() -> None:
     with TestBroker() as broker:
         server = broker.listen(mqtt=0)
-        assert greeting(server.mqtt_url) == b"\x20\2\0\0"
+        assert connack(server.mqtt_url) == b"\x20\2\0\0"
         assert [each.protocol for each in broker.listeners] == ["amqp", "mqtt"]
         broker.kill()
         with pytest.raises(OSError, match="refused"):
-            greeting(server.mqtt_url)
+            connack(server.mqtt_url)
         broker.restart()
-        assert greeting(server.mqtt_url) == b"\x20\2\0\0"
+        assert connack(server.mqtt_url) == b"\x20\2\0\0"
 
 
 def test_retained_messages_come_from_the_restarted_vhost() -> None:

@@ -21,14 +21,14 @@ from minibroker.wire.native import (
     method_of,
 )
 
-from ..pair import Outlet
+from ..pair import FakeSocketOwner
 
 if TYPE_CHECKING:
     from minibroker import Broker
 
-__all__ = ["CLOSE", "NativeClient", "Said"]
+__all__ = ["CLOSE", "NativeClient", "Payload"]
 
-Said = list[Any]
+Payload = list[Any]
 CLOSE = spec.ConnectionClose, spec.ChannelClose
 
 
@@ -38,7 +38,7 @@ class NativeClient:
     def __init__(
         self, broker: Broker, settings: ServerSettings | None = None, peer: Peer | None = None
     ) -> None:
-        self.outlet = Outlet()
+        self.outlet = FakeSocketOwner()
         self.settings = settings or ServerSettings()
         self.server = NativeConnection(
             broker, self.settings, peer or Peer(loopback=True), self.outlet
@@ -47,27 +47,27 @@ class NativeClient:
         self.greeted = b""
         self.hello: dict[str, Any] = {}
 
-    def raw(self, data: bytes) -> list[Said]:
+    def raw(self, data: bytes) -> list[Payload]:
         """Send bytes and return the replies."""
         self.server.receive(data)
-        return self.said()
+        return self.read()
 
-    def said(self) -> list[Said]:
+    def read(self) -> list[Payload]:
         """Return the server's pending output as payloads."""
         data = b"".join(self.server.take())
         if len(self.greeted) < len(MAGIC):
             rest = len(MAGIC) - len(self.greeted)
             self.greeted, data = self.greeted + data[:rest], data[rest:]
-        return [_shown(payload) for payload in self.reader.feed(data)]
+        return [_decode(payload) for payload in self.reader.feed(data)]
 
-    def settle(self) -> list[Said]:
+    def settle(self) -> list[Payload]:
         """Read until the server has no more output, and return the payloads."""
-        said: list[Said] = []
-        while more := self.said():
-            said += more
-        return said
+        received: list[Payload] = []
+        while more := self.read():
+            received += more
+        return received
 
-    def send(self, *payloads: list[Any]) -> list[Said]:
+    def send(self, *payloads: list[Any]) -> list[Payload]:
         """Send frames."""
         return self.raw(b"".join(map(frame, payloads)))
 
@@ -77,7 +77,7 @@ class NativeClient:
         assert (kind, number) == (METHOD, channel)
         return answer
 
-    def tell(self, channel: int, method: MethodRecord) -> list[Said]:
+    def send_method(self, channel: int, method: MethodRecord) -> list[Payload]:
         """Send a method and return all replies."""
         return self.raw(method_frame(channel, method))
 
@@ -86,10 +86,10 @@ class NativeClient:
         [[_, _, self.hello]] = self.raw(MAGIC)
         return self.hello
 
-    def login(self, **fields: Any) -> list[Said]:
+    def login(self, **fields: Any) -> list[Payload]:
         """Send LOGIN, by default as guest."""
-        said = {"mechanism": "PLAIN", "response": b"\0guest\0guest", "vhost": "/", **fields}
-        return self.send([LOGIN, 0, said])
+        login = {"mechanism": "PLAIN", "response": b"\0guest\0guest", "vhost": "/", **fields}
+        return self.send([LOGIN, 0, login])
 
     def open(self, *channels: int, **fields: Any) -> NativeClient:
         """Complete the handshake and open the given channels."""
@@ -103,7 +103,7 @@ class NativeClient:
     def publish(
         self, channel: int, *bodies: bytes, exchange: str = "", key: str = "q",
         properties: bytes = b"", mandatory: bool = False,
-    ) -> list[Said]:  # fmt: skip
+    ) -> list[Payload]:  # fmt: skip
         """Publish a batch with one route."""
         return self.send([PUBLISH, channel, [[exchange, key, properties, mandatory], *bodies]])
 
@@ -117,7 +117,7 @@ class NativeClient:
         return self.declare(queue, channel, passive=True).message_count
 
 
-def _shown(payload: Said) -> Said:
+def _decode(payload: Payload) -> Payload:
     if payload[0] == METHOD:
         return [METHOD, payload[1], method_of(payload[2], payload[3:])]
     return payload

@@ -13,34 +13,34 @@ from minibroker.wire.native import ACK, CREDIT, DELIVER, METHOD, PART, pack_prop
 from minibroker.wire.typed_values import Short
 
 from ..pair import Client
-from .native_pair import NativeClient, Said
+from .native_pair import NativeClient, Payload
 
 if TYPE_CHECKING:
     from minibroker import Broker
 
 
-def bodies(said: list[Said]) -> list[bytes]:
+def bodies(received: list[Payload]) -> list[bytes]:
     """Return the bodies of the deliveries, in order."""
     return [
-        item for payload in said if payload[0] == DELIVER for item in payload[4]
+        item for payload in received if payload[0] == DELIVER for item in payload[4]
         if isinstance(item, bytes)
     ]  # fmt: skip
 
 
 def test_deliveries_of_one_iteration_are_one_frame(native: NativeClient) -> None:
     native.publish(1, b"1", b"2", b"3")
-    said = native.tell(1, spec.BasicConsume("q", "t"))
-    assert said[-1] == [DELIVER, 1, "t", 1, [["", "q", b"", False], b"1", b"2", b"3"]]
+    received = native.send_method(1, spec.BasicConsume("q", "t"))
+    assert received[-1] == [DELIVER, 1, "t", 1, [["", "q", b"", False], b"1", b"2", b"3"]]
 
 
 def test_a_changed_route_or_redelivered_flag_adds_a_route_item(native: NativeClient) -> None:
     packed = pack_properties(Properties(type="x"))
     native.publish(1, b"1")
-    native.tell(1, spec.BasicGet("q"))
-    native.tell(1, spec.BasicReject(1, requeue=True))
+    native.send_method(1, spec.BasicGet("q"))
+    native.send_method(1, spec.BasicReject(1, requeue=True))
     native.publish(1, b"2", properties=packed)
-    said = native.tell(1, spec.BasicConsume("q", "t"))
-    assert said[-1] == [
+    received = native.send_method(1, spec.BasicConsume("q", "t"))
+    assert received[-1] == [
         DELIVER, 1, "t", 2, [["", "q", b"", True], b"1", ["", "q", packed, False], b"2"],
     ]  # fmt: skip
 
@@ -54,15 +54,20 @@ def test_a_cluster_id_is_sent_only_to_clients_that_accept_it(
     published = pack_properties(Properties(type="x", cluster_id="east"))
     expected = published if login else pack_properties(Properties(type="x"))
     client.publish(1, b"1", b"2", properties=published)
-    assert client.tell(1, spec.BasicGet("q"))[-1][4] == ["", "q", expected, False]
-    assert client.tell(1, spec.BasicConsume("q", "t"))[-1][4][0] == ["", "q", expected, False]
+    assert client.send_method(1, spec.BasicGet("q"))[-1][4] == ["", "q", expected, False]
+    assert client.send_method(1, spec.BasicConsume("q", "t"))[-1][4][0] == [
+        "",
+        "q",
+        expected,
+        False,
+    ]
 
 
 def test_consumers_have_frames_of_their_own(native: NativeClient) -> None:
-    native.tell(1, spec.BasicConsume("q", "a"))
-    native.tell(1, spec.BasicConsume("q", "b"))
-    said = native.publish(1, b"1", b"2", b"3")
-    assert [(each[2], each[3]) for each in said] == [("a", 1), ("b", 2), ("a", 3)]
+    native.send_method(1, spec.BasicConsume("q", "a"))
+    native.send_method(1, spec.BasicConsume("q", "b"))
+    received = native.publish(1, b"1", b"2", b"3")
+    assert [(each[2], each[3]) for each in received] == [("a", 1), ("b", 2), ("a", 3)]
 
 
 def test_a_frame_does_not_exceed_the_negotiated_size(broker: Broker) -> None:
@@ -72,8 +77,8 @@ def test_a_frame_does_not_exceed_the_negotiated_size(broker: Broker) -> None:
     client.publish(1, *[bytes(3000)] * 2)
     client.publish(1, *[bytes(10)] * 500)
     client.reader.limit = 8192
-    said = client.tell(1, spec.BasicConsume("q", "t", no_ack=True))
-    assert len(bodies(said)) == 505
+    received = client.send_method(1, spec.BasicConsume("q", "t", no_ack=True))
+    assert len(bodies(received)) == 505
 
 
 def test_routes_that_fill_a_frame_begin_another(broker: Broker) -> None:
@@ -83,9 +88,9 @@ def test_routes_that_fill_a_frame_begin_another(broker: Broker) -> None:
         packed = pack_properties(Properties(headers={"h": "x" * 1500, "n": number}))
         client.publish(1, b"%d" % number, properties=packed)
     client.reader.limit = 8192
-    said = client.tell(1, spec.BasicConsume("q", "t", no_ack=True))
-    assert bodies(said) == [b"%d" % number for number in range(20)]
-    tags = [payload[3] for payload in said if payload[0] == DELIVER]
+    received = client.send_method(1, spec.BasicConsume("q", "t", no_ack=True))
+    assert bodies(received) == [b"%d" % number for number in range(20)]
+    tags = [payload[3] for payload in received if payload[0] == DELIVER]
     assert tags == sorted(set(tags))
 
 
@@ -97,33 +102,33 @@ def test_a_large_body_comes_in_parts(broker: Broker, size: int) -> None:
     broker.connect().channel().publish("", "q", bytes(size))
     broker.connect().channel().publish("", "q", b"after")
     client.reader.limit = 8192
-    said = client.tell(1, spec.BasicConsume("q", "t", no_ack=True))
-    parts = [payload[2] for payload in said if payload[0] == PART]
+    received = client.send_method(1, spec.BasicConsume("q", "t", no_ack=True))
+    parts = [payload[2] for payload in received if payload[0] == PART]
     if size > 7168:
         assert b"".join(parts) == bytes(size)
-        assert bodies(said) == [b"before", b"after"]
+        assert bodies(received) == [b"before", b"after"]
     else:
-        assert bodies(said) == [b"before", bytes(size), b"after"]
+        assert bodies(received) == [b"before", bytes(size), b"after"]
 
 
 def test_a_large_returned_body_is_sent_in_parts(broker: Broker) -> None:
     client = NativeClient(broker, ServerSettings(native_frame_max=8192)).open(1)
     client.send([5, 1, [["", "nowhere", b"", True], 20_000]])
-    said = client.send(*[[PART, 1, bytes(4000)]] * 5)
-    assert said[0][:3] == [8, 1, 312]
-    assert said[0][-1] == 20_000
-    assert b"".join(each[2] for each in said[1:]) == bytes(20_000)
+    received = client.send(*[[PART, 1, bytes(4000)]] * 5)
+    assert received[0][:3] == [8, 1, 312]
+    assert received[0][-1] == 20_000
+    assert b"".join(each[2] for each in received[1:]) == bytes(20_000)
 
 
 def test_without_credit_replies_are_sent_but_deliveries_are_not(broker: Broker) -> None:
     client = NativeClient(broker).open(1, credit=10)
     client.declare()
-    said = client.tell(1, spec.BasicConsume("q", "t", no_ack=True))
-    assert said == [[METHOD, 1, spec.BasicConsumeOk("t")]]
+    received = client.send_method(1, spec.BasicConsume("q", "t", no_ack=True))
+    assert received == [[METHOD, 1, spec.BasicConsumeOk("t")]]
     client.ask(1, spec.ConfirmSelect())
-    said = client.publish(1, b"123456", b"123456", b"123456") + client.settle()
-    assert bodies(said) == [b"123456", b"123456"]
-    assert [METHOD, 1, spec.BasicAck(3, multiple=True)] in said
+    received = client.publish(1, b"123456", b"123456", b"123456") + client.settle()
+    assert bodies(received) == [b"123456", b"123456"]
+    assert [METHOD, 1, spec.BasicAck(3, multiple=True)] in received
     assert bodies(client.send([CREDIT, 0, 1])) == []
     assert bodies(client.send([CREDIT, 0, 2]) + client.settle()) == [b"123456"]
 
@@ -131,12 +136,12 @@ def test_without_credit_replies_are_sent_but_deliveries_are_not(broker: Broker) 
 def test_a_consumer_that_grants_no_credit_uses_bounded_memory(broker: Broker) -> None:
     client = NativeClient(broker).open(1, credit=1000)
     client.declare()
-    client.tell(1, spec.BasicConsume("q", "t", no_ack=True))
+    client.send_method(1, spec.BasicConsume("q", "t", no_ack=True))
     publisher = NativeClient(broker).open(1)
     got = 0
     for _ in range(50):
         publisher.publish(1, *[bytes(100)] * 20)
-        got += len(bodies(client.said()))
+        got += len(bodies(client.read()))
     assert got == 10
     held = len(client.server.deliveries.held) + len(client.server.model.delivery_queue)  # type: ignore[union-attr]  # open
     assert held <= 20
@@ -147,7 +152,7 @@ def test_deliveries_waiting_for_credit_are_requeued_when_the_channel_closes(brok
     client = NativeClient(broker).open(1, 2, credit=1)
     client.declare()
     client.publish(2, b"12", b"34", b"56")
-    client.tell(1, spec.BasicConsume("q", "t"))
+    client.send_method(1, spec.BasicConsume("q", "t"))
     assert client.ready("q", 2) == 0 or client.ready("q", 2) == 2
     client.ask(1, spec.ChannelClose(200, "", 0, 0))
     assert client.ready("q", 2) == 3
@@ -157,12 +162,12 @@ def test_deliveries_waiting_for_credit_are_requeued_when_the_channel_closes(brok
 def test_a_delivery_recovered_while_waiting_for_credit_arrives_once(broker: Broker) -> None:
     client = NativeClient(broker).open(1, credit=1)
     client.declare()
-    client.tell(1, spec.BasicConsume("q", "t"))
+    client.send_method(1, spec.BasicConsume("q", "t"))
     assert bodies(client.publish(1, b"12", b"34")) == [b"12"]
-    said = client.tell(1, spec.BasicRecover(requeue=True))
-    said += client.send([CREDIT, 0, 100]) + client.settle()
-    assert sorted(bodies(said)) == [b"12", b"34"]
-    tags = [payload[3] + index for payload in said if payload[0] == DELIVER
+    received = client.send_method(1, spec.BasicRecover(requeue=True))
+    received += client.send([CREDIT, 0, 100]) + client.settle()
+    assert sorted(bodies(received)) == [b"12", b"34"]
+    tags = [payload[3] + index for payload in received if payload[0] == DELIVER
             for index, _ in enumerate(bodies([payload]))]  # fmt: skip
     assert client.send([ACK, 1, [min(tags), max(tags)]]) == []
 
@@ -174,27 +179,27 @@ def test_a_message_goes_from_an_amqp_client_to_a_native_one_and_back(broker: Bro
     native.declare("back")
     header = encode_properties(Properties(headers={"n": Short(5)}, priority=1))
     amqp.publish(1, b"x", key="q", header=header)
-    [[_, _, _, _, route, body]] = native.tell(1, spec.BasicGet("q", no_ack=True))
+    [[_, _, _, _, route, body]] = native.send_method(1, spec.BasicGet("q", no_ack=True))
     native.publish(1, body, key="back", properties=route[2])
-    [said] = amqp.send(1, spec.BasicGet("back", no_ack=True))
-    assert (said.header, said.body) == (header, b"x")
+    [received] = amqp.send(1, spec.BasicGet("back", no_ack=True))
+    assert (received.header, received.body) == (header, b"x")
 
 
 def test_an_unencodable_delivery_is_dropped_and_logged(
     native: NativeClient, broker: Broker
 ) -> None:
     channel = broker.connect().channel()
-    native.tell(1, spec.BasicConsume("q", "t"))
+    native.send_method(1, spec.BasicConsume("q", "t"))
     odd = Properties(message_id="\ud800")
     odd.checked = True  # simulates a change after validation
     channel.publish("", "q", b"1")
     channel.publish("", "q", b"odd", odd)
     channel.publish("", "q", b"2")
-    assert bodies(native.said()) == [b"1", b"2"]
+    assert bodies(native.read()) == [b"1", b"2"]
     assert [event for event, _ in native.outlet.events if event == "dropped"] == ["dropped"]
 
 
 def test_a_queue_that_is_deleted_cancels_its_consumer(native: NativeClient) -> None:
-    native.tell(1, spec.BasicConsume("q", "t"))
-    said = native.tell(1, spec.QueueDelete("q"))
-    assert [METHOD, 1, spec.BasicCancel("t", nowait=True)] in said
+    native.send_method(1, spec.BasicConsume("q", "t"))
+    received = native.send_method(1, spec.QueueDelete("q"))
+    assert [METHOD, 1, spec.BasicCancel("t", nowait=True)] in received

@@ -73,14 +73,14 @@ if TYPE_CHECKING:
 def test_an_invalid_frame_closes_the_connection_with_a_reason(
     native: NativeClient, payload: list[Any], code: int, text: str
 ) -> None:
-    said = native.send(payload)
-    [[_, number, close]] = said
+    received = native.send(payload)
+    [[_, number, close]] = received
     assert (number, type(close)) == (0, spec.ConnectionClose)
     assert close.reply_code == code
     assert text in close.reply_text
     assert native.server.state is CLOSING
     assert native.send([PUBLISH, 1, [["", "q", b"", False], b"ignored"]]) == []
-    native.tell(0, spec.ConnectionCloseOk())
+    native.send_method(0, spec.ConnectionCloseOk())
     assert native.server.state is CLOSED
     assert native.server.ending
 
@@ -97,8 +97,8 @@ def test_invalid_msgpack_is_rejected(native: NativeClient) -> None:
 
 def test_input_after_the_clients_close_is_ignored(native: NativeClient) -> None:
     close = frame([METHOD, 0, 10 << 16 | 50, 200, "", 0, 0])
-    said = native.raw(close + b"\xff" * 100)
-    assert said == [[METHOD, 0, spec.ConnectionCloseOk()]]
+    received = native.raw(close + b"\xff" * 100)
+    assert received == [[METHOD, 0, spec.ConnectionCloseOk()]]
     assert native.server.discarding
 
 
@@ -108,7 +108,7 @@ def test_a_channel_error_closes_the_channel_and_leaves_the_connection(native: Na
     assert (close.class_id, close.method_id) == (60, 40)
     assert native.publish(1, b"ignored") == []
     assert native.send([ACK, 1, [1, 1]], [PART, 1, b"x"]) == []
-    assert native.tell(1, spec.ChannelCloseOk()) == []
+    assert native.send_method(1, spec.ChannelCloseOk()) == []
     assert native.ask(1, spec.ChannelOpen()) == spec.ChannelOpenOk()
     assert native.ready() == 0
 
@@ -128,19 +128,19 @@ def test_transactions_publish_and_settle_at_their_commit(native: NativeClient) -
     assert native.ready() == 0
     native.ask(1, spec.TxCommit())
     assert native.ready() == 1
-    got = native.tell(1, spec.BasicGet("q"))[0]
+    got = native.send_method(1, spec.BasicGet("q"))[0]
     native.send([ACK, 1, [got[2], got[2]]])
     native.ask(1, spec.TxRollback())
-    native.tell(1, spec.BasicReject(got[2], requeue=True))
+    native.send_method(1, spec.BasicReject(got[2], requeue=True))
     native.ask(1, spec.TxCommit())
     assert native.ready() == 1
 
 
 def test_heartbeats_go_both_ways(broker: Broker, clock: ManualClock) -> None:
     client = NativeClient(broker).open(1, heartbeat=10)
-    client.said()
+    client.read()
     clock.advance(10.1)
-    assert client.said() == [[HEARTBEAT, 0]]
+    assert client.read() == [[HEARTBEAT, 0]]
     client.raw(HEARTBEAT_FRAME)
     clock.advance(10)
     assert not client.server.aborted
@@ -159,7 +159,7 @@ def test_a_publisher_over_the_limit_is_notified_blocked_and_later_resumed(
     assert native.publish(1, b"3") == []
     with guard:
         gate.unblock(DISK)
-    assert native.said() == [[METHOD, 0, spec.ConnectionUnblocked()]]
+    assert native.read() == [[METHOD, 0, spec.ConnectionUnblocked()]]
     assert native.ready() == 3
 
 
@@ -172,7 +172,7 @@ def test_if_waiting_cannot_help_a_publish_closes_its_channel(
     assert native.publish(1, b"1") == [[METHOD, 0, spec.ConnectionBlocked("low on disk")]]
     with guard:
         gate.block(DISK, lambda: "the log has ended", permanent=True)
-    unblocked, [_, channel, closed] = native.said()
+    unblocked, [_, channel, closed] = native.read()
     assert unblocked == [METHOD, 0, spec.ConnectionUnblocked()]
     assert (channel, closed.reply_code) == (1, 406)
     assert "the log has ended" in closed.reply_text
@@ -190,7 +190,7 @@ def test_a_batch_stops_at_the_limit_and_resumes_later(
     assert 2 <= queue.message_count < 8
     for _ in range(8):
         broker.connect().channel().purge_queue("q")
-        client.said()
+        client.read()
     client.publish(1, b"end")
     assert client.ready() <= 2
     assert client.server.reading
@@ -205,24 +205,24 @@ def test_a_reply_backlog_postpones_further_requests(native: NativeClient) -> Non
     native.server.receive(b"")
     assert native.server.reply_bytes < 2 * MAX_REPLY_BACKLOG + 1000
     while not native.server.reading:
-        native.said()
+        native.read()
 
 
 def test_the_broker_may_end_the_connection(native: NativeClient) -> None:
     native.server.fail(ConnectionForced("shutdown"))
-    [[_, _, close]] = native.said()
+    [[_, _, close]] = native.read()
     assert close.reply_code == 320
 
 
 def test_channel_max_is_enforced(broker: Broker) -> None:
     client = NativeClient(broker, ServerSettings(channel_max=2)).open(1, 2)
     assert client.hello["channel_max"] == 2
-    [[_, _, close]] = client.tell(3, spec.ChannelOpen())
+    [[_, _, close]] = client.send_method(3, spec.ChannelOpen())
     assert close.reply_code == 530
 
 
 def test_a_disconnected_clients_messages_are_requeued(native: NativeClient, broker: Broker) -> None:
     native.publish(1, b"1")
-    native.tell(1, spec.BasicGet("q"))
+    native.send_method(1, spec.BasicGet("q"))
     native.server.lost()
     assert broker.vhosts["/"].queues["q"].message_count == 1

@@ -50,8 +50,8 @@ def test_another_version_is_answered_with_the_supported_one_and_a_disconnect(
 def test_a_login_opens_the_virtual_host_and_agrees_on_limits(broker: Broker) -> None:
     client = NativeClient(broker)
     client.greet()
-    [[kind, _, said]] = client.login(frame_max=9000, heartbeat=7, properties={"product": "me"})
-    assert (kind, said) == (2, {"frame_max": 9000, "heartbeat": 7})
+    [[kind, _, received]] = client.login(frame_max=9000, heartbeat=7, properties={"product": "me"})
+    assert (kind, received) == (2, {"frame_max": 9000, "heartbeat": 7})
     assert client.server.state is OPEN
     assert client.server.client_properties == {"product": "me"}
     assert client.server.capabilities == CAPABILITIES
@@ -60,8 +60,8 @@ def test_a_login_opens_the_virtual_host_and_agrees_on_limits(broker: Broker) -> 
 def test_the_frame_size_never_exceeds_the_brokers_offer(broker: Broker) -> None:
     client = NativeClient(broker, ServerSettings(native_frame_max=10_000))
     client.greet()
-    [[_, _, said]] = client.login(frame_max=1 << 30)
-    assert said["frame_max"] == 10_000
+    [[_, _, received]] = client.login(frame_max=1 << 30)
+    assert received["frame_max"] == 10_000
 
 
 @pytest.mark.parametrize(
@@ -111,7 +111,7 @@ def test_guest_does_not_log_in_from_another_machine(broker: Broker) -> None:
 def test_a_method_before_login_is_an_error(broker: Broker) -> None:
     client = NativeClient(broker)
     client.greet()
-    [[_, _, close]] = client.tell(1, spec.ChannelOpen())
+    [[_, _, close]] = client.send_method(1, spec.ChannelOpen())
     assert close.reply_code == 504
 
 

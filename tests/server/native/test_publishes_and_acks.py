@@ -38,21 +38,21 @@ def test_each_body_in_a_batch_uses_the_preceding_route(native: NativeClient) -> 
         PUBLISH, 1, [["", "q", b"", False], b"1", b"2", ["", "r", packed, False], b"3"],
     ])  # fmt: skip
     assert (native.ready("q"), native.ready("r")) == (2, 1)
-    [[kind, _, tag, left, route, body]] = native.tell(1, spec.BasicGet("r", no_ack=True))
+    [[kind, _, tag, left, route, body]] = native.send_method(1, spec.BasicGet("r", no_ack=True))
     assert (kind, tag, left, body) == (GOT, 1, 0, b"3")
     assert route == ["", "r", packed, False]
 
 
 def test_confirms_are_cumulative(native: NativeClient) -> None:
     native.ask(1, spec.ConfirmSelect())
-    said = native.publish(1, b"1", b"2", b"3")
-    assert said == [[METHOD, 1, spec.BasicAck(3, multiple=True)]]
+    received = native.publish(1, b"1", b"2", b"3")
+    assert received == [[METHOD, 1, spec.BasicAck(3, multiple=True)]]
 
 
 def test_a_mandatory_message_is_returned_before_its_confirm(native: NativeClient) -> None:
     native.ask(1, spec.ConfirmSelect())
-    said = native.publish(1, b"back", key="nowhere", mandatory=True)
-    assert said == [
+    received = native.publish(1, b"back", key="nowhere", mandatory=True)
+    assert received == [
         [RETURN, 1, 312, "NO_ROUTE", ["", "nowhere", b"", False], b"back"],
         [METHOD, 1, spec.BasicAck(1)],
     ]
@@ -61,12 +61,12 @@ def test_a_mandatory_message_is_returned_before_its_confirm(native: NativeClient
 def test_messages_before_a_rejected_one_are_published_and_later_ones_are_not(
     native: NativeClient,
 ) -> None:
-    said = native.send([
+    received = native.send([
         PUBLISH, 1,
         [["", "q", b"", False], b"1", ["no", "q", b"", False], b"2", ["", "q", b"", False], b"3"],
     ])  # fmt: skip
-    assert said[0][2].reply_code == 404
-    native.tell(1, spec.ChannelCloseOk())
+    assert received[0][2].reply_code == 404
+    native.send_method(1, spec.ChannelCloseOk())
     native.ask(1, spec.ChannelOpen())
     assert native.ready() == 1
 
@@ -80,9 +80,9 @@ def test_a_body_may_come_in_parts(broker: Broker, size: int) -> None:
     client.send([PUBLISH, 1, [["", "q", b"", False], size]])
     for at in range(0, size, 3000):
         client.send([PART, 1, body[at : at + 3000]])
-    said = client.tell(1, spec.BasicGet("q", no_ack=True))
-    parts = b"".join(each[2] for each in said[1:])
-    got = said[0][-1]
+    received = client.send_method(1, spec.BasicGet("q", no_ack=True))
+    parts = b"".join(each[2] for each in received[1:])
+    got = received[0][-1]
     assert (got if isinstance(got, bytes) else parts) == body
     assert isinstance(got, bytes) or got == size
 
@@ -92,7 +92,7 @@ def test_no_other_frame_is_allowed_between_parts(native: NativeClient, broker: B
     assert native.publish(1, b"x")[0][2].reply_code == 505
     other = NativeClient(broker).open(1)
     other.send([PUBLISH, 1, [["", "q", b"", False], 10]])
-    assert other.tell(1, spec.BasicQos())[0][2].reply_code == 505
+    assert other.send_method(1, spec.BasicQos())[0][2].reply_code == 505
 
 
 def test_a_body_longer_than_announced_is_rejected(native: NativeClient) -> None:
@@ -139,7 +139,7 @@ def test_ack_ranges_settle_exactly_their_tags(data: st.DataObject) -> None:
         client.declare()
         client.publish(1, *[b"%d" % number for number in range(12)])
         client.ask(1, spec.BasicQos())
-        client.tell(1, spec.BasicConsume("q", "t"))
+        client.send_method(1, spec.BasicConsume("q", "t"))
         left = list(range(1, 13))
         while left:
             first = data.draw(st.sampled_from(left))
@@ -154,7 +154,7 @@ def test_ack_ranges_settle_exactly_their_tags(data: st.DataObject) -> None:
 
 def test_an_unknown_tag_in_a_range_closes_the_channel(native: NativeClient) -> None:
     native.publish(1, b"1", b"2")
-    native.tell(1, spec.BasicConsume("q", "t"))
+    native.send_method(1, spec.BasicConsume("q", "t"))
     [[_, number, close]] = native.send([ACK, 1, [1, 7]])
     assert (number, close.reply_code, close.method_id) == (1, 406, 80)
     assert "unknown delivery tag 3" in close.reply_text
@@ -189,7 +189,7 @@ def test_repeated_single_publishes_keep_their_bodies_however_they_are_split(
     data = b"".join(frame([PUBLISH, 1, [route, body]]) for body in bodies)
     for at in range(0, len(data), step):
         client.server.receive(data[at : at + step])
-    got = [client.tell(1, spec.BasicGet("q", no_ack=True)) for _ in bodies]
+    got = [client.send_method(1, spec.BasicGet("q", no_ack=True)) for _ in bodies]
     whole = [b"".join(part[2] for part in parts) or first[-1] for first, *parts in got]
     assert whole == bodies
 
@@ -199,14 +199,14 @@ def test_repeated_single_acks_settle_their_own_tags(broker: Broker) -> None:
     client.declare()
     for _ in range(5):
         client.publish(1, b"x")
-        client.tell(1, spec.BasicGet("q"))
+        client.send_method(1, spec.BasicGet("q"))
     high = 1 << 40  # clients encode tags at full width
     acks = [frame([ACK, 1, [high, high]]).replace(high.to_bytes(8, "big"), tag.to_bytes(8, "big"))
             for tag in (1, 2, 4, 5)]  # fmt: skip
     client.server.receive(b"".join(acks))
     assert list(client.server.channels[1].model.unacked) == [3]
     client.server.receive(acks[0])
-    [[_, _, close]] = client.said()
+    [[_, _, close]] = client.read()
     assert close.reply_code == 406
 
 
@@ -226,6 +226,6 @@ def test_a_directly_read_body_is_blocked_if_flow_control_started_meanwhile(make_
         client.server.direct_buffer_updated(size - len(start))
         assert not client.server.reading
         broker.model.flow_control.unblock(LOG_BEHIND)
-    assert not client.said()
+    assert not client.read()
     got = broker.connect().channel().get("q")
     assert got.entry.message.body == start + b"y" * (size - len(start))
