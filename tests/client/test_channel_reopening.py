@@ -19,6 +19,7 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
+from ..support.waiting import TIMEOUT
 from .vhosts import rabbitmq_vhost
 
 if TYPE_CHECKING:
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
     from minibroker_client import Channel
 
-SECONDS = 100.0
 JOBS = Queue("jobs", durable=False)
 
 
@@ -71,7 +71,7 @@ def test_messages_unconfirmed_when_the_channel_closed_are_reported(
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     channel.publish("", channel.declare_queue(exclusive=True, arguments=full).queue, b"1")
     if answer_was_read:
-        channel.raw.wait_for_answers(0, SECONDS)
+        channel.raw.wait_for_answers(0, TIMEOUT)
     else:
         with suppress(NotFound):
             channel.publish("nowhere", "", b"2")
@@ -137,7 +137,7 @@ def test_wait_for_confirms_reports_confirms_lost_with_a_failed_channel(
     channel.publish("", channel.declare_queue(exclusive=True, arguments=full).queue, b"1")
     cause_channel_error(channel)
     with pytest.raises(RecoverableConnectionError, match="1 messages were not confirmed"):
-        connection.wait_for_confirms(SECONDS)
+        connection.wait_for_confirms(TIMEOUT)
 
 
 def test_a_retried_publish_stays_on_its_confirm_channel(channel: Channel) -> None:
@@ -157,7 +157,7 @@ def test_a_loop_over_two_queues_requeues_prefetched_messages_once(
         Producer(channel).publish(number, JOBS.name)
     loop = drain_consumer(channel.Consumer([JOBS, Queue(exclusive=True)]), limit=None)
     _, message = next(loop)
-    connection.drain_events(timeout=SECONDS)
+    connection.drain_events(timeout=TIMEOUT)
     del loop
     assert not channel.closed
     message.ack()

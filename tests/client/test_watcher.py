@@ -24,6 +24,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.transport import event_sources, wakeups
 
 from ..support.forking import FORKS, in_a_child
+from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 
     from minibroker import Broker, ManualClock
 
-TIMEOUT = 10
 RECOVER = {"recover": True, "interval_start": 0, "interval_step": 0}
 everywhere = pytest.mark.parametrize("kind", ["local", "amqp", "native"])
 on_sockets = pytest.mark.parametrize("kind", ["amqp", "native"])

@@ -10,9 +10,10 @@ from minibroker import Broker
 from minibroker_client import aio
 
 from ...support.servers.shared import shared_server
+from ...support.waiting import TIMEOUT
 from ..remote.places import KINDS, howto_driver, own_database
 from ..resilience.conftest import proxy, real_broker, scheme
-from .running import SECONDS, Run
+from .running import Run
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -54,7 +55,7 @@ def run(broker_url: Any) -> Run:
 
     def run_test(test: Callable[[Any], Awaitable[Any]]) -> Any:
         async def main() -> Any:
-            async with asyncio.timeout(SECONDS), aio.connect(broker_url) as connection:
+            async with asyncio.timeout(TIMEOUT), aio.connect(broker_url) as connection:
                 return await test(connection)
 
         return asyncio.run(main(), debug=str(broker_url).startswith("amqp:"))

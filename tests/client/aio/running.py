@@ -8,7 +8,8 @@ from typing import Any
 
 from minibroker_client.aio import Connection
 
-SECONDS = 100
+from ...support.waiting import TIMEOUT
+
 Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
 """The type of the `run` fixture."""
 
@@ -17,13 +18,7 @@ def run_async(test: Callable[[], Awaitable[Any]]) -> Any:
     """Run a coroutine function in asyncio's debug mode, within `TIMEOUT`."""
 
     async def main() -> Any:
-        async with asyncio.timeout(SECONDS):
+        async with asyncio.timeout(TIMEOUT):
             return await test()
 
     return asyncio.run(main(), debug=True)
-
-
-async def until(is_so: Callable[[], object]) -> None:
-    async with asyncio.timeout(SECONDS):
-        while not is_so():
-            await asyncio.sleep(0.001)

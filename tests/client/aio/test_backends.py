@@ -22,8 +22,9 @@ from minibroker_client.exceptions import (
 )
 
 from ...support.servers.backends import RedisServer
+from ...support.waiting import TIMEOUT, async_wait_until
 from ..remote.places import KINDS, howto_driver
-from .running import SECONDS, run_async
+from .running import run_async
 
 needs_redis = pytest.mark.skipif("redis" not in KINDS, reason="Redis is not a selected backend")
 
@@ -90,7 +91,7 @@ def test_a_publish_is_sent_although_the_next_one_is_cancelled(url: str) -> None:
             await channel.declare_queue("q")
             shell: Any = connection.shell
             free = threading.Event()
-            shell._thread.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, TIMEOUT)
             first = asyncio.create_task(channel.publish("", "q", b"1"))
             second = asyncio.create_task(channel.publish("", "q", b"2"))
             await asyncio.sleep(0)
@@ -167,7 +168,7 @@ def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
 
             driver.ack = counted
             free = threading.Event()
-            shell._thread.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, TIMEOUT)
             for message in messages:
                 assert message is not None
                 message.ack()
@@ -196,7 +197,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             held = list(shell._inner.remote.held.values())
             held[-1].deadline = 0.0
             free = threading.Event()
-            shell._thread.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, TIMEOUT)
             first.ack()
             late.ack()
             free.set()
@@ -282,10 +283,9 @@ def test_concurrent_gets_share_one_request(url: str) -> None:
 
             driver.lease = counted
             free = threading.Event()
-            shell._thread.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, TIMEOUT)
             gets = [asyncio.create_task(queue.get()) for _ in range(10)]
-            while len(shell._queue._waiting) < 10:
-                await asyncio.sleep(0)
+            await async_wait_until(lambda: len(shell._queue._waiting) >= 10)
             free.set()
             got = await asyncio.gather(*gets)
             assert [each.body for each in got if each] == [b"%d" % each for each in range(10)]
@@ -319,7 +319,7 @@ def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
             watch("put")
             watch("ack")
             free = threading.Event()
-            shell._thread.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, TIMEOUT)
             published: list[Any] = []
             for message in messages:
                 assert message is not None
@@ -342,7 +342,7 @@ def test_cancelled_gets_requeue_their_messages(url: str) -> None:
                 await channel.publish("", "q", b"x")
             shell: Any = connection.shell
             free = threading.Event()
-            shell._thread.submit(free.wait, SECONDS)
+            shell._thread.submit(free.wait, TIMEOUT)
             gets = [asyncio.create_task(queue.get()) for _ in range(5)]
             await asyncio.sleep(0)
             for each in gets[:4]:
@@ -392,7 +392,7 @@ def test_a_lease_is_renewed_while_the_loop_is_busy(url: str) -> None:
 
             driver.renew = record_leases
             message = await queue.get()
-            assert renewed.wait(SECONDS)  # blocks the event loop
+            assert renewed.wait(TIMEOUT)  # blocks the event loop
             assert message is not None
             message.ack()
 

@@ -13,6 +13,7 @@ from minibroker_client.aio import backlog as module
 from minibroker_client.aio.async_queue import QueueIterator
 from minibroker_client.aio.shells.sockets import ReadingSwitch
 
+from ...support.waiting import async_wait_until
 from .running import Run
 
 
@@ -93,8 +94,7 @@ async def filled_queue(connection: Connection, count: int) -> Queue:
 
 
 async def wait_for_full_buffer(messages: QueueIterator) -> None:
-    while len(messages._messages) < 40:
-        await asyncio.sleep(0.001)
+    await async_wait_until(lambda: len(messages._messages) >= 40)
 
 
 @pytest.mark.usefixtures("small_buffer")
@@ -176,8 +176,7 @@ def test_a_paused_consumer_can_be_cancelled(run: Run) -> None:
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator() as messages:
                 await wait_for_full_buffer(messages)
-                while not queue.channel.lifecycle.consumers.paused:
-                    await asyncio.sleep(0.001)
+                await async_wait_until(lambda: queue.channel.lifecycle.consumers.paused)
             declared = (await other.declare_queue("q", passive=True)).declared
             assert (declared.message_count, declared.consumer_count) == (100, 0)
 
@@ -195,8 +194,7 @@ def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run
         queue = await filled_queue(connection, 50)
         other = await connection.channel()
         async with (await other.declare_queue("other")).iterator(), queue.iterator() as messages:
-            while not queue.channel.lifecycle.consumers.paused:
-                await asyncio.sleep(0.001)
+            await async_wait_until(lambda: queue.channel.lifecycle.consumers.paused)
             await connection.undoing.finished()
             while len(messages._messages) > 10:
                 await anext(messages)
@@ -215,8 +213,7 @@ def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> N
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator(no_ack=True) as messages:
                 await wait_for_full_buffer(messages)
-                while not queue.channel.lifecycle.consumers.paused:
-                    await asyncio.sleep(0.001)
+                await async_wait_until(lambda: queue.channel.lifecycle.consumers.paused)
                 await other.delete_queue("q")
                 async for _ in messages:
                     pass
@@ -239,8 +236,7 @@ def test_an_overflowing_backlog_stops_the_whole_connection(
             await channel.publish("", "ending", b"x")
         other = await channel.declare_queue("other")
         async with ending.iterator() as messages, other.iterator():
-            while len(messages._messages) < 60:
-                await asyncio.sleep(0.001)
+            await async_wait_until(lambda: len(messages._messages) >= 60)
             assert connection._held
             for _ in range(80):
                 (await anext(messages)).ack()

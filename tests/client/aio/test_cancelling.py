@@ -14,8 +14,9 @@ from minibroker import Broker
 from minibroker_client import aio
 from minibroker_client.aio import Channel, Connection, Queue
 
+from ...support.waiting import async_wait_until
 from ..remote.places import howto_driver
-from .running import Run, until
+from .running import Run
 from .stepping import MODES, cancelled_at_each_await
 
 Scenario = Callable[[Queue, list[bytes]], Awaitable[None]]
@@ -180,7 +181,7 @@ def test_no_connection_is_leaked(
         before = asyncio.all_tasks()
         for work in (use, connect):
             async for _ in cancelled_at_each_await(work, mode):
-                await until(lambda: counts() == (0, 0) and asyncio.all_tasks() <= before)
+                await async_wait_until(lambda: counts() == (0, 0) and asyncio.all_tasks() <= before)
 
     asyncio.run(main(), debug=True)
 
@@ -198,7 +199,7 @@ def test_no_channel_is_leaked(
                     pass
 
             async for _ in cancelled_at_each_await(use, mode):
-                await until(lambda: counts() == (1, 0))
+                await async_wait_until(lambda: counts() == (1, 0))
             assert not connection.channels
 
     asyncio.run(main(), debug=True)
@@ -214,7 +215,7 @@ def test_no_thread_is_leaked(tmp_path: Any, mode: str) -> None:
             await (await aio.connect(url)).close()
 
         async for _ in cancelled_at_each_await(connect, mode):
-            await until(lambda: set(threading.enumerate()) <= before)
+            await async_wait_until(lambda: set(threading.enumerate()) <= before)
 
     asyncio.run(main(), debug=True)
 

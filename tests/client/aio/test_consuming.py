@@ -9,7 +9,8 @@ import pytest
 
 from minibroker_client.aio import Connection
 
-from .running import Run, until
+from ...support.waiting import async_wait_until
+from .running import Run
 
 
 def test_limit_bounds_concurrent_coroutine_callbacks(run: Run) -> None:
@@ -30,8 +31,7 @@ def test_limit_bounds_concurrent_coroutine_callbacks(run: Run) -> None:
                 done.append(message.body)
 
         tag = await queue.consume(work, limit=2)
-        while len(done) < 6:
-            await asyncio.sleep(0.001)
+        await async_wait_until(lambda: len(done) >= 6)
         await queue.cancel(tag)
         assert (peak, sorted(done)) == (2, [b"%d" % number for number in range(6)])
 
@@ -79,8 +79,7 @@ def test_a_coroutine_error_goes_to_the_loop_and_consuming_continues(run: Run) ->
         await queue.consume(fail, limit=1)
         for _ in range(2):
             await channel.publish("", "q", b"x")
-        while len(loop_errors) < 2:
-            await asyncio.sleep(0.001)
+        await async_wait_until(lambda: len(loop_errors) >= 2)
         assert [type(each["exception"]) for each in loop_errors] == [KeyError, KeyError]
 
     run(test)
@@ -100,9 +99,9 @@ def test_a_callback_that_starts_no_task_does_not_stall_waiting_messages(run: Run
             return proceed.wait() if message.body == b"slow" else None
 
         tag = await queue.consume(handle, limit=1)
-        await until(lambda: len(channel._backlogs[tag]) == 3)
+        await async_wait_until(lambda: len(channel._backlogs[tag]) == 3)
         proceed.set()
-        await until(lambda: len(seen) == 4)
+        await async_wait_until(lambda: len(seen) == 4)
         assert seen == [b"slow", b"1", b"2", b"3"]
 
     run(test)
@@ -115,7 +114,7 @@ def test_a_consumer_cancelled_by_the_broker_leaves_no_state_behind(run: Run) -> 
         ended: list[str] = []
         await queue.consume(print, on_cancel=ended.append)
         await queue.delete()
-        await until(lambda: ended)
+        await async_wait_until(lambda: ended)
         assert not channel._backlogs
 
     run(test)

@@ -14,7 +14,8 @@ import pytest
 from minibroker_client.aio import Connection, Queue
 from minibroker_client.message import Message
 
-from .running import Run, until
+from ...support.waiting import async_wait_until
+from .running import Run
 
 Scenario = Callable[[Queue, list[bytes]], Awaitable[None]]
 ALL = [b"0", b"1", b"2", b"3", b"4"]
@@ -49,7 +50,7 @@ async def a_busy_task_is_cancelled(queue: Queue, handled: list[bytes]) -> None:
             await asyncio.sleep(60 * (len(handled) == 3))
 
     task = asyncio.create_task(work())
-    await until(lambda: len(handled) == 3)
+    await async_wait_until(lambda: len(handled) == 3)
     task.cancel()
     await asyncio.wait([task])
 
@@ -62,7 +63,7 @@ async def a_task_is_cancelled_while_it_waits(queue: Queue, handled: list[bytes])
                 handle(handled, message)
 
     task = asyncio.create_task(work())
-    await until(lambda: len(handled) == 5)
+    await async_wait_until(lambda: len(handled) == 5)
     task.cancel()
     await asyncio.wait([task])
 

@@ -20,6 +20,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 
 from ...support.proxy import Proxy
+from ...support.waiting import async_wait_until
 from .running import run_async
 
 QUICK_RETRIES = {"interval_start": 0, "interval_step": 0.05, "interval_max": 0.1}
@@ -110,8 +111,7 @@ def test_calls_wait_while_the_broker_is_unreachable(proxy: Proxy, scheme: str) -
             await channel.publish("", "q", b"x")
             proxy.refusing = True
             proxy.cut()
-            while connection.connected:
-                await asyncio.sleep(0)
+            await async_wait_until(lambda: not connection.connected)
             calls = [
                 asyncio.create_task(call)
                 for call in (
@@ -141,8 +141,7 @@ def test_a_rejected_login_after_a_restart_is_retried(real_broker: Broker, scheme
                 real_broker.change_password("u", "b")
                 accepted = proxy.accepted
                 proxy.cut()
-                while proxy.accepted < accepted + 2:
-                    await asyncio.sleep(0.01)
+                await async_wait_until(lambda: proxy.accepted >= accepted + 2)
                 real_broker.change_password("u", "a")
                 await channel.declare_queue("q")
 
@@ -179,6 +178,7 @@ def test_no_task_publishes_before_confirm_mode_is_restored(proxy: Proxy, scheme:
             await channel.declare_queue("full", arguments=full)
             lost = channel.raw
             proxy.cut()
+            # Check on every event-loop iteration, because a timed poll would resume too late.
             while channel.raw is lost:
                 await asyncio.sleep(0)
             publishes = [channel.publish("", "full", b"") for _ in range(3)]
@@ -196,6 +196,7 @@ def test_an_error_during_channel_recovery_does_not_close_it_permanently(
         async with aio.connect(proxy.url(scheme), **options) as connection:
             channels = {each: each.raw for each in [await connection.channel() for _ in range(5)]}
             proxy.cut()
+            # Check on every event-loop iteration, because a timed poll would resume too late.
             while all(each.raw is lost for each, lost in channels.items()):
                 await asyncio.sleep(0)
             first = next(each for each, lost in channels.items() if each.raw is not lost)
@@ -214,8 +215,7 @@ def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, schem
             channel = await connection.channel()
             proxy.deaf = True
             closing = asyncio.ensure_future(channel.close())
-            while not channel.closed:
-                await asyncio.sleep(0)
+            await async_wait_until(lambda: channel.closed)
             proxy.cut_and_hear()
             await closing
             await connection.available()

@@ -28,6 +28,7 @@ from minibroker_client.protocol.shell import PendingAnswer
 from minibroker_client.transport.nonblocking import readable
 
 from ...support.proxy import Proxy, answering
+from ...support.waiting import async_wait_until
 from ..transport.test_aborting import Stopping
 from .running import run_async
 
@@ -75,8 +76,7 @@ def test_a_blocked_publisher_waits_or_times_out(
                 gate.block(MEMORY, lambda: "")
             first = asyncio.ensure_future(channel.publish("", "q", b"1"))
             shell: Any = connection.shell
-            while shell.protocol.blocked is None:
-                await asyncio.sleep(0)
+            await async_wait_until(lambda: shell.protocol.blocked is not None)
             with pytest.raises(PublisherBlocked, match="low on memory"):
                 await channel.publish("", "q", b"2", timeout=0.01)
             second = asyncio.ensure_future(channel.publish("", "q", b"3"))
@@ -147,6 +147,7 @@ def test_a_return_that_precedes_the_end_of_the_connection_is_raised(
             shell: Any = connection.shell
             shell.transport.pause_reading()
             publishing = asyncio.ensure_future(channel.publish("", "nowhere", b"", mandatory=True))
+            # Check on every event-loop iteration, because a timed poll would resume too late.
             while not readable(shell._fd):
                 await asyncio.sleep(0)
             server.close(0)
@@ -175,8 +176,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
                 gate.block(MEMORY, lambda: "")
             first = asyncio.create_task(channel.publish("", "q", b"1"))
             shell: Any = connection.shell
-            while shell.protocol.blocked is None:
-                await asyncio.sleep(0)
+            await async_wait_until(lambda shell=shell: shell.protocol.blocked is not None)
             second = asyncio.create_task(channel.publish("", "q", b"2"))
             await asyncio.sleep(0)
             if close_it:
@@ -226,8 +226,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
             proxy.stopped = True
             sending = asyncio.ensure_future(channel.publish("", "q", bytes(64 << 20)))
             shell: Any = connection.shell
-            while not shell.transport.get_write_buffer_size():
-                await asyncio.sleep(0)
+            await async_wait_until(lambda: shell.transport.get_write_buffer_size() > 0)
             shell._end(ConnectionLost("the broker closed it"))  # simulates connection.close
             await connection.close()
             with pytest.raises(ConnectionLost):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Iterator
 from typing import Any
 from urllib.parse import urlsplit
@@ -15,19 +14,9 @@ from minibroker_client import Connection
 from minibroker_client.bridge import BridgeLink
 
 from ...support.proxy import Proxy
+from ...support.waiting import TIMEOUT
 
-SECONDS = 100.0
 MakeLink = Callable[..., BridgeLink]
-
-
-def until(condition: Callable[[], object]) -> None:
-    """Return when it holds; fail when it does not for too long."""
-    look_again = threading.Event()
-    for _ in range(int(SECONDS / 0.002)):
-        if condition():
-            return
-        look_again.wait(0.002)
-    raise AssertionError("it does not come")
 
 
 class Side:
@@ -46,7 +35,7 @@ class Side:
             self.raw.publish(
                 exchange, key, body, self.raw.properties({"delivery_mode": 2, **values})
             )
-        self.raw.wait_for_answers(0, SECONDS)
+        self.raw.wait_for_answers(0, TIMEOUT)
 
     def count(self, queue: str = "q") -> int:
         """Return the number of ready messages."""

@@ -13,8 +13,9 @@ from minibroker import Broker
 from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.bridge import Bridge, BridgeLink
 
+from ...support.waiting import wait_until
 from ..remote.places import KINDS, place_of
-from .conftest import Side, until
+from .conftest import Side
 
 BODIES = [b"%d" % number for number in range(100)]
 
@@ -45,7 +46,7 @@ def test_all_messages_survive_a_round_trip_through_a_backend(kind: str, tmp_path
                 values = {"message_id": str(number), "headers": {"n": number}}
                 raw.publish("", "out", body, raw.properties({**values, "delivery_mode": 2}))
         with Bridge(up, down) as bridge:
-            until(lambda: bridge.health()["down"].forwarded >= len(BODIES))
+            wait_until(lambda: bridge.health()["down"].forwarded >= len(BODIES))
             health = bridge.health()
         assert health["up"].forwarded == len(BODIES)
         assert (health["up"].last_error, health["down"].last_error) == (None, None)
@@ -89,7 +90,7 @@ def test_bidirectional_links_do_not_loop(south: str, near: Side, tmp_path: Path)
         with Bridge(*links) as bridge:
             for number, side in enumerate(sides):
                 side.Producer().publish(number, exchange=news)
-            until(lambda: all(h.forwarded == h.looped == 1 for h in bridge.health().values()))
+            wait_until(lambda: all(h.forwarded == h.looped == 1 for h in bridge.health().values()))
         for side in sides:
             read = Queue("read", durable=True)(side.channel())
             assert sorted(read.get(no_ack=True).payload for _ in sides) == [0, 1]

@@ -13,7 +13,8 @@ import trustme
 from minibroker.server.tls import server_context
 from minibroker_client.bridge import Bridge
 
-from .conftest import MakeLink, Side, until
+from ...support.waiting import wait_until
+from .conftest import MakeLink, Side
 
 
 @pytest.fixture
@@ -51,12 +52,12 @@ def test_certificates_come_from_the_url_or_the_options(
     for number, settings in enumerate(ways, 1):
         near.publish(b"%d" % number)
         with Bridge(link(routing_key="q", **settings)) as bridge:
-            until(lambda bridge=bridge: bridge.health()["up"].forwarded == 1)
+            wait_until(lambda bridge=bridge: bridge.health()["up"].forwarded == 1)
     assert far.bodies() == [b"1", b"2"]
 
 
 def test_a_target_is_not_trusted_without_its_ca(near: Side, link: MakeLink, port: int) -> None:
     near.publish(b"1")
     with Bridge(link(target=f"amqps://127.0.0.1:{port}/")) as bridge:
-        until(lambda: "TLS handshake with" in str(bridge.health()["up"].last_error))
+        wait_until(lambda: "TLS handshake with" in str(bridge.health()["up"].last_error))
     assert near.count() == 1

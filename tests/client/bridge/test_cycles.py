@@ -13,7 +13,7 @@ from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
 from minibroker_client.bridge.locations import EndConnection, locations_of
 
-from .conftest import until
+from ...support.waiting import wait_until
 
 
 def same_location(one: Any, other: Any) -> bool:
@@ -119,6 +119,6 @@ def test_a_self_loop_through_another_address_loses_no_messages() -> None:
         raw.wait_for_answers(0, 5)
         circular = BridgeLink(name="up", source=broker, queue="q", target=server.url, exchange="")
         with Bridge(circular) as bridge:
-            until(lambda: bridge.health()["up"].state == "retrying")
+            wait_until(lambda: bridge.health()["up"].state == "retrying")
             assert "would loop back into 'q'" in str(bridge.health()["up"].last_error)
         assert raw.call(QueueDeclare("q", passive=True)).message_count == 2

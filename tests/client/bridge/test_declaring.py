@@ -13,7 +13,8 @@ from minibroker_client.bridge import Bridge, LinkError
 from minibroker_client.bridge.declaring import with_directory_defaults
 from minibroker_client.bridge.link import sides_to_declare
 
-from .conftest import MakeLink, Side, until
+from ...support.waiting import wait_until
+from .conftest import MakeLink, Side
 
 
 def test_a_fresh_directory_gets_queue_exchange_and_bindings(
@@ -25,13 +26,13 @@ def test_a_fresh_directory_gets_queue_exchange_and_bindings(
         bindings={"readings": ["sensor.#", "alarm"], "amq.fanout": ""},
     )  # fmt: skip
     with Connection(directory_url) as own, Bridge(up) as bridge:
-        until(lambda: bridge.health()["up"].lag == 0)
+        wait_until(lambda: bridge.health()["up"].lag == 0)
         producer = own.Producer()
         producer.publish("1", exchange="readings", routing_key="sensor.7.temp")
         producer.publish("2", exchange="readings", routing_key="alarm")
         producer.publish("3", exchange="amq.fanout", routing_key="x")
         producer.publish("none", exchange="readings", routing_key="other")
-        until(lambda: bridge.health()["up"].forwarded == 3)
+        wait_until(lambda: bridge.health()["up"].forwarded == 3)
     assert far.bodies() == [b"1", b"2", b"3"]
     with Connection(directory_url) as again:  # the declarations are durable
         again.channel().raw.call(QueueDeclare("out", durable=True, arguments={"x-max-length": 9}))
@@ -47,7 +48,7 @@ def test_the_queues_named_by_routing_keys_are_declared_at_the_target(
 ) -> None:
     near.publish(b"1")
     with Bridge(link(declare=["to"], **settings)) as bridge:
-        until(lambda: bridge.health()["up"].forwarded == 1)
+        wait_until(lambda: bridge.health()["up"].forwarded == 1)
     assert far.bodies(queue) == [b"1"]
 
 
@@ -55,14 +56,14 @@ def test_the_target_exchange_is_declared_unless_it_exists(far: Side, link: MakeL
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
     for exchange in ("old", "new"):
         with Bridge(link(declare=True, exchange=exchange, queue="made")) as bridge:
-            until(lambda bridge=bridge: bridge.health()["up"].lag == 0)
+            wait_until(lambda bridge=bridge: bridge.health()["up"].lag == 0)
     far.raw.call(ExchangeDeclare("new", "topic", durable=True))
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
 
 
 def test_nothing_is_declared_by_default(far: Side, link: MakeLink) -> None:
     with Bridge(link(exchange="none")) as bridge:
-        until(lambda: bridge.health()["up"].state == "retrying")
+        wait_until(lambda: bridge.health()["up"].state == "retrying")
         assert "no exchange 'none'" in str(bridge.health()["up"].last_error)
 
 

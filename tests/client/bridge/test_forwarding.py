@@ -20,7 +20,8 @@ from minibroker_client.bridge.transforms import HOPS_HEADER
 from minibroker_client.transport.memory import MemoryChannel
 
 from ...support.proxy import Proxy
-from .conftest import MakeLink, Side, until
+from ...support.waiting import wait_until
+from .conftest import MakeLink, Side
 
 NUMBERS = [b"%d" % number for number in range(300)]
 
@@ -45,10 +46,10 @@ def test_messages_are_forwarded_in_order_and_then_deleted(
 ) -> None:
     near.publish(*NUMBERS)
     with running(link(confirm_window=7)) as forwarder:
-        until(lambda: forwarder.health().forwarded == 300)
+        wait_until(lambda: forwarder.health().forwarded == 300)
         near.publish(b"later")
-        until(lambda: forwarder.health().forwarded == 301)
-        until(lambda: forwarder.health().lag == 0)
+        wait_until(lambda: forwarder.health().forwarded == 301)
+        wait_until(lambda: forwarder.health().lag == 0)
         assert forwarder.health().state == "running"
     assert far.bodies() == [*NUMBERS, b"later"]
     assert near.count() == 0
@@ -61,14 +62,14 @@ def test_unconfirmed_messages_stay_at_the_source(
 ) -> None:
     near.publish(b"1", b"2")
     with running(link(target=proxy.url(scheme))) as forwarder:
-        until(lambda: forwarder.health().forwarded == 2)
+        wait_until(lambda: forwarder.health().forwarded == 2)
         proxy.deaf = True
         near.publish(b"3", b"4")
-        until(lambda: forwarder._target.unconfirmed == 2)
-        until(lambda: forwarder.health().lag == 2)
+        wait_until(lambda: forwarder._target.unconfirmed == 2)
+        wait_until(lambda: forwarder.health().lag == 2)
         assert forwarder.health().forwarded == 2
         proxy.cut_and_hear()
-        until(lambda: forwarder.health().forwarded == 4)
+        wait_until(lambda: forwarder.health().forwarded == 4)
         assert forwarder.health().repeated == 2
     assert far.bodies() == [b"1", b"2", b"3", b"4"]
     assert near.count() == 0
@@ -80,10 +81,10 @@ def test_stopping_before_a_confirm_leaves_the_message_at_the_source(
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.1)
     monkeypatch.setattr("minibroker_client.transport.socket_connection.CLOSE_TIMEOUT", 0.1)
     with running(link(target=proxy.url())) as forwarder:
-        until(lambda: forwarder.health().state == "running")
+        wait_until(lambda: forwarder.health().state == "running")
         proxy.deaf = True
         near.publish(b"1")
-        until(lambda: near.count() == 0)
+        wait_until(lambda: near.count() == 0)
     assert near.bodies() == [b"1"]
 
 
@@ -93,9 +94,9 @@ def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
     near.publish(*NUMBERS)
     with running(link(target=proxy.url(scheme), confirm_window=20)) as forwarder:
         for number in range(1, 5):
-            until(lambda number=number: forwarder.health().forwarded >= number * 50)
+            wait_until(lambda number=number: forwarder.health().forwarded >= number * 50)
             proxy.cut_after = 500
-        until(lambda: forwarder.health().forwarded == 300)
+        wait_until(lambda: forwarder.health().forwarded == 300)
         health = forwarder.health()
     assert health.errors >= 1
     assert health.last_error is not None
@@ -115,9 +116,9 @@ def test_a_lost_source_redelivers_its_messages(
     bridge_link = link(source=proxy.url(scheme), target=near.where, confirm_window=20)
     with running(bridge_link) as forwarder:
         for number in (1, 2):
-            until(lambda number=number: forwarder.health().forwarded >= number * 50)
+            wait_until(lambda number=number: forwarder.health().forwarded >= number * 50)
             proxy.cut_back_after = 500
-        until(lambda: far.count() == 0 and forwarder.health().lag == 0)
+        wait_until(lambda: far.count() == 0 and forwarder.health().lag == 0)
     messages = near.take()
     assert list(dict.fromkeys(message.body for message in messages)) == NUMBERS
     assert len({(each.body, each.properties.message_id) for each in messages}) == 300
@@ -127,12 +128,12 @@ def test_messages_in_flight_when_the_source_was_lost_do_not_fill_the_window(
     near: Side, link: MakeLink, proxy: Proxy
 ) -> None:
     with running(link(target=proxy.url())) as forwarder:
-        until(lambda: forwarder.health().state == "running")
+        wait_until(lambda: forwarder.health().state == "running")
         proxy.deaf = True
         near.publish(bytes(10_000))
-        until(lambda: forwarder._window.is_full)
+        wait_until(lambda: forwarder._window.is_full)
         near.raw.call(QueueDelete("q"))
-        until(lambda: forwarder.health().errors > 1)
+        wait_until(lambda: forwarder.health().errors > 1)
         assert not forwarder._window.is_full
         proxy.cut_and_hear()
 
@@ -143,14 +144,14 @@ def test_an_unreachable_side_is_retried_and_reported(
     proxy.refusing = True
     near.publish(b"1")
     with running(link(target=proxy.url())) as forwarder:
-        until(lambda: forwarder.health().errors > 1)
+        wait_until(lambda: forwarder.health().errors > 1)
         health = forwarder.health()
         assert (health.state, health.lag) == ("retrying", 1)
         assert f"to {proxy.url()}" in str(health.last_error)
         near.publish(b"2")
-        until(lambda: forwarder.health().lag == 2)
+        wait_until(lambda: forwarder.health().lag == 2)
         proxy.refusing = False
-        until(lambda: forwarder.health().forwarded == 2)
+        wait_until(lambda: forwarder.health().forwarded == 2)
         assert forwarder.health().state == "running"
         assert forwarder.health().since >= health.since
     assert far.bodies() == [b"1", b"2"]
@@ -158,12 +159,12 @@ def test_an_unreachable_side_is_retried_and_reported(
 
 def test_a_missing_source_queue_is_retried(near: Side, far: Side, link: MakeLink) -> None:
     with running(link(queue="later", routing_key="q")) as forwarder:
-        until(lambda: "no queue 'later'" in str(forwarder.health().last_error))
+        wait_until(lambda: "no queue 'later'" in str(forwarder.health().last_error))
         near.raw.call(QueueDeclare("later"))
         near.publish(b"1", key="later")
-        until(lambda: forwarder.health().forwarded == 1)
+        wait_until(lambda: forwarder.health().forwarded == 1)
         near.raw.call(QueueDelete("later"))
-        until(lambda: forwarder.health().state == "retrying")
+        wait_until(lambda: forwarder.health().state == "retrying")
     assert far.bodies() == [b"1"]
 
 
@@ -186,9 +187,9 @@ def test_a_source_failure_during_a_target_outage_is_also_reported(
     proxy.refusing = True
     bridge_link = link(target=proxy.url(), interval_start=0.2, interval_max=0.2, jitter=0)
     with running(bridge_link) as forwarder:
-        until(lambda: "to amqp://" in str(forwarder.health().last_error))
+        wait_until(lambda: "to amqp://" in str(forwarder.health().last_error))
         near.raw.call(QueueDelete("q"))
-        until(lambda: "no queue 'q'" in str(forwarder.health().last_error))
+        wait_until(lambda: "no queue 'q'" in str(forwarder.health().last_error))
 
 
 def declare_bounded_queue(far: Side) -> None:
@@ -203,10 +204,10 @@ def test_a_nacked_message_is_retried_in_order(near: Side, far: Side, link: MakeL
     near.publish(*NUMBERS[:20])
     with running(link(routing_key="full", confirm_window=1)) as forwarder:
         taken = SlowConsumer(far)
-        until(lambda: "nacked" in str(forwarder.health().last_error))
+        wait_until(lambda: "nacked" in str(forwarder.health().last_error))
         assert forwarder.health().state == "retrying"
-        until(lambda: len(taken.poll()) == 20)
-        until(lambda: forwarder.health().forwarded == 20)
+        wait_until(lambda: len(taken.poll()) == 20)
+        wait_until(lambda: forwarder.health().forwarded == 20)
     assert taken.bodies == NUMBERS[:20]
     assert near.count() == 0
 
@@ -217,12 +218,12 @@ def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
     declare_bounded_queue(far)
     near.publish(*NUMBERS[:5], key="q")
     with running(link(routing_keys={"q": "full"})) as forwarder:
-        until(lambda: forwarder.health().errors)
-        until(lambda: forwarder.health().forwarded == 2)
-        until(lambda: forwarder.health().lag == 3)
+        wait_until(lambda: forwarder.health().errors)
+        wait_until(lambda: forwarder.health().forwarded == 2)
+        wait_until(lambda: forwarder.health().lag == 3)
         taken = SlowConsumer(far)
-        until(lambda: len(taken.poll()) == 5)
-        until(lambda: forwarder.health().forwarded == 5)
+        wait_until(lambda: len(taken.poll()) == 5)
+        wait_until(lambda: forwarder.health().forwarded == 5)
     assert taken.bodies == NUMBERS[:5]
 
 
@@ -231,10 +232,10 @@ def test_the_link_waits_for_a_blocked_target(near: Side, far: Side, link: MakeLi
         far.where.model.flow_control.block(MEMORY, lambda: "")
     near.publish(b"1")
     with running(link()) as forwarder:
-        until(lambda: "memory" in str(forwarder.health().last_error))
+        wait_until(lambda: "memory" in str(forwarder.health().last_error))
         with far.where.model.lock:
             far.where.model.flow_control.unblock(MEMORY)
-        until(lambda: forwarder.health().forwarded == 1)
+        wait_until(lambda: forwarder.health().forwarded == 1)
     assert far.bodies() == [b"1"]
 
 
@@ -258,10 +259,10 @@ def test_an_unroutable_message_is_retried_until_it_can_be_routed(
 ) -> None:
     near.publish(b"1")
     with running(link(routing_key="nowhere")) as forwarder:
-        until(lambda: "the message is unroutable" in str(forwarder.health().last_error))
-        until(lambda: forwarder.health().lag == 1)
+        wait_until(lambda: "the message is unroutable" in str(forwarder.health().last_error))
+        wait_until(lambda: forwarder.health().lag == 1)
         far.raw.call(QueueDeclare("nowhere"))
-        until(lambda: forwarder.health().forwarded == 1)
+        wait_until(lambda: forwarder.health().forwarded == 1)
     assert far.bodies("nowhere") == [b"1"]
     assert near.count() == 0
 
@@ -277,8 +278,8 @@ def test_an_unroutable_message_can_be_dropped_or_dead_lettered(
     far.raw.call(QueueBind("q", "by", "", arguments={"x-match": "all", "to": "q"}))
     bridge_link = link(queue=dlx_queue, target=proxy.url(), exchange="by", unroutable=policy)
     with running(bridge_link) as forwarder:
-        until(lambda: forwarder.health().forwarded == 2)
-        until(lambda: near.count(dlx_queue) == 0 and forwarder.health().lag == 0)
+        wait_until(lambda: forwarder.health().forwarded == 2)
+        wait_until(lambda: near.count(dlx_queue) == 0 and forwarder.health().lag == 0)
         health = forwarder.health()
     assert far.bodies() == [b"1", b"4"]
     counted = (health.dropped, health.dead_lettered)
@@ -309,7 +310,7 @@ def test_an_oversized_message_can_be_dropped_or_dead_lettered(
         ]
         bridge_link = link(queue=dlx_queue, target=where, routing_key="q", unfit=policy)
         with running(bridge_link) as forwarder:
-            until(lambda: near.count(dlx_queue) == 0 and forwarder.health().lag == 0)
+            wait_until(lambda: near.count(dlx_queue) == 0 and forwarder.health().lag == 0)
             health = forwarder.health()
     assert (health.forwarded, health.dropped + health.dead_lettered) == (3, 2)
     assert "larger than" in str(health.last_error)
@@ -324,11 +325,11 @@ def test_an_oversized_message_is_overtaken_and_reported(
     near.publish(b"2" * 200, message_id="large")
     near.publish(b"3", message_id="third")
     with size_limited.where.listen() as server, running(link(target=server.url)) as forwarder:
-        until(lambda: forwarder.health().forwarded == 2)
-        until(lambda: (forwarder.health().lag, forwarder.health().aside) == (1, 1))
-        until(lambda: forwarder.health().errors > 5)
+        wait_until(lambda: forwarder.health().forwarded == 2)
+        wait_until(lambda: (forwarder.health().lag, forwarder.health().aside) == (1, 1))
+        wait_until(lambda: forwarder.health().errors > 5)
         near.publish(b"4")
-        until(lambda: forwarder.health().forwarded == 3)
+        wait_until(lambda: forwarder.health().forwarded == 3)
         for fragment in (
             "larger than",
             "'large'",
@@ -348,8 +349,8 @@ def test_a_confirm_window_of_one_keeps_a_rejected_message_from_being_overtaken(
     near.publish(b"1", b"2" * 200, b"3")
     bridge_link = link(target=size_limited.where, confirm_window=1)
     with running(bridge_link) as forwarder:
-        until(lambda: forwarder.health().errors > 3)
-        until(lambda: forwarder.health().lag == 2)
+        wait_until(lambda: forwarder.health().errors > 3)
+        wait_until(lambda: forwarder.health().lag == 2)
         assert (forwarder.health().forwarded, forwarder.health().state) == (1, "retrying")
     assert near.bodies() == [b"2" * 200, b"3"]
 
@@ -365,9 +366,9 @@ def test_a_message_that_cannot_be_encoded_for_the_target_is_unfit(
     with far.where.listen() as server:
         bridge_link = link(queue=dlx_queue, target=server.url, routing_key="q", unfit=policy)
         with running(bridge_link) as forwarder:
-            until(lambda: forwarder.health().forwarded == 2)
-            until(lambda: "to amqp://" in str(forwarder.health().last_error))
-            until(lambda: forwarder.health().lag == (1 if policy == "retry" else 0))
+            wait_until(lambda: forwarder.health().forwarded == 2)
+            wait_until(lambda: "to amqp://" in str(forwarder.health().last_error))
+            wait_until(lambda: forwarder.health().lag == (1 if policy == "retry" else 0))
     assert far.bodies() == [b"1", b"3"]
     assert near.bodies("dead") == ([b"2"] if policy == "dead-letter" else [])
 
@@ -381,7 +382,7 @@ def test_a_permanently_rejected_message_is_unfit(
     declare_bounded_queue(far)
     near.publish(*NUMBERS[:4])
     with running(link(routing_key="full", unfit="drop")) as forwarder:
-        until(lambda: forwarder.health().dropped == 2)
+        wait_until(lambda: forwarder.health().dropped == 2)
         assert reason in str(forwarder.health().last_error)
     assert far.bodies("full") == NUMBERS[:2]
     assert near.count() == 0
@@ -398,7 +399,7 @@ def test_filtered_and_looped_messages_are_deleted_and_counted(
     near.publish(b"3", headers={"go": True, HOPS_HEADER: ["up"]})
     near.publish(b"4", headers={"go": True})
     with running(link(match_headers={"go": True})) as forwarder:
-        until(lambda: forwarder.health().forwarded == 2)
+        wait_until(lambda: forwarder.health().forwarded == 2)
     health = forwarder.health()
     assert (health.filtered, health.looped, near.count()) == (1, 1, 0)
     assert far.bodies() == [b"1", b"4"]
@@ -410,7 +411,7 @@ def test_forwarding_respects_the_rate_limit(near: Side, far: Side, link: MakeLin
     with running(link(rate=10, burst=3), clock=lambda: now[0]) as forwarder:
         for passed, sent in ((0.0, 3), (0.1, 4), (0.4, 7), (9.9, 10)):
             now[0] = passed
-            until(lambda sent=sent: forwarder.health().forwarded == sent)
+            wait_until(lambda sent=sent: forwarder.health().forwarded == sent)
     assert far.bodies() == NUMBERS[:10]
     assert near.count() == 290
 
@@ -433,10 +434,10 @@ def test_an_unexpected_exception_is_reported_as_a_failure(
 def test_a_stream_source_logs_a_warning(near: Side, far: Side, link: MakeLink, caplog) -> None:
     near.raw.call(QueueDeclare("s", durable=True, arguments={"x-queue-type": "stream"}))
     with running(link(queue="s", routing_key="q")):
-        until(lambda: near.raw.call(QueueDeclare("s", passive=True)).consumer_count)
+        wait_until(lambda: near.raw.call(QueueDeclare("s", passive=True)).consumer_count)
         for count in (1, 2):
             near.publish(b"x", key="s")
-            until(lambda count=count: far.count() == count)
+            wait_until(lambda count=count: far.count() == count)
     assert caplog.text.count("if queue 's' is a stream") == 1
 
 
@@ -449,5 +450,5 @@ def test_a_high_delivery_count_logs_a_warning(
     for _ in range(returns):
         near.raw.reject(near.raw.get("counted").delivery.tag)
     with running(link(queue="counted", routing_key="q")):
-        until(far.count)
+        wait_until(far.count)
     assert caplog.text.count(f"has been requeued {returns} times") == warnings

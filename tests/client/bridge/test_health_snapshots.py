@@ -10,7 +10,7 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.bridge import forwarding
 from minibroker_client.bridge.forwarding import Forwarder
 
-from .conftest import until
+from ...support.waiting import wait_until
 from .test_forwarding import running
 
 
@@ -35,7 +35,7 @@ class ObservedForwarder(Forwarder):
 
     def first(self, condition):
         """Wait for a snapshot that satisfies the condition, and return the earliest one."""
-        until(lambda: any(map(condition, self.snapshots)))
+        wait_until(lambda: any(map(condition, self.snapshots)))
         return next(filter(condition, self.snapshots))
 
 

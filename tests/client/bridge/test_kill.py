@@ -19,7 +19,8 @@ from minibroker_client.bridge import Bridge, BridgeLink
 from ...support.servers.base import AmqpServer
 from ...support.servers.kinds import create_server
 from ...support.servers.rabbitmq import RabbitMQServer
-from .conftest import SECONDS, Side, until
+from ...support.waiting import TIMEOUT, wait_until
+from .conftest import Side
 
 pytestmark = pytest.mark.integration
 BODIES = [b"%d" % number for number in range(3000)]
@@ -33,7 +34,7 @@ def fill(url: str, queue: str = "q") -> None:
         raw.call(ConfirmSelect())
         for body in BODIES:
             raw.publish("", queue, body, raw.properties({"delivery_mode": 2}))
-        raw.wait_for_answers(0, SECONDS)
+        raw.wait_for_answers(0, TIMEOUT)
 
 
 def count(url: str, queue: str) -> int:
@@ -53,7 +54,7 @@ def received(url: str, queue: str) -> list[Any]:
         number = channel.declare_queue(queue, passive=True).message_count
         channel.consume(queue, lambda each: messages.append(each.message), no_ack=True)
         while len(messages) < number:
-            connection.drain_events(SECONDS)
+            connection.drain_events(TIMEOUT)
         channel.delete_queue(queue)
     return messages
 
@@ -92,12 +93,12 @@ def test_a_killed_target_has_all_messages_after_its_restart(server: AmqpServer, 
         routing_key="out", lag_interval=0.01, interval_start=0.1, interval_step=0.1, interval_max=1,
     )  # fmt: skip
     with Bridge(link) as bridge:
-        until(lambda: bridge.health()["up"].forwarded > 500)
+        wait_until(lambda: bridge.health()["up"].forwarded > 500)
         server.kill()
-        until(lambda: bridge.health()["up"].state == "retrying")
+        wait_until(lambda: bridge.health()["up"].state == "retrying")
         assert bridge.health()["up"].lag
         server.start()
-        until(lambda: bridge.health()["up"].lag == 0)
+        wait_until(lambda: bridge.health()["up"].lag == 0)
     assert near.count() == 0
     assert_all_forwarded(received(server.url, "out"))
 
@@ -112,11 +113,11 @@ def test_a_killed_source_delivers_all_messages_after_its_restart(
         lag_interval=0.01, interval_start=0.1, interval_step=0.1, interval_max=1,
     )  # fmt: skip
     with Bridge(link) as bridge:
-        until(lambda: bridge.health()["down"].forwarded > 500)
+        wait_until(lambda: bridge.health()["down"].forwarded > 500)
         server.kill()
-        until(lambda: bridge.health()["down"].state == "retrying")
+        wait_until(lambda: bridge.health()["down"].state == "retrying")
         server.start()
-        until(lambda: bridge.health()["down"].state == "running")
-        until(lambda: bridge.health()["down"].lag == 0)
+        wait_until(lambda: bridge.health()["down"].state == "running")
+        wait_until(lambda: bridge.health()["down"].lag == 0)
     assert count(server.url, "q") == 0
     assert_all_forwarded(far.take())

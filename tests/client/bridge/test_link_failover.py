@@ -10,7 +10,7 @@ import pytest
 from minibroker_client.bridge.forwarding import Forwarder
 
 from ...support.proxy import Proxy
-from .conftest import until
+from ...support.waiting import wait_until
 from .test_forwarding import running
 
 LONG_DELAYS = {"interval_start": 1000, "interval_step": 1000, "interval_max": 9000, "jitter": 0}
@@ -38,17 +38,17 @@ def test_the_first_reachable_url_is_used_without_a_delay(near, far, proxies, fai
     proxies[0].refusing = proxies[1].refusing = True
     near.publish(b"1")
     with running(failover_link) as forwarder:
-        until(lambda: forwarder.health().forwarded == 1)
+        wait_until(lambda: forwarder.health().forwarded == 1)
     assert far.bodies() == [b"1"]
 
 
 def test_a_lost_connection_fails_over_without_a_delay(near, far, proxies, failover_link):
     with running(failover_link) as forwarder:
-        until(lambda: forwarder.health().state == "running")
+        wait_until(lambda: forwarder.health().state == "running")
         proxies[0].refusing = proxies[1].refusing = True
         proxies[0].cut()
         near.publish(b"1")
-        until(lambda: forwarder.health().forwarded == 1)
+        wait_until(lambda: forwarder.health().forwarded == 1)
     assert set(far.bodies()) == {b"1"}
 
 
@@ -62,5 +62,5 @@ def test_the_delay_grows_with_each_failed_round(proxies, failover_link):
     for each in proxies:
         each.refusing = True
     with running(failover_link, NeverWaits):
-        until(lambda: len(delays) >= 6)
+        wait_until(lambda: len(delays) >= 6)
     assert delays[:6] == [0, 0, 1000, 0, 0, 2000]

@@ -23,7 +23,8 @@ from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import OutgoingMessage
 
 from ...support.proxy import Proxy
-from .conftest import MakeLink, Side, until
+from ...support.waiting import wait_until
+from .conftest import MakeLink, Side
 from .test_forwarding import NUMBERS, running
 
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 2}
@@ -35,10 +36,10 @@ def test_nothing_is_consumed_before_the_target_is_connected(
     proxy.refusing = True
     near.publish(*NUMBERS[:5])
     with running(link(target=proxy.url())) as forwarder:
-        until(lambda: forwarder.health().errors > 2)
+        wait_until(lambda: forwarder.health().errors > 2)
         assert near.count() == 5
         proxy.refusing = False
-        until(lambda: forwarder.health().forwarded == 5)
+        wait_until(lambda: forwarder.health().forwarded == 5)
     assert far.bodies() == NUMBERS[:5]
 
 
@@ -47,14 +48,14 @@ def test_consuming_pauses_while_the_target_is_unreachable(
 ) -> None:
     with running(link(target=proxy.url())) as forwarder:
         near.publish(b"1")
-        until(lambda: forwarder.health().forwarded == 1)
+        wait_until(lambda: forwarder.health().forwarded == 1)
         proxy.refusing = True
         proxy.cut()
-        until(lambda: forwarder.health().errors > 2)
+        wait_until(lambda: forwarder.health().errors > 2)
         near.publish(b"2", b"3")
         assert near.count() == 2
         proxy.refusing = False
-        until(lambda: forwarder.health().forwarded == 3)
+        wait_until(lambda: forwarder.health().forwarded == 3)
     assert far.bodies() == [b"1", b"2", b"3"]
 
 
@@ -69,12 +70,12 @@ def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
     for _ in range(4):
         proxy.deaf = False
         with running(bridge_link) as forwarder:
-            until(lambda forwarder=forwarder: forwarder._target.is_open or proxy.deaf)
+            wait_until(lambda forwarder=forwarder: forwarder._target.is_open or proxy.deaf)
             proxy.deaf = True
     assert near.count("counted") <= 5
     proxy.deaf = False
     with running(bridge_link) as forwarder:
-        until(lambda: near.count("counted") == 0 and forwarder.health().lag == 0)
+        wait_until(lambda: near.count("counted") == 0 and forwarder.health().lag == 0)
     assert forwarder.health().expired == forwarder.health().dead_lettered == 0
 
 
@@ -93,9 +94,9 @@ def test_held_messages_expire_or_are_forwarded_with_their_remaining_ttl(
     near.publish(b"young", key="lettered", expiration="60000")
     bridge_link = link(queue="lettered", routing_key="q", rate=0.1, burst=1)
     with running(bridge_link, clock=lambda: now[0]) as forwarder:
-        until(lambda: forwarder.health().forwarded == 1)
+        wait_until(lambda: forwarder.health().forwarded == 1)
         now[0] = 20.0
-        until(lambda: forwarder.health().forwarded == 2)
+        wait_until(lambda: forwarder.health().forwarded == 2)
         assert forwarder.health().expired == 1
     first, young = far.take()
     assert (first.body, first.properties.expiration) == (b"first", None)
@@ -111,7 +112,7 @@ def test_time_spent_in_the_source_queue_counts_toward_the_ttl(far: Side, link: M
         raw.publish("", "q", b"1", raw.properties({"expiration": "60000"}))
         broker.clock.advance(45)
         with running(link(source=broker)) as forwarder:
-            until(lambda: forwarder.health().forwarded == 1)
+            wait_until(lambda: forwarder.health().forwarded == 1)
     (message,) = far.take()
     assert int(message.properties.expiration) <= 15_000
 
@@ -126,10 +127,10 @@ def test_a_missing_confirm_times_out(near: Side, link: MakeLink) -> None:
         near.publish(*NUMBERS[:10])
         bridge_link = link(target=target_broker.url, confirm_timeout=0.5)
         with running(bridge_link) as forwarder:
-            until(lambda: "was not confirmed within" in str(forwarder.health().last_error))
+            wait_until(lambda: "was not confirmed within" in str(forwarder.health().last_error))
             assert "no answer" in str(forwarder.health().last_error)
-            until(lambda: forwarder.health().forwarded == 10)
-            until(lambda: forwarder.health().state == "running")
+            wait_until(lambda: forwarder.health().forwarded == 10)
+            wait_until(lambda: forwarder.health().state == "running")
     assert near.count() == 0
 
 
@@ -144,22 +145,22 @@ def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
         near.publish(*NUMBERS[:10])
         taken = set()
         with running(link(target=target_broker.url)) as forwarder:
-            until(
+            wait_until(
                 lambda: "no answer to the remaining publishes" in str(forwarder.health().last_error)
             )
             while len(taken) < 10:
                 fetched = raw.get("q", no_ack=True)
                 taken |= set() if fetched is None else {bytes(fetched.delivery.message.body)}
-            until(lambda: forwarder.health().forwarded == 10)
+            wait_until(lambda: forwarder.health().forwarded == 10)
     assert taken == set(NUMBERS[:10])
 
 
 def test_a_dead_network_is_reported_as_no_answer(link: MakeLink, proxy: Proxy) -> None:
     """Heartbeats detect the failure even when there is nothing to publish."""
     with running(link(target=f"{proxy.url()}?heartbeat=1")) as forwarder:
-        until(lambda: forwarder.health().state == "running")
+        wait_until(lambda: forwarder.health().state == "running")
         proxy.deaf = True
-        until(lambda: forwarder.health().state == "retrying")
+        wait_until(lambda: forwarder.health().state == "retrying")
         assert "no answer" in str(forwarder.health().last_error)
         proxy.deaf = False
 
@@ -170,13 +171,13 @@ def test_forwarding_is_logged_after_a_confirm_and_idle_links_log_nothing(
     caplog.set_level(logging.INFO, "minibroker_client.bridge")
     with running(link(target=proxy.url())) as forwarder:
         for losses in range(1, 4):
-            until(lambda: forwarder.health().state == "running")
+            wait_until(lambda: forwarder.health().state == "running")
             proxy.cut()
-            until(lambda losses=losses: forwarder.health().errors >= losses)
-        until(lambda: forwarder.health().state == "running")
+            wait_until(lambda losses=losses: forwarder.health().errors >= losses)
+        wait_until(lambda: forwarder.health().state == "running")
         assert [record.message for record in caplog.records if "bridge up" in record.message] == []
         near.publish(b"1")
-        until(lambda: "forwarding to" in caplog.text)
+        wait_until(lambda: "forwarding to" in caplog.text)
 
 
 # -- identifying the message that causes a failure
@@ -210,8 +211,8 @@ def test_a_message_that_silently_breaks_the_connection_is_identified(
     bodies[25] = b"BAD"
     near.publish(*bodies)
     with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
-        until(lambda: forwarder.health().forwarded == 39)
-        until(lambda: forwarder.health().dropped == 1)
+        wait_until(lambda: forwarder.health().forwarded == 39)
+        wait_until(lambda: forwarder.health().dropped == 1)
     assert disconnecting_proxy.closed < 12
     taken = far.bodies()
     assert list(dict.fromkeys(taken)) == [each for each in bodies if each != b"BAD"]
@@ -223,10 +224,10 @@ def test_no_message_is_blamed_if_the_target_accepts_none(
 ) -> None:
     near.publish(*[b"BAD"] * 10)
     with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
-        until(lambda: disconnecting_proxy.closed > 20)
+        wait_until(lambda: disconnecting_proxy.closed > 20)
         assert forwarder.health().state == "retrying"
         disconnecting_proxy.trigger = b"nothing of the kind"
-        until(lambda: forwarder.health().forwarded == 10)
+        wait_until(lambda: forwarder.health().forwarded == 10)
     assert forwarder.health().dropped == 0
     assert far.bodies() == [b"BAD"] * 10
 
@@ -267,10 +268,10 @@ def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
     near.raw.call(QueueDeclare("out", durable=True, arguments=arguments))
     near.publish(*[b"x" * 100] * 5000, key="out")
     with running(link(queue="out", target=throttled_proxy.url(), routing_key="q")) as forwarder:
-        until(lambda: forwarder.health().forwarded > 50)
+        wait_until(lambda: forwarder.health().forwarded > 50)
         begun = time.monotonic()
         near.publish(b"alarm", key="out", priority=5)
-        until(lambda: b"alarm" in far.bodies())
+        wait_until(lambda: b"alarm" in far.bodies())
         assert time.monotonic() - begun < 2
 
 
@@ -283,7 +284,7 @@ def test_stopping_takes_under_five_seconds_on_a_slow_network(
     forwarder = Forwarder(link(target=throttled_proxy.url()))
     thread = threading.Thread(target=forwarder.run)
     thread.start()
-    until(lambda: near.count() < count)
+    wait_until(lambda: near.count() < count)
     thread.join(1)
     begun = time.monotonic()
     forwarder.stop()
@@ -351,7 +352,7 @@ def test_held_bytes_limits_the_size_of_unsettled_messages(
         now = [0.0]
         bridge_link = link(source=broker, held_bytes=500_000, rate=0.001, burst=1)
         with side.connection, running(bridge_link, clock=lambda: now[0]) as forwarder:
-            until(lambda: forwarder.health().forwarded == 1)
-            until(lambda: side.count() <= 24 and forwarder._held.size > 400_000)
+            wait_until(lambda: forwarder.health().forwarded == 1)
+            wait_until(lambda: side.count() <= 24 and forwarder._held.size > 400_000)
             assert side.count() >= 22
             assert forwarder._held.size <= 700_000

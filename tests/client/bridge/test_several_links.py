@@ -12,7 +12,8 @@ from minibroker_client.bridge import Bridge, BridgeLink, LinkError
 from minibroker_client.bridge.loops import with_opposites
 
 from ...support.counting import calls
-from .conftest import MakeLink, Side, until
+from ...support.waiting import wait_until
+from .conftest import MakeLink, Side
 
 
 def test_reverse_links_become_opposites(near: Side, far: Side, link: MakeLink) -> None:
@@ -46,8 +47,8 @@ def test_bidirectional_links_do_not_loop(near: Side, far: Side, link: MakeLink) 
     with Bridge(up, down) as bridge:
         near.publish(b"1", b"2", exchange="all")
         far.publish(b"3", exchange="all")
-        until(lambda: [each.forwarded for each in bridge.health().values()] == [2, 1])
-        until(lambda: [each.looped for each in bridge.health().values()] == [1, 2])
+        wait_until(lambda: [each.forwarded for each in bridge.health().values()] == [2, 1])
+        wait_until(lambda: [each.looped for each in bridge.health().values()] == [1, 2])
     assert sorted(near.bodies()) == sorted(far.bodies()) == [b"1", b"2", b"3"]
     assert (near.count("out"), far.count("out")) == (0, 0)
 
@@ -72,7 +73,7 @@ def test_links_within_one_broker_pass_messages_on_to_each_other(near: Side, link
     first = link(target=near.where, routing_key="next")
     second = link(name="on", target=near.where, queue="next", routing_key="last")
     with Bridge(first, second) as bridge:
-        until(lambda: bridge.health()["on"].forwarded or bridge.health()["on"].looped)
+        wait_until(lambda: bridge.health()["on"].forwarded or bridge.health()["on"].looped)
     assert near.bodies("last") == [b"1"]
 
 

@@ -22,7 +22,8 @@ from minibroker_client.bridge.extensions import Abortable, NackReasons, SendBudg
 from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.transport.renamed import Proxy
 
-from .conftest import MakeLink, Side, until
+from ...support.waiting import wait_until
+from .conftest import MakeLink, Side
 
 
 def outgoing(key: str = "q", **values: Any) -> OutgoingMessage:
@@ -262,7 +263,7 @@ def test_a_return_is_known_as_soon_as_its_confirm_is(far: Side, link: MakeLink) 
             lost = outgoing("nowhere")
             target.publish(lost)
             # Read as the next publish would. The connection may be lost afterwards.
-            until(lambda: target.transport.heartbeat_check() or target.answer(lost.number))
+            wait_until(lambda: target.transport.heartbeat_check() or target.answer(lost.number))
             target.mark_returned([lost])
             assert lost.returned is not None
         finally:

@@ -22,6 +22,8 @@ from minibroker_client.lifecycle import policy
 from minibroker_client.lifecycle.connection import ConnectionState
 from minibroker_client.simple import SimpleQueue
 
+from ...support.waiting import wait_until
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sized
 
@@ -209,12 +211,8 @@ def acking(bodies: list[bytes]) -> Callable[[Message], None]:
     return callback
 
 
-def poll(condition: Callable[[], object]) -> None:
-    """Wait until a condition holds, without letting either client handle events."""
-    _poll(condition, partial(time.sleep, POLL))
-
-
-def _poll(condition: Callable[[], object], step: Callable[[], object]) -> None:
+def _step_until(condition: Callable[[], object], step: Callable[[], object]) -> None:
+    """Drive a client by calling `step` until a condition holds."""
     deadline = time.monotonic() + TIMEOUT
     while not condition():
         assert time.monotonic() < deadline, "the condition did not become true"
@@ -249,7 +247,7 @@ class BlockingClient(Client):
         return future
 
     def run_until(self, condition):
-        poll(condition)
+        wait_until(condition, timeout=TIMEOUT)
 
 
 class BlockingConnection(ConnectionAdapter):
@@ -264,7 +262,7 @@ class BlockingConnection(ConnectionAdapter):
             with suppress(TimeoutError):
                 self.real.drain_events(POLL)
 
-        _poll(condition, drain)
+        _step_until(condition, drain)
 
     def wait_for_loss(self):
         def is_lost():
@@ -345,7 +343,7 @@ class AsyncioClient(Client):
                 raise self.loop_errors.pop(0)
 
         delays = iter([0, 0, 0])  # most events need no real time
-        _poll(condition, run_loop)
+        _step_until(condition, run_loop)
 
     def close(self):
         try:

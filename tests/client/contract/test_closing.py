@@ -13,7 +13,8 @@ from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.lifecycle.connection import ConnectionState
 
-from .clients import QUICK_RETRIES, TIMEOUT, poll
+from ...support.waiting import wait_until
+from .clients import QUICK_RETRIES, TIMEOUT
 
 
 def test_closing_is_final_for_channels_and_can_be_repeated(connection, channel):
@@ -134,13 +135,13 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         Queue("q")(connection.default_channel).declare()
         call = prepare(connection, retry)
         endpoint.go_down()
-        poll(lambda: connection.notice_loss() or not connection.connected)
+        wait_until(lambda: connection.notice_loss() or not connection.connected, timeout=TIMEOUT)
         if prepare is wait_for_confirms:
             connection.Producer().publish(1, "q")
         earlier_attempts = endpoint.attempts
         retrying = client.start(call)
         if closer in {"thread", "pool"}:
-            poll(lambda: endpoint.attempts >= earlier_attempts + 3)
+            wait_until(lambda: endpoint.attempts >= earlier_attempts + 3, timeout=TIMEOUT)
             pool.force_close_all() if closer == "pool" else connection.close()
         with pytest.raises(RecoverableConnectionError, match="closed"):
             client.result(retrying)
@@ -151,7 +152,7 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
             endpoint.come_up()
             connection.Producer().publish(b"later", "q")
             connection.wait_for_confirms(TIMEOUT)
-            poll(lambda: b"later" in endpoint.take_all("q"))
+            wait_until(lambda: b"later" in endpoint.take_all("q"), timeout=TIMEOUT)
 
 
 # -- calls of the asyncio client

@@ -12,7 +12,8 @@ from functools import partial
 
 import pytest
 
-from .clients import acking, poll
+from ...support.waiting import wait_until
+from .clients import TIMEOUT, acking
 
 ALL = [b"0", b"1", b"2", b"3", b"4"]
 QUORUM = {"x-queue-type": "quorum"}
@@ -102,7 +103,7 @@ def test_each_message_was_handled_or_is_in_its_queue(endpoint, connection, chann
     if not channel.closed:
         channel.qos(0)  # in asyncio, the next call waits for the consumer of an abandoned loop
     if endpoint.capabilities.lease:  # a thread may have been leasing the next message
-        poll(lambda: len(handled) + endpoint.message_count("q") == len(ALL))
+        wait_until(lambda: len(handled) + endpoint.message_count("q") == len(ALL), timeout=TIMEOUT)
     assert handled + endpoint.take_all("q") == ALL
     connection.close()
     assert endpoint.take_all("q") == []

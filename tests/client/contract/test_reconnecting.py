@@ -16,7 +16,8 @@ from minibroker_client.exceptions import (
 )
 
 from ...support.proxy import Proxy
-from .clients import TIMEOUT, acking, poll
+from ...support.waiting import wait_until
+from .clients import TIMEOUT, acking
 
 ALL = [b"0", b"1", b"2", b"3", b"4"]
 
@@ -122,7 +123,7 @@ def test_an_exclusive_queue_is_restored_once_the_broker_releases_it(client, endp
     channel.consume("mine", got.append)
     endpoint.cut()
     # The observer simulates a lost connection that the broker has not yet detected.
-    poll(lambda: not endpoint.has_queue("mine"))
+    wait_until(lambda: not endpoint.has_queue("mine"), timeout=TIMEOUT)
     endpoint.observer.declare_queue("mine", exclusive=True)
     connection.run_until(lambda: endpoint.attempts >= 5)  # more than `max_retries` allows
     endpoint.observer.delete_queue("mine")
@@ -179,7 +180,7 @@ def test_consumer_and_channel_prefetch_limits_are_restored(endpoint, recovering,
         endpoint.fill(queue, ALL)
         channel.consume(queue, lambda _: None)
     with recovering.outage():
-        poll(lambda: endpoint.consumer_count("other") == 0)
+        wait_until(lambda: endpoint.consumer_count("other") == 0, timeout=TIMEOUT)
     assert [endpoint.message_count(queue) for queue in queues] == ready
 
 
@@ -226,7 +227,7 @@ def test_prefetched_messages_are_read_once_after_a_reconnect(client, endpoint, r
         recovering.run_until(lambda: len(reader.buffer) == len(ALL) - 1)
         channel.declare_queue("q", passive=True)  # the ack has arrived
         with recovering.outage():
-            poll(lambda: endpoint.consumer_count("q") == 0)
+            wait_until(lambda: endpoint.consumer_count("q") == 0, timeout=TIMEOUT)
         for _ in ALL[1:]:
             client.call(acking(got), reader.read())
     assert got + endpoint.take_all("q") == ALL
@@ -251,7 +252,7 @@ def test_a_consumer_stopped_during_an_outage_is_not_restored(
     assert channel.closed == (stopped == "channel")
     assert not channel.lifecycle.consumers.active or channel.closed
     if not endpoint.capabilities.lease:  # a backend requeues the messages when their leases end
-        poll(lambda: endpoint.message_count("q") == len(ALL))
+        wait_until(lambda: endpoint.message_count("q") == len(ALL), timeout=TIMEOUT)
         assert (endpoint.consumer_count("q"), endpoint.take_all("q")) == (0, ALL)
 
 

@@ -12,8 +12,8 @@ from minibroker_client.exceptions import MessageReturned, RecoverableConnectionE
 from minibroker_client.protocol.amqp_client import AMQPChannel
 
 from ...support.proxy import Proxy
-from ..bridge.conftest import until
-from .test_outbox import SECONDS, bodies, declare
+from ...support.waiting import TIMEOUT, wait_until
+from .test_outbox import bodies, declare
 
 LONG_DELAYS = {"interval_start": 1000, "interval_step": 1000, "interval_max": 9000}
 
@@ -67,12 +67,12 @@ def test_a_returned_message_reaches_the_channel_that_published_it(proxy, scheme,
         without_callback = connection.channel()
         for name, channel in channels.items():
             channel.publish("", name, b"x", mandatory=True)
-        connection.wait_for_confirms(SECONDS)
+        connection.wait_for_confirms(TIMEOUT)
         channels["first"].confirm_select()
 
         def publish_and_wait():
             without_callback.publish("", "third", b"x", mandatory=True)
-            connection.wait_for_confirms(SECONDS)
+            connection.wait_for_confirms(TIMEOUT)
 
         with pytest.raises(MessageReturned):
             publish_and_wait()
@@ -87,7 +87,7 @@ def test_an_adopted_message_is_returned_to_a_channel_with_a_callback(proxy, dire
     with Connection(proxy.url(), transport_options=options) as connection:
         connection.default_channel.events["basic_return"].add(lambda *each: returned.append(each))
         proxy.refusing = False
-        connection.connect().wait_for_confirms(SECONDS)
+        connection.connect().wait_for_confirms(TIMEOUT)
         assert (len(returned), len(connection.buffer)) == (1, 0)
 
 
@@ -97,7 +97,7 @@ def test_an_adopted_message_is_returned_to_a_channel_with_a_callback(proxy, dire
     [
         lambda producer: producer.publish(b"2", routing_key="q"),
         lambda producer: producer.publish(b"2", routing_key="q", declare=[Queue("q")]),
-        lambda producer: producer.channel.wait_for_confirms(timeout=SECONDS),
+        lambda producer: producer.channel.wait_for_confirms(timeout=TIMEOUT),
     ],
     ids=["publish", "declare", "wait"],
 )
@@ -124,7 +124,7 @@ def test_closing_ends_another_threads_flush(proxy, options, directory):
     def close_in_another_thread(_seconds):
         closing = threading.Thread(target=connection.close)
         closing.start()
-        closing.join(SECONDS)
+        closing.join(TIMEOUT)
         proxy.refusing = False
 
     connection.sleep = close_in_another_thread
@@ -159,7 +159,7 @@ def test_inspecting_a_closed_outbox_leaves_it_closed_and_reusable(real_broker, p
     proxy.refusing = False
     with connection:
         connection.Producer().publish(b"2", routing_key="q")
-        connection.wait_for_confirms(SECONDS)
+        connection.wait_for_confirms(TIMEOUT)
     assert bodies(real_broker) == [b"1", b"2"]
 
 
@@ -177,7 +177,7 @@ def test_of_two_messages_with_one_id_the_returned_one_stays(
         channel.publish("amq.match", "", b"x", {"message_id": "m", "headers": {"routed": True}})
         channel.publish("amq.match", "", returned_body, {"message_id": "m"})
         proxy.refusing = False
-        connection.wait_for_confirms(SECONDS)
+        connection.wait_for_confirms(TIMEOUT)
         [refused] = connection.buffer.refused
         assert (refused.body, refused.properties) == (returned_body, {"message_id": "m"})
 
@@ -185,7 +185,7 @@ def test_of_two_messages_with_one_id_the_returned_one_stays(
 def test_closing_ends_a_publish_that_waits_for_a_silent_broker(real_broker, proxy, options):
     declare(real_broker)
     options = {**options, "confirm_window": 1}
-    connection = Connection(proxy.url(), connect_timeout=SECONDS, transport_options=options)
+    connection = Connection(proxy.url(), connect_timeout=TIMEOUT, transport_options=options)
     channel = connection.channel()
     channel.publish("", "q", b"0")  # opens the confirm channel
     connection.connect_timeout = 0.01  # how long `close` waits for confirms
@@ -194,12 +194,12 @@ def test_closing_ends_a_publish_that_waits_for_a_silent_broker(real_broker, prox
     closer = threading.Thread(target=connection.close, daemon=True)
     lifecycle = connection.lifecycle
     publisher.start()
-    until(lambda: connection.buffer._sender.in_flight)
+    wait_until(lambda: connection.buffer._sender.in_flight)
     closer.start()
-    until(lambda: lifecycle.closed)
+    wait_until(lambda: lifecycle.closed)
     proxy.cut_and_hear()  # only to shorten the wait for `connection.close-ok`
     for thread in (closer, publisher):
-        thread.join(SECONDS)
+        thread.join(TIMEOUT)
         assert not thread.is_alive()
     assert connection.is_closed
 
@@ -225,5 +225,5 @@ def test_a_full_confirm_window_does_not_extend_the_timeout_of_a_wait(
             with pytest.raises(TimeoutError, match="5 messages"):
                 connection.wait_for_confirms(0.3)
         proxy.cut_and_hear()
-        connection.wait_for_confirms(SECONDS)
+        connection.wait_for_confirms(TIMEOUT)
     assert bodies(real_broker) == [b"0", b"1", b"2", b"3", b"4"]

@@ -14,6 +14,7 @@ from minibroker_client.exceptions import BufferFull, MessageNacked, MessageRetur
 from minibroker_client.resilience.buffering.buffer import BLOCKED_TIMEOUT
 
 from ...support.proxy import Proxy
+from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
     from ...support.servers.base import AmqpServer
 
-SECONDS = 100.0
 NO_DELAYS = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
 
 
@@ -77,7 +77,7 @@ def test_a_connection_that_is_cut_anywhere_loses_nothing(
             proxy.cut_back_after = after
         for body in bodies[1:]:
             producer.publish(body, routing_key="q")
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     if after <= (2000 if side == "client" else 7):
         assert proxy.accepted > 1, "the connection was never cut"
     check_nothing_lost(take_messages(durable), bodies)
@@ -96,7 +96,7 @@ def test_messages_published_during_an_outage_arrive_in_order(
         assert connection.buffer is not None
         assert len(connection.buffer) == 20
         proxy.refusing = False
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
         assert len(connection.buffer) == 0
     assert take_messages(real_broker) == [(body.decode(), body) for body in bodies]
 
@@ -112,7 +112,7 @@ def test_publishing_continues_after_an_outage(proxy: Proxy, scheme: str, durable
             if number % 10 == 9:
                 proxy.refusing = False
             producer.publish(body, routing_key="q")
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     check_nothing_lost(take_messages(durable), bodies)
 
 
@@ -128,7 +128,7 @@ def test_publish_with_declare_does_not_fail_on_a_lost_connection(
             proxy.refusing = is_offline
             proxy.cut()
         proxy.refusing = False
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert {body for _, body in take_messages(real_broker, "q0")} == {b"0", b"1", b"2", b"3"}
     assert b"3" in {body for _, body in take_messages(real_broker, "q3")}
 
@@ -145,9 +145,9 @@ def test_a_full_buffer_raises_and_does_not_store_the_message(
         with pytest.raises(BufferFull, match="are unconfirmed"):
             producer.publish(b"one more", routing_key="q")
         proxy.refusing = False
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
         producer.publish(b"room again", routing_key="q")
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert [body for _, body in take_messages(durable)] == [bytes(10)] * 5 + [b"room again"]
 
 
@@ -175,7 +175,7 @@ def test_a_spool_survives_an_application_restart(
     proxy.refusing = False
     with Connection(proxy.url(scheme), transport_options=spooled) as connection:
         connection.connect()
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
         [got] = [durable.connect().channel().get("q")]
         assert got is not None
         assert got.entry.message.properties.headers == headers
@@ -194,7 +194,7 @@ def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         producer = connection.Producer()
         producer.publish(b"0", routing_key="q")
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
         with durable._lock:
             durable.model.flow_control.block(MEMORY, lambda: "for the test")
         connection.default_channel.declare_queue("q", passive=True)  # reads connection.blocked
@@ -204,7 +204,7 @@ def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
             connection.wait_for_confirms(timeout=0.01)
         with durable._lock:
             durable.model.flow_control.unblock(MEMORY)
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert [body for _, body in take_messages(durable)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
@@ -223,7 +223,7 @@ def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) 
             gate.block(DISK, lambda: "for the test", permanent=True)
         connection.Producer().publish(b"1", routing_key="q")
         assert slept == [0]
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert slept == [0, BLOCKED_TIMEOUT, BLOCKED_TIMEOUT]
     assert [body for _, body in take_messages(durable)] == [b"1"]
 
@@ -236,7 +236,7 @@ def test_a_thread_that_waits_for_the_broker_does_not_hold_up_one_that_publishes(
 
     def sleep(_: float) -> None:
         waits.set()
-        assert published.wait(SECONDS)
+        assert published.wait(TIMEOUT)
 
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         producer = connection.Producer()
@@ -244,12 +244,12 @@ def test_a_thread_that_waits_for_the_broker_does_not_hold_up_one_that_publishes(
         connection.sleep = sleep
         consuming = threading.Thread(target=connection.ensure_connection)
         consuming.start()
-        assert waits.wait(SECONDS)
+        assert waits.wait(TIMEOUT)
         producer.publish(b"2", routing_key="q")
         proxy.refusing = False
         published.set()
         consuming.join()
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert [body for _, body in take_messages(durable)] == [b"1", b"2"]
 
 
@@ -286,8 +286,8 @@ def test_a_nacked_message_is_reported_and_discarded(
         producer.publish(b"1", routing_key="q")
         producer.publish(b"2", routing_key="q")
         with pytest.raises(MessageNacked, match="rejected 1 messages.*routing key 'q'"):
-            connection.wait_for_confirms(timeout=SECONDS)
-        connection.wait_for_confirms(timeout=SECONDS)
+            connection.wait_for_confirms(timeout=TIMEOUT)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert [body for _, body in take_messages(real_broker)] == [b"1"]
 
 
@@ -305,10 +305,10 @@ def test_a_message_that_closes_the_channel_is_isolated_and_the_rest_arrive(
             except NotFound:
                 errors += 1
         try:
-            connection.wait_for_confirms(timeout=SECONDS)
+            connection.wait_for_confirms(timeout=TIMEOUT)
         except NotFound:
             errors += 1
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert errors == 1
     check_nothing_lost(take_messages(durable), [body for body in bodies if body != b"4"])
 
@@ -318,7 +318,7 @@ def test_an_unroutable_mandatory_message_is_returned(proxy: Proxy, scheme: str) 
     with Connection(proxy.url(scheme), transport_options=options()) as connection:
         producer = connection.Producer(on_return=lambda error, *_: returned.append(error))
         producer.publish(b"x", routing_key="nowhere", mandatory=True)
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert [error.message.body for error in returned] == [b"x"]
 
 
@@ -358,9 +358,9 @@ def test_offline_declarations_and_consumers_take_effect_on_connect(
         consumer.consume()
         connection.Producer().publish("hello", routing_key="q")
         proxy.refusing = False
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
         while not got:
-            connection.drain_events(timeout=SECONDS)
+            connection.drain_events(timeout=TIMEOUT)
     assert got == ["hello"]
 
 
@@ -382,7 +382,7 @@ def test_an_unsendable_message_is_rejected_immediately_and_not_stored(
         connection.default_channel.publish("", "q", b"kept", {"headers": headers})
         headers["a"] = [2]
         proxy.refusing = False
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert [body for _, body in take_messages(durable)] == [b"kept"]
 
 
@@ -398,7 +398,7 @@ def test_headers_that_turn_out_too_long_hold_up_no_other_message(
         producer.publish(b"short")
         proxy.refusing = False
         with pytest.raises(ValueError, match="headers"):
-            connection.wait_for_confirms(timeout=SECONDS)
+            connection.wait_for_confirms(timeout=TIMEOUT)
     assert [body for _, body in take_messages(durable)] == [b"short"]
 
 
@@ -425,9 +425,9 @@ def test_too_long_headers_for_an_exchange_that_was_missing_hold_up_no_other_mess
             producer.publish(b"", exchange="late", headers=headers)
         proxy.refusing = False
         with pytest.raises(NotFound):
-            connection.wait_for_confirms(timeout=SECONDS)
+            connection.wait_for_confirms(timeout=TIMEOUT)
         producer.publish(b"", declare=[Queue("q", Exchange("late"), "q")])
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert len(take_messages(durable)) == 3
 
 
@@ -445,7 +445,7 @@ def test_a_header_that_would_end_the_connection_to_a_rabbitmq_holds_up_no_other_
             own.SimpleQueue("q").put(value, headers={"celsius": value})
         proxy.refusing = False
         with pytest.raises(ValueError, match="celsius"):
-            own.wait_for_confirms(timeout=SECONDS)
+            own.wait_for_confirms(timeout=TIMEOUT)
         assert own.buffer is not None
         assert len(own.buffer.refused) == 2
-        assert own.SimpleQueue("q").get(timeout=SECONDS).payload == 1.0
+        assert own.SimpleQueue("q").get(timeout=TIMEOUT).payload == 1.0

@@ -9,12 +9,13 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, Queue
 
+from ...support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from minibroker_client import Message
 
     from ...support.proxy import Proxy
 
-SECONDS = 100.0
 JOBS = Queue("jobs")
 
 
@@ -26,7 +27,7 @@ def cut_and_drain(connection: Connection, proxy: Proxy) -> None:
     """Cut the connection, and drain events until the client raises the connection error."""
     proxy.cut()
     while True:
-        connection.drain_events(timeout=SECONDS)
+        connection.drain_events(timeout=TIMEOUT)
 
 
 def test_a_consumer_whose_block_ended_is_not_restored(
@@ -55,7 +56,7 @@ def test_a_block_that_ends_on_a_lost_connection_requeues_everything(
         for number in range(5):
             connection.Producer().publish(number, routing_key="jobs", declare=[JOBS])
         with connection.Consumer(JOBS, callbacks=[take]):
-            connection.drain_events(timeout=SECONDS)
+            connection.drain_events(timeout=TIMEOUT)
             connection.default_channel.declare_queue("jobs", passive=True)  # the ack has arrived
             proxy.cut()
         connection.ensure_connection(max_retries=3)

@@ -23,6 +23,7 @@ from minibroker_client.exceptions import (
 from minibroker_client.pools import producers, reset
 
 from ...support.proxy import answering
+from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -33,7 +34,6 @@ if TYPE_CHECKING:
 
     from ...support.proxy import Proxy
 
-SECONDS = 100.0
 SECRET = "s3cret"
 
 
@@ -43,7 +43,7 @@ def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> 
         channel.declare_queue("q")
         proxy.deaf = True
         with pytest.raises(ConnectionLost, match=r"no data received for 2 seconds, heartbeats"):
-            connection.drain_events(timeout=SECONDS)
+            connection.drain_events(timeout=TIMEOUT)
         assert not connection.connected
 
 
@@ -53,11 +53,11 @@ def test_heartbeats_are_sent_while_the_application_is_busy(proxy: Proxy, scheme:
         stop = threading.Event()
         with connection.Consumer(queue, callbacks=[lambda _, message: message.ack()]):
             connection.Producer().publish("x", routing_key="q")
-            connection.drain_events(timeout=SECONDS)
+            connection.drain_events(timeout=TIMEOUT)
             stop.wait(3.2)  # simulates a handler that outlasts the heartbeat timeout
             connection.heartbeat_check()
             connection.Producer().publish("y", routing_key="q")
-            connection.drain_events(timeout=SECONDS)
+            connection.drain_events(timeout=TIMEOUT)
 
 
 def test_a_closed_port_raises_connection_refused(scheme: str) -> None:
@@ -150,7 +150,7 @@ def test_tls_works_with_the_right_ca(
         connection.Producer().publish(bytes(300_000), routing_key="q")
         connection.Producer().publish(b"small", routing_key="q")
         while len(got) < 2:
-            connection.drain_events(timeout=SECONDS)
+            connection.drain_events(timeout=TIMEOUT)
     assert [len(body) for body in got] == [300_000, 5]
 
 

@@ -9,7 +9,6 @@ import shutil
 import subprocess
 import sys
 import threading
-import time
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -33,7 +32,7 @@ from minibroker_client.transport.memory import MemoryChannel
 
 from ...support.counting import calls
 from ...support.forking import FORKS, in_a_child
-from ..bridge.conftest import until
+from ...support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,7 +41,6 @@ if TYPE_CHECKING:
 
     from ...support.proxy import Proxy
 
-SECONDS = 100.0
 NO_DELAYS = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
 RELEASED = Path(__file__).parent / "outboxes"
 """Outboxes with three messages that commit a57696d wrote, after a clean close and after a kill."""
@@ -95,7 +93,7 @@ def declare(broker: Broker, queue: str = "q", **arguments: Any) -> None:
 
 def flush_and_count(connection: Connection) -> int:
     """Wait for all confirms, and return the number of messages left in the outbox."""
-    connection.wait_for_confirms(timeout=SECONDS)
+    connection.wait_for_confirms(timeout=TIMEOUT)
     assert connection.buffer is not None
     return len(connection.buffer)
 
@@ -490,7 +488,7 @@ def test_a_full_disk_is_raised_and_nothing_is_lost(device: Device, real_broker: 
     declare(real_broker)
     device.proxy.refusing = True
     program = [sys.executable, "-c", FULL_DISK, device.proxy.url(), str(device.directory)]
-    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=TIMEOUT)
     kept, buffered, output = done.stdout.split(maxsplit=2)
     assert kept == buffered
     assert "cannot be written" in output
@@ -511,9 +509,7 @@ def test_confirmed_messages_are_removed_in_the_background(
         for number in range(20):
             connection.Producer().publish(b"%d" % number, routing_key="q")
         assert connection.buffer is not None
-        end = time.monotonic() + SECONDS
-        while len(connection.buffer) and time.monotonic() < end:
-            threading.Event().wait(0.01)
+        wait_until(lambda: len(connection.buffer) == 0)  # `len` does not read from the socket
         assert len(connection.buffer) == 0
 
 
@@ -532,7 +528,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 def test_a_killed_program_loses_no_published_message(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
     program = [sys.executable, "-c", KILLED, device.proxy.url(device.scheme), str(device.directory)]
-    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=TIMEOUT)
     assert len(done.stdout.split()) == 30, done.stderr
     with device.start() as connection:
         assert flush_and_count(connection) == 0
@@ -558,7 +554,7 @@ def test_another_process_gets_a_clear_error_that_the_outbox_is_in_use(device: De
     with device.start() as connection:
         connection.connect()
         program = [sys.executable, "-c", OTHER, device.proxy.url(), str(device.directory)]
-        done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=SECONDS)
+        done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=TIMEOUT)
     assert f"is open in process {os.getpid()}: use a separate directory" in done.stderr
 
 
@@ -588,7 +584,7 @@ def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
             assert "use a separate directory for each process" in output
         else:
             assert output == "published"
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     found = bodies(real_broker)
     assert found == ([b"parent's"] if spooled else [b"child's", b"parent's"])
 
@@ -694,9 +690,9 @@ def test_an_outbox_still_works_after_an_interrupted_publish(
             with pytest.raises(KeyboardInterrupt):
                 publish(b"2")
         publish(b"3")
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     with device.start() as connection:
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     assert bodies(real_broker) == [b"1", b"3"]
 
 
@@ -706,9 +702,9 @@ def test_a_rejection_is_removed_with_its_message(device: Device) -> None:
         connection.Producer().publish(b"1", routing_key="q", declare=[full])
         connection.Producer().publish(b"2", routing_key="nowhere", mandatory=True)
         buffer = connection.buffer
-        until(lambda: len(buffer.refused) == 2)
+        wait_until(lambda: len(buffer.refused) == 2)
         connection.Producer().publish(b"3", routing_key="r", declare=[Queue("r")])
-        until(lambda: not buffer._sender.expects_confirms)
+        wait_until(lambda: not buffer._sender.expects_confirms)
         for refused in buffer.refused:
             buffer.discard(refused)
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)

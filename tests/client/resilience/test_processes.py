@@ -11,6 +11,8 @@ import pytest
 
 from minibroker_client import Connection, Queue
 
+from ...support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
@@ -19,8 +21,6 @@ if TYPE_CHECKING:
 
     from ...support.proxy import Proxy
     from ...support.servers.base import AmqpServer
-
-SECONDS = 100.0
 
 
 def start_program(text: str, *arguments: str) -> subprocess.Popen[str]:
@@ -57,7 +57,7 @@ connection.close()
 
 def test_a_forked_child_makes_its_own_connection(proxy: Proxy, scheme: str) -> None:
     running = start_program(FORK, proxy.url(scheme))
-    out, err = running.communicate(timeout=SECONDS)
+    out, err = running.communicate(timeout=TIMEOUT)
     assert (out.split("\n")[:2], err) == (["child: True", "parent: 2"], "")
     assert proxy.accepted == 2
 
@@ -77,14 +77,14 @@ def test_published_messages_are_sent_when_the_process_ends(
 ) -> None:
     real_broker.connect().channel().declare_queue("q", durable=True)
     running = subprocess.run(
-        [sys.executable, "-c", EXIT_WITHOUT_CLOSE, proxy.url(scheme)], timeout=SECONDS, check=True
+        [sys.executable, "-c", EXIT_WITHOUT_CLOSE, proxy.url(scheme)], timeout=TIMEOUT, check=True
     )
     assert running.returncode == 0
     channel = real_broker.connect().channel()
     channel.consume("q")
     got = 0
     while got < 2:
-        channel.connection.drain(SECONDS)
+        channel.connection.drain(TIMEOUT)
         got += 1
 
 
@@ -121,7 +121,7 @@ def test_ctrl_c_leaves_nothing_locked(proxy: Proxy, scheme: str, how: str) -> No
     assert running.stdout is not None
     assert running.stdout.readline() == "ready\n"
     running.send_signal(signal.SIGINT)
-    out, err = running.communicate(timeout=SECONDS)
+    out, err = running.communicate(timeout=TIMEOUT)
     assert (out, err) == ("interrupted\ncount True\nclosed\n", "")
     assert running.returncode == 0
 
@@ -145,7 +145,7 @@ def publish_through_restarts(
                 accepted.append(body)
                 if number == 50 + 20 * turn:
                     restart()
-        connection.wait_for_confirms(timeout=SECONDS)
+        connection.wait_for_confirms(timeout=TIMEOUT)
     return accepted
 
 

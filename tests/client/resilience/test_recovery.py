@@ -21,18 +21,18 @@ from minibroker_client.exceptions import (
 from minibroker_client.mixins import ConsumerMixin
 from minibroker_client.protocol.core import ProtocolChannel
 
+from ...support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from minibroker import Broker
     from minibroker_client import Channel, Message
 
     from ...support.proxy import Proxy
 
-SECONDS = 100.0
-
 
 def drain_until(connection: Connection, is_done: Any) -> None:
     while not is_done():
-        connection.drain_events(timeout=SECONDS)
+        connection.drain_events(timeout=TIMEOUT)
 
 
 def test_a_lost_connection_is_raised_once_and_can_be_reopened(proxy: Proxy, scheme: str) -> None:
@@ -40,7 +40,7 @@ def test_a_lost_connection_is_raised_once_and_can_be_reopened(proxy: Proxy, sche
         channel = connection.default_channel
         proxy.cut()
         with pytest.raises(connection.recoverable_connection_errors):
-            connection.drain_events(timeout=SECONDS)
+            connection.drain_events(timeout=TIMEOUT)
         assert not connection.connected
         with pytest.raises(RecoverableConnectionError, match="closed"):
             channel.get("q")
@@ -74,7 +74,7 @@ def test_everything_is_restored_after_a_reconnect(
             drain_until(connection, lambda: got)
             proxy.cut()
             with pytest.raises(connection.recoverable_connection_errors):
-                connection.drain_events(timeout=SECONDS)
+                connection.drain_events(timeout=TIMEOUT)
             real_broker.connect().channel().delete_exchange("e")
             producer.publish("after", retry=True, retry_policy={"max_retries": 5})
             drain_until(connection, lambda: len(got) >= 2 and got[-1][0] == "after")
@@ -272,7 +272,7 @@ def test_a_thread_waits_while_another_restores_the_connection(
         connection.collect()
         monkeypatch.setattr(ProtocolChannel, "call", let_the_other_connect)
         connection.ensure_connection()
-        other.join(SECONDS)
+        other.join(TIMEOUT)
     assert was_closed == [False]
 
 

@@ -18,12 +18,13 @@ from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import MessageReturned
 from minibroker_client.lifecycle.publishes import PublishTracker
 
+from ...support.waiting import TIMEOUT, wait_until
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from minibroker import Broker
 
-SECONDS = 100.0
 THREADS = 4
 PER_THREAD = 150
 
@@ -43,11 +44,11 @@ def in_threads(function: Callable[[int], Any]) -> list[Any]:
     start = threading.Barrier(THREADS)
 
     def run(number: int) -> Any:
-        start.wait(SECONDS)
+        start.wait(TIMEOUT)
         return function(number)
 
     with ThreadPoolExecutor(THREADS) as pool:
-        return list(pool.map(run, range(THREADS), timeout=SECONDS))
+        return list(pool.map(run, range(THREADS), timeout=TIMEOUT))
 
 
 @pytest.mark.parametrize("confirm", [False, True])
@@ -84,7 +85,7 @@ def test_a_draining_thread_may_republish_another_threads_return(
         channel.publish("", "q", b"again", mandatory=True)
 
     def after_the_return(number: int, timeout: float | None) -> bool:
-        assert was_returned.wait(SECONDS)
+        assert was_returned.wait(TIMEOUT)
         return confirmed(number, timeout)
 
     channel.events["basic_return"].add(publish_again)
@@ -119,15 +120,14 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
 
     def read() -> None:
         try:
-            getattr(connection, other)(SECONDS)
+            getattr(connection, other)(TIMEOUT)
         except MessageReturned as error:
             stolen.append(error)
 
     def publish(*arguments: Any) -> int:
         number = raw.publish(*arguments)
         reader.start()
-        while not (recorded or stolen):
-            reader.join(0.001)
+        wait_until(lambda: recorded or stolen)
         reader.join(0.02)
         return number
 
@@ -135,7 +135,7 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
     channel.current = PatchedChannel(raw, publish=publish)
     with pytest.raises(MessageReturned):
         channel.publish("", "nowhere", b"", mandatory=True)
-    reader.join(SECONDS)
+    reader.join(TIMEOUT)
     assert not stolen
 
 
@@ -148,7 +148,7 @@ def test_a_failed_publishs_return_is_not_raised_by_the_next(
     raw = channel.current
 
     def fails_when_it_is_sent(*arguments: Any) -> int:
-        raw.confirmed(raw.publish(*arguments), SECONDS)
+        raw.confirmed(raw.publish(*arguments), TIMEOUT)
         raise ConnectionResetError
 
     channel.current = PatchedChannel(raw, publish=fails_when_it_is_sent)
@@ -219,13 +219,13 @@ def test_workers_ack_while_another_thread_drains(connection: Connection) -> None
             queue, callbacks=[lambda *got: handed.append(pool.submit(work, *got))], prefetch_count=7
         ):
             while len(handed) < total:
-                connection.drain_events(timeout=SECONDS)
+                connection.drain_events(timeout=TIMEOUT)
             for each in handed:
-                each.result(SECONDS)
+                each.result(TIMEOUT)
     assert connection.default_channel.declare_queue("q", passive=True, durable=False) == ("q", 0, 0)
     with connection.SimpleQueue(Queue("results"), no_ack=True) as results:
         for _ in range(total):
-            done[results.get(timeout=SECONDS).payload] += 1
+            done[results.get(timeout=TIMEOUT).payload] += 1
     assert done == Counter(range(total))
 
 
@@ -245,17 +245,17 @@ def start_waiting(
 
     thread = threading.Thread(target=run)
     thread.start()
-    assert begun.wait(SECONDS)
+    assert begun.wait(TIMEOUT)
     return thread, ended
 
 
 def test_closing_wakes_the_thread_that_waits(connection: Connection) -> None:
     jobs = connection.SimpleQueue("jobs")
     jobs.put("first")
-    jobs.get(timeout=SECONDS).ack()
-    thread, ended = start_waiting(connection, lambda: jobs.get(timeout=SECONDS))
+    jobs.get(timeout=TIMEOUT).ack()
+    thread, ended = start_waiting(connection, lambda: jobs.get(timeout=TIMEOUT))
     connection.close()
-    thread.join(SECONDS)
+    thread.join(TIMEOUT)
     assert isinstance(ended[0], connection.connection_errors)
     assert not isinstance(ended[0], TimeoutError)
 
@@ -268,12 +268,11 @@ def test_recover_does_not_reconnect_after_an_explicit_close(
         consumer = recovering.Consumer(queue, callbacks=[lambda _, message: message.ack()])
         consumer.consume()
         recovering.Producer().publish("", routing_key="q")
-        recovering.drain_events(timeout=SECONDS)
-        thread, ended = start_waiting(recovering, lambda: recovering.drain_events(timeout=SECONDS))
-        while not is_draining(thread):
-            pass
+        recovering.drain_events(timeout=TIMEOUT)
+        thread, ended = start_waiting(recovering, lambda: recovering.drain_events(timeout=TIMEOUT))
+        wait_until(lambda: is_draining(thread))
         recovering.close()
-        thread.join(SECONDS)
+        thread.join(TIMEOUT)
         assert isinstance(ended[0], recovering.connection_errors)
         assert not isinstance(ended[0], TimeoutError)
         assert not recovering.connected
@@ -294,11 +293,10 @@ def test_cancelling_wakes_the_thread_that_drains(connection: Connection) -> None
         pytest.skip("an in-process broker does not wake the waiting thread")
     consumer = connection.Consumer(Queue("q", durable=False), callbacks=[print])
     consumer.consume()
-    thread, ended = start_waiting(connection, lambda: connection.drain_events(timeout=SECONDS))
-    while not is_draining(thread):
-        pass
+    thread, ended = start_waiting(connection, lambda: connection.drain_events(timeout=TIMEOUT))
+    wait_until(lambda: is_draining(thread))
     consumer.cancel()
-    thread.join(SECONDS)
+    thread.join(TIMEOUT)
     assert ended == [None]
 
 
@@ -306,13 +304,13 @@ def test_cancelling_wakes_the_thread_that_drains(connection: Connection) -> None
 def test_a_signal_handler_closes_the_connection_that_waits(connection: Connection) -> None:
     jobs = connection.SimpleQueue("jobs")
     jobs.put("first")
-    jobs.get(timeout=SECONDS).ack()
+    jobs.get(timeout=TIMEOUT).ack()
     old = signal.signal(signal.SIGUSR1, lambda *_: connection.close())
     timer = threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1))
     timer.start()
     try:
         with pytest.raises(connection.connection_errors) as caught:
-            jobs.get(timeout=SECONDS)
+            jobs.get(timeout=TIMEOUT)
         assert not isinstance(caught.value, TimeoutError)
     finally:
         timer.join()
@@ -323,12 +321,12 @@ def test_a_signal_handler_closes_the_connection_that_waits(connection: Connectio
 def test_a_signal_handler_publishes_while_the_connection_waits(connection: Connection) -> None:
     jobs = connection.SimpleQueue("jobs")
     jobs.put("first")
-    jobs.get(timeout=SECONDS).ack()
+    jobs.get(timeout=TIMEOUT).ack()
     old = signal.signal(signal.SIGUSR1, lambda *_: jobs.put("from the handler"))
     timer = threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1))
     timer.start()
     try:
-        assert jobs.get(timeout=SECONDS).payload == "from the handler"
+        assert jobs.get(timeout=TIMEOUT).payload == "from the handler"
     finally:
         timer.join()
         signal.signal(signal.SIGUSR1, old)

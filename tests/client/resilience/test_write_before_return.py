@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-import time
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import urlsplit
 
@@ -14,13 +13,14 @@ import pytest
 from minibroker.server.port_reservations import reserving_automatic_ports
 from minibroker_client import Connection, Exchange, Queue, aio, pools
 
+from ...support.waiting import TIMEOUT, wait_until
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from minibroker import Broker
     from minibroker.server import HostedServer
 
-SECONDS = 100.0
 connection_errors = Connection.recoverable_connection_errors
 NUMBER = 50
 ACKED = 25
@@ -85,17 +85,17 @@ def test_publishes_and_acks_survive_the_end_of_the_process(
         last, run = EXITS[end]
         text = WORKER.replace("END", last).replace("RUN", run)
         subprocess.run(
-            [sys.executable, "-c", text, url_of(server, scheme)], timeout=SECONDS, check=False
+            [sys.executable, "-c", text, url_of(server, scheme)], timeout=TIMEOUT, check=False
         )
         assert take_payloads(connection, "results", NUMBER) == list(range(NUMBER))
-        while len(real_broker.vhosts["/"].connections) > 1:  # its unacked messages are requeued
-            time.sleep(0.001)
+        # The broker requeues the unacked messages when the worker's connection ends.
+        wait_until(lambda: len(real_broker.vhosts["/"].connections) <= 1)
         assert take_payloads(connection, "jobs", NUMBER - ACKED) == list(range(ACKED, NUMBER))
 
 
 def take_payloads(connection: Connection, queue: str, number: int) -> list[Any]:
     with connection.SimpleQueue(Queue(queue)) as messages:
-        found = [messages.get(timeout=SECONDS) for _ in range(number)]
+        found = [messages.get(timeout=TIMEOUT) for _ in range(number)]
         for message in found:
             message.ack()
         return [message.payload for message in found]
@@ -248,7 +248,7 @@ def test_awaited_publishes_without_confirms_survive_the_end_of_the_process(
     for number in range(NUMBER):
         channel.publish("", "jobs", b"%d" % number)
     program = [sys.executable, "-c", LOOP, url_of(server, scheme), str(size)]
-    subprocess.run(program, timeout=SECONDS, check=True)
+    subprocess.run(program, timeout=TIMEOUT, check=True)
     with Connection(real_broker) as connection:
         results = take_payloads(connection, "results", NUMBER)
         assert [int(each[:6]) for each in results] == list(range(NUMBER))

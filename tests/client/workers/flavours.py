@@ -2,14 +2,13 @@
 
 import inspect
 import threading
-import time
 from contextlib import ExitStack, closing
 
 import minibroker_client
 from minibroker_client import Connection, aio
 from minibroker_client.loop_thread import LoopThread
 
-TIMEOUT = 90
+from ...support.waiting import TIMEOUT, wait_until
 
 
 class InLoop:
@@ -61,14 +60,7 @@ class Gate:
         return body
 
     def wait_for(self, count):
-        until(lambda: len(self.received) >= count)
-
-
-def until(condition, interval=0.002):
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline, "the condition did not become true"
-        time.sleep(interval)
+        wait_until(lambda: len(self.received) >= count)
 
 
 def publish(url, *bodies, routing_key="jobs", **options):

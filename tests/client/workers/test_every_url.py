@@ -17,8 +17,9 @@ from minibroker_client import Connection, DoNotRetry, RemoteError, RpcClient
 from ...cli.served import environment
 from ...support.servers.kinds import create_server
 from ...support.servers.process import ServerProcess
+from ...support.waiting import TIMEOUT, wait_until
 from ..remote.places import KINDS, url_of
-from .flavours import TIMEOUT, Flavour, Gate, publish, take_all, until
+from .flavours import Flavour, Gate, publish, take_all
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 IMAGE = bytes(range(256)) * 200
@@ -127,7 +128,7 @@ def check_restart(services, restart, pool):
     for service in services:
         service.gate.open()
     assert [list(each) for each in results] == [slow] * len(services)
-    until(lambda: all(Counter(each.attempts) >= queued for each in services))
+    wait_until(lambda: all(Counter(each.attempts) >= queued for each in services))
     for service in services:
         service.worker.stop()
         # A running call can be redelivered, and also resent if its confirm or reply queue was lost.

@@ -11,7 +11,8 @@ from minibroker import PROFILES
 from minibroker_client import DoNotRetry, Exchange, Queue, aio
 from minibroker_client.aio.workers import running
 
-from .flavours import fail, publish, take_all, until
+from ...support.waiting import wait_until
+from .flavours import fail, publish, take_all
 
 every_profile = pytest.mark.parametrize("broker", PROFILES, indirect=True)
 QUORUM = Queue("jobs", queue_arguments={"x-queue-type": "quorum"})
@@ -208,7 +209,7 @@ def test_ack_waits_for_the_confirm(broker, serve, channel, handler, retries, tar
     serve(handler, retries=retries)
     broker.faults.after(publish=2).delay_confirm()
     publish(broker, 7, reply_to="replies")
-    until(lambda: broker.messages(target))
+    wait_until(lambda: broker.messages(target))
     broker.assert_queue("jobs", unacked=1)
     broker.faults.release()
     broker.settle()
@@ -241,6 +242,6 @@ def test_message_stays_in_its_queue_while_the_dead_letter_queue_is_full(
     attempts = []
     serve(lambda body: fail(attempts.append(body)))
     publish(broker, 1, 2)
-    until(lambda: attempts.count(2) > 1)
+    wait_until(lambda: attempts.count(2) > 1)
     channel.purge_queue("jobs.dead")
     assert dead_letter(broker).payload == 2

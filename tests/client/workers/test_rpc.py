@@ -14,7 +14,8 @@ from minibroker_client.exceptions import (
     PreconditionFailed,
 )
 
-from .flavours import TIMEOUT, fail, publish, take_all, until
+from ...support.waiting import TIMEOUT, wait_until
+from .flavours import fail, publish, take_all
 
 TOO_LARGE = (16 << 20) + 1
 
@@ -107,14 +108,14 @@ def test_timeout_names_its_cause(broker, rpc):
             rpc.call("jbos", 1, timeout=0.05)
         return str(caught.value)
 
-    until(lambda: "the queue does not exist" in cause())
+    wait_until(lambda: "the queue does not exist" in cause())
     broker.kill()
-    until(lambda: "cannot connect" in cause())
+    wait_until(lambda: "cannot connect" in cause())
 
 
 def test_call_waits_for_the_first_worker(broker, serve, rpc, pool):
     call = pool.submit(rpc.call, "jobs", 1)
-    until(broker.published)
+    wait_until(broker.published)
     serve(echo)
     assert call.result(TIMEOUT) == 1
 
@@ -130,7 +131,7 @@ def test_request_is_resent_only_if_the_restarted_broker_lost_it(broker, serve, r
     serve(echo).stop()
     serve(echo, "ping")
     call = pool.submit(rpc.call, "jobs", 1)
-    until(lambda: broker.messages("jobs"))
+    wait_until(lambda: broker.messages("jobs"))
     rpc.call("ping", 0)  # so the client has read the request's confirm
     broker.kill(keep=keep)
     broker.restart()

@@ -12,7 +12,8 @@ from minibroker import Properties
 from minibroker_client import Exchange, Queue, Worker, aio, binding
 from minibroker_client.exceptions import AccessRefused, PreconditionFailed
 
-from .flavours import TIMEOUT, fail, publish, until
+from ...support.waiting import TIMEOUT, async_wait_until, wait_until
+from .flavours import fail, publish
 
 
 def test_prefetch_follows_the_concurrency(broker, serve, gate):
@@ -33,7 +34,7 @@ def test_stop_finishes_running_handlers_and_requeues_the_rest(broker, flavour, g
     gate.wait_for(2)
     publish(broker, 4, 5, 6, routing_key="mail")
     stopping = pool.submit(worker.stop)
-    until(lambda: not channel.declare_queue("mail", passive=True).consumer_count)
+    wait_until(lambda: not channel.declare_queue("mail", passive=True).consumer_count)
     assert worker.running
     gate.open()
     stopping.result(TIMEOUT)
@@ -64,7 +65,7 @@ def test_stop_timeout_cancels_a_coroutine_without_counting_a_failure(broker, ser
 
     worker = serve(stuck)
     publish(broker, 1)
-    until(lambda: steps)
+    wait_until(lambda: steps)
     worker.stop(timeout=0)
     assert steps == ["started", "cancelled"]
     broker.assert_queue("jobs", ready=1, unacked=0)
@@ -88,7 +89,7 @@ def test_stopped_worker_leaves_no_thread_or_connection(broker, serve):
     publish(broker, *range(8))
     broker.settle()
     worker.stop()
-    until(lambda: set(threading.enumerate()) <= before and not broker.connections())
+    wait_until(lambda: set(threading.enumerate()) <= before and not broker.connections())
 
 
 @pytest.mark.parametrize("kind", [Worker, aio.Worker])
@@ -112,8 +113,9 @@ def test_cancelling_run_lets_the_handler_finish(broker, channel):
         @worker.handler("jobs")
         async def cancel(_):
             task.cancel()
-            while channel.declare_queue("jobs", passive=True).consumer_count:
-                await asyncio.sleep(0)
+            await async_wait_until(
+                lambda: not channel.declare_queue("jobs", passive=True).consumer_count
+            )
 
         task = asyncio.create_task(worker.run())
         await asyncio.wait([task])
@@ -130,12 +132,12 @@ def test_start_raises_if_the_broker_is_down_but_run_waits(broker, flavour, pool,
     with pytest.raises(OSError, match="cannot connect"):
         worker.start()
     run = pool.submit(worker.run)
-    until(lambda: "cannot consume from queue 'jobs'" in caplog.text)
+    wait_until(lambda: "cannot consume from queue 'jobs'" in caplog.text)
     broker.restart()
     broker.settle(consumed=["jobs"])
     caplog.clear()
     broker.kill()
-    until(lambda: "cannot consume" in caplog.text)
+    wait_until(lambda: "cannot consume" in caplog.text)
     worker.stop()
     run.result(TIMEOUT)
 

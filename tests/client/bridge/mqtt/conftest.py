@@ -12,7 +12,7 @@ from minibroker_client.settings.parameters import Parameters
 
 from ....support.installed import require_module
 from ....support.servers.backends import MosquittoServer
-from ..conftest import SECONDS, until
+from ....support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -49,7 +49,7 @@ class Stranger:
         self.client.on_subscribe = self._on_subscribe
         self.client.connect(server.host, server.port, **connect_options)
         self.client.loop_start()
-        until(self.client.is_connected)
+        wait_until(self.client.is_connected)
 
     def _on_subscribe(self, *_: Any) -> None:
         self.subscribed += 1
@@ -57,7 +57,7 @@ class Stranger:
     def subscribe(self, topic_filter: str) -> None:
         expected = self.subscribed + 1
         self.client.subscribe(topic_filter, 1)
-        until(lambda: self.subscribed == expected)
+        wait_until(lambda: self.subscribed == expected)
 
     def publish(self, topic: str, *bodies: bytes, qos: int = 1, **values: Any) -> None:
         retain = values.pop("retain", False)
@@ -69,7 +69,7 @@ class Stranger:
                 setattr(properties, name, value)
         publish = self.client.publish
         for each in [publish(topic, body, qos, retain, properties) for body in bodies]:
-            each.wait_for_publish(SECONDS)
+            each.wait_for_publish(TIMEOUT)
 
     def close(self) -> None:
         self.client.disconnect()

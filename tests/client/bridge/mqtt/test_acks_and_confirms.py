@@ -16,7 +16,7 @@ from minibroker_client.bridge.mqtt.adapter import MqttChannel
 from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
 
-from ..conftest import SECONDS
+from ....support.waiting import TIMEOUT
 from .conftest import address
 from .server import MqttServer
 
@@ -95,7 +95,7 @@ def test_a_publish_is_acked_or_nacked_by_sequence_number() -> None:
         properties = channel.properties({"content_type": "t"})
         numbers = [channel.publish("", key, b"x", properties) for key in ("a.b", "full", "c")]
         assert (numbers, channel.unconfirmed) == ([1, 2, 3], 3)
-        channel.wait_for_answers(0, SECONDS)
+        channel.wait_for_answers(0, TIMEOUT)
         assert [channel.answer(number) for number in (1, 2, 3)] == [True, False, True]
     first = server.received[0]
     assert (first.topic, first.body, first.retain) == ("p/a/b", b"x", False)
@@ -106,7 +106,7 @@ def test_a_permanent_rejection_is_reported_once_with_topic_and_reason() -> None:
     with target(MqttServer(puback_codes={"a/b": 0x87, "full": 0x97})) as channel:
         for key in ("a.b", "full"):
             channel.publish("", key, b"", channel.properties({}))
-        channel.wait_for_answers(0, SECONDS)
+        channel.wait_for_answers(0, TIMEOUT)
         assert [channel.answer(number) for number in (1, 2)] == [False, False]
         reasons = [channel.refusal(number) for number in (1, 2, 1)]
     assert reasons == ["topic 'a/b': Not authorized (0x87)", None, None]
@@ -134,7 +134,7 @@ def test_a_message_is_retained_when_the_link_or_its_header_says_so(
     server = MqttServer()
     with target(server, **settings) as channel:
         channel.publish("", "a", b"", channel.properties({"headers": headers}))
-        channel.wait_for_answers(0, SECONDS)
+        channel.wait_for_answers(0, TIMEOUT)
     assert [(each.retain, each.properties) for each in server.received] == [(retained, b"")]
 
 

@@ -22,7 +22,8 @@ from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport import get_end, get_transport, is_end, known, memory
 from minibroker_client.transport.base import Listener
 
-from ..conftest import SECONDS, MakeLink
+from ....support.waiting import TIMEOUT
+from ..conftest import MakeLink
 from .conftest import Roomy, Stranger, address, address_of
 
 
@@ -41,7 +42,7 @@ def open_client(mosquitto: Roomy) -> Iterator[Callable[..., MqttClient]]:
 
 
 def assert_confirmed(wire: MqttClient, number: int) -> None:
-    wire.pump_until(lambda: not wire.confirms.outstanding, SECONDS)
+    wire.pump_until(lambda: not wire.confirms.outstanding, TIMEOUT)
     assert (wire.confirms.last, wire.confirms.take_nacked()) == (number, [])
 
 
@@ -55,13 +56,13 @@ def test_unacked_messages_are_redelivered_after_a_reconnect(
     for number in (1, 2):
         target.publish("a/b", b"%d" % number, False, {})
     assert_confirmed(target, 2)
-    source.pump_until(lambda: len(source.messages) == 2, SECONDS)
+    source.pump_until(lambda: len(source.messages) == 2, TIMEOUT)
     source.ack(source.messages[0].identifier)
     source.close()
     again = open_client(protocol=protocol)
     assert again.session_present
     again.subscribe("a/#", 5)
-    again.pump_until(lambda: len(again.messages) == 1, SECONDS)
+    again.pump_until(lambda: len(again.messages) == 1, TIMEOUT)
     message = again.messages[0]
     assert (message.body, message.dup) == (b"2", True)
     assert message.identifier == source.messages[1].identifier
@@ -75,7 +76,7 @@ def test_publishes_beyond_the_receive_maximum_are_held_back(
     for number in range(1, 101):  # Mosquitto's receive maximum is 20
         target.publish("a", b"%d" % number, False, {})
     assert_confirmed(target, 100)
-    source.pump_until(lambda: len(source.messages) == 100, SECONDS)
+    source.pump_until(lambda: len(source.messages) == 100, TIMEOUT)
     assert [int(each.body) for each in source.messages] == list(range(1, 101))
 
 
@@ -86,7 +87,7 @@ def test_another_client_with_the_same_id_takes_over_the_session(
     open_client()
     lost = exceptions.RecoverableConnectionError
     with pytest.raises(lost):  # Mosquitto 2.0.11 sends no reason code
-        first.pump_until(lambda: False, SECONDS)
+        first.pump_until(lambda: False, TIMEOUT)
     assert first.closed
     for use in (lambda: first.pump(0), lambda: first.publish("a", b"", False, {})):
         with pytest.raises(lost):
@@ -165,7 +166,7 @@ def test_drain_times_out_when_no_messages_are_left(down: MakeLink, mqtt_peer: St
     connection.channel(NULL_LISTENER).consume("s/#", inbox.append)
     mqtt_peer.publish("s/1", b"1", b"2")
     while len(inbox) < 2:
-        connection.drain(SECONDS)
+        connection.drain(TIMEOUT)
     assert [each.message.body for each in inbox] == [b"1", b"2"]
     with pytest.raises(TimeoutError, match="no packet was received"):
         connection.drain(0)
@@ -181,7 +182,7 @@ def test_a_target_has_a_channel_that_confirms(up: MakeLink) -> None:
     channel.call(ConfirmSelect())
     channel.call(ExchangeDeclare("amq.topic", passive=True))
     number = channel.publish("", "a", b"x", channel.properties({}))
-    channel.wait_for_answers(0, SECONDS)
+    channel.wait_for_answers(0, TIMEOUT)
     assert channel.answer(number)
     connection.close()
     assert channel.closed

@@ -20,7 +20,8 @@ from minibroker_client.bridge.mqtt.client import MqttClient
 from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport.base import Listener
 
-from ..conftest import SECONDS, Side, until
+from ....support.waiting import TIMEOUT, wait_until
+from ..conftest import Side
 from .conftest import QUICK_RETRIES, address, address_of
 from .server import MqttServer
 
@@ -59,10 +60,10 @@ def test_a_forbidden_topic_is_unfit_and_other_messages_are_forwarded(
         MqttServer(puback_codes={"no/way": 0x87}) as server,
         Bridge(up(near, server, unfit=policy)) as on,
     ):
-        until(lambda: "Not authorized (0x87)" in str(on.health()["up"].last_error))
+        wait_until(lambda: "Not authorized (0x87)" in str(on.health()["up"].last_error))
         assert "topic 'no/way'" in str(on.health()["up"].last_error)
         if policy == "drop":
-            until(lambda: on.health()["up"].lag == 0)
+            wait_until(lambda: on.health()["up"].lag == 0)
             assert [each.topic for each in server.received] == ["a", "b"]
             assert (on.health()["up"].forwarded, on.health()["up"].dropped) == (2, 1)
     assert near.count() == 0 if policy == "drop" else near.count() >= 1
@@ -71,7 +72,7 @@ def test_a_forbidden_topic_is_unfit_and_other_messages_are_forwarded(
 def test_a_duplicate_puback_is_ignored(near: Side) -> None:
     publish_keys(near, "a", "b")
     with MqttServer(acks=2) as server, Bridge(up(near, server)) as bridge:
-        until(lambda: bridge.health()["up"].forwarded == 2 or bridge.health()["up"].errors)
+        wait_until(lambda: bridge.health()["up"].forwarded == 2 or bridge.health()["up"].errors)
         assert bridge.health()["up"].last_error is None
     assert near.count() == 0
 
@@ -82,9 +83,9 @@ def test_a_temporary_rejection_is_retried(near: Side) -> None:
         MqttServer(puback_codes={"a": 0x97}) as server,
         Bridge(up(near, server, unfit="drop")) as bridge,
     ):
-        until(lambda: bridge.health()["up"].errors)
+        wait_until(lambda: bridge.health()["up"].errors)
         server.puback_codes.clear()
-        until(lambda: bridge.health()["up"].forwarded == 1)
+        wait_until(lambda: bridge.health()["up"].forwarded == 1)
         assert bridge.health()["up"].dropped == 0
 
 
@@ -94,7 +95,7 @@ def test_only_the_message_that_is_too_large_or_has_no_topic_is_unfit(near: Side)
         near.publish(body, key=key, exchange="amq.topic")
     with MqttServer(connack_properties={"packet_size": 300}) as server:
         with Bridge(up(near, server, unfit="drop")) as bridge:
-            until(lambda: bridge.health()["up"].forwarded == 2)
+            wait_until(lambda: bridge.health()["up"].forwarded == 2)
         assert [each.body for each in server.received] == [b"1", b"3"]
         assert bridge.health()["up"].dropped == 2
 
@@ -104,7 +105,7 @@ def test_a_packet_may_be_as_large_as_the_maximum_packet_size() -> None:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         overhead = 1 + 2 + 2 + len("a/b") + 2 + 1
         wire.publish("a/b", b"x" * (200 - overhead), False, {})
-        wire.pump_until(lambda: not wire.confirms.is_pending(1), SECONDS)
+        wire.pump_until(lambda: not wire.confirms.is_pending(1), TIMEOUT)
         assert server.received[0].size == 200
         with pytest.raises(
             ValueError, match="a packet of 201 bytes is too large: the server's limit is 200"
@@ -121,10 +122,10 @@ def test_server_limits_below_the_requested_values_are_logged_once(
     with MqttServer(connack_properties={"session_expiry": 3600, "retain": 0}) as server:
         links = up(near, server, target_options={"retain": True}), down(far, server)
         with Bridge(*links) as bridge:
-            until(lambda: bridge.health()["up"].forwarded == 1)
-            until(lambda: len(server.connects) == 2)
+            wait_until(lambda: bridge.health()["up"].forwarded == 1)
+            wait_until(lambda: len(server.connects) == 2)
             server.cut()
-            until(lambda: len(server.connects) >= 4)
+            wait_until(lambda: len(server.connects) >= 4)
         assert not server.received[0].retain
     logged = [each.message for each in caplog.records]
     kept = (
@@ -139,10 +140,12 @@ def test_server_limits_below_the_requested_values_are_logged_once(
 
 def test_a_lost_session_is_logged(far: Side, caplog: pytest.LogCaptureFixture) -> None:
     with MqttServer() as server, Bridge(down(far, server)):
-        until(lambda: len(server.filters) == 1)
+        wait_until(lambda: len(server.filters) == 1)
         assert "lost the session" not in caplog.text
         server.cut()
-        until(lambda: "lost the session and messages of client ID minibroker-down-" in caplog.text)
+        wait_until(
+            lambda: "lost the session and messages of client ID minibroker-down-" in caplog.text
+        )
 
 
 @pytest.mark.parametrize(
@@ -182,7 +185,7 @@ def test_the_client_falls_back_to_mqtt_3_1_1(
     publish_keys(near, "a")
     with MqttServer(versions=(4,), answers_unknown=answers) as server:
         with Bridge(up(near, server)) as bridge:
-            until(lambda: bridge.health()["up"].forwarded == 1)
+            wait_until(lambda: bridge.health()["up"].forwarded == 1)
         assert server.connects == ([5, 4] if answers else [5, 5, 5, 4])
     assert caplog.text.count("the server supports only MQTT 3.1.1") == 1
 
@@ -191,7 +194,7 @@ def test_there_is_no_fallback_if_mqtt_5_is_requested_or_required(near: Side) -> 
     with MqttServer(versions=(4,)) as server:
         for settings in ({"target": f"{server.url}?protocol=5"}, {"opposite": ["down"]}):
             with Bridge(up(near, server, **settings)) as bridge:
-                until(lambda bridge=bridge: bridge.health()["up"].errors)
+                wait_until(lambda bridge=bridge: bridge.health()["up"].errors)
                 assert "(protocol 5)" in str(bridge.health()["up"].last_error)
         assert set(server.connects) == {5}
 
@@ -206,8 +209,8 @@ def test_an_unresponsive_server_is_detected_after_twelve_seconds(
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side=side, client_id="c"))
         now = 6.0
-        until(lambda: wire.pump(0) or server.pings == 1)  # the server replies to a ping
-        until(lambda: wire.pump(0) or wire.liveness.idle_time(now) == 0)
+        wait_until(lambda: wire.pump(0) or server.pings == 1)  # the server replies to a ping
+        wait_until(lambda: wire.pump(0) or wire.liveness.idle_time(now) == 0)
         server.silent = True
         now = 12.0
         wire.pump(0)
@@ -243,7 +246,7 @@ def test_a_connection_can_be_ended_from_another_thread(how: str, silent: bool) -
         other = threading.Timer(0.05, getattr(wire, how))
         other.start()
         with pytest.raises(exceptions.ConnectionLost):
-            wire.pump_until(lambda: False, SECONDS)
+            wire.pump_until(lambda: False, TIMEOUT)
         other.join()  # an error in the thread fails the test
         wire.close()
 
@@ -255,7 +258,7 @@ def test_messages_received_during_a_queue_declare_are_dispatched(far: Side) -> N
         inbox: list[Any] = []
         channel.consume("s/#", inbox.append)
         server.publish("s/1", b"1")
-        until(
+        wait_until(
             lambda: channel.call(QueueDeclare("s/#", passive=True)) and connection._client.messages
         )
         connection.drain(0)
@@ -271,10 +274,10 @@ def test_no_subscription_begins_with_a_dollar(far: Side) -> None:
         with MqttServer() as server:
             link = down(far, server, source_options={"protocol": protocol})
             with Bridge(link) as bridge:
-                until(lambda server=server: server.filters)
+                wait_until(lambda server=server: server.filters)
                 server.publish("s/1", b"1", b"2")
-                until(lambda bridge=bridge: bridge.health()["down"].forwarded == 2)
-                until(lambda server=server: len(server.acked) == 2)
+                wait_until(lambda bridge=bridge: bridge.health()["down"].forwarded == 2)
+                wait_until(lambda server=server: len(server.acked) == 2)
             assert set(server.filters) == {"s/#"}
 
 
@@ -301,7 +304,7 @@ def test_the_reason_for_a_server_disconnect_is_reported(
         wire.publish("a", b"x", False, {})
         for _ in range(2):  # later calls report the same reason
             with pytest.raises(error) as caught:
-                wire.pump_until(lambda: False, SECONDS)
+                wire.pump_until(lambda: False, TIMEOUT)
             assert type(caught.value) is error
             assert text in str(caught.value)
         wire.close()
@@ -312,10 +315,10 @@ def test_a_large_message_is_sent_and_received_in_parts() -> None:
     with MqttServer() as server:
         wire = MqttClient(address(server.url), Settings(side="to", client_id=""))
         wire.publish("a", body, False, {})
-        wire.pump_until(lambda: not wire.confirms.is_pending(1), SECONDS)
+        wire.pump_until(lambda: not wire.confirms.is_pending(1), TIMEOUT)
         assert server.received[0].body == body
         threading.Thread(target=server.publish, args=("b", body, b"next")).start()
-        wire.pump_until(lambda: len(wire.messages) == 2, SECONDS)
+        wire.pump_until(lambda: len(wire.messages) == 2, TIMEOUT)
         assert [each.body for each in wire.messages] == [body, b"next"]
         wire.close()
 
@@ -326,7 +329,7 @@ def test_free_packet_identifiers_are_reused() -> None:
         wire._identifier = 0xFFFE
         for _ in range(3):
             wire.publish("a", b"", False, {})
-        wire.pump_until(lambda: not wire.confirms.outstanding, SECONDS)
+        wire.pump_until(lambda: not wire.confirms.outstanding, TIMEOUT)
         assert (wire.confirms.last, wire.confirms.take_nacked()) == (3, [])
         wire.close()
 
@@ -336,9 +339,9 @@ def test_a_stalled_source_stops_reading_and_a_target_keeps_no_messages(monkeypat
     settings = Settings(side="to", client_id="")
     with MqttServer() as server, closing(MqttClient(address(server.url), settings)) as wire:
         server.publish("a", b"first")
-        wire.pump_until(lambda: len(wire.messages) == 1, SECONDS)
+        wire.pump_until(lambda: len(wire.messages) == 1, TIMEOUT)
         server.publish("a", b"second")
-        until(wire._wire.peek)
+        wait_until(wire._wire.peek)
         channel = MqttChannel(wire, settings, None)
         channel.call(QueueDeclare("a", passive=True))
         assert [each.body for each in wire.messages] == [b"first"]

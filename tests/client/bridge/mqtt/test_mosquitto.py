@@ -15,7 +15,8 @@ from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
 from ....cli.served import environment
-from ..conftest import SECONDS, MakeLink, Side, until
+from ....support.waiting import TIMEOUT, wait_until
+from ..conftest import MakeLink, Side
 from ..test_kill import count
 from .conftest import QUICK_RETRIES, Roomy, Stranger, connect_peer
 
@@ -28,10 +29,10 @@ def test_topics_become_routing_keys_and_wildcards_filter_them(
     far.raw.call(QueueBind("q", "amq.topic", "#"))
     link = down(queue="sensors/+/temp", exchange="amq.topic", routing_key=None)
     with Bridge(link) as bridge:
-        until(lambda: bridge.health()["down"].state == "running")
+        wait_until(lambda: bridge.health()["down"].state == "running")
         for topic in ("sensors/7/temp", "sensors/7/humidity", "sensors/a.b/temp", "sensors/temp"):
             mqtt_peer.publish(topic, topic.encode())
-        until(lambda: bridge.health()["down"].forwarded == 2)
+        wait_until(lambda: bridge.health()["down"].forwarded == 2)
     taken = {each.routing_key: each.body for each in far.take()}
     assert taken == {"sensors.7.temp": b"sensors/7/temp", "sensors.a/b.temp": b"sensors/a.b/temp"}
 
@@ -47,7 +48,7 @@ def test_keys_become_topics_with_properties_in_order(
         reply_to="me.too", expiration="60000", message_id="m", headers={"n": 1},
     )  # fmt: skip
     with Bridge(up(exchange="amq.topic", target_options={"prefix": "site"})):
-        until(lambda: len(mqtt_peer.messages) == 100)
+        wait_until(lambda: len(mqtt_peer.messages) == 100)
     assert [each.payload for each in mqtt_peer.messages] == bodies
     message = mqtt_peer.messages[0]
     properties = message.properties
@@ -67,11 +68,11 @@ def test_retained_messages_are_stored_by_the_server_and_delivered_once(
     near.publish(b"1", key="s.1", exchange="amq.topic")
     near.publish(b"2", key="s.2", exchange="amq.topic", headers={"x-mqtt-retain": False})
     with Bridge(up(target_options={"retain": True})) as bridge:
-        until(lambda: bridge.health()["up"].forwarded == 2)
+        wait_until(lambda: bridge.health()["up"].forwarded == 2)
     for _ in range(2):  # the subscription already exists the second time
         with Bridge(down()) as bridge:
-            until(lambda: bridge.health()["down"].state == "running")
-            until(lambda: far.count() == 2)
+            wait_until(lambda: bridge.health()["down"].state == "running")
+            wait_until(lambda: far.count() == 2)
     taken = far.take()
     assert sorted(each.body for each in taken) == [b"1", b"2"]
     assert all(each.properties.headers["x-mqtt-retain"] is True for each in taken)
@@ -83,12 +84,12 @@ def test_protocol_3_1_1_carries_body_and_topic(
     older = {"protocol": "3.1.1"}
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     with Bridge(down(source_options=older)) as bridge:
-        until(lambda: bridge.health()["down"].state == "running")
+        wait_until(lambda: bridge.health()["down"].state == "running")
     near.publish(*BODIES[:200], key="s.1", exchange="amq.topic", headers={"a": "b"})
     with Bridge(up(target_options=older)) as bridge:
-        until(lambda: bridge.health()["up"].forwarded == 200)
+        wait_until(lambda: bridge.health()["up"].forwarded == 200)
     with Bridge(down(source_options=older)) as bridge:
-        until(lambda: bridge.health()["down"].forwarded == 200)
+        wait_until(lambda: bridge.health()["down"].forwarded == 200)
     taken = far.take()
     assert [bytes(each.body) for each in taken] == BODIES[:200]
     assert taken[0].properties.headers == {"x-minibroker-bridge": ["down"]}
@@ -107,11 +108,11 @@ def test_bidirectional_links_do_not_loop(mosquitto: Roomy, near: Side, mqtt_peer
     back = BridgeLink(name="back", source=mosquitto.url, queue="s/#", target=near.where, **common)
     mqtt_peer.subscribe("s/#")
     with Bridge(outbound, back) as bridge:
-        until(lambda: all(each.state == "running" for each in bridge.health().values()))
+        wait_until(lambda: all(each.state == "running" for each in bridge.health().values()))
         near.publish(b"1", key="s.1", exchange="amq.topic")
         mqtt_peer.publish("s/2", b"2")
-        until(lambda: [each.forwarded for each in bridge.health().values()] == [1, 1])
-        until(lambda: [each.looped for each in bridge.health().values()] == [1, 1])
+        wait_until(lambda: [each.forwarded for each in bridge.health().values()] == [1, 1])
+        wait_until(lambda: [each.looped for each in bridge.health().values()] == [1, 1])
     assert sorted(near.bodies("in")) == [b"1", b"2"]
     assert sorted(each.payload for each in mqtt_peer.messages) == [b"1", b"2"]
 
@@ -121,13 +122,13 @@ def test_identical_messages_get_different_ids_and_a_redelivery_keeps_its_id(
 ) -> None:
     link = down(unroutable="retry", exchange="", routing_key="not-there-yet")
     with Bridge(link) as bridge:
-        until(lambda: bridge.health()["down"].state == "running")
+        wait_until(lambda: bridge.health()["down"].state == "running")
         mqtt_peer.publish("s/1", b"same", b"same")
         mqtt_peer.publish("s/1", b"same", qos=0)
-        until(lambda: bridge.health()["down"].state == "retrying")
+        wait_until(lambda: bridge.health()["down"].state == "retrying")
     far.raw.call(QueueDeclare("not-there-yet", durable=True))
     with Bridge(link) as bridge:
-        until(lambda: bridge.health()["down"].forwarded == 2)
+        wait_until(lambda: bridge.health()["down"].forwarded == 2)
     first, second = [each.properties.message_id for each in far.take("not-there-yet")]
     assert repr(first) in caplog.text
     assert first != second
@@ -149,9 +150,9 @@ def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
     with connect_peer(mosquitto) as reading:
         reading.subscribe("open/#")
         with Bridge(up(unfit="drop")) as bridge:
-            until(lambda: bridge.health()["up"].lag == 0)
+            wait_until(lambda: bridge.health()["up"].lag == 0)
             health = bridge.health()["up"]
-        until(lambda: len(reading.messages) == 2)
+        wait_until(lambda: len(reading.messages) == 2)
     assert (health.forwarded, health.dropped) == (2, 3)
     assert [each.payload for each in reading.messages] == [b"1", b"5"]
     assert ("trace", r'"one\ntwo"') in reading.messages[0].properties.UserProperty
@@ -162,11 +163,11 @@ def test_the_order_of_a_topic_is_preserved_for_each_qos(
 ) -> None:
     """The order across QoS levels is not checked: Mosquitto forwards QoS 2 only after PUBREL."""
     with Bridge(down()) as bridge:
-        until(lambda: bridge.health()["down"].state == "running")
+        wait_until(lambda: bridge.health()["down"].state == "running")
         sent = [mqtt_peer.client.publish("s/1", b"%d" % n, 1 + n % 2) for n in range(200)]
         for each in sent:
-            each.wait_for_publish(SECONDS)
-        until(lambda: bridge.health()["down"].forwarded == 200)
+            each.wait_for_publish(TIMEOUT)
+        wait_until(lambda: bridge.health()["down"].forwarded == 200)
     received = [int(body) for body in far.bodies()]
     for level in (0, 1):
         assert [n for n in received if n % 2 == level] == list(range(level, 200, 2))
@@ -203,14 +204,14 @@ def start_bridge(source: str, queue: str, target: str, exchange: str, *more: str
 def create_subscription(link: BridgeLink) -> None:
     """Run a link briefly, so that the server stores later messages for its subscription."""
     with Bridge(link) as bridge:
-        until(lambda: bridge.health()[link.name].state == "running")
+        wait_until(lambda: bridge.health()[link.name].state == "running")
 
 
 def kill_bridge_when(condition: Callable[[], object], *arguments: str) -> None:
     """Run a bridge in a subprocess, and kill the process once `condition` is true."""
     process = start_bridge(*arguments)
     try:
-        until(condition)
+        wait_until(condition)
     finally:
         process.kill()
         process.wait()
@@ -235,7 +236,7 @@ def test_killed_bridges_resume_where_they_stopped(
         routing_key="s.1", **QUICK_RETRIES,
     )  # fmt: skip
     with Bridge(up) as bridge:
-        until(lambda: bridge.health()["up"].lag == 0)
+        wait_until(lambda: bridge.health()["up"].lag == 0)
     assert count(source_url, "q") == 0
     back = ("--name", "down", "--routing-key", "q")
     with far.where.listen() as server:
@@ -247,7 +248,7 @@ def test_killed_bridges_resume_where_they_stopped(
         assert far.count() < len(BODIES)
     taken = far.take()
     with Bridge(down()):
-        until(lambda: all_received(taken, far))
+        wait_until(lambda: all_received(taken, far))
     assert_all_forwarded(taken)
 
 
@@ -262,13 +263,13 @@ def test_a_restarted_source_delivers_all_messages(
     mosquitto.stop()  # a graceful stop saves all messages to disk
     mosquitto.start()
     with Bridge(link) as bridge:
-        until(lambda: bridge.health()["down"].forwarded > 150)
+        wait_until(lambda: bridge.health()["down"].forwarded > 150)
         getattr(mosquitto, end)()
-        until(lambda: bridge.health()["down"].state == "retrying")
+        wait_until(lambda: bridge.health()["down"].state == "retrying")
         mosquitto.start()
-        until(lambda: bridge.health()["down"].state == "running")
+        wait_until(lambda: bridge.health()["down"].state == "running")
         taken: list[Any] = []
-        until(lambda: all_received(taken, far))
+        wait_until(lambda: all_received(taken, far))
     assert list(dict.fromkeys(bytes(each.body) for each in taken)) == BODIES
 
 
@@ -278,16 +279,16 @@ def test_a_killed_target_receives_all_unconfirmed_messages_again(
     create_subscription(down())
     near.publish(*BODIES)
     with Bridge(up(rate=1000, routing_key="s.1")) as bridge:
-        until(lambda: bridge.health()["up"].forwarded > 150)
+        wait_until(lambda: bridge.health()["up"].forwarded > 150)
         mosquitto.kill()
-        until(lambda: bridge.health()["up"].state == "retrying")
+        wait_until(lambda: bridge.health()["up"].state == "retrying")
         confirmed = bridge.health()["up"].forwarded
         mosquitto.start()
-        until(lambda: bridge.health()["up"].lag == 0)
+        wait_until(lambda: bridge.health()["up"].lag == 0)
     assert 150 < confirmed < len(BODIES)
     taken: list[Any] = []
     with Bridge(down()):
-        until(lambda: all_received(taken, far, confirmed))
+        wait_until(lambda: all_received(taken, far, confirmed))
     seen = list(dict.fromkeys(int(each.body) for each in taken))
     assert seen == sorted(seen)
 
@@ -298,15 +299,15 @@ def test_a_restarted_target_receives_all_messages(
     create_subscription(down())
     near.publish(*BODIES)
     with Bridge(up(rate=1000, routing_key="s.1")) as bridge:
-        until(lambda: bridge.health()["up"].forwarded > 150)
+        wait_until(lambda: bridge.health()["up"].forwarded > 150)
         mosquitto.stop()
-        until(lambda: bridge.health()["up"].state == "retrying")
+        wait_until(lambda: bridge.health()["up"].state == "retrying")
         assert bridge.health()["up"].lag
         mosquitto.start()
-        until(lambda: bridge.health()["up"].lag == 0)
+        wait_until(lambda: bridge.health()["up"].lag == 0)
     assert near.count() == 0
     with Bridge(down()):
-        until(lambda: far.count() >= len(BODIES))
+        wait_until(lambda: far.count() >= len(BODIES))
     assert_all_forwarded(far.take())
 
 
@@ -322,8 +323,8 @@ def test_the_link_retries_while_the_server_is_down(
     mosquitto.kill()
     near.publish(b"1")
     with Bridge(up()) as bridge:
-        until(lambda: bridge.health()["up"].state == "retrying")
+        wait_until(lambda: bridge.health()["up"].state == "retrying")
         assert "cannot connect to mqtt://127.0.0.1" in str(bridge.health()["up"].last_error)
         mosquitto.start()
-        until(lambda: bridge.health()["up"].forwarded == 1)
+        wait_until(lambda: bridge.health()["up"].forwarded == 1)
         assert bridge.health()["up"].state == "running"
