@@ -226,7 +226,14 @@ def test_no_message_is_blamed_if_the_target_accepts_none(
     with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
         wait_until(lambda: disconnecting_proxy.closed > 20)
         assert forwarder.health().state == "retrying"
-        disconnecting_proxy.trigger = b"nothing of the kind"
+        release_suspect = forwarder._suspect.release_suspect
+
+        def release_and_recover(held: Any) -> None:
+            release_suspect(held)
+            disconnecting_proxy.trigger = b"nothing of the kind"
+
+        # If the target recovered while a message is the suspect, that message would be blamed.
+        forwarder._suspect.release_suspect = release_and_recover
         wait_until(lambda: forwarder.health().forwarded == 10)
     assert forwarder.health().dropped == 0
     assert far.bodies() == [b"BAD"] * 10
