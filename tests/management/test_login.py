@@ -111,8 +111,8 @@ def test_cross_origin_requests_are_rejected(api):
     [["https://example.com:8080"], ["HTTPS://Example.com:8080/"], "https://example.com:8080"],
 )
 def test_cors_headers_allow_only_the_configured_origins(broker, hosted, origins):
-    switch, server = hosted
-    switch.now = app(broker, origins=origins)
+    delegator, server = hosted
+    delegator.current = app(broker, origins=origins)
     api, page = ApiClient(server.url), "https://example.com:8080"
     preflight = {"access_control_request_headers": "authorization"}
     for answer in (

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
@@ -15,6 +14,8 @@ from minibroker.testing import TestBroker
 from minibroker.testing.real import RealBroker, RealServer
 from minibroker.testing.waiting.deadline import DEFAULT_TIMEOUT, set_default_timeout
 from minibroker_client import Connection, Consumer, Queue
+
+from ..support.waiting import wait_until
 
 ORDERS, DONE = Queue("orders"), Queue("done")
 
@@ -75,8 +76,7 @@ def test_consumer_exception_is_reraised_in_the_test(broker: TestBroker | RealBro
     test = ExitStack()
     consumer = test.enter_context(broker.consumers())(work, broker.url)
     place_order(broker, 0)
-    while consumer.is_alive():
-        time.sleep(0.001)
+    wait_until(lambda: not consumer.is_alive())
     with pytest.raises(ZeroDivisionError):
         test.close()
 
@@ -101,7 +101,7 @@ def test_join_waits_for_a_consumer_that_returns(broker: TestBroker | RealBroker)
     with broker.consumers() as run:
         consumer = run(fail, consumes=False)
         with pytest.raises(
-            TimeoutError, match=r"(?s)fail' is still running after 0 seconds\n.*go_on.wait"
+            TimeoutError, match=r"(?s)fail' is still running after 0 seconds\n.*resume.wait"
         ):
             consumer.join(0)
         resume.set()

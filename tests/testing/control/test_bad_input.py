@@ -44,10 +44,10 @@ def test_values_that_json_lacks_become_strings():
 
 def test_silent_connections_make_room_for_a_request(monkeypatch):
     monkeypatch.setattr(endpoint, "MAX_CONNECTIONS", 3)
-    with closing(Endpoint(lambda *_: "ok")) as sock, ExitStack() as stack:
-        address = sock.server_address
+    with closing(Endpoint(lambda *_: "ok")) as server, ExitStack() as stack:
+        address = server.server_address
         silent = [stack.enter_context(socket.create_connection(address, 100)) for _ in range(3)]
-        with Caller(sock.url) as caller:
+        with Caller(server.url) as caller:
             assert caller.get("/") == "ok"
         assert silent[0].recv(1) == b""
 
@@ -55,7 +55,7 @@ def test_silent_connections_make_room_for_a_request(monkeypatch):
 def test_a_connection_without_a_request_is_closed(monkeypatch):
     monkeypatch.setattr(endpoint._Handler, "timeout", 0.001)
     with (
-        closing(Endpoint(lambda *_: "ok")) as sock,
-        socket.create_connection(sock.server_address, 100) as client,
+        closing(Endpoint(lambda *_: "ok")) as server,
+        socket.create_connection(server.server_address, 100) as client,
     ):
         assert client.recv(1) == b""
