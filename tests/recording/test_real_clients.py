@@ -29,6 +29,7 @@ from minibroker.recording.events import (
 
 from ..support.installed import require_module
 from ..support.servers.base import AmqpServer
+from ..support.waiting import wait_until
 
 pika = require_module("pika")
 amqp = require_module("amqp")
@@ -67,16 +68,18 @@ def in_process() -> Iterator[Recorded]:
         found.proxy.close()
 
 
-def test_client_operations_are_recorded(recorded: Recorded) -> None:
+def test_client_operations_are_recorded(recorded: Recorded, name: Callable[[str], str]) -> None:
+    exchange = name("topic")
     with recorded.pika() as connection:
         channel = connection.channel()
         queue = channel.queue_declare("", exclusive=True).method.queue
-        channel.queue_bind(queue, "amq.topic", "a.#")
+        channel.exchange_declare(exchange, "topic", auto_delete=True)
+        channel.queue_bind(queue, exchange, "a.#")
         channel.confirm_delivery()
         properties = pika.BasicProperties("text/plain", headers={"n": 1}, message_id="m")
-        channel.basic_publish("amq.topic", "a.b", b"hello", properties, mandatory=True)
+        channel.basic_publish(exchange, "a.b", b"hello", properties, mandatory=True)
         with pytest.raises(pika.exceptions.UnroutableError):
-            channel.basic_publish("amq.topic", "none", b"lost", mandatory=True)
+            channel.basic_publish(exchange, "none", b"lost", mandatory=True)
         method, _, _ = channel.basic_get(queue)
         channel.basic_ack(method.delivery_tag)
         with pytest.raises(pika.exceptions.ChannelClosedByBroker):
@@ -85,9 +88,9 @@ def test_client_operations_are_recorded(recorded: Recorded) -> None:
     (declared,) = recorded.of(QueueDeclared)
     assert (declared.queue, declared.server_named, declared.exclusive) == (queue, True, True)
     (bound,) = recorded.of(Bound)
-    assert (bound.source, bound.destination, bound.routing_key) == ("amq.topic", queue, "a.#")
+    assert (bound.source, bound.destination, bound.routing_key) == (exchange, queue, "a.#")
     first, second = recorded.of(Published)
-    assert (first.exchange, first.routing_key, first.body) == ("amq.topic", "a.b", b"hello")
+    assert (first.exchange, first.routing_key, first.body) == (exchange, "a.b", b"hello")
     assert first.properties.headers == {"n": 1}
     assert (first.number, second.number) == (1, 2)
     assert all(each.accepted for each in recorded.of(Confirmed))
@@ -154,9 +157,7 @@ def test_body_of_3_megabytes_is_forwarded_and_recorded_intact(recorded: Recorded
         channel = connection.channel()
         queue = channel.queue_declare("", exclusive=True).method.queue
         channel.basic_publish("", queue, body)
-        fetched = None
-        while fetched is None:
-            _, _, fetched = channel.basic_get(queue, auto_ack=True)
+        fetched = wait_until(lambda: channel.basic_get(queue, auto_ack=True)[2])
     recorded.proxy.close()
     digest = hashlib.sha256(body).digest()
     assert hashlib.sha256(fetched).digest() == digest
