@@ -13,12 +13,12 @@ from minibroker import Broker
 from minibroker.management import serve
 
 from ..support.installed import require_module
+from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-SECONDS = 100
 UPGRADE_REQUEST = """GET /ws HTTP/1.1\r
 Host: {host}\r
 Connection: Upgrade\r
@@ -40,7 +40,7 @@ def address(tmp_path: Path) -> Iterator[tuple[str, int]]:
 
 def request_upgrade(address: tuple[str, int], more: str) -> tuple[socket.socket, bytes]:
     """Request a WebSocket upgrade, and return the socket and the response's status line."""
-    client = socket.create_connection(address, timeout=SECONDS)
+    client = socket.create_connection(address, timeout=TIMEOUT)
     client.sendall(UPGRADE_REQUEST.format(host=f"{address[0]}:{address[1]}", more=more).encode())
     answer = b""
     while b"\r\n\r\n" not in answer:
@@ -63,7 +63,7 @@ def connect_paho(address: tuple[str, int], version: int, **headers: str) -> tupl
     client.on_disconnect = lambda *_: events.put("gone")
     client.on_subscribe = lambda *_: events.put("subscribed")
     client.on_message = lambda _, __, message: events.put((message.topic, message.payload))
-    client.connect_timeout = SECONDS
+    client.connect_timeout = TIMEOUT
     client.connect(*address)
     client.loop_start()
     return client, events
@@ -74,12 +74,12 @@ def test_a_client_receives_its_own_published_message(
     address: tuple[str, int], version: int
 ) -> None:
     client, events = connect_paho(address, version)
-    assert events.get(timeout=SECONDS) is False
+    assert events.get(timeout=TIMEOUT) is False
     client.subscribe("doors/#", 1)
-    assert events.get(timeout=SECONDS) == "subscribed"
+    assert events.get(timeout=TIMEOUT) == "subscribed"
     for body in (b"open", b"x" * 300_000):
         client.publish("doors/7", body, 1)
-        assert events.get(timeout=SECONDS) == ("doors/7", body)
+        assert events.get(timeout=TIMEOUT) == ("doors/7", body)
     client.disconnect()
     client.loop_stop()
 
@@ -89,12 +89,12 @@ def test_a_client_is_notified_when_the_broker_closes() -> None:
     with Broker() as broker:
         hosted = serve(broker, "127.0.0.1", 0)
         client, events = connect_paho(("127.0.0.1", urlsplit(hosted.url).port or 0), 5)
-        assert events.get(timeout=SECONDS) is False
+        assert events.get(timeout=TIMEOUT) is False
         assert [each.address.partition(":")[0] for each in broker.vhosts["/"].connections] == [
             "127.0.0.1"
         ]
         hosted.close()
-        assert events.get(timeout=SECONDS) == "gone"
+        assert events.get(timeout=TIMEOUT) == "gone"
         assert not broker.vhosts["/"].connections
         client.loop_stop()
 
@@ -104,7 +104,7 @@ def test_guest_is_rejected_if_the_host_header_is_not_local(
 ) -> None:
     names = {"Host": "example.com", "Origin": "http://example.com"}
     client, events = connect_paho(address, 5, **names)
-    assert events.get(timeout=SECONDS) is True
+    assert events.get(timeout=TIMEOUT) is True
     client.disconnect()
     client.loop_stop()
 
@@ -136,10 +136,10 @@ def test_a_text_message_closes_the_connection(address: tuple[str, int]) -> None:
 def test_a_client_receives_the_reason_for_a_forced_close(address: tuple[str, int]) -> None:
     first, events = connect_paho(address, 5)
     first.on_disconnect = lambda _, __, ___, reason, ____: events.put(str(reason))
-    assert events.get(timeout=SECONDS) is False
+    assert events.get(timeout=TIMEOUT) is False
     second, its = connect_paho(address, 5)
-    assert its.get(timeout=SECONDS) is False
-    assert events.get(timeout=SECONDS) == "Session taken over"
+    assert its.get(timeout=TIMEOUT) is False
+    assert events.get(timeout=TIMEOUT) == "Session taken over"
     for client in (first, second):
         client.disconnect()
         client.loop_stop()

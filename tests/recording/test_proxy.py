@@ -21,11 +21,11 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import method_frame
 
+from ..support.waiting import TIMEOUT
 from .conversation import content, greeting
 
 Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 CHUNKS = st.lists(st.binary(min_size=1, max_size=300), max_size=6)
-TIMEOUT = 100
 
 
 class ProxiedConnection:

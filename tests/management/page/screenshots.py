@@ -16,13 +16,13 @@ import shutil
 import subprocess
 import sys
 import threading
-import time
 from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
 from playwright.sync_api import sync_playwright
 
+from ...support.waiting import wait_until
 from .shop import get, running_shop
 
 IMAGES = Path(__file__).parents[3] / "docs" / "images"
@@ -37,11 +37,9 @@ def views(url):
     """Return the URL fragment of each view of a running shop, by name."""
 
     def message(query):
-        for _ in range(600):  # the Celery worker may still be busy with its first tasks
-            if found := get(url, f"history?{query}")["messages"]:
-                return f"#/messages/%2F/{found[-1]['id']}"
-            time.sleep(0.1)
-        raise TimeoutError(f"no message matches {query}")
+        # The Celery worker may still be busy with its first tasks.
+        found = wait_until(lambda: get(url, f"history?{query}")["messages"], f"a match for {query}")
+        return f"#/messages/%2F/{found[-1]['id']}"
 
     connection = next(
         it["name"] for it in get(url, "connections") if it.get("user_provided_name") == "billing"
@@ -93,12 +91,8 @@ def _for_review(browser, url, fragments, directory):
 
 def _wait_for_failures(page):
     """Wait until the first rows of the live tail include each kind of failure."""
-    for _ in range(600):
-        badges = set(page.locator("main .badge").all_inner_texts()[:11])
-        if {"unroutable", "dead-lettered", "1 retry"} <= badges:
-            return
-        page.wait_for_timeout(200)
-    raise TimeoutError("the Messages view did not show the expected failures")
+    badges, failures = page.locator("main .badge"), {"unroutable", "dead-lettered", "1 retry"}
+    wait_until(lambda: failures <= set(badges.all_inner_texts()[:11]), "each kind of failure")
 
 
 def _for_manual(browser, url, fragments):

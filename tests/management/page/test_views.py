@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
+
+from ...support.servers.serve import MiniBrokerServer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -150,15 +150,10 @@ def test_a_malformed_address_shows_a_view(opened, url):
 
 
 @pytest.fixture
-def control_ui_url(other_programs: None) -> Iterator[str]:
+def control_ui_url(other_programs: None, tmp_path: Path) -> Iterator[str]:
     """Run `minibroker serve --test`, and yield the URL of its web UI."""
-    command = [sys.executable, "-m", "minibroker", "serve", "--port", "0", "--test"]
-    command += ["--management", "0"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        lines = iter(process.stdout.readline, "")
-        yield next(line for line in lines if line.startswith("management")).split()[1]
-        process.terminate()
+    with MiniBrokerServer(tmp_path, "--test", "--management", "0") as server:
+        yield server.management_url
 
 
 def test_the_clock_of_a_test_broker_can_be_advanced(

@@ -22,6 +22,7 @@ from minibroker.testing.waiting import clock_waits, deadline
 
 from ...support.counting import calls
 from ...support.platforms import requires
+from ...support.waiting import async_wait_until
 
 
 def dead_letters_to(queue: str) -> dict[str, str]:
@@ -150,8 +151,7 @@ def test_awaiting_coroutine_in_another_thread_is_waited_for(broker: TestBroker) 
 
             await queue.consume(fail)
             ready.set()
-            while not done.is_set():
-                await asyncio.sleep(0.01)
+            await async_wait_until(done.is_set)
 
     thread = threading.Thread(target=asyncio.run, args=[work()])
     thread.start()

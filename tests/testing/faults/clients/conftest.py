@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
+from ....support.waiting import TIMEOUT
+
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker
 
-TIMEOUT = 100
-"""Seconds: more than anything here takes."""
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 

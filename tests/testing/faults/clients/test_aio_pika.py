@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from ....support.waiting import TIMEOUT
 from ..outboxes import bodies
-from .conftest import TIMEOUT
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

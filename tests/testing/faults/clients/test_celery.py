@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .conftest import TIMEOUT
+from ....support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
     from minibroker.testing import TestBroker

@@ -15,7 +15,7 @@ from minibroker import Properties
 from minibroker.testing.faults import deferred
 from minibroker_client import aio
 
-from .conftest import TIMEOUT
+from ....support.waiting import TIMEOUT, async_wait_until
 
 aio_pika = pytest.importorskip("aio_pika")
 kombu = pytest.importorskip("kombu")
@@ -79,8 +79,7 @@ def with_aio_pika(broker, handle, stop):
         async with await aio_pika.connect(broker.url) as connection:
             channel = await connection.channel()
             await (await channel.get_queue("q")).consume(on_message)
-            while not channel.is_closed and not stop.is_set():
-                await asyncio.sleep(POLL)
+            await async_wait_until(lambda: channel.is_closed or stop.is_set())
 
     asyncio.run(consume())
 
@@ -96,8 +95,7 @@ def with_own_asyncio_client(address):
             watcher.cancel()
 
     async def cancel_at(stop, task):
-        while not stop.is_set():
-            await asyncio.sleep(POLL)
+        await async_wait_until(stop.is_set)
         task.cancel()
 
     return lambda *arguments: asyncio.run(consume(*arguments))

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
+from ....support.waiting import TIMEOUT, wait_until
 from ..outboxes import bodies
-from .conftest import TIMEOUT, BlockingClient
+from .conftest import BlockingClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -118,8 +119,7 @@ def test_blocked_publisher_is_notified(
     faults.after(publish=1).block("5s")
     client.publish(b"1")
     thread, seen = start(lambda: client.publish(b"2"))
-    while not broker.server.call_in_loop(is_blocked):
-        pass  # each question is a turn of its loop
+    wait_until(lambda: broker.server.call_in_loop(is_blocked))
     clock.advance("4s")
     assert (bodies(broker), seen) == ([b"1"], [])
     clock.advance("1s")
