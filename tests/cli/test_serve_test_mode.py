@@ -170,9 +170,7 @@ def test_a_data_directory_created_without_test_mode_is_rejected(tmp_path: Path) 
 def test_the_system_clock_can_be_selected(tmp_path: Path) -> None:
     with ControlledServer(tmp_path, "--clock", "system") as served:
         assert served.control.get("/clock")["now"] > 1_767_225_600_000
-        assert "--clock manual" in served.control.startup_error(
-            "POST", "/clock/advance", 409, by="1m"
-        )
+        assert "--clock manual" in served.control.refused("POST", "/clock/advance", 409, by="1m")
 
 
 def test_the_endpoint_may_have_a_port_and_an_address(tmp_path: Path) -> None:
