@@ -18,7 +18,7 @@ from minibroker.recording import Event, read_trace
 from minibroker.recording.events import Closed, Opened, Published
 
 from ..support.installed import require_module
-from ..support.platforms import requires
+from ..support.platforms import WINDOWS, requires
 from ..support.servers.base import AmqpServer
 from .recorder import RecordProcess
 
@@ -66,7 +66,8 @@ def test_it_records_until_a_signal_comes(upstream: str, out: Path, number: signa
     trace = read_trace(out)
     assert trace.header.upstream == upstream
     assert [each.body for each in published(out)] == [b"hello"]
-    assert stat.S_IMODE(out.stat().st_mode) == 0o600
+    if not WINDOWS:  # which has no POSIX permissions
+        assert stat.S_IMODE(out.stat().st_mode) == 0o600
 
 
 def test_credentials_for_a_real_broker_are_not_recorded(

@@ -14,7 +14,7 @@ import pytest
 from minibroker import Broker
 from minibroker.wire.amqp import spec
 
-from ..support.platforms import WINDOWS, address_in_use, requires
+from ..support.platforms import WINDOWS, requires
 from ..support.raw_client import RawClient, close_code
 from ..support.servers.serve import ServeProcess
 from .failed_start import startup_error
@@ -264,7 +264,7 @@ def test_a_port_in_use_is_a_one_line_error_with_advice() -> None:
         port = str(taken.getsockname()[1])
         message = startup_error("--port", port)
     assert message == (
-        f"minibroker: cannot listen on localhost:{port}: {address_in_use()} (another program "
+        f"minibroker: cannot listen on localhost:{port}: Address already in use (another program "
         "is listening there; choose another --port, or 0 for any free port)\n"
     )
 

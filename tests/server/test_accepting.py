@@ -14,9 +14,16 @@ from minibroker.common.descriptors import TooManyFiles, ensure_spare_descriptors
 from minibroker.server import accepting
 from minibroker.server.accepting import Acceptor, new_accept_outage
 
+from ..support.platforms import requires
 from ..support.waiting import async_wait_until
 
 ATTEMPTS = 20
+
+
+def run_on_selector_loop(coroutine) -> None:
+    """Run a coroutine on a loop with `add_reader`, which the default loop on Windows lacks."""
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(coroutine)
 
 
 class ExhaustedSocket(socket.socket):
@@ -64,7 +71,7 @@ def test_running_out_of_descriptors_is_logged_once_and_accepting_resumes(
         assert acceptor.sockets == ()
         await asyncio.sleep(0.01)  # let the server close its sockets
 
-    asyncio.run(run())
+    run_on_selector_loop(run())
     begin, end = [record.getMessage() for record in caplog.records]
     resource = pytest.importorskip("resource", reason="Windows has no resource limits")
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
@@ -83,7 +90,7 @@ def test_accept_backs_off_between_attempts(listening: ExhaustedSocket) -> None:
                 await asyncio.sleep(0)
         acceptor.close()
 
-    asyncio.run(run())
+    run_on_selector_loop(run())
     assert listening.attempts == 1
 
 
@@ -102,6 +109,7 @@ def test_a_recurring_outage_is_logged_once_a_minute(
     assert len(caplog.records) == 4
 
 
+@requires("descriptor limit")
 def test_the_last_descriptors_are_reserved_for_storage(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.socket() as sock:
         ensure_spare_descriptors(sock.fileno())
@@ -148,7 +156,7 @@ def test_a_client_whose_setup_fails_is_disconnected_and_the_next_is_served(
         acceptor.close()
         await asyncio.sleep(0.01)  # let the server close its socket
 
-    asyncio.run(run())
+    run_on_selector_loop(run())
     assert events == ["setting up a new client connection: on purpose"]
 
 
@@ -180,4 +188,4 @@ def test_a_failed_socket_registration_is_retried(
         acceptor.close()
         await asyncio.sleep(0.01)  # let the server close its socket
 
-    asyncio.run(run())
+    run_on_selector_loop(run())
