@@ -16,7 +16,7 @@ from minibroker.cli.kit import DataDirectoryMarker
 from minibroker.cli.options import OptionError
 from minibroker.wire.amqp import spec
 
-from ..support.platforms import address_in_use, requires
+from ..support.platforms import requires
 from ..support.raw_client import RawClient
 from ..support.servers.serve import ServeProcess, environment
 from ..support.waiting import TIMEOUT
@@ -200,7 +200,7 @@ def test_a_control_port_in_use_is_a_one_line_error() -> None:
         port = str(taken.getsockname()[1])
         message = startup_error("--test", "--port", "0", "--control", port)
     assert message == (
-        f"minibroker: --control: cannot listen on 127.0.0.1:{port}: {address_in_use()}\n"
+        f"minibroker: --control: cannot listen on 127.0.0.1:{port}: Address already in use\n"
     )
 
 
