@@ -5,7 +5,7 @@ By default Hypothesis draws the same examples on every run and stores no files. 
 for a repeat run on the installed wheel or on another interpreter.
 
 `make test` skips tests marked `integration`; `make test-all` includes them. This module adds the
-mark based on a test's folder, its server parameter, or a fixture that uses `other_programs`. Tests
+mark based on a test's folder, its server parameter, or the `third_party_server` fixture. Tests
 that kill processes set the mark themselves.
 
 The `amqp_server` fixture runs a test against both MiniBroker and RabbitMQ.
@@ -32,7 +32,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from .support import load_balancing
-from .support.hanging import Watch
+from .support.hanging import Watchdog
 from .support.servers.backends import SERVERS
 from .support.servers.base import AmqpServer
 from .support.servers.kinds import create_server
@@ -81,8 +81,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if hasattr(config, "workerinput"):  # a pytest-xdist worker
         config.pluginmanager.register(load_balancing)
         if sys.platform != "win32":  # the watchdog requires signals and `select` on a pipe
-            Watch.current = Watch()
-            config.pluginmanager.register(Watch.current)
+            Watchdog.current = Watchdog()
+            config.pluginmanager.register(Watchdog.current)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
@@ -105,13 +105,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         if (
             _is_below_integration(item.path)
             or not OTHERS.isdisjoint(_words(item))
-            or "other_programs" in getattr(item, "fixturenames", ())
+            or "third_party_server" in getattr(item, "fixturenames", ())
         ):
             item.add_marker(pytest.mark.integration)
 
 
 @pytest.fixture(scope="session")
-def other_programs() -> None:
+def third_party_server() -> None:
     """Mark a test as `integration`. Fixtures that start a third-party server request this one."""
 
 
@@ -149,7 +149,7 @@ def every(request: pytest.FixtureRequest) -> int:
 
 
 @pytest.fixture(scope="module")
-def leaves_sockets() -> Iterator[None]:
+def collect_leaked_sockets() -> Iterator[None]:
     """Collect the sockets that a third-party library leaves open, after the module's tests.
 
     Otherwise their `ResourceWarning` would fail a later, unrelated test.
@@ -161,7 +161,7 @@ def leaves_sockets() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _root_logger_as_it_was() -> Iterator[None]:
+def _restore_root_logger() -> Iterator[None]:
     """Restore the root logger's level and handlers, which a Celery worker changes."""
     root = logging.getLogger()
     level, handlers = root.level, list(root.handlers)

@@ -16,8 +16,8 @@ import pytest
 from minibroker.cli.remote.api import Api
 from minibroker.testcontainers import RabbitMqContainer, _profile_for
 
-from .cli.served import environment
 from .support.installed import require_external
+from .support.servers.serve import environment
 
 integration = pytest.mark.integration
 DEFINITIONS = {

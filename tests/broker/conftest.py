@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Broker, ManualClock
 
-from .restarts import Restarts
+from .restarts import RestartableBroker
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -54,15 +54,15 @@ def channel(connection: LocalConnection) -> Channel:
 
 
 @pytest.fixture
-def world(clock: ManualClock) -> Iterator[Restarts]:
+def world(clock: ManualClock) -> Iterator[RestartableBroker]:
     """Yield a broker on a simulated disk that the test can crash and restart."""
-    world = Restarts(clock)
+    world = RestartableBroker(clock)
     yield world
     world.close()
 
 
 @pytest.fixture(params=["in order", "by a crash", "by a power cut"])
-def restart(request: pytest.FixtureRequest, world: Restarts) -> Callable[[], Broker]:
+def restart(request: pytest.FixtureRequest, world: RestartableBroker) -> Callable[[], Broker]:
     """Return a function that commits, stops the broker cleanly or by a crash, and reopens it."""
 
     def end() -> Broker:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from minibroker.storage.commit.compaction import Compactor
     from minibroker.storage.commit.writer import LogWriter
 
-__all__ = ["PERSISTENT", "Restarts", "persistent"]
+__all__ = ["PERSISTENT", "RestartableBroker", "persistent"]
 
 PERSISTENT = Properties(delivery_mode=2)
 """The properties of a persistent message, with no other field set."""
@@ -27,7 +27,7 @@ def persistent(**properties: Any) -> Properties:
     return Properties(delivery_mode=2, **properties)
 
 
-class Restarts:
+class RestartableBroker:
     """A broker on a simulated disk and a manual clock, so nothing commits in the background.
 
     `options` are passed to `Broker` each time that it is opened.

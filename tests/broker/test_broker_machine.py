@@ -23,7 +23,7 @@ from hypothesis.stateful import (
 from minibroker import Properties
 from minibroker.model.profile import PROFILES
 
-from ..support.hanging import may_take_long
+from ..support.hanging import disable_watchdog
 from .model import BindingModel, ChannelModel, ConsumerModel, ExchangeModel, ModelError, Msg
 from .model_pair import ChannelPair, Pair
 from .model_strategies import (
@@ -383,7 +383,7 @@ settings.register_profile(
 
 @pytest.mark.parametrize("examples", [50, pytest.param(400, marks=pytest.mark.integration)])
 def test_a_broker_and_its_model_never_differ(examples: int) -> None:
-    may_take_long()  # shrinking a failure takes minutes
+    disable_watchdog()  # shrinking a failure takes minutes
     deep = os.environ.get("MINIBROKER_HYPOTHESIS") == "deep"
     profile = settings.get_profile("machine-deep" if deep else "machine")
     if not deep:

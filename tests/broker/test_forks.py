@@ -16,7 +16,7 @@ import pytest
 from minibroker import Broker, ManualClock, Properties
 from minibroker.errors import BrokerElsewhere, LogLocked
 
-from ..support.forking import FORKS, in_a_child
+from ..support.forking import FORK_MARKS, run_in_fork
 from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
     from minibroker.model.channel import Channel
 
-pytestmark = FORKS
+pytestmark = FORK_MARKS
 
 CALLS: dict[str, Callable[[Broker, LocalConnection, Channel], object]] = {
     "Channel.publish": lambda _, __, channel: channel.publish("", "q", b"child"),
@@ -71,7 +71,7 @@ def test_every_call_in_a_child_raises_an_error_with_advice(broker: Broker) -> No
         channel.declare_queue("q", durable=True)
         channel.consume("q")
         channel.publish("", "q", b"parent")
-        outcomes = in_a_child(report_outcomes(CALLS, broker, connection, channel)).split("\n")
+        outcomes = run_in_fork(report_outcomes(CALLS, broker, connection, channel)).split("\n")
         where = "in memory" if broker.directory is None else f"on {broker.directory}"
         for name, line in zip(CALLS, outcomes, strict=True):
             assert line.startswith(
@@ -96,7 +96,7 @@ def test_closing_everything_in_a_child_does_not_affect_the_parent(broker: Broker
                 each.close()
             return channel.closed, connection.closed, broker.closed
 
-        assert in_a_child(close) == "(True, True, True)"
+        assert run_in_fork(close) == "(True, True, True)"
         channel.ack(1)
         assert broker.vhosts["/"].queues["own"].message_count == 0
         with socket.create_connection(("127.0.0.1", int(server.url.rpartition(":")[2]))):
@@ -131,7 +131,7 @@ def test_a_child_never_waits_for_a_lock_that_a_thread_of_its_parent_holds(broker
     holder.start()
     assert held.wait(10)
     try:
-        assert in_a_child(use) == "done"
+        assert run_in_fork(use) == "done"
     finally:
         end.set()
         holder.join()
@@ -151,7 +151,7 @@ def test_advancing_the_clock_in_a_child_does_not_affect_the_parents_broker() -> 
     with Broker(clock=clock) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q", arguments={"x-expires": 1000})
-        assert in_a_child(use) == "0"
+        assert run_in_fork(use) == "0"
 
 
 def test_a_child_keeps_neither_the_port_nor_the_clients_of_its_parents_server(

@@ -16,8 +16,8 @@ from minibroker.model.access import TopicPermissions
 from minibroker.wire.amqp import decode_properties, encode_properties_cached
 from minibroker.wire.typed_values import Byte
 
-from .described import durable_state
-from .restarts import Restarts
+from .durable_state import durable_state
+from .restarts import RestartableBroker
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -106,7 +106,7 @@ MESSAGES: dict[str, Properties] = {
 @pytest.fixture(params=["with a log", "in memory"])
 def any_broker(request: pytest.FixtureRequest, clock: ManualClock) -> Iterator[Broker]:
     """Yield a broker with a queue, a user and a policy, with and without storage."""
-    world = Restarts(clock)
+    world = RestartableBroker(clock)
     broker = world.broker if request.param == "with a log" else Broker(clock=clock)
     broker.add_user("known", "administrator, monitoring", 5)
     broker.set_permissions("known")
@@ -190,7 +190,7 @@ def test_a_message_that_was_received_may_be_changed_and_sent_again(any_broker: B
         channel.publish("", "q", b"", carried)
 
 
-def test_consumer_modifying_a_message_does_not_abort_the_log(world: Restarts) -> None:
+def test_consumer_modifying_a_message_does_not_abort_the_log(world: RestartableBroker) -> None:
     channel = world.channel()
     to_dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("dead", durable=True)
@@ -209,7 +209,7 @@ def test_consumer_modifying_a_message_does_not_abort_the_log(world: Restarts) ->
     assert "x-death" in got.entry.message.headers
 
 
-def test_extremely_long_retry_delay_can_be_written(world: Restarts) -> None:
+def test_extremely_long_retry_delay_can_be_written(world: RestartableBroker) -> None:
     world.options["profile"] = "rabbitmq-4.3"
     channel = world.channel()
     longest = (1 << 63) - 1
@@ -227,7 +227,7 @@ def test_extremely_long_retry_delay_can_be_written(world: Restarts) -> None:
     world.restart()
 
 
-def test_arguments_may_be_modified_after_the_call(world: Restarts) -> None:
+def test_arguments_may_be_modified_after_the_call(world: RestartableBroker) -> None:
     broker, channel = world.broker, world.channel()
     table: dict[str, Any] = {"x-max-length": 5, "more": [{"a": 1}]}
     definition: dict[str, Any] = {"max-length": 3}
@@ -256,7 +256,7 @@ def test_tags_may_be_one_string_and_a_negative_limit_means_none(broker: Broker) 
 
 
 def test_a_deleted_virtual_host_stays_deleted(
-    world: Restarts, restart: Callable[[], Broker]
+    world: RestartableBroker, restart: Callable[[], Broker]
 ) -> None:
     world.broker.add_user("u")
     world.broker.add_vhost("x")
@@ -274,14 +274,14 @@ def test_a_deleted_virtual_host_stays_deleted(
     assert list(restart().vhosts) == []
 
 
-def test_parameter_is_stored_as_it_was_given(world: Restarts) -> None:
+def test_parameter_is_stored_as_it_was_given(world: RestartableBroker) -> None:
     value = {"hosts": ["a"]}
     world.broker.set_parameter("shovel", "s", value)
     value["hosts"].append("b")
     assert world.restart().parameters() == {("shovel", "s"): {"hosts": ["a"]}}
 
 
-def test_parameter_that_could_not_be_decoded_is_rejected(world: Restarts) -> None:
+def test_parameter_that_could_not_be_decoded_is_rejected(world: RestartableBroker) -> None:
     with pytest.raises(TypeError):
         world.broker.set_parameter("shovel", "s", {("host", 5672): "up"})
     assert world.restart().parameters() == {}

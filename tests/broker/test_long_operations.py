@@ -15,7 +15,7 @@ from minibroker.common import time_slices
 from minibroker.common.time_slices import run_in_slices
 from minibroker.errors import PreconditionFailed
 
-from .restarts import PERSISTENT, Restarts
+from .restarts import PERSISTENT, RestartableBroker
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -111,7 +111,7 @@ def test_deferred_settlement_of_a_network_client_invalidates_its_tags_at_once(
 @pytest.mark.parametrize("after", [0, 1, 2, 5])
 @pytest.mark.parametrize("requeue", [True, False])
 def test_crash_between_slices_loses_and_duplicates_nothing(
-    world: Restarts, after: int, requeue: bool
+    world: RestartableBroker, after: int, requeue: bool
 ) -> None:
     channel = filled(server_channel(with_batch_size(world.broker)), 20)
     for _ in range(20):
@@ -211,7 +211,7 @@ def test_clients_are_served_while_a_transaction_is_committed(
 
 
 @pytest.mark.parametrize("after", range(0, 15, 2))
-def test_transaction_is_logged_atomically(world: Restarts, after: int) -> None:
+def test_transaction_is_logged_atomically(world: RestartableBroker, after: int) -> None:
     channel = transaction(server_channel(with_batch_size(world.broker)))
     world.broker.sync()
     channel.begin_commit(send_event=True)
@@ -226,7 +226,7 @@ def test_transaction_is_logged_atomically(world: Restarts, after: int) -> None:
     assert left == ({"q": 0, "dead": 40} if after % 4 else {"q": 20, "dead": 0})
 
 
-def test_network_tx_commit_is_answered_after_it_is_logged(world: Restarts) -> None:
+def test_network_tx_commit_is_answered_after_it_is_logged(world: RestartableBroker) -> None:
     channel = transaction(server_channel(with_batch_size(world.broker)))
     channel.begin_commit(send_event=True)
     while world.broker.model.atomic_jobs.step():

@@ -8,7 +8,7 @@ import pytest
 from minibroker import Properties
 from minibroker.errors import AMQPError
 
-from ..support.reachable import left_behind
+from ..support.reachable import leaked_types
 
 QUORUM = {"x-queue-type": "quorum"}
 STREAM = {"x-queue-type": "stream"}
@@ -138,4 +138,4 @@ def test_short_lived_objects_leak_no_memory(make_broker, tmp_path, cycle, on_a_l
         channel.connection.delivery_queue.clear()
         broker.sync()
 
-    assert left_behind(broker, once) == {}
+    assert leaked_types(broker, once) == {}

@@ -18,7 +18,7 @@ from minibroker.wire.amqp import encode_properties
 from minibroker.wire.amqp1.sections import AMQP1Properties
 from minibroker.wire.typed_values import Long
 
-from .restarts import Restarts, persistent
+from .restarts import RestartableBroker, persistent
 
 LIMIT = 100_000
 TEXT = "x" * 250
@@ -122,7 +122,7 @@ def test_modifying_delivered_headers_does_not_skew_the_count(broker, channel):
 
 @pytest.mark.parametrize("kind", ["classic", "stream"])
 def test_messages_with_large_headers_are_paged_out(clock, kind):
-    world = Restarts(clock, memory_limit=1 << 30, segment_size=1 << 24)
+    world = RestartableBroker(clock, memory_limit=1 << 30, segment_size=1 << 24)
     channel = world.channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
     for _ in range(100):
@@ -165,7 +165,7 @@ def test_delayed_messages_block_publishers_until_they_leave(broker, channel, clo
 
 
 def test_delayed_messages_count_the_same_after_a_restart_and_in_a_snapshot(clock):
-    world = Restarts(clock, memory_limit=LIMIT)
+    world = RestartableBroker(clock, memory_limit=LIMIT)
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     declare_delayed(channel)

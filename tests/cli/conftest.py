@@ -6,9 +6,9 @@ import socket
 
 import pytest
 
-from ..storage.inspection.conftest import make_log, running, whole
+from ..storage.inspection.conftest import closed_log, killed_log, make_log
 
-__all__ = ["make_log", "running", "whole"]
+__all__ = ["closed_log", "killed_log", "make_log"]
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ import minibroker
 from minibroker.cli import main
 from minibroker.storage.journal import checkpoint
 
-from ..storage.inspection.logs import contents_of, counted, damaged, opened, sparse_of
+from ..storage.inspection.logs import contents_of, corrupted, message_counts, open_broker, sparse_of
 from ..support.waiting import TIMEOUT
 
 PACKAGES = [Path(minibroker.__file__).parents[1], Path(minibroker.__file__).parents[1] / "client"]
@@ -26,50 +26,52 @@ COMMANDS = pytest.mark.parametrize("command", ["check", "dump", "repair"])
 
 
 def test_checking_an_intact_log_exits_with_0(
-    whole: Contents, make_log: MakeLog, capsys: Capture
+    closed_log: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
-    path = make_log(whole)
+    path = make_log(closed_log)
     assert main(["log", "check", str(path)]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert lines[-1] == f"{path} is intact"
     assert lines[0].startswith("segments: ")
-    assert contents_of(path) == whole
+    assert contents_of(path) == closed_log
 
 
 def test_checking_a_corrupt_log_exits_with_1_and_changes_nothing(
-    whole: Contents, make_log: MakeLog, capsys: Capture
+    closed_log: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
-    contents = damaged(whole, sparse_of(whole), 100)
+    contents = corrupted(closed_log, sparse_of(closed_log), 100)
     path = make_log(contents)
     assert main(["log", "check", str(path)]) == 1
     lines = capsys.readouterr().out.splitlines()
-    assert lines[0] == f"{sparse_of(whole)}, offset 56: the record is corrupt"
+    assert lines[0] == f"{sparse_of(closed_log)}, offset 56: the record is corrupt"
     assert lines[-1] == f"{path} is corrupt"
     assert contents_of(path) == contents
 
 
 def test_dump_prints_one_json_object_per_line(
-    running: Contents, make_log: MakeLog, capsys: Capture
+    killed_log: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
-    assert main(["log", "dump", "--body-bytes", "6", str(make_log(running))]) == 0
+    assert main(["log", "dump", "--body-bytes", "6", str(make_log(killed_log))]) == 0
     shown = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
     assert {each["size"] for each in shown if each["kind"] == "message"} == {100}
     assert len(shown) > 40
 
 
 def test_dumping_a_corrupt_log_exits_with_1(
-    whole: Contents, make_log: MakeLog, capsys: Capture
+    closed_log: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
-    path = make_log(damaged(whole, sparse_of(whole), 100))
+    path = make_log(corrupted(closed_log, sparse_of(closed_log), 100))
     assert main(["log", "dump", str(path)]) == 0  # the corruption precedes the checkpoint
     assert main(["log", "dump", "--all", str(path)]) == 1
     assert '"damaged": "the record is corrupt"' in capsys.readouterr().out
 
 
 def test_a_corrupt_log_is_repaired_and_a_broker_opens_it(
-    whole: Contents, make_log: MakeLog, capsys: Capture
+    closed_log: Contents, make_log: MakeLog, capsys: Capture
 ) -> None:
-    contents = damaged(whole, sparse_of(whole), len(whole[sparse_of(whole)]) - 30)
+    contents = corrupted(
+        closed_log, sparse_of(closed_log), len(closed_log[sparse_of(closed_log)]) - 30
+    )
     path = make_log(contents)
     assert main(["log", "repair", str(path)]) == 0
     out = capsys.readouterr().out
@@ -80,20 +82,24 @@ def test_a_corrupt_log_is_repaired_and_a_broker_opens_it(
     assert contents_of(removed) == contents
     assert (removed / "report.txt").read_text() == out[: out.rindex(str(path) + " was")]
     assert main(["log", "check", str(path)]) == 0
-    assert counted(path)["jobs"] > 0
+    assert message_counts(path)["jobs"] > 0
     assert main(["log", "check", str(removed)]) == 1
 
 
-def test_an_intact_log_needs_no_repair(whole: Contents, make_log: MakeLog, capsys: Capture) -> None:
-    path = make_log(whole)
+def test_an_intact_log_needs_no_repair(
+    closed_log: Contents, make_log: MakeLog, capsys: Capture
+) -> None:
+    path = make_log(closed_log)
     assert main(["log", "repair", str(path)]) == 0
     assert capsys.readouterr().out == f"{path} is intact: nothing to repair\n"
-    assert contents_of(path) == whole
+    assert contents_of(path) == closed_log
     assert not list(path.glob("removed-*"))
 
 
-def test_a_dry_run_changes_nothing(whole: Contents, make_log: MakeLog, capsys: Capture) -> None:
-    contents = damaged(whole, sparse_of(whole), 100)
+def test_a_dry_run_changes_nothing(
+    closed_log: Contents, make_log: MakeLog, capsys: Capture
+) -> None:
+    contents = corrupted(closed_log, sparse_of(closed_log), 100)
     path = make_log(contents)
     assert main(["log", "repair", "--dry-run", str(path)]) == 0
     assert "nothing was changed" in capsys.readouterr().out
@@ -125,7 +131,7 @@ def test_a_directory_without_a_log_exits_with_2_and_is_not_locked(
 def test_a_log_in_use_exits_with_2_and_names_the_process(
     command: str, tmp_path: Path, capsys: Capture
 ) -> None:
-    with opened(tmp_path):
+    with open_broker(tmp_path):
         assert main(["log", command, str(tmp_path)]) == 2
     assert capsys.readouterr().err == (
         f"minibroker: {tmp_path} is open in this process ({os.getpid()})\n"
@@ -135,12 +141,12 @@ def test_a_log_in_use_exits_with_2_and_names_the_process(
 @COMMANDS
 def test_a_newer_format_version_exits_with_2(
     command: str,
-    whole: Contents,
+    closed_log: Contents,
     make_log: MakeLog,
     capsys: Capture,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    path, written = make_log(whole), checkpoint.VERSION
+    path, written = make_log(closed_log), checkpoint.VERSION
     monkeypatch.setattr(checkpoint, "VERSION", 0)
     assert main(["log", command, str(path)]) == 2
     assert (
@@ -157,9 +163,9 @@ def test_a_file_instead_of_a_directory_exits_with_2(tmp_path: Path, capsys: Capt
 
 
 def test_a_repair_that_cannot_write_exits_with_1(
-    whole: Contents, make_log: MakeLog, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    closed_log: Contents, make_log: MakeLog, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    contents = damaged(whole, sparse_of(whole), 100)
+    contents = corrupted(closed_log, sparse_of(closed_log), 100)
     path = make_log(contents)
 
     def full(*_: object) -> None:
@@ -172,10 +178,10 @@ def test_a_repair_that_cannot_write_exits_with_1(
     assert contents.items() <= contents_of(path).items()
 
 
-def test_it_runs_as_a_process(whole: Contents, make_log: MakeLog) -> None:
+def test_it_runs_as_a_process(closed_log: Contents, make_log: MakeLog) -> None:
     path = os.pathsep.join([*map(str, PACKAGES), os.environ.get("PYTHONPATH", "")])
     done = subprocess.run(
-        [sys.executable, "-m", "minibroker", "log", "check", str(make_log(whole))],
+        [sys.executable, "-m", "minibroker", "log", "check", str(make_log(closed_log))],
         capture_output=True,
         text=True,
         check=False,

@@ -20,7 +20,7 @@ from ..support.platforms import requires
 from ..support.raw_client import RawClient
 from ..support.servers.serve import ServeProcess, environment
 from ..support.waiting import TIMEOUT
-from ..testing.control.http_client import Caller
+from ..testing.control.http_client import ControlClient
 from .failed_start import startup_error
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class ControlledServer(ServeProcess):
         path = directory / "ready.json"
         super().__init__("--test", "--ready-file", str(path), *arguments)
         self.ready_file: dict[str, Any] = json.loads(path.read_text())
-        self.control = Caller(self.ready_file["control"])
+        self.control = ControlClient(self.ready_file["control"])
 
     def __exit__(self, *parts: object) -> None:
         self.control.connection.close()
@@ -113,7 +113,7 @@ def test_shutdown_does_not_wait_for_pending_control_requests(tmp_path: Path) -> 
         fields = json.dumps({"timeout": 1000}).encode()
         headers = {"Content-Type": "application/json"}
         served.control.connection.request("POST", "/settle", fields, headers)
-        with Caller(served.ready_file["control"]) as other:
+        with ControlClient(served.ready_file["control"]) as other:
             assert other.get("/queues/q")["unacked"] == 1
         status, log = served.shut_down()
         assert status == 0
@@ -170,7 +170,9 @@ def test_a_data_directory_created_without_test_mode_is_rejected(tmp_path: Path) 
 def test_the_system_clock_can_be_selected(tmp_path: Path) -> None:
     with ControlledServer(tmp_path, "--clock", "system") as served:
         assert served.control.get("/clock")["now"] > 1_767_225_600_000
-        assert "--clock manual" in served.control.refused("POST", "/clock/advance", 409, by="1m")
+        assert "--clock manual" in served.control.expect_error(
+            "POST", "/clock/advance", 409, by="1m"
+        )
 
 
 def test_the_endpoint_may_have_a_port_and_an_address(tmp_path: Path) -> None:

@@ -19,8 +19,8 @@ from minibroker_client.exceptions import (
     RecoverableConnectionError,
 )
 
+from ..support.servers.shared import rabbitmq_vhost
 from ..support.waiting import TIMEOUT
-from .vhosts import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -20,7 +20,7 @@ from minibroker_client.exceptions import ContentDisallowed
 from minibroker_client.lifecycle.consumers import QUORUM_PREFETCH
 from minibroker_client.mixins import ConsumerMixin
 
-from .vhosts import rabbitmq_vhost
+from ..support.servers.shared import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

@@ -12,6 +12,7 @@ from unittest.mock import create_autospec
 
 import pytest
 
+from minibroker.common.unix_time import utc_datetime
 from minibroker_client import Channel, Connection, Exchange, Message, Producer
 from minibroker_client.exceptions import (
     CompressionNotInstalled,
@@ -91,7 +92,7 @@ def test_a_timestamp_is_a_datetime_and_a_number(channel: Channel) -> None:
     assert (seconds + 5 - sent, sent - 5) == (5, seconds - 5)
     assert seconds - 1 < sent <= seconds
     assert sent > seconds - 0.5
-    assert datetime.fromtimestamp(sent, UTC) == when
+    assert datetime.fromtimestamp(sent, UTC) == when  # noqa: TID251 -- the idiom under test
     assert f"{sent:%Y}" == "2026"
     assert {when: "found"}[sent] == "found"
     assert pickle.loads(pickle.dumps(sent)) == when
@@ -267,7 +268,7 @@ def test_an_autospec_mock_has_all_message_attributes() -> None:
 
 
 def test_a_timestamp_is_not_unequal_to_its_number() -> None:
-    sent = Timestamp.of(datetime.fromtimestamp(1000, UTC))
+    sent = Timestamp.of(utc_datetime(1000))
     assert (sent != 1000, sent != 1001) == (False, True)
 
 

@@ -14,7 +14,7 @@ import pytest
 import minibroker_client.__pyinstaller as hooks
 from minibroker_client import transport
 
-from ..support.hanging import may_take_long
+from ..support.hanging import disable_watchdog
 
 PROJECT = Path(__file__).parents[2]
 PROGRAM = """
@@ -62,7 +62,7 @@ def test_a_missing_module_error_lists_the_available_ones(
 @pytest.mark.integration
 def test_a_frozen_program_reaches_every_broker(tmp_path: Path) -> None:
     pytest.importorskip("PyInstaller")
-    may_take_long()  # the build takes 30 seconds, or more on a busy machine
+    disable_watchdog()  # the build takes 30 seconds, or more on a busy machine
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)
     environment = {**os.environ, "PYTHONPATH": f"{PROJECT}:{PROJECT}/client"}

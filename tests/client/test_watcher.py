@@ -23,7 +23,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.transport import event_sources, wakeups
 
-from ..support.forking import FORKS, in_a_child
+from ..support.forking import FORK_MARKS, run_in_fork
 from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -479,8 +479,8 @@ def test_closing_the_watcher_keeps_the_connection_open(start: Any, broker: Broke
 
 
 @everywhere
-@FORKS[0]
-@FORKS[1]
+@FORK_MARKS[0]
+@FORK_MARKS[1]
 def test_a_forked_child_does_not_disturb_the_parent(start: Any, broker: Broker) -> None:
     def child() -> object:
         app.watcher.dispatch()
@@ -491,7 +491,7 @@ def test_a_forked_child_does_not_disturb_the_parent(start: Any, broker: Broker) 
     app.run_until_idle()
     publish(broker, b"1")
     assert app.is_woken(TIMEOUT)
-    assert in_a_child(child) == "[]"
+    assert run_in_fork(child) == "[]"
     app.expect(b"1")
     publish(broker, b"2")
     app.expect(b"1", b"2")

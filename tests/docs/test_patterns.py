@@ -10,8 +10,8 @@ import pytest
 
 from minibroker import Broker
 
-from ..client.remote.places import KINDS, place_of
-from ..support.servers.shared import rabbitmq_vhost
+from ..client.remote.namespaces import KINDS, url_of
+from ..support.servers.shared import rabbitmq_vhost, shared_server
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -35,8 +35,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         with rabbitmq_vhost() as vhost_url:
             yield vhost_url
     elif request.param in KINDS:
-        with place_of(request.param) as backend_url:
-            yield backend_url
+        yield url_of(shared_server(request.param))
     elif request.param == "file":
         yield f"file://{tmp_path}/queues"
     elif request.param == "memory":

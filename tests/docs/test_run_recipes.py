@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
-from ..cli.served import environment
 from ..support.installed import require_external
+from ..support.servers.serve import environment
 from .test_commands import commands
 from .test_python_blocks import ROOT
 

@@ -14,9 +14,9 @@ from minibroker import Broker
 from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.exceptions import NotFound
 
-from ..cli.served import Served, environment
 from ..support.installed import require_command
 from ..support.ports import free_ports
+from ..support.servers.serve import ServeProcess, environment
 from ..support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
@@ -38,13 +38,13 @@ def command(unit: str) -> list[str]:
 
 
 @pytest.fixture
-def served(tmp_path: Path) -> Iterator[Served]:
+def served(tmp_path: Path) -> Iterator[ServeProcess]:
     """Run the device's broker with a temporary data directory and a free port."""
     name, *options = command("minibroker.service")
     assert name == "serve"
     # The log is not read, and each failed passive declare would add a line to it.
     own = ["--port", "0", "--data", str(tmp_path / "data"), "--log-level", "error"]
-    with Served(*options, *own) as served:
+    with ServeProcess(*options, *own) as served:
         yield served
 
 
@@ -66,7 +66,7 @@ def bridge(near: str, far: str, directory: Path) -> subprocess.Popen[str]:
 
 
 def test_a_device_that_starts_offline_delivers_once_it_is_online(
-    served: Served, tmp_path: Path
+    served: ServeProcess, tmp_path: Path
 ) -> None:
     (port,) = free_ports(1)
     process = bridge(served.url, f"amqp://127.0.0.1:{port}/", tmp_path)

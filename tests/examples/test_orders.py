@@ -11,9 +11,9 @@ import pytest
 
 from minibroker import Broker
 
-from ..cli.served import environment
-from ..client.remote.places import KINDS, place_of
-from ..support.servers.shared import rabbitmq_vhost
+from ..client.remote.namespaces import KINDS, url_of
+from ..support.servers.serve import environment
+from ..support.servers.shared import rabbitmq_vhost, shared_server
 from ..support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -40,8 +40,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         with rabbitmq_vhost() as vhost_url:
             yield vhost_url
     elif request.param in KINDS:
-        with place_of(request.param) as backend_url:
-            yield backend_url
+        yield url_of(shared_server(request.param))
     else:
         with Broker() as broker, broker.listen() as server:
             yield server.url if request.param == "amqp" else server.native_url

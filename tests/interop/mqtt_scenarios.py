@@ -8,18 +8,18 @@ from __future__ import annotations
 
 import socket
 from contextlib import ExitStack
-from datetime import UTC, datetime
 from itertools import count
 
+from minibroker.common.unix_time import utc_datetime
 from minibroker.wire import mqtt
 from minibroker.wire.amqp.spec import QueueBind, QueueDeclare
 from minibroker.wire.properties import FIELDS
 from minibroker_client import Connection
 
-from ..server.mqtt.mqtt_pair import Device, Said
+from ..server.mqtt.mqtt_pair import Device, Packet
 from ..support.waiting import TIMEOUT
 
-CLOSED = Said(0)
+CLOSED = Packet(0)
 WILL = ("gone", b"bye", 1, False)
 _numbers = count()
 
@@ -51,10 +51,13 @@ class Client(Device):
         packet.values.get("subscription_id", []).sort()
         return packet
 
-    def leave(self, reason=0, **values):
-        self.send(mqtt.DISCONNECT, bytes((reason,)) + self.more(**values) if self.is_5 else b"")
+    def disconnect(self, reason=0, **values):
+        self.send(
+            mqtt.DISCONNECT,
+            bytes((reason,)) + self.encode_properties(**values) if self.is_5 else b"",
+        )
 
-    def vanish(self):
+    def drop(self):
         self._stream.close()
         self._socket.close()
 
@@ -70,7 +73,7 @@ class ClientFactory(ExitStack):
     def client(self, name="device", version=5, **fields):
         """Return a connected client, with the server's reply in its `connack` attribute."""
         client = Client(self._port, version)
-        self.callback(client.vanish)
+        self.callback(client.drop)
         client.connack = client.connect(name and f"{name}-{self._suffix}", **fields)
         return client
 
@@ -155,7 +158,7 @@ def sessions(clients):
         sleeper = clients.client(**persistent)
         yield sleeper.connack, sleeper.subscribe("s")
         yield sender.publish("s", b"unacked"), sleeper.next()
-        sleeper.leave()
+        sleeper.disconnect()
         sender.publish("s", b"away")
         sleeper = clients.client(**persistent)
         # RabbitMQ may have delivered the second message to the closing connection.
@@ -166,12 +169,12 @@ def sessions(clients):
 def wills(clients):
     watcher = clients.client("watcher")
     watcher.subscribe("gone")
-    clients.client(will=("gone", b"void", 1, False)).leave()
-    clients.client(will=WILL, will_values={"user": [("a", "b")]}).vanish()
+    clients.client(will=("gone", b"void", 1, False)).disconnect()
+    clients.client(will=WILL, will_values={"user": [("a", "b")]}).drop()
     yield watcher.next()
-    clients.client(will=WILL).leave(mqtt.Reason.DISCONNECT_WITH_WILL)
+    clients.client(will=WILL).disconnect(mqtt.Reason.DISCONNECT_WITH_WILL)
     yield watcher.next()
-    clients.client(will=WILL, will_values={"will_delay": 1}, session_expiry=100).vanish()
+    clients.client(will=WILL, will_values={"will_delay": 1}, session_expiry=100).drop()
     yield watcher.next()
 
 
@@ -193,7 +196,7 @@ def to_amqp(clients):
 def from_amqp(clients):
     channel, reader = clients.amqp(), clients.client()
     reader.subscribe("from/#")
-    headers = {"a": 1, "b": True, "c": None, "d": datetime.fromtimestamp(7, UTC), "e": {}}
+    headers = {"a": 1, "b": True, "c": None, "d": utc_datetime(7), "e": {}}
     for values in (
         {"delivery_mode": 2, "content_type": "a/b", "correlation_id": "id", "reply_to": "r"},
         {"headers": {"x-reply-to-topic": "r.7", "x-correlation-id": "id", "CC": ["other"]}},

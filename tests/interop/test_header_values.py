@@ -10,9 +10,9 @@ from minibroker import Properties
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
-from ..server.pair import publishing
-from ..server.socket_client import Caller
+from ..server.pair import publish_frames
 from ..support.header_values import VALUES, matching
+from ..support.raw_client import RawClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,7 +28,7 @@ def test_each_header_type_matches_values_with_the_same_content(
 ) -> None:
     exchange = name("exchange")
     queues = {bound: name(bound) for bound in VALUES}
-    with Caller(amqp_server.url) as caller:
+    with RawClient(amqp_server.url) as caller:
         caller.open(1)
         caller.ask(1, spec.ExchangeDeclare(exchange, "headers"), spec.ExchangeDeclareOk)
         for bound, queue in queues.items():
@@ -37,14 +37,16 @@ def test_each_header_type_matches_values_with_the_same_content(
             caller.ask(1, spec.QueueBind(queue, exchange, "", False, arguments), spec.QueueBindOk)
         for published, value in VALUES.items():
             properties = Properties(headers={header: value})
-            caller.send(publishing(1, published.encode(), exchange=exchange, properties=properties))
+            caller.send(
+                publish_frames(1, published.encode(), exchange=exchange, properties=properties)
+            )
         for bound, queue in queues.items():
             assert get_all(caller, queue) == matching(bound, amqp_server.version), bound
         caller.ask(1, spec.ExchangeDelete(exchange), spec.ExchangeDeleteOk)
-        caller.goodbye()
+        caller.close_gracefully()
 
 
-def get_all(caller: Caller, queue: str) -> set[str]:
+def get_all(caller: RawClient, queue: str) -> set[str]:
     """Empty a queue and return its message bodies."""
     bodies: set[str] = set()
     while True:

@@ -16,7 +16,7 @@ from minibroker import Broker
 from minibroker.wire.amqp.spec import QueueBind, QueueDelete
 from minibroker_client.bridge import Bridge, BridgeLink
 
-from ..client.bridge.conftest import Side
+from ..client.bridge.conftest import BrokerEnd
 from ..support.installed import require_command, require_module
 from ..support.servers.backends import MosquittoServer
 from ..support.servers.rabbitmq import RabbitMQServer
@@ -311,7 +311,7 @@ def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(rabbitmq: RabbitMQServer
     url = f"mqtt://guest:guest@127.0.0.1:{rabbitmq.mqtt_port}/?protocol=5&state_expiry=0"
     bodies = [b"%d" % number for number in range(50)]
     with Broker() as first, Broker() as last:
-        near, far, middle = Side(first), Side(last), Side(rabbitmq.url)
+        near, far, middle = BrokerEnd(first), BrokerEnd(last), BrokerEnd(rabbitmq.url)
         middle.raw.call(QueueBind("q", "amq.topic", "q"))
         out = BridgeLink(name="out", source=url, queue="q", target=last, exchange="")
         up = BridgeLink(name="up", source=first, queue="q", target=url, exchange="")

@@ -14,20 +14,20 @@ import pytest
 import minibroker.kombu
 from minibroker.kombu.shared_names import SIZE, SharedNames
 
-from ..support.forking import FORKS, in_a_child
+from ..support.forking import FORK_MARKS, run_in_fork
 
 kombu: Any = import_module("kombu")
 
-pytestmark = FORKS
+pytestmark = FORK_MARKS
 
 
 def test_a_child_cannot_publish_into_its_copy_of_the_broker() -> None:
     with kombu.Connection("minibroker://") as connection:
         producer = kombu.Producer(connection)
         producer.publish("a", routing_key="q", declare=[kombu.Queue("q")])
-        result = in_a_child(lambda: str(producer.publish("b", routing_key="q")))
+        result = run_in_fork(lambda: str(producer.publish("b", routing_key="q")))
         assert re.match(r"NotAllowed: .*the broker is in the memory of process \d+", result)
-        result = in_a_child(lambda: str(kombu.Connection("minibroker://").connect()))
+        result = run_in_fork(lambda: str(kombu.Connection("minibroker://").connect()))
         assert re.match(r"NotAllowed: .*the broker is in the memory of process \d+", result)
         assert minibroker.kombu.broker().vhosts["/"].queues["q"].message_count == 1
 
@@ -46,7 +46,7 @@ def test_child_can_drop_inherited_connections_while_the_lock_is_held() -> None:
         holder.start()
         assert held.wait(10)
         try:
-            result = in_a_child(lambda: f"{connection.collect()}, {connection.connected}")
+            result = run_in_fork(lambda: f"{connection.collect()}, {connection.connected}")
         finally:
             end.set()
             holder.join()
@@ -63,7 +63,7 @@ def test_child_forked_earlier_detects_its_parents_broker() -> None:
         return str(kombu.Connection("minibroker://later").connect())
 
     with ThreadPoolExecutor(1) as pool:
-        child = pool.submit(in_a_child, connect)
+        child = pool.submit(run_in_fork, connect)
         with kombu.Connection("minibroker://later") as connection:
             connection.connect()
             os.write(gone, b"!")
@@ -77,7 +77,7 @@ def test_a_child_has_brokers_of_its_own_under_names_that_were_free() -> None:
             queue.put("here")
             return str(queue.get(timeout=5).payload)
 
-    assert in_a_child(say) == "here"
+    assert run_in_fork(say) == "here"
 
 
 # -- broker names in child processes
@@ -99,27 +99,27 @@ def test_child_sees_its_ancestors_current_names() -> None:
     def seen() -> object:
         return [names.process_of(name) for name in ("", "kept", "gone", "other")]
 
-    assert in_a_child(seen) == str([os.getpid(), os.getpid(), None, None])
-    assert in_a_child(lambda: in_a_child(seen)) == str([os.getpid(), os.getpid(), None, None])
+    assert run_in_fork(seen) == str([os.getpid(), os.getpid(), None, None])
+    assert run_in_fork(lambda: run_in_fork(seen)) == str([os.getpid(), os.getpid(), None, None])
 
 
 def test_a_child_may_take_the_names_for_itself() -> None:
     names = SharedNames()
     names.add("a")
-    assert in_a_child(lambda: (names.forget_inherited(), names.process_of("a"))[1]) == "None"
+    assert run_in_fork(lambda: (names.forget_inherited(), names.process_of("a"))[1]) == "None"
 
 
 def test_names_added_by_a_child_are_its_own() -> None:
     names = SharedNames()
-    assert in_a_child(lambda: names.add("a")) == "None"
-    assert in_a_child(lambda: names.process_of("a")) == "None"
+    assert run_in_fork(lambda: names.add("a")) == "None"
+    assert run_in_fork(lambda: names.process_of("a")) == "None"
 
 
 def test_names_beyond_the_shared_memory_are_ignored() -> None:
     names = SharedNames()
     for number in range(SIZE // 8 + 1):
         names.add(str(number))
-    result = in_a_child(lambda: [names.process_of(str(n)) is None for n in (0, SIZE // 8)])
+    result = run_in_fork(lambda: [names.process_of(str(n)) is None for n in (0, SIZE // 8)])
     assert result == "[False, True]"
 
 
@@ -129,4 +129,4 @@ def test_discarded_name_can_be_added_again(name: str) -> None:
     names.add(name)
     names.discard(name)
     names.add(name)
-    assert in_a_child(lambda: names.process_of(name)) == str(os.getpid())
+    assert run_in_fork(lambda: names.process_of(name)) == str(os.getpid())

@@ -18,7 +18,7 @@ import pytest
 from minibroker import Broker, shared
 from minibroker.errors import LogLocked
 
-from ..support.forking import FORKS, in_a_child
+from ..support.forking import FORK_MARKS, run_in_fork
 from ..support.waiting import TIMEOUT
 
 kombu: Any = import_module("kombu")
@@ -164,7 +164,7 @@ def test_rejected_publish_raises(connection: Any) -> None:
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
-@FORKS[1]
+@FORK_MARKS[1]
 def test_forked_child_closes_the_inherited_socket_and_opens_its_own(connection: Any) -> None:
     queue = fill(connection, 1)
     inherited = connection.connection.sock
@@ -175,7 +175,7 @@ def test_forked_child_closes_the_inherited_socket_and_opens_its_own(connection: 
         fill(connection, 1)
         return descriptor
 
-    assert in_a_child(publish) == "-1"
+    assert run_in_fork(publish) == "-1"
     assert queue.qsize() == 2
 
 

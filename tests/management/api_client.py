@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 
 @dataclass
-class Answer:
+class ApiResponse:
     """An HTTP response."""
 
     status: int
@@ -38,7 +38,7 @@ class ApiClient:
             credentials = base64.b64encode(f"{user}:{password}".encode()).decode()
             self.headers["Authorization"] = f"Basic {credentials}"
 
-    def __call__(self, method: str, path: str, body: object = None, **headers: str) -> Answer:
+    def __call__(self, method: str, path: str, body: object = None, **headers: str) -> ApiResponse:
         """Send a request to a path under `/api`. A body that is not str or bytes becomes JSON."""
         parts = urlsplit(self.url)
         connection = http.client.HTTPConnection(parts.hostname, parts.port, timeout=100)
@@ -51,7 +51,7 @@ class ApiClient:
             connection.request(method, f"{parts.path}/api{path}", content, sent)
             response = connection.getresponse()
             found = {name.lower(): value for name, value in response.getheaders()}
-            return Answer(response.status, found, response.read())
+            return ApiResponse(response.status, found, response.read())
         finally:
             connection.close()
 

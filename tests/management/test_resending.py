@@ -272,7 +272,7 @@ def amqp_1_copy(broker, channel, resend):
         client.send(frame(0, Transfer(0, 0, b"0", 0, True).encoded() + message))
         assert resend(**edits).json["routed"]
         client.receiver("/queues/q")
-        client.look()
+        client.read()
         return client.bodies()
 
     return run

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from minibroker_client import Connection
 
-from ..cli.served import environment
+from ..support.servers.serve import environment
 from ..support.waiting import wait_until
 from .device import number_in
 from .network import Network

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from minibroker_client import Connection
 
-from ..client.bridge.mqtt.conftest import Roomy, Stranger
-from ..client.remote.places import url_of
+from ..client.bridge.mqtt.conftest import MqttPeer, UnboundedMosquitto
+from ..client.remote.namespaces import url_of
 from ..support.servers.kinds import THIRD_PARTY, create_server
 from .device import number_in
 
@@ -97,7 +97,7 @@ class MqttTarget(Target):
     """An MQTT server. The reader must subscribe before the first publish."""
 
     def _read(self) -> None:
-        self._subscriber = Stranger(self._server)
+        self._subscriber = MqttPeer(self._server)
         self._subscriber.client.on_message = self._on_message
         self._subscriber.subscribe(self.queue)
 
@@ -111,7 +111,7 @@ class MqttTarget(Target):
 
 def _create_server(kind: str, directory: Path) -> Any:
     if kind == "mosquitto":
-        return Roomy(directory)
+        return UnboundedMosquitto(directory)
     return create_server("minibroker" if kind == "amqp" else kind, directory)
 
 

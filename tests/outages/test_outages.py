@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import pytest
 
-from ..support.hanging import may_take_long
+from ..support.hanging import disable_watchdog
 from ..support.servers.backends import SERVERS
 from ..support.servers.shared import shared_server
 from .run import OUTAGES, Counts, Plan, run
@@ -21,7 +21,7 @@ SHORT = [name for name in OUTAGES if name != "forgotten"]
 
 @pytest.mark.parametrize("kind", ["amqp", "minibroker", "rabbitmq", *BACKENDS.values()])
 def test_every_message_arrives_after_the_outages(kind, tmp_path):
-    may_take_long()  # each wait has its own timeout
+    disable_watchdog()  # each wait has its own timeout
     # RabbitMQ is slow to start.
     shared = shared_server(kind) if kind == "rabbitmq" else None
     counts = run(kind, 1, tmp_path, Plan(longest=1, rate=20, only=SHORT), shared)

@@ -40,11 +40,11 @@ class FakeSocketOwner:
     """Replaces the socket layer of a connection, and records wake-ups and log events."""
 
     def __init__(self) -> None:
-        self.woken_times = 0
+        self.wakeups = 0
         self.events: list[tuple[str, dict[str, object]]] = []
 
     def wake(self) -> None:
-        self.woken_times += 1
+        self.wakeups += 1
 
     def log(self, event: str, **fields: object) -> None:
         self.events.append((event, fields))
@@ -99,8 +99,8 @@ class Client:
         return received[0].method
 
     def publish(self, channel: int, body: bytes, **fields: object) -> list[Received]:
-        """Publish; see `publishing` for the fields."""
-        return self.feed(publishing(channel, body, **fields))  # type: ignore[arg-type]  # passed on
+        """Publish; see `publish_frames` for the fields."""
+        return self.feed(publish_frames(channel, body, **fields))  # type: ignore[arg-type]  # passed on
 
     def declare(self, channel: int, queue: str, **fields: object) -> str:
         """Declare a queue, which is durable by default."""
@@ -145,7 +145,7 @@ class Client:
         return self
 
 
-def publishing(  # the fields of basic.publish and of its content
+def publish_frames(  # the fields of basic.publish and of its content
     channel: int,
     body: bytes,
     *,

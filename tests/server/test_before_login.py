@@ -25,7 +25,7 @@ from ..fuzz.cost import cost_of
 from ..support.raw_client import RawClient
 from ..support.waiting import wait_until
 from .fuzz import native_sessions, sessions
-from .pair import Client, FakeSocketOwner, frame, publishing
+from .pair import Client, FakeSocketOwner, frame, publish_frames
 from .server_thread import call_in_server
 
 NOTIFIED = {"capabilities": {"authentication_failure_close": True}}
@@ -79,7 +79,7 @@ def test_the_handshake_timeout_also_ends_a_closing_handshake(make_broker, clock,
 def test_data_pipelined_behind_the_login_does_not_count(broker):
     declare = spec.QueueDeclare("q", durable=True)
     start = [method_frame(1, spec.ChannelOpen()), method_frame(1, declare)]
-    messages = [publishing(1, bytes(1000), key="q")] * 200
+    messages = [publish_frames(1, bytes(1000), key="q")] * 200
     connection = connect(broker, AMQPConnection, b"".join(sessions.HANDSHAKE + start + messages))
     assert connection.state is OPEN
     start = [native.method_frame(1, spec.ChannelOpen())]

@@ -18,7 +18,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
 from ..support.raw_client import RawClient
-from .pair import publishing
+from .pair import publish_frames
 from .server_thread import call_in_server
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ def test_a_session_from_beginning_to_end(
         client.open(1)
         client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
         client.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
-        client.send(publishing(1, b"body", key="q"))
+        client.send(publish_frames(1, b"body", key="q"))
         (received,) = client.read(1)
         assert (received.method, received.body) == (
             spec.BasicDeliver("t", 1, False, "", "q"),
@@ -54,7 +54,7 @@ def test_a_burst_from_one_client_arrives_while_other_clients_are_served(
         other.open(1)
         busy.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
         busy.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-        data = publishing(1, bytes(300), key="q") * count
+        data = publish_frames(1, bytes(300), key="q") * count
         sender = threading.Thread(target=busy.send, args=(data,))
         sender.start()
         for _ in range(20):
@@ -92,7 +92,7 @@ def test_confirms_with_a_data_directory_arrive_promptly(
             client.open(1)
             client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
             client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-            client.send(publishing(1, b"m", key="q", header=b"\x10\x00\x02") * 3)
+            client.send(publish_frames(1, b"m", key="q", header=b"\x10\x00\x02") * 3)
             confirmed = 0
             while confirmed < 3:
                 received = client.read_at_least(1)[-1]
@@ -248,7 +248,7 @@ def test_closing_does_not_wait_for_a_blocked_publisher(
         server = serve(running)
         with RawClient(server.url) as client:
             client.open(1)
-            client.send(publishing(1, b"m", key="q"))
+            client.send(publish_frames(1, b"m", key="q"))
             ending = threading.Thread(target=server.close, args=(20,))
             ending.start()
             (received,) = client.read(1)

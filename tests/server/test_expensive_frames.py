@@ -18,7 +18,7 @@ from minibroker.wire.fields import MAX_VALUES
 from ..fuzz.cost import cost_of
 from ..support.raw_client import RawClient
 from .native.native_pair import NativeClient
-from .pair import Client, frame, publishing
+from .pair import Client, frame, publish_frames
 
 MANY = 900_000
 MAX_STEPS = 10 * MAX_VALUES
@@ -32,8 +32,8 @@ NULLS = b"A" + sized(b"V" * MANY)
 TABLE = sized(b"\x01k" + NULLS)
 AMQP_FRAMES = {
     "arguments": frame(METHOD, 1, b"\0\x32\0\x0a\0\0\x01q\0" + TABLE),
-    "headers": publishing(1, b"x", header=b"\xa0\0\x01t" + TABLE, frame_max=0),
-    "property flags": publishing(1, b"x", header=b"\0\x01" * MANY + b"\0\0", frame_max=0),
+    "headers": publish_frames(1, b"x", header=b"\xa0\0\x01t" + TABLE, frame_max=0),
+    "property flags": publish_frames(1, b"x", header=b"\0\x01" * MANY + b"\0\0", frame_max=0),
 }
 
 
@@ -108,9 +108,9 @@ def test_a_large_batch_is_published_in_steps_and_in_order(broker, headers, frame
     client.server.receive(b"".join(native.frame([native.PUBLISH, 1, each]) for each in batches))
     assert queue.message_count == per_step
     while not client.server.reading:
-        woken = client.outlet.woken_times
+        woken = client.outlet.wakeups
         client.server.poll()  # even while the client does not read its output
-        assert client.server.reading or client.outlet.woken_times > woken
+        assert client.server.reading or client.outlet.wakeups > woken
     channel = broker.connect().channel()
     assert [channel.get("q", no_ack=True).entry.message.body for _ in bodies] == bodies
 

@@ -17,7 +17,7 @@ from minibroker.wire.amqp.frames import body_frames, header_frame, method_frame
 from ..fuzz.cost import cost_of
 from ..support.raw_client import FRAME_MAX
 from .native.native_pair import NativeClient
-from .pair import Client, frame, publishing
+from .pair import Client, frame, publish_frames
 
 MIB = 1 << 20
 PLAIN = Properties()
@@ -196,7 +196,7 @@ def test_the_properties_of_replies_count_towards_the_backlog(client, broker):
 
 def test_a_client_that_does_not_read_returned_messages_is_not_read_either(client):
     for _ in range(3):
-        client.server.receive(publishing(1, bytes(MIB), key="nowhere", mandatory=True))
+        client.server.receive(publish_frames(1, bytes(MIB), key="nowhere", mandatory=True))
     assert not client.server.reading
 
 

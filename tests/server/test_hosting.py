@@ -18,7 +18,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
 from ..support.raw_client import RawClient
-from .pair import publishing
+from .pair import publish_frames
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -105,7 +105,7 @@ def test_several_servers_share_one_broker(broker: Broker, short_tmp_path: Path) 
             publisher.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
             consumer.ask(1, spec.BasicConsume("q", "t"), spec.BasicConsumeOk)
             publisher.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-            publisher.send(publishing(1, b"across", key="q"))
+            publisher.send(publish_frames(1, b"across", key="q"))
             assert publisher.read(1)[0].method == spec.BasicAck(1)
             assert consumer.read(1)[0].body == b"across"
         assert_serving(other.url)

@@ -69,9 +69,9 @@ def test_auth_mechanisms_govern_both_amqp_versions_but_not_mqtt(broker):
     assert old.server.user != "guest"
     new = AMQP1Client(broker, ServerSettings(**settings))
     new.send(SASL_HEADER)
-    assert not new.heard(SaslMechanisms).sasl_server_mechanisms
+    assert not new.expect(SaslMechanisms).sasl_server_mechanisms
     new.send(frame(0, SaslInit("PLAIN", b"\0ann\0secret").encoded(), SASL))
-    assert new.heard(SaslOutcome).outcome == 1
+    assert new.expect(SaslOutcome).outcome == 1
     assert mqtt_user(broker, settings, user="ann", password="secret") == "ann"
 
 
@@ -84,7 +84,7 @@ def test_an_anonymous_login_requires_the_configured_password(broker, name, passw
     client = Client(broker, settings=ServerSettings(**settings))
     client.greet()
     answer = spec.ConnectionTune if accepted else spec.ConnectionClose
-    client.ask(0, client.start_ok()._replace(mechanism="ANONYMOUS", response=b""), answer)
+    client.send_records(0, client.start_ok()._replace(mechanism="ANONYMOUS", response=b""), answer)
     assert mqtt_user(broker, settings) == (name if accepted else None)
 
 

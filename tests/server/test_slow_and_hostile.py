@@ -18,7 +18,7 @@ from minibroker.wire.amqp.frames import method_frame
 
 from ..support.raw_client import RawClient
 from ..support.waiting import wait_until
-from .pair import publishing, raw_method
+from .pair import publish_frames, raw_method
 from .server_thread import call_in_server
 
 if TYPE_CHECKING:
@@ -103,7 +103,7 @@ def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
     for _ in range(16):
         channel.publish("", "q", bytes(MIB))
     server, model = serve(realtime_broker), realtime_broker.model
-    message = publishing(1, bytes(50_000), key="nowhere")
+    message = publish_frames(1, bytes(50_000), key="nowhere")
     with RawClient(server.url, receive_buffer=64 << 10) as slow:
         slow.open(1)
         slow.send(method_frame(1, spec.BasicConsume("q", "t", no_ack=True)))
@@ -209,7 +209,7 @@ def test_half_a_frame_followed_by_silence_is_harmless(
     realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
     server = serve(realtime_broker)
-    whole = publishing(1, b"body", key="q")
+    whole = publish_frames(1, b"body", key="q")
     for cut in (1, 6, 7, 8, 20, len(whole) - 1):
         with RawClient(server.url) as half:
             half.open(1)

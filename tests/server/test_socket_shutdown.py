@@ -16,7 +16,7 @@ from minibroker.wire.native import LOGIN, MAGIC, frame
 from minibroker.wire.native import method_frame as native_frame
 
 from ..support.raw_client import RawClient
-from .pair import publishing
+from .pair import publish_frames
 from .server_thread import call_in_server
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from minibroker.server import HostedServer
 
 MIB = 1 << 20
-LATE = publishing(1, bytes(100_000), key="q") * 100
+LATE = publish_frames(1, bytes(100_000), key="q") * 100
 """More data than the buffers of both sockets can hold."""
 
 
@@ -37,7 +37,7 @@ def test_input_after_a_close_is_discarded_and_the_client_closes_the_socket_first
     with RawClient(server.url) as client:
         client.open(1)
         client.ask(1, spec.QueueDeclare("q", durable=True), spec.QueueDeclareOk)
-        client.send(publishing(1, b"before", key="q") + method_frame(0, spec.ConnectionClose()))
+        client.send(publish_frames(1, b"before", key="q") + method_frame(0, spec.ConnectionClose()))
         client.send(LATE)  # like a client that queues its frames per channel
         (received,) = client.read(1)
         assert received.method == spec.ConnectionCloseOk()

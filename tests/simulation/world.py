@@ -17,7 +17,7 @@ from minibroker.model.profile import PROFILES
 from minibroker.model.timers import Timers
 from minibroker.storage.inspection import check
 
-from ..broker.described import assert_usage_counts
+from ..broker.durable_state import assert_usage_counts
 from ..storage.segments.faulty import MODIFYING, FaultyFiles
 from .clients import Client, declare
 from .model import Model

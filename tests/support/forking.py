@@ -11,14 +11,14 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-FORKS = [
+FORK_MARKS = [
     pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system"),
     pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning"),
 ]
 """The `pytestmark` for a module whose tests fork."""
 
 
-def in_a_child(function: Callable[[], object]) -> str:
+def run_in_fork(function: Callable[[], object]) -> str:
     """Call `function` in a forked child, and return its result or exception as a string.
 
     The child is killed after 10 seconds.

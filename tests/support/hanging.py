@@ -20,7 +20,7 @@ import pytest
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-__all__ = ["Watch", "may_take_long"]
+__all__ = ["Watchdog", "disable_watchdog"]
 
 TIMEOUT = 300
 """The time limit for one test, in seconds."""
@@ -44,10 +44,10 @@ if os.getppid() == watched:
 """
 
 
-class Watch:
+class Watchdog:
     """A pytest plugin that notifies the watchdog process when a test starts and ends."""
 
-    current: Watch | None = None
+    current: Watchdog | None = None
     """This process's instance, if it has one."""
 
     def __init__(self, timeout: int = TIMEOUT) -> None:
@@ -78,8 +78,8 @@ class Watch:
             self._process.stdin.write(command)
 
 
-def may_take_long() -> None:
+def disable_watchdog() -> None:
     """Disable the watchdog for the current test, whose waits must all have their own timeouts."""
     faulthandler.cancel_dump_traceback_later()
-    if Watch.current is not None:
-        Watch.current.send(b"-")
+    if Watchdog.current is not None:
+        Watchdog.current.send(b"-")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import sys
 from collections.abc import Iterator
@@ -31,8 +32,8 @@ def resource_limit(name: str, maximum: int) -> Iterator[None]:
 
 
 def address_in_use() -> str:
-    """Return this system's error text for a port that is in use."""
+    """Return a pattern for MiniBroker's and this system's error text for a port in use."""
     with socket.create_server(("127.0.0.1", 0)) as taken, socket.socket() as other:
         with pytest.raises(OSError) as caught:  # noqa: PT011 -- the text is the result
             other.bind(taken.getsockname())
-        return caught.value.strerror
+        return f"Address already in use|{re.escape(caught.value.strerror)}"

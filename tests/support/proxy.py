@@ -8,7 +8,7 @@ import threading
 from contextlib import suppress
 from typing import Self
 
-__all__ = ["Proxy", "answering"]
+__all__ = ["Proxy", "serve_fixed_reply"]
 
 
 class Proxy:
@@ -21,11 +21,11 @@ class Proxy:
         self._pairs: list[tuple[socket.socket, socket.socket]] = []
         self._lock = threading.Lock()
         self.accepted = 0
-        self.deaf = False
+        self.discarding = False
         """Whether to discard data in both directions instead of forwarding it."""
         self.cut_after: int | None = None
         """Reset the connection after this many bytes from clients, usually in mid-frame."""
-        self.cut_back_after: int | None = None
+        self.cut_after_broker_bytes: int | None = None
         """Reset the connection after this many bytes from the broker."""
         self.refusing = False
         """Whether to close new connections immediately."""
@@ -59,10 +59,10 @@ class Proxy:
                 self._pairs.append((client, server))
             for source, sink, back in ((client, server, False), (server, client, True)):
                 threading.Thread(
-                    target=self._pass_on, args=(source, sink, back, (client, server)), daemon=True
+                    target=self._forward, args=(source, sink, back, (client, server)), daemon=True
                 ).start()
 
-    def _pass_on(
+    def _forward(
         self,
         source: socket.socket,
         sink: socket.socket,
@@ -71,21 +71,21 @@ class Proxy:
     ) -> None:
         with suppress(OSError):
             while data := source.recv(1 << 16):
-                if self.deaf:
+                if self.discarding:
                     continue
-                left = self.cut_back_after if back else self.cut_after
+                left = self.cut_after_broker_bytes if back else self.cut_after
                 if left is not None and len(data) >= left:
                     sink.sendall(data[:left])
-                    self.cut_after = self.cut_back_after = None
+                    self.cut_after = self.cut_after_broker_bytes = None
                     self._reset(pair)
                     return
                 if left is not None:
                     if back:
-                        self.cut_back_after = left - len(data)
+                        self.cut_after_broker_bytes = left - len(data)
                     else:
                         self.cut_after = left - len(data)
                 sink.sendall(data)
-        if not self.deaf:
+        if not self.discarding:
             self._close(pair)
 
     def _reset(self, pair: tuple[socket.socket, socket.socket]) -> None:
@@ -107,13 +107,13 @@ class Proxy:
         for pair in pairs:
             self._reset(pair)
 
-    def cut_and_hear(self) -> None:
+    def cut_and_resume(self) -> None:
         """Reset all connections, then stop discarding data so that new connections work."""
         with self._lock:  # delays new connections until forwarding has resumed
             pairs, self._pairs = self._pairs, []
             for pair in pairs:
                 self._reset(pair)
-            self.deaf = False
+            self.discarding = False
 
     def close(self) -> None:
         """Stop listening and reset all connections."""
@@ -130,7 +130,7 @@ class Proxy:
         self.close()
 
 
-def answering(answer: bytes) -> tuple[socket.socket, int]:
+def serve_fixed_reply(answer: bytes) -> tuple[socket.socket, int]:
     """Start a listener that replies to its first client with `answer`. Return it and its port."""
     listener = socket.create_server(("127.0.0.1", 0))
 

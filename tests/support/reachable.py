@@ -21,7 +21,7 @@ def references(root):
     return found
 
 
-def left_behind(root, cycle, times=40):
+def leaked_types(root, cycle, times=40):
     """Repeat `cycle(name)`, and return the growth of each type that `root` accumulates."""
     counts = []
     for start in (0, times):

@@ -12,16 +12,16 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PROGRAM = """
 import faulthandler, threading
-from tests.support.hanging import Watch, may_take_long
+from tests.support.hanging import Watchdog, disable_watchdog
 
 faulthandler.enable()
-Watch.current = Watch(timeout=1)
-test = Watch.current.pytest_runtest_protocol()
+Watchdog.current = Watchdog(timeout=1)
+test = Watchdog.current.pytest_runtest_protocol()
 next(test)
 {before}
 threading.Event().wait({seconds})
 test.close()
-Watch.current.pytest_unconfigure()
+Watchdog.current.pytest_unconfigure()
 """
 
 
@@ -41,4 +41,4 @@ def test_a_hung_worker_is_killed_and_prints_its_stacks() -> None:
 
 
 def test_may_take_long_disables_the_timeout() -> None:
-    assert run("may_take_long()", 1.5).returncode == 0
+    assert run("disable_watchdog()", 1.5).returncode == 0

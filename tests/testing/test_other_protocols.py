@@ -54,7 +54,7 @@ def amqp(broker: TestBroker) -> Client:
     client = Client(broker).login()
     client.sender("/queues/jobs")
     client.receiver("/queues/jobs", credit=1)
-    client.said.clear()
+    client.received.clear()
     return client
 
 
@@ -107,7 +107,7 @@ def test_clock_expires_an_amqp_1_0_message(broker: TestBroker, amqp: Client) -> 
 
 
 def test_clock_expires_an_mqtt_session(broker: TestBroker, sensor: Device, display: Device) -> None:
-    display.leave()
+    display.disconnect()
     sensor.publish(TOPIC, b"21", message_expiry=60)
     broker.assert_queue(SESSION, ready=1)
     broker.clock.advance("1m")
@@ -124,10 +124,10 @@ def test_publish_can_be_nacked_in_each_protocol(
 ) -> None:
     broker.faults.on("publish").nack()
     amqp.publish(b"1")
-    assert isinstance(record_of(amqp.heard(Disposition).state), Rejected)
+    assert isinstance(record_of(amqp.expect(Disposition).state), Rejected)
     (answer,) = sensor.publish(TOPIC)
     assert answer.codes == bytes((Reason.IMPLEMENTATION_SPECIFIC,))
-    assert not display.hear()
+    assert not display.read()
 
 
 def test_ack_can_be_lost_in_each_protocol(
@@ -140,7 +140,7 @@ def test_ack_can_be_lost_in_each_protocol(
     broker.assert_queue("jobs", bodies=[b"1"])
     sensor.publish(TOPIC, b"21")
     assert display.bodies() == [b"21"]
-    display.vanish()
+    display.drop()
     broker.assert_queue(SESSION, bodies=[b"21"])
 
 
@@ -163,7 +163,7 @@ def test_connection_can_be_closed_in_each_protocol(
 ) -> None:
     broker.faults.on("publish").close_connection(320, "maintenance")
     amqp.publish(b"1")
-    error: Any = record_of(amqp.heard(Close).error)
+    error: Any = record_of(amqp.expect(Close).error)
     assert error.description == "Connection forced: maintenance"
     (reply,) = sensor.publish(TOPIC)
     assert (reply.kind, reply.codes[0]) == (mqtt.DISCONNECT, Reason.SERVER_SHUTTING_DOWN)
@@ -258,7 +258,7 @@ def test_no_will_message_is_published_after_a_reset_or_restore(how, delay):
         will = TOPIC, b"bye", 1, True
         device.connect(will=will, will_values={"will_delay": delay}, session_expiry=60)
         broker.reset() if how == "reset" else broker.restore(empty)
-        device.hear()
+        device.read()
         assert not broker.vhosts["/"].queues
         broker.clock.advance(10)
         assert not broker.vhosts["/"].queues

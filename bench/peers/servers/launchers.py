@@ -9,5 +9,5 @@ _backends = import_module("tests.support.servers.backends")
 BackendServer, MosquittoServer = _backends.BackendServer, _backends.MosquittoServer
 THIRD_PARTY = import_module("tests.support.servers.kinds").THIRD_PARTY
 create_server = import_module("tests.support.servers.kinds").create_server
-url_of = import_module("tests.client.remote.places").url_of
+url_of = import_module("tests.client.remote.namespaces").url_of
 free_ports = import_module("tests.support.ports").free_ports

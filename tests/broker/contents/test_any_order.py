@@ -9,8 +9,8 @@ import pytest
 
 from minibroker import Properties
 
-from ..described import assert_usage_counts
-from ..restarts import Restarts, persistent
+from ..durable_state import assert_usage_counts
+from ..restarts import RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -24,7 +24,7 @@ def peek_bodies(broker: Broker, queue: str) -> list[str]:
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("arguments", [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}])
 def test_removing_any_messages_keeps_the_rest_in_order(
-    world: Restarts, seed: int, arguments: Table
+    world: RestartableBroker, seed: int, arguments: Table
 ) -> None:
     random = Random(f"{seed} {arguments}")
     channel = world.channel()

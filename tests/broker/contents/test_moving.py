@@ -17,7 +17,7 @@ from minibroker.model.queues import Entry
 from minibroker.model.queues.paged import PAGE_ENTRIES
 from minibroker.wire.amqp import encode_properties
 
-from ..restarts import PERSISTENT, Restarts, persistent
+from ..restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -74,7 +74,7 @@ KINDS: list[Table] = [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}]
 
 @pytest.mark.parametrize("arguments", KINDS)
 def test_all_messages_move_in_order_and_survive_a_restart(
-    world: Restarts, restart: Callable[[], Broker], arguments: Table
+    world: RestartableBroker, restart: Callable[[], Broker], arguments: Table
 ) -> None:
     channel = world.channel()
     for name in ("from", "to"):
@@ -91,7 +91,7 @@ def test_all_messages_move_in_order_and_survive_a_restart(
 
 @pytest.mark.parametrize("arguments", KINDS)
 def test_moving_selected_messages_leaves_the_rest_unchanged(
-    world: Restarts, restart: Callable[[], Broker], arguments: Table
+    world: RestartableBroker, restart: Callable[[], Broker], arguments: Table
 ) -> None:
     channel = world.channel()
     for name in ("from", "to"):
@@ -401,7 +401,7 @@ def test_invalid_target_is_rejected_before_any_message_moves(
 
 
 def test_only_persistent_messages_survive_a_move_and_a_restart(
-    world: Restarts, restart: Callable[[], Broker]
+    world: RestartableBroker, restart: Callable[[], Broker]
 ) -> None:
     channel = world.channel()
     for name in ("from", "to"):
@@ -426,7 +426,7 @@ def test_rotating_exchange_advances_once_per_moved_message(broker, channel, behi
 
 
 def test_a_backlog_that_expires_is_moved_under_a_memory_limit(clock: ManualClock) -> None:
-    world = Restarts(clock, memory_limit=1 << 30, segment_size=1 << 20)
+    world = RestartableBroker(clock, memory_limit=1 << 30, segment_size=1 << 20)
     channel = world.channel()
     channel.declare_queue("from", durable=True, arguments={"x-message-ttl": 60_000})
     channel.declare_queue("to", durable=True)
@@ -439,7 +439,7 @@ def test_a_backlog_that_expires_is_moved_under_a_memory_limit(clock: ManualClock
     world.close()
 
 
-def test_move_raises_if_the_broker_closes_meanwhile(world: Restarts) -> None:
+def test_move_raises_if_the_broker_closes_meanwhile(world: RestartableBroker) -> None:
     channel, broker = world.channel(), world.broker
     for name in ("from", "to"):
         channel.declare_queue(name, durable=True)
@@ -451,7 +451,7 @@ def test_move_raises_if_the_broker_closes_meanwhile(world: Restarts) -> None:
 
 
 def test_quorum_queue_written_under_another_profile_is_moved_completely(clock: ManualClock) -> None:
-    world = Restarts(clock, profile="rabbitmq-4.2")
+    world = RestartableBroker(clock, profile="rabbitmq-4.2")
     channel = world.channel()
     channel.declare_queue("from", durable=True, arguments={"x-queue-type": "quorum"})
     channel.declare_queue("to", durable=True)

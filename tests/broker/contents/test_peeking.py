@@ -11,7 +11,7 @@ from minibroker import Properties
 from minibroker.errors import ConnectionForced, NotFound
 from minibroker.model.queues.paged import PAGE_ENTRIES
 
-from ..restarts import PERSISTENT, Restarts, persistent
+from ..restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -68,7 +68,7 @@ def test_peek_does_not_change_order_flags_or_deadlines(
     "arguments", [{}, {"x-max-priority": 9}, {"x-queue-type": "quorum"}, {"x-queue-type": "stream"}]
 )
 def test_pages_of_any_queue_show_everything_once_and_in_order(
-    world: Restarts, arguments: Table
+    world: RestartableBroker, arguments: Table
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True, arguments=arguments)
@@ -96,7 +96,7 @@ def test_pages_of_any_queue_show_everything_once_and_in_order(
     "arguments", [{}, {"x-max-priority": 9}, {"x-queue-type": "quorum"}, {"x-queue-type": "stream"}]
 )
 def test_a_search_examines_every_message_of_a_paged_out_queue_once(
-    world: Restarts, arguments: Table
+    world: RestartableBroker, arguments: Table
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True, arguments=arguments)
@@ -129,7 +129,7 @@ def test_other_threads_can_publish_while_a_search_examines_a_message(
 
 
 def test_a_page_in_the_middle_reads_little_of_a_long_backlog(
-    world: Restarts, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True)

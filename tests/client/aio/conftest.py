@@ -11,7 +11,7 @@ from minibroker_client import aio
 
 from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT
-from ..remote.places import KINDS, howto_driver, own_database
+from ..remote.namespaces import KINDS, empty_redis_database, howto_driver
 from ..resilience.conftest import proxy, real_broker, scheme
 from .running import Run
 
@@ -36,7 +36,7 @@ def broker_url(
     elif request.param == "sqlite":
         yield f"{howto_driver()}:///{tmp_path}/queues.db"
     elif request.param == "redis":
-        yield own_database()
+        yield empty_redis_database()
     elif request.param == "nats":
         server = shared_server("nats")
         yield f"nats://{server.host}:{server.port}/t{secrets.token_hex(6)}"

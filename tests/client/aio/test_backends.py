@@ -23,7 +23,7 @@ from minibroker_client.exceptions import (
 
 from ...support.servers.backends import RedisServer
 from ...support.waiting import TIMEOUT, async_wait_until
-from ..remote.places import KINDS, howto_driver
+from ..remote.namespaces import KINDS, howto_driver
 from .running import run_async
 
 needs_redis = pytest.mark.skipif("redis" not in KINDS, reason="Redis is not a selected backend")
@@ -35,7 +35,7 @@ def url(tmp_path: Path) -> str:
 
 
 @pytest.fixture
-def server(other_programs: None, tmp_path: Path) -> Iterator[RedisServer]:
+def server(third_party_server: None, tmp_path: Path) -> Iterator[RedisServer]:
     with RedisServer(tmp_path) as server:
         yield server
 

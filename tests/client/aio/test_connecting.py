@@ -92,7 +92,7 @@ def test_connecting_can_be_a_task_that_is_cancelled(proxy: Proxy, scheme: str) -
     async def test() -> None:
         connection = await asyncio.create_task(aio.connect(proxy.url(scheme)))
         await connection.close()
-        proxy.deaf = True
+        proxy.discarding = True
         task = asyncio.create_task(aio.connect(proxy.url(scheme)))
         await asyncio.sleep(0.01)
         task.cancel()

@@ -213,10 +213,10 @@ def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, schem
         options: dict[str, Any] = {"recover": True, "transport_options": QUICK_RETRIES}
         async with aio.connect(proxy.url(scheme), **options) as connection:
             channel = await connection.channel()
-            proxy.deaf = True
+            proxy.discarding = True
             closing = asyncio.ensure_future(channel.close())
             await async_wait_until(lambda: channel.closed)
-            proxy.cut_and_hear()
+            proxy.cut_and_resume()
             await closing
             await connection.available()
             assert channel.closed

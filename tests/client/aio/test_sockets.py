@@ -27,9 +27,9 @@ from minibroker_client.lifecycle.steps import resolve
 from minibroker_client.protocol.shell import PendingAnswer
 from minibroker_client.transport.nonblocking import readable
 
-from ...support.proxy import Proxy, answering
+from ...support.proxy import Proxy, serve_fixed_reply
 from ...support.waiting import async_wait_until
-from ..transport.test_aborting import Stopping
+from ..transport.test_aborting import StallingProxy
 from .running import run_async
 
 
@@ -37,7 +37,7 @@ def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> 
     async def test() -> None:
         connection = await aio.connect(proxy.url(scheme), heartbeat=1)
         channel = await connection.channel()
-        proxy.deaf = True
+        proxy.discarding = True
         with pytest.raises(ConnectionLost, match="heartbeats were missed"):
             await channel.declare_queue("q")
         await connection.close()
@@ -57,7 +57,7 @@ def test_heartbeats_keep_an_idle_connection(proxy: Proxy, scheme: str) -> None:
 
 def test_connecting_to_a_silent_server_times_out(scheme: str) -> None:
     async def test() -> None:
-        listener, port = answering(b"")
+        listener, port = serve_fixed_reply(b"")
         with listener, pytest.raises(TimeoutError, match=r"did not answer within 0.1 seconds"):
             await aio.connect(f"{scheme}://127.0.0.1:{port}", connect_timeout=0.1)
 
@@ -201,7 +201,7 @@ def test_closing_does_not_wait_for_a_silent_broker(
     async def test() -> None:
         connection = await aio.connect(proxy.url(scheme))
         channel = await connection.channel()
-        proxy.deaf = True
+        proxy.discarding = True
         sending = asyncio.create_task(channel.publish("", "q", bytes(50_000_000)))
         await asyncio.sleep(0)
         await connection.close()
@@ -219,7 +219,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
     async def test() -> None:
         with (
             real_broker.listen() as server,
-            Stopping(urlsplit(server.url).port or 0) as proxy,
+            StallingProxy(urlsplit(server.url).port or 0) as proxy,
         ):
             connection = await aio.connect(proxy.url(scheme))
             channel = await connection.channel(confirm=False)

@@ -19,7 +19,7 @@ from ...support.waiting import TIMEOUT
 MakeLink = Callable[..., BridgeLink]
 
 
-class Side:
+class BrokerEnd:
     """A connection to one of a link's brokers, with a confirm channel and a durable queue `q`."""
 
     def __init__(self, where: Any) -> None:
@@ -54,27 +54,27 @@ class Side:
 
 
 @pytest.fixture
-def near() -> Iterator[Side]:
+def near() -> Iterator[BrokerEnd]:
     """Yield the link's source, an in-process broker on the real clock."""
     with Broker() as broker:
-        side = Side(broker)
+        side = BrokerEnd(broker)
         with side.connection:
             yield side
         broker._check()
 
 
 @pytest.fixture
-def far() -> Iterator[Side]:
+def far() -> Iterator[BrokerEnd]:
     """Yield the link's target, an in-process broker on the real clock."""
     with Broker() as broker:
-        side = Side(broker)
+        side = BrokerEnd(broker)
         with side.connection:
             yield side
         broker._check()
 
 
 @pytest.fixture
-def link(near: Side, far: Side) -> MakeLink:
+def link(near: BrokerEnd, far: BrokerEnd) -> MakeLink:
     """Return a factory for links from `near` to `far` with short retry delays."""
 
     def make_link(**settings: Any) -> BridgeLink:
@@ -95,7 +95,7 @@ def scheme(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def proxy(far: Side) -> Iterator[Proxy]:
+def proxy(far: BrokerEnd) -> Iterator[Proxy]:
     """Yield a TCP proxy in front of the target broker."""
     with far.where.listen() as server:
         port = urlsplit(server.url).port

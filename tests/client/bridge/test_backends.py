@@ -13,9 +13,10 @@ from minibroker import Broker
 from minibroker_client import Connection, Exchange, Queue
 from minibroker_client.bridge import Bridge, BridgeLink
 
+from ...support.servers.shared import shared_server
 from ...support.waiting import wait_until
-from ..remote.places import KINDS, place_of
-from .conftest import Side
+from ..remote.namespaces import KINDS, url_of
+from .conftest import BrokerEnd
 
 BODIES = [b"%d" % number for number in range(100)]
 
@@ -24,33 +25,33 @@ BODIES = [b"%d" % number for number in range(100)]
 def test_all_messages_survive_a_round_trip_through_a_backend(kind: str, tmp_path: Path) -> None:
     source_url, target_url = f"file://{tmp_path}/away", f"file://{tmp_path}/home"
     options = {"prefix": f"t{secrets.token_hex(6)}"}
-    with place_of(kind) as url:
-        for location, queue, own in (
-            (source_url, "out", {}),
-            (target_url, "in", {}),
-            (url, "middle", options),
-        ):
-            declare(location, queue, own)
-        common: dict[str, Any] = {"exchange": "", "interval_start": 0.05, "lag_interval": 0.05}
-        up = BridgeLink(
-            name="up", source=source_url, queue="out", target=url, routing_key="middle",
-            target_options=options, **common,
-        )  # fmt: skip
-        down = BridgeLink(
-            name="down", source=url, queue="middle", target=target_url, routing_key="in",
-            source_options=options, **common,
-        )  # fmt: skip
-        with Connection(source_url) as connection:
-            raw = connection.channel().raw
-            for number, body in enumerate(BODIES):
-                values = {"message_id": str(number), "headers": {"n": number}}
-                raw.publish("", "out", body, raw.properties({**values, "delivery_mode": 2}))
-        with Bridge(up, down) as bridge:
-            wait_until(lambda: bridge.health()["down"].forwarded >= len(BODIES))
-            health = bridge.health()
-        assert health["up"].forwarded == len(BODIES)
-        assert (health["up"].last_error, health["down"].last_error) == (None, None)
-        found = received(target_url, "in")
+    url = url_of(shared_server(kind))
+    for location, queue, own in (
+        (source_url, "out", {}),
+        (target_url, "in", {}),
+        (url, "middle", options),
+    ):
+        declare(location, queue, own)
+    common: dict[str, Any] = {"exchange": "", "interval_start": 0.05, "lag_interval": 0.05}
+    up = BridgeLink(
+        name="up", source=source_url, queue="out", target=url, routing_key="middle",
+        target_options=options, **common,
+    )  # fmt: skip
+    down = BridgeLink(
+        name="down", source=url, queue="middle", target=target_url, routing_key="in",
+        source_options=options, **common,
+    )  # fmt: skip
+    with Connection(source_url) as connection:
+        raw = connection.channel().raw
+        for number, body in enumerate(BODIES):
+            values = {"message_id": str(number), "headers": {"n": number}}
+            raw.publish("", "out", body, raw.properties({**values, "delivery_mode": 2}))
+    with Bridge(up, down) as bridge:
+        wait_until(lambda: bridge.health()["down"].forwarded >= len(BODIES))
+        health = bridge.health()
+    assert health["up"].forwarded == len(BODIES)
+    assert (health["up"].last_error, health["down"].last_error) == (None, None)
+    found = received(target_url, "in")
     assert {message.body for message in found} == set(BODIES)
     for message in found:
         assert message.properties.message_id == message.body.decode()
@@ -72,7 +73,7 @@ def received(url: str, queue: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("south", ["amqp", "minibroker", "file"])
-def test_bidirectional_links_do_not_loop(south: str, near: Side, tmp_path: Path) -> None:
+def test_bidirectional_links_do_not_loop(south: str, near: BrokerEnd, tmp_path: Path) -> None:
     news = Exchange("news", type="fanout")
     with ExitStack() as stack:
         url = f"file://{tmp_path}/south"

@@ -14,7 +14,7 @@ from minibroker.server.tls import server_context
 from minibroker_client.bridge import Bridge
 
 from ...support.waiting import wait_until
-from .conftest import MakeLink, Side
+from .conftest import BrokerEnd, MakeLink
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def files(tmp_path: Path) -> dict[str, str]:
 
 
 @pytest.fixture
-def port(far: Side, files: dict[str, str]) -> Iterator[int]:
+def port(far: BrokerEnd, files: dict[str, str]) -> Iterator[int]:
     """Yield a TLS port of the target broker that requires a client certificate."""
     tls = server_context(files["server"], files["server"], files["ca"])
     with far.where.listen("127.0.0.1", 0, tls=tls) as server:
@@ -40,7 +40,7 @@ def port(far: Side, files: dict[str, str]) -> Iterator[int]:
 
 @pytest.mark.parametrize("scheme", ["amqps", "minibrokers"])
 def test_certificates_come_from_the_url_or_the_options(
-    near: Side, far: Side, link: MakeLink, files: dict[str, str], port: int, scheme: str
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, files: dict[str, str], port: int, scheme: str
 ) -> None:
     url = f"{scheme}://127.0.0.1:{port}/"
     own = {"ca_certs": files["ca"], "certfile": files["client"]}
@@ -56,7 +56,7 @@ def test_certificates_come_from_the_url_or_the_options(
     assert far.bodies() == [b"1", b"2"]
 
 
-def test_a_target_is_not_trusted_without_its_ca(near: Side, link: MakeLink, port: int) -> None:
+def test_a_target_is_not_trusted_without_its_ca(near: BrokerEnd, link: MakeLink, port: int) -> None:
     near.publish(b"1")
     with Bridge(link(target=f"amqps://127.0.0.1:{port}/")) as bridge:
         wait_until(lambda: "TLS handshake with" in str(bridge.health()["up"].last_error))

@@ -14,11 +14,11 @@ from minibroker_client.bridge.declaring import with_directory_defaults
 from minibroker_client.bridge.link import sides_to_declare
 
 from ...support.waiting import wait_until
-from .conftest import MakeLink, Side
+from .conftest import BrokerEnd, MakeLink
 
 
 def test_a_fresh_directory_gets_queue_exchange_and_bindings(
-    tmp_path: Path, far: Side, link: MakeLink
+    tmp_path: Path, far: BrokerEnd, link: MakeLink
 ) -> None:
     directory_url = f"file://{tmp_path}/spool"
     up = link(
@@ -44,7 +44,7 @@ def test_a_fresh_directory_gets_queue_exchange_and_bindings(
     [({"routing_key": "new"}, "new"), ({"routing_keys": {"q": "new", "x": "other"}}, "new")],
 )
 def test_the_queues_named_by_routing_keys_are_declared_at_the_target(
-    near: Side, far: Side, link: MakeLink, settings: dict[str, Any], queue: str
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, settings: dict[str, Any], queue: str
 ) -> None:
     near.publish(b"1")
     with Bridge(link(declare=["to"], **settings)) as bridge:
@@ -52,7 +52,7 @@ def test_the_queues_named_by_routing_keys_are_declared_at_the_target(
     assert far.bodies(queue) == [b"1"]
 
 
-def test_the_target_exchange_is_declared_unless_it_exists(far: Side, link: MakeLink) -> None:
+def test_the_target_exchange_is_declared_unless_it_exists(far: BrokerEnd, link: MakeLink) -> None:
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
     for exchange in ("old", "new"):
         with Bridge(link(declare=True, exchange=exchange, queue="made")) as bridge:
@@ -61,7 +61,7 @@ def test_the_target_exchange_is_declared_unless_it_exists(far: Side, link: MakeL
     far.raw.call(ExchangeDeclare("old", "fanout", durable=True))
 
 
-def test_nothing_is_declared_by_default(far: Side, link: MakeLink) -> None:
+def test_nothing_is_declared_by_default(far: BrokerEnd, link: MakeLink) -> None:
     with Bridge(link(exchange="none")) as bridge:
         wait_until(lambda: bridge.health()["up"].state == "retrying")
         assert "no exchange 'none'" in str(bridge.health()["up"].last_error)

@@ -21,7 +21,7 @@ from minibroker_client.transport.memory import MemoryChannel
 
 from ...support.proxy import Proxy
 from ...support.waiting import wait_until
-from .conftest import MakeLink, Side
+from .conftest import BrokerEnd, MakeLink
 
 NUMBERS = [b"%d" % number for number in range(300)]
 
@@ -42,7 +42,7 @@ def running(link: BridgeLink, kind: type[Forwarder] = Forwarder, **more: Any) ->
 
 
 def test_messages_are_forwarded_in_order_and_then_deleted(
-    near: Side, far: Side, link: MakeLink
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
 ) -> None:
     near.publish(*NUMBERS)
     with running(link(confirm_window=7)) as forwarder:
@@ -58,17 +58,17 @@ def test_messages_are_forwarded_in_order_and_then_deleted(
 
 
 def test_unconfirmed_messages_stay_at_the_source(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy, scheme: str
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
     near.publish(b"1", b"2")
     with running(link(target=proxy.url(scheme))) as forwarder:
         wait_until(lambda: forwarder.health().forwarded == 2)
-        proxy.deaf = True
+        proxy.discarding = True
         near.publish(b"3", b"4")
         wait_until(lambda: forwarder._target.unconfirmed == 2)
         wait_until(lambda: forwarder.health().lag == 2)
         assert forwarder.health().forwarded == 2
-        proxy.cut_and_hear()
+        proxy.cut_and_resume()
         wait_until(lambda: forwarder.health().forwarded == 4)
         assert forwarder.health().repeated == 2
     assert far.bodies() == [b"1", b"2", b"3", b"4"]
@@ -76,20 +76,20 @@ def test_unconfirmed_messages_stay_at_the_source(
 
 
 def test_stopping_before_a_confirm_leaves_the_message_at_the_source(
-    near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+    near: BrokerEnd, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.1)
     monkeypatch.setattr("minibroker_client.transport.socket_connection.CLOSE_TIMEOUT", 0.1)
     with running(link(target=proxy.url())) as forwarder:
         wait_until(lambda: forwarder.health().state == "running")
-        proxy.deaf = True
+        proxy.discarding = True
         near.publish(b"1")
         wait_until(lambda: near.count() == 0)
     assert near.bodies() == [b"1"]
 
 
 def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy, scheme: str
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
     near.publish(*NUMBERS)
     with running(link(target=proxy.url(scheme), confirm_window=20)) as forwarder:
@@ -110,14 +110,14 @@ def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
 
 
 def test_a_lost_source_redelivers_its_messages(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy, scheme: str
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:
     far.publish(*NUMBERS)  # `far` is the source here, because it is behind the proxy
     bridge_link = link(source=proxy.url(scheme), target=near.where, confirm_window=20)
     with running(bridge_link) as forwarder:
         for number in (1, 2):
             wait_until(lambda number=number: forwarder.health().forwarded >= number * 50)
-            proxy.cut_back_after = 500
+            proxy.cut_after_broker_bytes = 500
         wait_until(lambda: far.count() == 0 and forwarder.health().lag == 0)
     messages = near.take()
     assert list(dict.fromkeys(message.body for message in messages)) == NUMBERS
@@ -125,21 +125,21 @@ def test_a_lost_source_redelivers_its_messages(
 
 
 def test_messages_in_flight_when_the_source_was_lost_do_not_fill_the_window(
-    near: Side, link: MakeLink, proxy: Proxy
+    near: BrokerEnd, link: MakeLink, proxy: Proxy
 ) -> None:
     with running(link(target=proxy.url())) as forwarder:
         wait_until(lambda: forwarder.health().state == "running")
-        proxy.deaf = True
+        proxy.discarding = True
         near.publish(bytes(10_000))
         wait_until(lambda: forwarder._window.is_full)
         near.raw.call(QueueDelete("q"))
         wait_until(lambda: forwarder.health().errors > 1)
         assert not forwarder._window.is_full
-        proxy.cut_and_hear()
+        proxy.cut_and_resume()
 
 
 def test_an_unreachable_side_is_retried_and_reported(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy
 ) -> None:
     proxy.refusing = True
     near.publish(b"1")
@@ -157,7 +157,7 @@ def test_an_unreachable_side_is_retried_and_reported(
     assert far.bodies() == [b"1", b"2"]
 
 
-def test_a_missing_source_queue_is_retried(near: Side, far: Side, link: MakeLink) -> None:
+def test_a_missing_source_queue_is_retried(near: BrokerEnd, far: BrokerEnd, link: MakeLink) -> None:
     with running(link(queue="later", routing_key="q")) as forwarder:
         wait_until(lambda: "no queue 'later'" in str(forwarder.health().last_error))
         near.raw.call(QueueDeclare("later"))
@@ -171,7 +171,7 @@ def test_a_missing_source_queue_is_retried(near: Side, far: Side, link: MakeLink
 class SlowConsumer:
     """A consumer that reads the queue `full` only when it is polled."""
 
-    def __init__(self, side: Side) -> None:
+    def __init__(self, side: BrokerEnd) -> None:
         self.side = side
         self.bodies: list[bytes] = []
 
@@ -182,7 +182,7 @@ class SlowConsumer:
 
 
 def test_a_source_failure_during_a_target_outage_is_also_reported(
-    near: Side, link: MakeLink, proxy: Proxy
+    near: BrokerEnd, link: MakeLink, proxy: Proxy
 ) -> None:
     proxy.refusing = True
     bridge_link = link(target=proxy.url(), interval_start=0.2, interval_max=0.2, jitter=0)
@@ -192,14 +192,16 @@ def test_a_source_failure_during_a_target_outage_is_also_reported(
         wait_until(lambda: "no queue 'q'" in str(forwarder.health().last_error))
 
 
-def declare_bounded_queue(far: Side) -> None:
+def declare_bounded_queue(far: BrokerEnd) -> None:
     """Declare the queue `full`, which accepts two messages and rejects further publishes."""
     far.raw.call(
         QueueDeclare("full", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
     )
 
 
-def test_a_nacked_message_is_retried_in_order(near: Side, far: Side, link: MakeLink) -> None:
+def test_a_nacked_message_is_retried_in_order(
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
+) -> None:
     declare_bounded_queue(far)
     near.publish(*NUMBERS[:20])
     with running(link(routing_key="full", confirm_window=1)) as forwarder:
@@ -213,7 +215,7 @@ def test_a_nacked_message_is_retried_in_order(near: Side, far: Side, link: MakeL
 
 
 def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
-    near: Side, far: Side, link: MakeLink
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
 ) -> None:
     declare_bounded_queue(far)
     near.publish(*NUMBERS[:5], key="q")
@@ -227,7 +229,9 @@ def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
     assert taken.bodies == NUMBERS[:5]
 
 
-def test_the_link_waits_for_a_blocked_target(near: Side, far: Side, link: MakeLink) -> None:
+def test_the_link_waits_for_a_blocked_target(
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
+) -> None:
     with far.where.model.lock:
         far.where.model.flow_control.block(MEMORY, lambda: "")
     near.publish(b"1")
@@ -243,7 +247,7 @@ def test_the_link_waits_for_a_blocked_target(near: Side, far: Side, link: MakeLi
 
 
 @pytest.fixture
-def dlx_queue(near: Side) -> str:
+def dlx_queue(near: BrokerEnd) -> str:
     """Declare a source queue that dead-letters to the queue `dead`, and return its name."""
     near.raw.call(QueueDeclare("dead"))
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -255,7 +259,7 @@ MIXED = {"routing_keys": {"bad": "nowhere", "good": "q"}}
 
 
 def test_an_unroutable_message_is_retried_until_it_can_be_routed(
-    near: Side, far: Side, link: MakeLink
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
 ) -> None:
     near.publish(b"1")
     with running(link(routing_key="nowhere")) as forwarder:
@@ -269,7 +273,7 @@ def test_an_unroutable_message_is_retried_until_it_can_be_routed(
 
 @pytest.mark.parametrize("policy", ["drop", "dead-letter"])
 def test_an_unroutable_message_can_be_dropped_or_dead_lettered(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy, dlx_queue: str, policy: Any
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy, dlx_queue: str, policy: Any
 ) -> None:
     for key, body in (("q", b"1"), ("nowhere", b"2"), ("nowhere", b"3"), ("q", b"4")):
         near.publish(body, key=dlx_queue, headers={"to": key})
@@ -289,10 +293,10 @@ def test_an_unroutable_message_can_be_dropped_or_dead_lettered(
 
 
 @pytest.fixture
-def size_limited() -> Iterator[Side]:
+def size_limited() -> Iterator[BrokerEnd]:
     """Yield a target broker with a maximum message size of 100 bytes."""
     with Broker(profile=replace(PROFILES["rabbitmq-4.2"], max_message_size=100)) as broker:
-        side = Side(broker)
+        side = BrokerEnd(broker)
         with side.connection:
             yield side
 
@@ -300,7 +304,7 @@ def size_limited() -> Iterator[Side]:
 @pytest.mark.parametrize("policy", ["drop", "dead-letter"])
 @pytest.mark.parametrize("how", ["memory", "amqp", "minibroker"])
 def test_an_oversized_message_can_be_dropped_or_dead_lettered(
-    near: Side, size_limited: Side, link: MakeLink, dlx_queue: str, policy: Any, how: str
+    near: BrokerEnd, size_limited: BrokerEnd, link: MakeLink, dlx_queue: str, policy: Any, how: str
 ) -> None:
     bodies = [b"1", b"2" * 200, b"3", b"4" * 200, b"5"]
     near.publish(*bodies, key=dlx_queue)
@@ -319,7 +323,7 @@ def test_an_oversized_message_can_be_dropped_or_dead_lettered(
 
 
 def test_an_oversized_message_is_overtaken_and_reported(
-    near: Side, size_limited: Side, link: MakeLink, caplog: pytest.LogCaptureFixture
+    near: BrokerEnd, size_limited: BrokerEnd, link: MakeLink, caplog: pytest.LogCaptureFixture
 ) -> None:
     near.publish(b"1", message_id="first")
     near.publish(b"2" * 200, message_id="large")
@@ -344,7 +348,7 @@ def test_an_oversized_message_is_overtaken_and_reported(
 
 
 def test_a_confirm_window_of_one_keeps_a_rejected_message_from_being_overtaken(
-    near: Side, size_limited: Side, link: MakeLink
+    near: BrokerEnd, size_limited: BrokerEnd, link: MakeLink
 ) -> None:
     near.publish(b"1", b"2" * 200, b"3")
     bridge_link = link(target=size_limited.where, confirm_window=1)
@@ -357,7 +361,7 @@ def test_a_confirm_window_of_one_keeps_a_rejected_message_from_being_overtaken(
 
 @pytest.mark.parametrize("policy", ["retry", "drop", "dead-letter"])
 def test_a_message_that_cannot_be_encoded_for_the_target_is_unfit(
-    near: Side, far: Side, link: MakeLink, dlx_queue: str, policy: Any
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, dlx_queue: str, policy: Any
 ) -> None:
     for body in (b"1", b"2", b"3"):
         near.publish(body, key=dlx_queue, headers={"x": 1})
@@ -374,7 +378,7 @@ def test_a_message_that_cannot_be_encoded_for_the_target_is_unfit(
 
 
 def test_a_permanently_rejected_message_is_unfit(
-    near: Side, far: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A channel reports a permanent rejection through `refusal`, as MQTT 5 channels do."""
     reason = "topic 'q' is not authorized"
@@ -392,7 +396,7 @@ def test_a_permanently_rejected_message_is_unfit(
 
 
 def test_filtered_and_looped_messages_are_deleted_and_counted(
-    near: Side, far: Side, link: MakeLink
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
 ) -> None:
     near.publish(b"1", headers={"go": True})
     near.publish(b"2")
@@ -405,7 +409,9 @@ def test_filtered_and_looped_messages_are_deleted_and_counted(
     assert far.bodies() == [b"1", b"4"]
 
 
-def test_forwarding_respects_the_rate_limit(near: Side, far: Side, link: MakeLink) -> None:
+def test_forwarding_respects_the_rate_limit(
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
+) -> None:
     now = [0.0]
     near.publish(*NUMBERS)
     with running(link(rate=10, burst=3), clock=lambda: now[0]) as forwarder:
@@ -431,7 +437,9 @@ def test_an_unexpected_exception_is_reported_as_a_failure(
     assert (health.state, health.last_error) == ("failed", "ZeroDivisionError: a bug")
 
 
-def test_a_stream_source_logs_a_warning(near: Side, far: Side, link: MakeLink, caplog) -> None:
+def test_a_stream_source_logs_a_warning(
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, caplog
+) -> None:
     near.raw.call(QueueDeclare("s", durable=True, arguments={"x-queue-type": "stream"}))
     with running(link(queue="s", routing_key="q")):
         wait_until(lambda: near.raw.call(QueueDeclare("s", passive=True)).consumer_count)
@@ -443,7 +451,7 @@ def test_a_stream_source_logs_a_warning(near: Side, far: Side, link: MakeLink, c
 
 @pytest.mark.parametrize(("returns", "warnings"), [(9, 0), (10, 1)])
 def test_a_high_delivery_count_logs_a_warning(
-    near: Side, far: Side, link: MakeLink, caplog, returns: int, warnings: int
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, caplog, returns: int, warnings: int
 ) -> None:
     near.raw.call(QueueDeclare("counted", durable=True, arguments={"x-queue-type": "quorum"}))
     near.publish(b"x", key="counted")

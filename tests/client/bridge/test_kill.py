@@ -20,7 +20,7 @@ from ...support.servers.base import AmqpServer
 from ...support.servers.kinds import create_server
 from ...support.servers.rabbitmq import RabbitMQServer
 from ...support.waiting import TIMEOUT, wait_until
-from .conftest import Side
+from .conftest import BrokerEnd
 
 pytestmark = pytest.mark.integration
 BODIES = [b"%d" % number for number in range(3000)]
@@ -85,7 +85,9 @@ def declare_and_persist(server: AmqpServer, queue: str) -> None:
         server.start()
 
 
-def test_a_killed_target_has_all_messages_after_its_restart(server: AmqpServer, near: Side) -> None:
+def test_a_killed_target_has_all_messages_after_its_restart(
+    server: AmqpServer, near: BrokerEnd
+) -> None:
     near.publish(*BODIES)
     declare_and_persist(server, "out")
     link = BridgeLink(
@@ -104,7 +106,7 @@ def test_a_killed_target_has_all_messages_after_its_restart(server: AmqpServer, 
 
 
 def test_a_killed_source_delivers_all_messages_after_its_restart(
-    server: AmqpServer, far: Side
+    server: AmqpServer, far: BrokerEnd
 ) -> None:
     declare_and_persist(server, "q")
     fill(server.url)

@@ -24,14 +24,14 @@ from minibroker_client.bridge.transforms import OutgoingMessage
 
 from ...support.proxy import Proxy
 from ...support.waiting import wait_until
-from .conftest import MakeLink, Side
+from .conftest import BrokerEnd, MakeLink
 from .test_forwarding import NUMBERS, running
 
 QUORUM = {"x-queue-type": "quorum", "x-delivery-limit": 2}
 
 
 def test_nothing_is_consumed_before_the_target_is_connected(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy
 ) -> None:
     proxy.refusing = True
     near.publish(*NUMBERS[:5])
@@ -44,7 +44,7 @@ def test_nothing_is_consumed_before_the_target_is_connected(
 
 
 def test_consuming_pauses_while_the_target_is_unreachable(
-    near: Side, far: Side, link: MakeLink, proxy: Proxy
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy
 ) -> None:
     with running(link(target=proxy.url())) as forwarder:
         near.publish(b"1")
@@ -60,7 +60,7 @@ def test_consuming_pauses_while_the_target_is_unreachable(
 
 
 def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
-    near: Side, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+    near: BrokerEnd, link: MakeLink, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.01)
     monkeypatch.setattr("minibroker_client.transport.socket_connection.CLOSE_TIMEOUT", 0.01)
@@ -68,12 +68,12 @@ def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
     near.publish(*NUMBERS[:5], key="counted")
     bridge_link = link(queue="counted", queue_arguments=QUORUM, target=proxy.url(), routing_key="q")
     for _ in range(4):
-        proxy.deaf = False
+        proxy.discarding = False
         with running(bridge_link) as forwarder:
-            wait_until(lambda forwarder=forwarder: forwarder._target.is_open or proxy.deaf)
-            proxy.deaf = True
+            wait_until(lambda forwarder=forwarder: forwarder._target.is_open or proxy.discarding)
+            proxy.discarding = True
     assert near.count("counted") <= 5
-    proxy.deaf = False
+    proxy.discarding = False
     with running(bridge_link) as forwarder:
         wait_until(lambda: near.count("counted") == 0 and forwarder.health().lag == 0)
     assert forwarder.health().expired == forwarder.health().dead_lettered == 0
@@ -83,7 +83,7 @@ def test_stopping_without_confirms_does_not_count_toward_the_delivery_limit(
 
 
 def test_held_messages_expire_or_are_forwarded_with_their_remaining_ttl(
-    near: Side, far: Side, link: MakeLink
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink
 ) -> None:
     now = [0.0]
     near.raw.call(QueueDeclare("dead"))
@@ -105,7 +105,9 @@ def test_held_messages_expire_or_are_forwarded_with_their_remaining_ttl(
     assert near.bodies("dead") == [b"old"]
 
 
-def test_time_spent_in_the_source_queue_counts_toward_the_ttl(far: Side, link: MakeLink) -> None:
+def test_time_spent_in_the_source_queue_counts_toward_the_ttl(
+    far: BrokerEnd, link: MakeLink
+) -> None:
     with TestBroker() as broker, Connection(broker) as own:
         raw = own.channel().raw
         raw.call(QueueDeclare("q"))
@@ -120,7 +122,7 @@ def test_time_spent_in_the_source_queue_counts_toward_the_ttl(far: Side, link: M
 # -- confirms and silence
 
 
-def test_a_missing_confirm_times_out(near: Side, link: MakeLink) -> None:
+def test_a_missing_confirm_times_out(near: BrokerEnd, link: MakeLink) -> None:
     with TestBroker() as target_broker, Connection(target_broker.url) as own:
         own.channel().declare_queue("q", durable=True)
         target_broker.faults.after(publish=2).lose_confirm()
@@ -135,7 +137,7 @@ def test_a_missing_confirm_times_out(near: Side, link: MakeLink) -> None:
 
 
 def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
-    near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
+    near: BrokerEnd, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.05)
     with TestBroker() as target_broker, Connection(target_broker.url) as own:
@@ -159,14 +161,14 @@ def test_a_dead_network_is_reported_as_no_answer(link: MakeLink, proxy: Proxy) -
     """Heartbeats detect the failure even when there is nothing to publish."""
     with running(link(target=f"{proxy.url()}?heartbeat=1")) as forwarder:
         wait_until(lambda: forwarder.health().state == "running")
-        proxy.deaf = True
+        proxy.discarding = True
         wait_until(lambda: forwarder.health().state == "retrying")
         assert "no answer" in str(forwarder.health().last_error)
-        proxy.deaf = False
+        proxy.discarding = False
 
 
 def test_forwarding_is_logged_after_a_confirm_and_idle_links_log_nothing(
-    near: Side, link: MakeLink, proxy: Proxy, caplog: pytest.LogCaptureFixture
+    near: BrokerEnd, link: MakeLink, proxy: Proxy, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "minibroker_client.bridge")
     with running(link(target=proxy.url())) as forwarder:
@@ -189,7 +191,7 @@ class DisconnectingProxy(Proxy):
     trigger = b"BAD"
     closed = 0
 
-    def _pass_on(self, source: socket.socket, sink: socket.socket, back: bool, pair: Any) -> None:
+    def _forward(self, source: socket.socket, sink: socket.socket, back: bool, pair: Any) -> None:
         with suppress(OSError):
             while (data := source.recv(1 << 16)) and (back or self.trigger not in data):
                 sink.sendall(data)
@@ -198,14 +200,14 @@ class DisconnectingProxy(Proxy):
 
 
 @pytest.fixture
-def disconnecting_proxy(far: Side) -> Iterator[DisconnectingProxy]:
+def disconnecting_proxy(far: BrokerEnd) -> Iterator[DisconnectingProxy]:
     """Yield a `DisconnectingProxy` in front of the target broker."""
     with far.where.listen() as server, DisconnectingProxy(urlsplit(server.url).port or 0) as proxy:
         yield proxy
 
 
 def test_a_message_that_silently_breaks_the_connection_is_identified(
-    near: Side, far: Side, link: MakeLink, disconnecting_proxy: DisconnectingProxy
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, disconnecting_proxy: DisconnectingProxy
 ) -> None:
     bodies = [b"n%d" % number for number in range(40)]
     bodies[25] = b"BAD"
@@ -220,7 +222,7 @@ def test_a_message_that_silently_breaks_the_connection_is_identified(
 
 
 def test_no_message_is_blamed_if_the_target_accepts_none(
-    near: Side, far: Side, link: MakeLink, disconnecting_proxy: DisconnectingProxy
+    near: BrokerEnd, far: BrokerEnd, link: MakeLink, disconnecting_proxy: DisconnectingProxy
 ) -> None:
     near.publish(*[b"BAD"] * 10)
     with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
@@ -247,7 +249,7 @@ class ThrottledProxy(Proxy):
 
     speed = 10 << 10
 
-    def _pass_on(self, source: socket.socket, sink: socket.socket, back: bool, pair: Any) -> None:
+    def _forward(self, source: socket.socket, sink: socket.socket, back: bool, pair: Any) -> None:
         with suppress(OSError):
             while data := source.recv(1 << 16 if back else self.speed // 20):
                 if not back:
@@ -257,7 +259,7 @@ class ThrottledProxy(Proxy):
 
 
 @pytest.fixture
-def throttled_proxy(far: Side) -> Iterator[ThrottledProxy]:
+def throttled_proxy(far: BrokerEnd) -> Iterator[ThrottledProxy]:
     """Yield a `ThrottledProxy` in front of the target broker."""
     with far.where.listen() as server, ThrottledProxy(urlsplit(server.url).port or 0) as proxy:
         yield proxy
@@ -266,8 +268,8 @@ def throttled_proxy(far: Side) -> Iterator[ThrottledProxy]:
 @pytest.mark.integration
 @pytest.mark.parametrize("arguments", [{"x-max-priority": 9}, {"x-queue-type": "quorum"}])
 def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
-    near: Side,
-    far: Side,
+    near: BrokerEnd,
+    far: BrokerEnd,
     throttled_proxy: ThrottledProxy,
     link: MakeLink,
     arguments: dict[str, Any],
@@ -285,7 +287,7 @@ def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
 @pytest.mark.integration
 @pytest.mark.parametrize(("count", "size"), [(5000, 100), (5, 1 << 20), (5, 12 << 20)])
 def test_stopping_takes_under_five_seconds_on_a_slow_network(
-    near: Side, throttled_proxy: ThrottledProxy, link: MakeLink, count: int, size: int
+    near: BrokerEnd, throttled_proxy: ThrottledProxy, link: MakeLink, count: int, size: int
 ) -> None:
     near.publish(*[b"x" * size] * count)
     forwarder = Forwarder(link(target=throttled_proxy.url()))
@@ -301,7 +303,7 @@ def test_stopping_takes_under_five_seconds_on_a_slow_network(
 
 
 def test_a_hanging_call_does_not_block_stopping(
-    near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
+    near: BrokerEnd, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The call simulates a backend's client library, which has its own timeout."""
     monkeypatch.setattr("minibroker_client.bridge.forwarding.STOP_TIMEOUT", 0.1)
@@ -327,7 +329,7 @@ def test_a_hanging_call_does_not_block_stopping(
 
 
 def test_a_hanging_call_is_reported_as_no_answer(
-    near: Side, link: MakeLink, monkeypatch: pytest.MonkeyPatch
+    near: BrokerEnd, link: MakeLink, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now, begun, returns = [0.0], threading.Event(), threading.Event()
 
@@ -351,10 +353,10 @@ def test_a_hanging_call_is_reported_as_no_answer(
 
 
 def test_held_bytes_limits_the_size_of_unsettled_messages(
-    tmp_path: Any, far: Side, link: MakeLink
+    tmp_path: Any, far: BrokerEnd, link: MakeLink
 ) -> None:
     with Broker(data=tmp_path / "data") as broker:
-        side = Side(broker)
+        side = BrokerEnd(broker)
         side.publish(*[b"x" * 100_000] * 30)
         now = [0.0]
         bridge_link = link(source=broker, held_bytes=500_000, rate=0.001, burst=1)

@@ -13,10 +13,10 @@ from minibroker_client.bridge.loops import with_opposites
 
 from ...support.counting import calls
 from ...support.waiting import wait_until
-from .conftest import MakeLink, Side
+from .conftest import BrokerEnd, MakeLink
 
 
-def test_reverse_links_become_opposites(near: Side, far: Side, link: MakeLink) -> None:
+def test_reverse_links_become_opposites(near: BrokerEnd, far: BrokerEnd, link: MakeLink) -> None:
     up, down = link(), link(name="down", source=far.where, target=near.where, opposite=["other"])
     paired = with_opposites((up, down, link(name="also")))
     assert [each.opposite for each in paired] == [["down"], ["other", "up", "also"], ["down"]]
@@ -36,7 +36,7 @@ def test_two_links_with_the_same_name_are_rejected(link: MakeLink) -> None:
         Bridge()
 
 
-def test_bidirectional_links_do_not_loop(near: Side, far: Side, link: MakeLink) -> None:
+def test_bidirectional_links_do_not_loop(near: BrokerEnd, far: BrokerEnd, link: MakeLink) -> None:
     for side in (near, far):
         side.raw.call(ExchangeDeclare("all", "fanout"))
         for queue in ("out", "q"):
@@ -54,7 +54,7 @@ def test_bidirectional_links_do_not_loop(near: Side, far: Side, link: MakeLink) 
 
 
 def test_a_bridge_starts_only_once_and_reports_when_it_has_stopped(
-    near: Side, link: MakeLink
+    near: BrokerEnd, link: MakeLink
 ) -> None:
     bridge = Bridge(link(), link(name="second"))
     assert bridge.join(0)
@@ -66,7 +66,9 @@ def test_a_bridge_starts_only_once_and_reports_when_it_has_stopped(
     assert [each.state for each in bridge.health().values()] == ["stopped", "stopped"]
 
 
-def test_links_within_one_broker_pass_messages_on_to_each_other(near: Side, link: MakeLink) -> None:
+def test_links_within_one_broker_pass_messages_on_to_each_other(
+    near: BrokerEnd, link: MakeLink
+) -> None:
     for queue in ("next", "last"):
         near.raw.call(QueueDeclare(queue, durable=True))
     near.publish(b"1")

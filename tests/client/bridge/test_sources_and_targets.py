@@ -23,14 +23,16 @@ from minibroker_client.bridge.transforms import OutgoingMessage
 from minibroker_client.transport.renamed import Proxy
 
 from ...support.waiting import wait_until
-from .conftest import MakeLink, Side
+from .conftest import BrokerEnd, MakeLink
 
 
 def outgoing(key: str = "q", **values: Any) -> OutgoingMessage:
     return OutgoingMessage(1, key, b"x", values)
 
 
-def test_a_source_reads_up_to_the_limit_and_acks_cumulatively(near: Side, link: MakeLink) -> None:
+def test_a_source_reads_up_to_the_limit_and_acks_cumulatively(
+    near: BrokerEnd, link: MakeLink
+) -> None:
     near.publish(b"1", b"2", b"3", b"4")
     source = SourceEnd(link())
     source.open()
@@ -46,7 +48,7 @@ def test_a_source_reads_up_to_the_limit_and_acks_cumulatively(near: Side, link: 
     assert not source.is_open
 
 
-def test_a_source_delivers_nothing_before_consume(near: Side, link: MakeLink) -> None:
+def test_a_source_delivers_nothing_before_consume(near: BrokerEnd, link: MakeLink) -> None:
     near.publish(b"1", b"2")
     source = SourceEnd(link())
     source.open()
@@ -62,7 +64,7 @@ def test_a_source_delivers_nothing_before_consume(near: Side, link: MakeLink) ->
     source.close()
 
 
-def test_a_source_respects_the_byte_limit(near: Side, link: MakeLink) -> None:
+def test_a_source_respects_the_byte_limit(near: BrokerEnd, link: MakeLink) -> None:
     near.publish(*[b"x" * 1000] * 100)
     source = SourceEnd(link(held_bytes=10_000))
     source.open()
@@ -73,7 +75,7 @@ def test_a_source_respects_the_byte_limit(near: Side, link: MakeLink) -> None:
     source.close()
 
 
-def test_requeued_messages_do_not_count_as_delivered(near: Side, link: MakeLink) -> None:
+def test_requeued_messages_do_not_count_as_delivered(near: BrokerEnd, link: MakeLink) -> None:
     arguments = {"x-queue-type": "quorum", "x-delivery-limit": 2}
     source = SourceEnd(link(queue="counted", queue_arguments=arguments))
     for _ in range(5):
@@ -88,7 +90,9 @@ def test_requeued_messages_do_not_count_as_delivered(near: Side, link: MakeLink)
     assert near.bodies("counted") == [b"1"]
 
 
-def test_a_source_declares_its_queue_if_queue_arguments_is_set(near: Side, link: MakeLink) -> None:
+def test_a_source_declares_its_queue_if_queue_arguments_is_set(
+    near: BrokerEnd, link: MakeLink
+) -> None:
     arguments = {"x-max-length": 2, "x-overflow": "drop-head"}
     source = SourceEnd(link(queue="bounded", queue_arguments=arguments))
     source.open()
@@ -114,7 +118,7 @@ def test_a_source_without_its_queue_fails(link: MakeLink) -> None:
         source.dead_letter(1)
 
 
-def test_a_source_whose_queue_is_deleted_fails(near: Side, link: MakeLink) -> None:
+def test_a_source_whose_queue_is_deleted_fails(near: BrokerEnd, link: MakeLink) -> None:
     source = SourceEnd(link())
     source.open()
     source.consume()
@@ -125,7 +129,7 @@ def test_a_source_whose_queue_is_deleted_fails(near: Side, link: MakeLink) -> No
         source.lag()
 
 
-def test_a_source_counts_unsettled_messages(near: Side, link: MakeLink) -> None:
+def test_a_source_counts_unsettled_messages(near: BrokerEnd, link: MakeLink) -> None:
     source = SourceEnd(link(confirm_window=1))  # a prefetch of 2
     source.open()
     source.consume()
@@ -140,7 +144,7 @@ def test_a_source_counts_unsettled_messages(near: Side, link: MakeLink) -> None:
     source.close()
 
 
-def test_a_target_confirms_and_returns(far: Side, link: MakeLink) -> None:
+def test_a_target_confirms_and_returns(far: BrokerEnd, link: MakeLink) -> None:
     target = TargetEnd(link())
     target.open()
     taken, lost = outgoing(), outgoing("nowhere")
@@ -176,7 +180,7 @@ def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) 
         SourceEnd(bridge_link).open()
 
 
-def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> None:
+def test_nothing_is_published_to_a_blocked_target(far: BrokerEnd, link: MakeLink) -> None:
     target = TargetEnd(link())
     target.open()
     with far.where.model.lock:
@@ -192,7 +196,7 @@ def test_nothing_is_published_to_a_blocked_target(far: Side, link: MakeLink) -> 
     assert far.count() == 1
 
 
-def test_a_message_that_amqp_cannot_encode_is_unfit(far: Side, link: MakeLink) -> None:
+def test_a_message_that_amqp_cannot_encode_is_unfit(far: BrokerEnd, link: MakeLink) -> None:
     with far.where.listen() as server:
         target = TargetEnd(link(target=server.url))
         target.open()
@@ -242,7 +246,7 @@ def test_deliveries_settled_after_an_unsettled_one_use_no_memory() -> None:
     assert (receipts.settled, receipts.outstanding(1000)) == (998, [1, 1000])
 
 
-def test_a_window_may_be_larger_than_any_prefetch(near: Side, link: MakeLink) -> None:
+def test_a_window_may_be_larger_than_any_prefetch(near: BrokerEnd, link: MakeLink) -> None:
     near.publish(b"1")
     with near.where.listen("127.0.0.1", 0) as server:
         source = SourceEnd(link(source=server.url, confirm_window=50_000))
@@ -255,7 +259,7 @@ def test_a_window_may_be_larger_than_any_prefetch(near: Side, link: MakeLink) ->
     assert [each.message.body for each in source.inbox] == [b"1"]
 
 
-def test_a_return_is_known_as_soon_as_its_confirm_is(far: Side, link: MakeLink) -> None:
+def test_a_return_is_known_as_soon_as_its_confirm_is(far: BrokerEnd, link: MakeLink) -> None:
     with far.where.listen("127.0.0.1", 0) as server:
         target = TargetEnd(link(target=server.url))
         target.open()
@@ -270,7 +274,7 @@ def test_a_return_is_known_as_soon_as_its_confirm_is(far: Side, link: MakeLink) 
             target.close()
 
 
-def returned_flags(far: Side, link: MakeLink, messages: list[OutgoingMessage], skip: int = 0):
+def returned_flags(far: BrokerEnd, link: MakeLink, messages: list[OutgoingMessage], skip: int = 0):
     """Publish to an exchange that routes by header, and report which messages were returned."""
     far.raw.call(ExchangeDeclare("h", "headers"))
     far.raw.call(QueueBind("q", "h", arguments={"routed": True}))

@@ -18,10 +18,9 @@ from minibroker_client.exceptions import NotFound, ResourceLocked
 from minibroker_client.transport import dialling, get_transport, register
 
 from ...support.proxy import Proxy
-from ...support.servers.shared import shared_server
-from ..remote.places import HOWTO_KIND, KINDS, howto_driver, url_of
+from ...support.servers.shared import rabbitmq_vhost, shared_server
+from ..remote.namespaces import HOWTO_KIND, KINDS, howto_driver, url_of
 from ..transport import released
-from ..vhosts import rabbitmq_vhost
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -216,7 +216,7 @@ def test_a_loss_after_a_cancelled_call_reports_nothing_to_the_loop(client, endpo
     channel.declare_queue("q")
     channel.consume("q", print, tag="tag")
     iterator = client.call(client.call(channel.real.declare_queue, "q").iterator().__aenter__)
-    endpoint.proxy.deaf = True
+    endpoint.proxy.discarding = True
     call = client.start(CANCELLED_CALLS[name], channel.real, iterator)
     for _ in range(3):
         client.call(asyncio.sleep, 0)

@@ -42,7 +42,7 @@ from minibroker_client.lifecycle.connection import ConnectionState
 from minibroker_client.lifecycle.steps import TRANSPORT_ERRORS, resolve, run
 from minibroker_client.transport.memory import MemoryChannel
 
-from ...support.hanging import may_take_long
+from ...support.hanging import disable_watchdog
 from ..protocol.pair import PROTOCOLS
 from .clients import AsyncioClient, BlockingClient
 
@@ -553,7 +553,7 @@ class ClientMachine(Harness):
     [(BlockingClient, "memory"), *((AsyncioClient, each) for each in ("memory", *WIRES))],
 )
 def test_a_client_and_its_model_never_differ(client, scheme):
-    may_take_long()  # shrinking a failure takes minutes
+    disable_watchdog()  # shrinking a failure takes minutes
     is_deep = os.environ.get("MINIBROKER_HYPOTHESIS") == "deep"
     profile = settings(
         max_examples=2000 if is_deep else 50, stateful_step_count=40, derandomize=not is_deep,

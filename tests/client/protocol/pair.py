@@ -68,25 +68,25 @@ class Pair:
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
         """Exchange data until the reply arrives. Raise `TimeoutError` if both sides become idle."""
         while not pending.done:
-            if not self.turn():
+            if not self.transfer():
                 raise TimeoutError(f"{pending.method}: no answer")
         return pending.result()
 
     def read_available(self) -> None:
-        """Do nothing, because `turn` has already delivered all input."""
+        """Do nothing, because `transfer` has already delivered all input."""
 
     def push(self, confirmed: bool = False) -> bool:
-        """Report success. The next call of `turn` sends the output."""
+        """Report success. The next call of `transfer` sends the output."""
         return True
 
     def wait_until_sent(self) -> None:
-        """Do nothing. The next call of `turn` sends the output."""
+        """Do nothing. The next call of `transfer` sends the output."""
 
     def take(self) -> bytes:
         """Remove and return the client's pending output."""
         return b"".join(self.client.take_pieces())
 
-    def turn(self) -> bool:
+    def transfer(self) -> bool:
         """Transfer pending output once in each direction, and return whether there was any."""
         out = self.take()
         for at in range(0, len(out), self.chunk):
@@ -96,9 +96,9 @@ class Pair:
             self.client.receive(back[at : at + self.chunk])
         return bool(out or back)
 
-    def talk(self) -> None:
+    def run_until_idle(self) -> None:
         """Exchange data until neither side has pending output."""
-        while self.turn():
+        while self.transfer():
             pass
 
     # -- for tests
@@ -117,7 +117,7 @@ class Pair:
 
     def drain(self) -> list[bytes]:
         """Dispatch all pending events, and return the bodies delivered so far."""
-        self.talk()
+        self.run_until_idle()
         while self.client.urgent or self.client.inbox:
             queue: Any = self.client.urgent or self.client.inbox
             item = queue.popleft()
@@ -126,7 +126,7 @@ class Pair:
                 item.consumer.callback(item)
             else:
                 item()
-            self.talk()
+            self.run_until_idle()
         return [delivery.body for delivery in self.deliveries]
 
     def publish(self, channel: ProtocolChannel, *bodies: bytes, **fields: Any) -> None:

@@ -31,7 +31,7 @@ def consume(pair: Pair, channel: ProtocolChannel, *bodies: bytes) -> list[int]:
 
 def unacked(pair: Pair) -> list[int]:
     """Return the delivery tags that are unacked at the broker."""
-    pair.talk()
+    pair.run_until_idle()
     return list(pair.server.channels[1].model.unacked)
 
 
@@ -121,7 +121,7 @@ def test_a_message_prefetched_before_recover_is_delivered_once(
 ) -> None:
     channel.consume("q", pair.deliveries.append)
     pair.publish(channel, b"1", b"2")
-    pair.talk()
+    pair.run_until_idle()
     channel.call(BasicRecover(requeue=True))
     assert pair.drain() == [b"1", b"2"]
     for each in pair.deliveries:
@@ -187,7 +187,7 @@ def test_a_closed_channel_dispatches_only_auto_ack_deliveries(
     channel.consume("r", pair.deliveries.append, no_ack=True)
     for number in range(4):
         pair.publish(channel, b"%d" % number, routing_key="qr"[number % 2])
-    pair.talk()
+    pair.run_until_idle()
     if closed == "from here":
         channel.close()
     elif closed == "by an error":
@@ -235,7 +235,7 @@ def test_delivery_tags_continue_from_a_lost_channel(pair: Pair, channel: Protoco
             call(2)
     again.ack(3)
     again.reject(4, requeue=False)
-    pair.talk()
+    pair.run_until_idle()
     assert list(pair.server.channels[2].model.unacked) == []
     assert again.highest_tag == 4
 
@@ -246,7 +246,7 @@ def interrupted(request: pytest.FixtureRequest, pair: Pair) -> Callable[..., Non
 
     def interrupted(pending: object, timeout: float | None = None) -> None:
         if request.param == "after the reply":
-            pair.talk()
+            pair.run_until_idle()
         raise KeyboardInterrupt
 
     return interrupted
@@ -263,7 +263,7 @@ def test_prefetched_messages_are_requeued_if_cancel_is_interrupted(
     channel.consume("r", pair.deliveries.append, tag="none", no_ack=True)
     for number in range(6):
         pair.publish(channel, b"%d" % number, routing_key="qr"[number % 2])
-    pair.talk()
+    pair.run_until_idle()
     with monkeypatch.context() as patched:
         patched.setattr(pair, "perform", interrupted)
         for tag in ("acks", "none"):
@@ -281,14 +281,14 @@ def test_messages_for_an_interrupted_call_are_requeued(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     pair.publish(channel, b"1", b"2")
-    pair.talk()
+    pair.run_until_idle()
     with monkeypatch.context() as patched:
         patched.setattr(pair, "perform", interrupted)
         with pytest.raises(KeyboardInterrupt):
             channel.get("q")
         with pytest.raises(KeyboardInterrupt):
             channel.consume("q", pair.deliveries.append)
-    pair.talk()
+    pair.run_until_idle()
     other = pair.channel()
     assert other.call(QueueDeclare("q", passive=True)) == ("q", 2, 0)
     assert [other.get("q").delivery.body for _ in range(2)] == [b"1", b"2"]

@@ -111,7 +111,7 @@ def test_closing_is_answered_and_ends_everything(pair: Pair, channel: ProtocolCh
 
 def test_the_broker_may_close_the_connection(pair: Pair, channel: ProtocolChannel) -> None:
     pair.server.fail(Forced("shutdown"))
-    pair.talk()
+    pair.run_until_idle()
     with pytest.raises(ConnectionForced, match="shutdown"):
         channel.get("q")
     with pytest.raises(RecoverableConnectionError, match="connection is closed"):
@@ -222,7 +222,7 @@ def test_an_error_that_was_raised_by_a_call_is_not_raised_again(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     pair.publish(channel, b"x", exchange="nowhere")
-    pair.talk()
+    pair.run_until_idle()
     with pytest.raises(NotFound):
         channel.get("q")
     assert pair.drain() == []
@@ -232,7 +232,7 @@ def test_closing_a_channel_that_the_broker_closed_forgets_its_error(
     pair: Pair, channel: ProtocolChannel
 ) -> None:
     pair.publish(channel, b"x", exchange="nowhere")
-    pair.talk()
+    pair.run_until_idle()
     channel.close()
     assert pair.drain() == []
 
@@ -249,7 +249,7 @@ def test_the_failed_request_gets_the_error_and_later_ones_get_channel_closed(
 ) -> None:
     first = channel.request(_declare("nowhere"))
     second = channel.request(_declare("q"))
-    pair.talk()
+    pair.run_until_idle()
     with pytest.raises(NotFound):
         first.result()
     with pytest.raises(RecoverableConnectionError, match="queue.declare"):

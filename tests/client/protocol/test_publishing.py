@@ -100,10 +100,10 @@ def test_nacked_publishes_are_reported_once(pair: Pair, channel: ProtocolChannel
 def time_out(pair: Pair, wait: Callable[[], object]) -> None:
     """Make `wait` time out, then deliver the broker's reply."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(pair, "turn", lambda: False)
+        patch.setattr(pair, "transfer", lambda: False)
         with pytest.raises(TimeoutError):
             wait()
-    pair.talk()
+    pair.run_until_idle()
 
 
 WAITS: dict[str, Callable[[ProtocolChannel], object]] = {
@@ -178,7 +178,7 @@ def test_nothing_is_sent_after_another_thread_has_answered_a_close(
 
         def __enter__(self) -> None:
             pair.client.guard = pair.guard
-            pair.talk()
+            pair.run_until_idle()
 
         def __exit__(self, *_: object) -> None:
             pass
@@ -194,7 +194,7 @@ def test_nothing_is_sent_after_another_thread_has_answered_a_close(
     pair.client.guard = Contended()
     with pytest.raises(NotFound):
         getattr(channel, sends)(*arguments.get(sends, (1,)))
-    pair.talk()
+    pair.run_until_idle()
     assert not pair.client.closed
 
 
@@ -215,7 +215,7 @@ def test_a_synchronous_listener_gets_a_return_before_its_confirm(pair: Pair) -> 
     channel.call(ConfirmSelect())
     number = channel.publish("", "nowhere", b"x", channel.properties({}), mandatory=True)
     while channel.answer(number) is None:
-        assert pair.turn()  # transfers data without dispatching queued events
+        assert pair.transfer()  # transfers data without dispatching queued events
     assert [each.message.body for each in back] == [b"x"]
 
 
@@ -239,7 +239,7 @@ def test_publish_waits_while_the_broker_is_blocking(
     with guard:
         gate.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")
-    pair.talk()
+    pair.run_until_idle()
     assert pair.client.blocked == "low on memory"
     with pytest.raises(PublisherBlocked, match="low on memory"):
         channel.publish("", "q", b"2", channel.properties({}), timeout=0.1)
@@ -256,7 +256,7 @@ def test_publishers_that_time_out_while_blocked_are_not_retained(
     with broker.model.lock:
         broker.model.flow_control.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")
-    pair.talk()
+    pair.run_until_idle()
     sizes = []
     for _ in range(3):
         with pytest.raises(PublisherBlocked):

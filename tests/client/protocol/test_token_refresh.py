@@ -76,7 +76,7 @@ class Driver:
         """Return whether the output is exactly this token's update, and let the broker reply."""
         output = self.pair.take()
         self.pair.server.receive(output)
-        self.pair.talk()
+        self.pair.run_until_idle()
         method = spec.ConnectionUpdateSecret(token.encode(), "token refresh")
         return output == self.pair.client.encode(0, method) and not self.pair.client.closed
 
@@ -199,7 +199,7 @@ def test_refreshing_continues_while_a_blocked_broker_does_not_reply(broker, pair
     with broker.model.lock:
         broker.model.flow_control.block(MEMORY, lambda: "")
     pair.publish(channel, b"blocked")
-    pair.talk()
+    pair.run_until_idle()
     assert pair.client.blocked is not None
     for expiry in (120, 180):
         driver.complete(driver.next_call(), jwt(exp=expiry))
@@ -208,7 +208,7 @@ def test_refreshing_continues_while_a_blocked_broker_does_not_reply(broker, pair
     pair.server.receive(output)
     with broker.model.lock:
         broker.model.flow_control.unblock(MEMORY)
-    pair.talk()
+    pair.run_until_idle()
     assert channel.call(spec.QueueDeclare("q")).message_count == 1
 
 
@@ -237,7 +237,7 @@ def test_the_next_call_raises_the_rejection_of_an_update(broker, connect):
     pair = connect(userid="me", password="secret").open()
     broker.users.get("me").permissions.clear()
     pair.client.update_secret("new")
-    pair.talk()
+    pair.run_until_idle()
     with pytest.raises(NotAllowed):
         pair.channel()
 

@@ -17,7 +17,7 @@ from minibroker_client.remote import (
 )
 
 from .fake import Clock, FakeBackend, FakeClient, connected
-from .places import HOWTO_KIND, KINDS, clients_in_namespace
+from .namespaces import HOWTO_KIND, KINDS, clients_in_namespace
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -19,7 +19,7 @@ from minibroker_client.transport.base import Address
 
 from ..transport.clients import TransportClient
 from .fake import FEATURES, FakeBackend, FakeDriver
-from .places import howto_driver
+from .namespaces import howto_driver
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -172,7 +172,7 @@ def test_a_process_that_exits_without_closing_requeues_its_messages(tmp_path: Pa
 import sys
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
-from tests.client.remote.places import howto_driver
+from tests.client.remote.namespaces import howto_driver
 channel = Connection(f"{howto_driver()}:///{sys.argv[1]}/queues.db").channel()
 channel.raw.call(QueueDeclare("q"))
 channel.raw.publish("", "q", b"x", channel.raw.properties({}))

@@ -16,7 +16,7 @@ from minibroker_client.remote.expiry import sweep
 
 from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT
-from .places import KINDS, address_of, url_of
+from .namespaces import KINDS, address_of, url_of
 
 pytestmark = pytest.mark.integration
 FOLDERS = {"valkey": "redis", "moto": "sqs", "ministack": "sqs", "azureservicebus": "servicebus"}

@@ -15,7 +15,7 @@ from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport import get_transport
 
 from ..transport.clients import TransportClient
-from .places import howto_driver
+from .namespaces import howto_driver
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,7 +14,7 @@ from minibroker_client.exceptions import LeaseLost
 from ...support.servers.backends import SERVERS
 from ...support.servers.kinds import create_server
 from ...support.waiting import TIMEOUT
-from .places import KINDS, url_of
+from .namespaces import KINDS, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -15,7 +15,7 @@ import pytest
 from minibroker_client import Connection, Queue, aio
 
 from ...support.servers.kinds import create_server
-from .places import KINDS, url_of
+from .namespaces import KINDS, url_of
 
 pytestmark = pytest.mark.integration
 SHORT, LONG = 0.2, 60
@@ -58,7 +58,7 @@ class Backend:
 
 
 @pytest.fixture(scope="module", params=LAYOUTS)
-def backend(request, other_programs, tmp_path_factory):
+def backend(request, third_party_server, tmp_path_factory):
     kind, options = request.param
     with create_server(kind, tmp_path_factory.mktemp(kind)) as server:
         yield Backend(server, options)

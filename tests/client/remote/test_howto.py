@@ -14,7 +14,7 @@ from minibroker import Broker
 from minibroker_client import Connection
 from minibroker_client.transport import register
 
-from .places import HOWTO
+from .namespaces import HOWTO
 
 ROOT = HOWTO.parents[1]
 BLOCKS = re.findall(r"^```python\n(.*?)^```$", HOWTO.read_text(), re.DOTALL | re.MULTILINE)

@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ...cli.served import environment
-from ...support.hanging import may_take_long
+from ...support.hanging import disable_watchdog
 from ...support.servers.kinds import create_server
+from ...support.servers.serve import environment
 from ...support.waiting import wait_until
 from .chain import PREFETCH
-from .places import KINDS, url_of
+from .namespaces import KINDS, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -131,7 +131,7 @@ def chain(server: BackendServer, tmp_path: Path) -> Iterator[Chain]:
 def test_nothing_is_lost_when_any_process_is_killed_at_any_time(
     server: BackendServer, chain: Chain
 ) -> None:
-    may_take_long()  # each wait has its own timeout, with a more useful message
+    disable_watchdog()  # each wait has its own timeout, with a more useful message
     wait_until(lambda: chain.numbers("consumer"), chain.describe_wait, timeout=CHAIN_TIMEOUT)
     rng = random.Random(server.kind)
     victims = ["producer", "consumer", "bridge"]

@@ -13,7 +13,7 @@ from minibroker_client import exceptions
 
 from ...support.waiting import TIMEOUT
 from ..transport.clients import TransportClient
-from .places import SHORT
+from .namespaces import SHORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable

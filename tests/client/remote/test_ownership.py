@@ -13,18 +13,18 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare, QueuePurge
 from minibroker_client import exceptions
 
-from ...support.forking import FORKS, in_a_child
+from ...support.forking import FORK_MARKS, run_in_fork
 from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT
 from ..transport.clients import TransportClient
-from .places import HOWTO_KIND, KINDS, SHORT
+from .namespaces import HOWTO_KIND, KINDS, SHORT
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     OpenClient = Callable[..., TransportClient]
 
-pytestmark = FORKS
+pytestmark = FORK_MARKS
 UNORDERED = {"moto", "ministack", "azureservicebus"}
 """The servers that do not guarantee message order."""
 CAN_LIST_LEASES = {"redis", "valkey", "mongodb"}
@@ -113,7 +113,7 @@ def test_a_completed_publish_survives_the_process(
         client.publish("q", b"5")
         os._exit(0)
 
-    assert in_a_child(publish) == ""
+    assert run_in_fork(publish) == ""
     assert consume_remaining(open_client, 6) == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
 
@@ -129,7 +129,7 @@ def test_a_completed_ack_survives_the_process(open_client: OpenClient) -> None:
                 client.channel.ack(delivery.tag)
         os._exit(0)
 
-    assert in_a_child(ack) == ""
+    assert run_in_fork(ack) == ""
     assert consume_remaining(open_client, 3, SHORT) == [b"2", b"3", b"4"]
 
 
@@ -176,7 +176,7 @@ def test_a_forked_child_cannot_use_its_parents_connection(
         filled.connection.close()
         return refused
 
-    assert in_a_child(use) == str(len(calls))
+    assert run_in_fork(use) == str(len(calls))
     filled.channel.ack(2, multiple=True)
     filled.drain_until(lambda: len(filled.deliveries) == 5)
     assert [each.redelivered for each in filled.deliveries] == [False] * 5
@@ -196,7 +196,7 @@ def test_a_forked_child_does_not_block_on_its_parents_locks(
     thread.start()
     try:
         for _ in range(3):
-            output = in_a_child(lambda: filled.publish("q", b"child"))
+            output = run_in_fork(lambda: filled.publish("q", b"child"))
             assert "belongs to the parent process" in output
     finally:
         done.set()

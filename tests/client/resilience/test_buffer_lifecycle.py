@@ -189,7 +189,7 @@ def test_closing_ends_a_publish_that_waits_for_a_silent_broker(real_broker, prox
     channel = connection.channel()
     channel.publish("", "q", b"0")  # opens the confirm channel
     connection.connect_timeout = 0.01  # how long `close` waits for confirms
-    proxy.deaf = True
+    proxy.discarding = True
     publisher = threading.Thread(target=channel.publish, args=("", "q", b"1"), daemon=True)
     closer = threading.Thread(target=connection.close, daemon=True)
     lifecycle = connection.lifecycle
@@ -197,7 +197,7 @@ def test_closing_ends_a_publish_that_waits_for_a_silent_broker(real_broker, prox
     wait_until(lambda: connection.buffer._sender.in_flight)
     closer.start()
     wait_until(lambda: lifecycle.closed)
-    proxy.cut_and_hear()  # only to shorten the wait for `connection.close-ok`
+    proxy.cut_and_resume()  # only to shorten the wait for `connection.close-ok`
     for thread in (closer, publisher):
         thread.join(TIMEOUT)
         assert not thread.is_alive()
@@ -217,13 +217,13 @@ def test_a_full_confirm_window_does_not_extend_the_timeout_of_a_wait(
         publish = AMQPChannel.publish
 
         def publish_to_a_silent_broker(*arguments):
-            proxy.deaf = True
+            proxy.discarding = True
             return publish(*arguments)
 
         with monkeypatch.context() as patch:
             patch.setattr(AMQPChannel, "publish", publish_to_a_silent_broker)
             with pytest.raises(TimeoutError, match="5 messages"):
                 connection.wait_for_confirms(0.3)
-        proxy.cut_and_hear()
+        proxy.cut_and_resume()
         connection.wait_for_confirms(TIMEOUT)
     assert bodies(real_broker) == [b"0", b"1", b"2", b"3", b"4"]

@@ -74,7 +74,7 @@ def test_a_connection_that_is_cut_anywhere_loses_nothing(
         if side == "client":
             proxy.cut_after = after
         else:
-            proxy.cut_back_after = after
+            proxy.cut_after_broker_bytes = after
         for body in bodies[1:]:
             producer.publish(body, routing_key="q")
         connection.wait_for_confirms(timeout=TIMEOUT)

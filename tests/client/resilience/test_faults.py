@@ -22,7 +22,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.pools import producers, reset
 
-from ...support.proxy import answering
+from ...support.proxy import serve_fixed_reply
 from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> 
     with Connection(f"{proxy.url(scheme)}?heartbeat=1") as connection:
         channel = connection.default_channel
         channel.declare_queue("q")
-        proxy.deaf = True
+        proxy.discarding = True
         with pytest.raises(ConnectionLost, match=r"no data received for 2 seconds, heartbeats"):
             connection.drain_events(timeout=TIMEOUT)
         assert not connection.connected
@@ -87,13 +87,13 @@ def test_a_rejected_login_raises(real_broker: Broker, scheme: str) -> None:
 
 
 def test_another_protocol_at_the_port_raises(scheme: str) -> None:
-    listener, port = answering(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+    listener, port = serve_fixed_reply(b"HTTP/1.1 400 Bad Request\r\n\r\n")
     with listener, pytest.raises(FrameInvalid, match=f"HTTP/1.*127.0.0.1:{port}"):
         Connection(f"{scheme}://127.0.0.1:{port}").connect()
 
 
 def test_connecting_to_a_silent_server_times_out(scheme: str) -> None:
-    listener, port = answering(b"")
+    listener, port = serve_fixed_reply(b"")
     url = f"{scheme}://127.0.0.1:{port}?connect_timeout=0.2"
     with listener, pytest.raises(TimeoutError, match=f"{scheme}://.* did not answer within 0.2"):
         Connection(url).connect()

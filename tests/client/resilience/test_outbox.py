@@ -31,7 +31,7 @@ from minibroker_client.resilience.buffering.spool import DECLARATIONS
 from minibroker_client.transport.memory import MemoryChannel
 
 from ...support.counting import calls
-from ...support.forking import FORKS, in_a_child
+from ...support.forking import FORK_MARKS, run_in_fork
 from ...support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
@@ -558,7 +558,7 @@ def test_another_process_gets_a_clear_error_that_the_outbox_is_in_use(device: De
     assert f"is open in process {os.getpid()}: use a separate directory" in done.stderr
 
 
-@pytest.mark.parametrize("mark", [pytest.param(0, marks=FORKS)])
+@pytest.mark.parametrize("mark", [pytest.param(0, marks=FORK_MARKS)])
 @pytest.mark.parametrize("spooled", [True, False])
 def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
     device: Device, real_broker: Broker, spooled: bool, mark: int
@@ -578,7 +578,7 @@ def test_a_forked_child_neither_sends_nor_deletes_its_parents_messages(
             connection.close()
             return "published"
 
-        output = in_a_child(child)
+        output = run_in_fork(child)
         if spooled:
             assert output.startswith("OperationalError")
             assert "use a separate directory for each process" in output

@@ -283,9 +283,9 @@ def test_confirms_lost_with_the_connection_are_reported(
     options = {"confirm_publish": True, "confirm_window": 10}
     with Connection(proxy.url(scheme), transport_options=options) as connection:
         channel = connection.channel()
-        proxy.deaf = True
+        proxy.discarding = True
         channel.publish("", "q", b"x")
-        proxy.cut_and_hear()
+        proxy.cut_and_resume()
         with pytest.raises(connection.recoverable_connection_errors):
             connection.drain_events()
         if is_back:

@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import os
-import secrets
-from base64 import b64encode
-from contextlib import closing
-from http.client import HTTPConnection
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -15,9 +11,8 @@ from minibroker import Broker
 from minibroker_client.transport import register
 from minibroker_client.transport.base import Address
 
-from ...support.servers.shared import shared_server
-from ...support.waiting import TIMEOUT
-from ..remote.places import KINDS, address_of, howto_driver, url_of
+from ...support.servers.shared import rabbitmq_vhost, shared_server
+from ..remote.namespaces import KINDS, address_of, howto_driver, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -52,18 +47,9 @@ def native_to_minibroker() -> Iterator[Address]:
 
 def amqp_to_rabbitmq() -> Iterator[Address]:
     """Yield a new virtual host, because the tests use fixed names and the node is shared."""
-    server, name = shared_server("rabbitmq-with-plugins"), f"contract-{secrets.token_hex(6)}"
-
-    def request(method: str) -> None:
-        headers = {"Authorization": f"Basic {b64encode(b'guest:guest').decode()}"}
-        with closing(HTTPConnection(server.host, server.api_port, TIMEOUT)) as api:
-            api.request(method, f"/api/vhosts/{name}", headers=headers)
-            with api.getresponse() as response:
-                assert response.status in {201, 204}, response.read()
-
-    request("PUT")
-    yield Address("amqp", server.host, server.port, virtual_host=name)
-    request("DELETE")
+    with rabbitmq_vhost() as url:
+        parts = urlsplit(url)
+        yield Address("amqp", parts.hostname, parts.port, virtual_host=parts.path[1:])
 
 
 def documentation_driver() -> Iterator[Address]:

@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
-class Stopping(Proxy):
+class StallingProxy(Proxy):
     """A proxy that stops forwarding while `stopped` is set."""
 
     stopped = False
 
-    def _pass_on(self, source: socket.socket, sink: socket.socket, back: bool, pair: Any) -> None:
+    def _forward(self, source: socket.socket, sink: socket.socket, back: bool, pair: Any) -> None:
         ended = threading.Event()
         with suppress(OSError):
             while data := source.recv(1 << 16):
@@ -42,7 +42,7 @@ class Stopping(Proxy):
 
 
 @pytest.fixture(params=["amqp", "minibroker", "amqps", "minibrokers"])
-def proxied(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Stopping, Any]]:
+def proxied(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[StallingProxy, Any]]:
     """Yield a proxy and a connection through it, with and without TLS."""
     authority = trustme.CA()
     certificate = authority.issue_cert("localhost")
@@ -55,7 +55,7 @@ def proxied(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[St
     with (
         Broker() as broker,
         broker.listen(tls=tls) as server,
-        Stopping(urlsplit(server.url).port or 0) as proxy,
+        StallingProxy(urlsplit(server.url).port or 0) as proxy,
     ):
         url = f"{request.param}://localhost:{proxy.port}/"
         with Connection(url, ssl={"ca_certs": str(files["ca"])} if is_tls else False) as connection:
@@ -74,7 +74,7 @@ def proxied(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[St
     ids=["sending", "an answer", "a message"],
 )
 def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
-    proxied: tuple[Stopping, Connection], wait: Callable[[Any, Any], object]
+    proxied: tuple[StallingProxy, Connection], wait: Callable[[Any, Any], object]
 ) -> None:
     proxy, connection = proxied
     raw = connection.channel().raw
@@ -99,7 +99,7 @@ def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
 
 
 def test_aborting_logs_the_publishes_that_may_be_lost(
-    proxied: tuple[Stopping, Connection], caplog: pytest.LogCaptureFixture
+    proxied: tuple[StallingProxy, Connection], caplog: pytest.LogCaptureFixture
 ) -> None:
     proxy, connection = proxied
     raw = connection.channel().raw
@@ -113,7 +113,7 @@ def test_aborting_logs_the_publishes_that_may_be_lost(
 
 
 def test_closing_ends_in_time_though_the_broker_reads_nothing(
-    proxied: tuple[Stopping, Connection], monkeypatch: pytest.MonkeyPatch
+    proxied: tuple[StallingProxy, Connection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     proxy, connection = proxied
     raw = connection.channel().raw

@@ -14,13 +14,13 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, Queue, aio, exceptions
 
-from ...support.forking import FORKS, in_a_child
+from ...support.forking import FORK_MARKS, run_in_fork
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-pytestmark = FORKS
+pytestmark = FORK_MARKS
 
 
 @pytest.fixture(params=["memory", "file"])
@@ -65,12 +65,12 @@ def test_an_inherited_connection_reports_that_its_broker_is_in_the_parent(
             return refused(error)
         return "no error"
 
-    assert in_a_child(use) == "refused"
+    assert run_in_fork(use) == "refused"
     assert simple.get(timeout=5).payload == "parent"
 
 
 def test_closing_an_inherited_connection_is_harmless(connection: Connection) -> None:
-    assert in_a_child(connection.close) == "None"
+    assert run_in_fork(connection.close) == "None"
     assert connection.SimpleQueue("jobs").get(timeout=5).payload == "parent"
 
 
@@ -87,7 +87,7 @@ def test_a_directory_open_in_the_parent_is_rejected_with_advice(tmp_path: Path) 
 
     with Connection(url) as connection:
         connection.SimpleQueue("jobs").put("parent")
-        assert in_a_child(use) == "refused"
+        assert run_in_fork(use) == "refused"
         assert connection.SimpleQueue("jobs").get(timeout=5).payload == "parent"
 
 
@@ -106,7 +106,7 @@ def test_a_name_used_by_the_parent_is_a_separate_broker_in_the_child_and_warns_o
 
     with Connection("memory://forks") as connection:
         connection.connect()
-        output = in_a_child(use)
+        output = run_in_fork(use)
     assert output.count("memory://") == 1
     assert "separate broker" in output
 
@@ -127,7 +127,7 @@ def test_an_inherited_asyncio_connection_reports_the_same_error(url: str) -> Non
                     return refused(error)
                 return "no error"
 
-            return in_a_child(use)
+            return run_in_fork(use)
 
     assert asyncio.run(main()) == "refused"
 
@@ -151,7 +151,7 @@ def test_an_asyncio_connection_over_a_socket_stays_with_the_parent() -> None:
                             results.append(f"parent process {os.getppid()}" in str(error))
                     return str(results)
 
-                return in_a_child(use)
+                return run_in_fork(use)
 
     assert asyncio.run(main()) == "[True, True]"
 

@@ -25,7 +25,7 @@ from minibroker_client.transport import socket_connection
 
 from ...support.proxy import Proxy
 from ...support.waiting import wait_until
-from ..bridge.conftest import Side
+from ..bridge.conftest import BrokerEnd
 
 SHORT, LONG = 0.05, 20
 LARGE = bytes(range(256)) * (48 << 10)
@@ -49,7 +49,7 @@ class Link(Proxy):
         self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 128 << 10)
         self.address = f"{scheme}://localhost:{self.port}/"
 
-    def _pass_on(self, source, sink, back, pair):
+    def _forward(self, source, sink, back, pair):
         with suppress(OSError):
             while data := source.recv(1 << 16):
                 if not back:
@@ -204,7 +204,7 @@ def test_a_slow_link_may_take_longer_than_the_timeout(link):
 def test_the_bridge_waits_for_a_link_that_pauses(link, monkeypatch):
     monkeypatch.setattr("minibroker_client.bridge.ends.BLOCKED_TIMEOUT", 0.01)
     with Broker() as broker:
-        near = Side(broker)
+        near = BrokerEnd(broker)
         settings = BridgeLink(name="up", source=broker, queue="q", target=link.address, exchange="")
         with near.connection, Bridge(settings) as bridge:
             near.publish(b"before")

@@ -14,11 +14,11 @@ import pytest
 
 from minibroker_client import Connection, DoNotRetry, RemoteError, RpcClient
 
-from ...cli.served import environment
 from ...support.servers.kinds import create_server
 from ...support.servers.process import ServerProcess
+from ...support.servers.serve import environment
 from ...support.waiting import TIMEOUT, wait_until
-from ..remote.places import KINDS, url_of
+from ..remote.namespaces import KINDS, url_of
 from .flavours import Flavour, Gate, publish, take_all
 
 EXAMPLES = Path(__file__).parents[3] / "examples"

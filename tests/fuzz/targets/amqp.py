@@ -24,7 +24,7 @@ from minibroker.wire.typed_values import TYPES_BY_LETTER
 
 from ...server.fuzz.sessions import HANDSHAKE, SESSIONS
 from ...server.fuzz.wild import ARGUMENTS, NAMES
-from ...server.fuzz.world import World
+from ...server.fuzz.world import Harness
 from ...server.pair import frame
 from ..target import Target
 
@@ -83,9 +83,9 @@ def methods():
 
 
 def serve(pieces):
-    world = World(len(pieces[-1]) % 3)  # each profile, one of them with a memory limit
+    world = Harness(len(pieces[-1]) % 3)  # each profile, one of them with a memory limit
     try:
-        client = world.newcomer()
+        client = world.new_client()
         if b"".join(pieces)[:8] in HEADERS_0_8:  # the test client cannot decode the replies
             client.server.receive(b"".join(pieces))
             client.raw()

@@ -42,26 +42,37 @@ def framed(data):
 
 
 def client_packets(version):
-    def more(**values):
+    def encode_properties(**values):
         return mqtt.properties(values) if version == MQTT5 else b""
 
     text = mqtt.text
     connect = b"\x10" + text("MQTT") + bytes((version, 0xEC, 0, 60))
-    connect += more(session_expiry=100, receive_maximum=2, maximum_packet_size=999) + text("device")
-    connect += more(will_delay=5, **VALUES) + text("gone") + text("bye") + text("guest") * 2
+    connect += encode_properties(
+        session_expiry=100, receive_maximum=2, maximum_packet_size=999
+    ) + text("device")
+    connect += (
+        encode_properties(will_delay=5, **VALUES) + text("gone") + text("bye") + text("guest") * 2
+    )
     options = b"\x2d" if version == MQTT5 else b"\2"
     return [
         connect,
-        b"\x82\0\1" + more(subscription_id=[7]) + text("a/+") + options + text("#") + b"\0",
-        b"\x33" + text("a/b") + b"\0\2" + more(topic_alias=1, **VALUES) + b"retained",
-        b"\x82\0\3" + more() + text("#") + b"\1",
+        b"\x82\0\1"
+        + encode_properties(subscription_id=[7])
+        + text("a/+")
+        + options
+        + text("#")
+        + b"\0",
+        b"\x33" + text("a/b") + b"\0\2" + encode_properties(topic_alias=1, **VALUES) + b"retained",
+        b"\x82\0\3" + encode_properties() + text("#") + b"\1",
         b"\x40\0\1",
-        b"\x32" + text("a/c") + b"\0\4" + more() if version == MQTT5 else b"\x34\0\1a\0\4",
+        b"\x32" + text("a/c") + b"\0\4" + encode_properties()
+        if version == MQTT5
+        else b"\x34\0\1a\0\4",
         b"\x62\0\4",
-        b"\x31" + text("a/b") + more(),
-        b"\xa2\0\5" + more() + text("a/+"),
+        b"\x31" + text("a/b") + encode_properties(),
+        b"\xa2\0\5" + encode_properties() + text("a/+"),
         b"\xc0",
-        b"\xe0\4" + more(session_expiry=50),
+        b"\xe0\4" + encode_properties(session_expiry=50),
     ]
 
 
@@ -81,12 +92,12 @@ def serve(data):
         for part in (data[:50], data[50:]):
             device.server.receive(part)
             while True:
-                woken = device.outlet.woken_times
+                woken = device.outlet.wakeups
                 device.version = device.server.version
-                device.hear()
-                if device.outlet.woken_times == woken:
+                device.read()
+                if device.outlet.wakeups == woken:
                     break
-        device.vanish()
+        device.drop()
         clock.advance("101s")
         watcher.bodies()
         if not broker.model.flow_control.blocked:

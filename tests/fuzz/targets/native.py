@@ -9,7 +9,7 @@ from minibroker.wire.native import pack, pack_properties, unpack_properties
 from ...server.fuzz.native_sessions import HANDSHAKE, SESSIONS
 from ...server.fuzz.test_native import feed
 from ...server.fuzz.wild import ARGUMENTS, NAMES, VALUES
-from ...server.fuzz.world import World
+from ...server.fuzz.world import Harness
 from ..target import Target
 from .amqp import PROPERTIES
 
@@ -31,7 +31,7 @@ def read_properties(data):
 
 
 def serve(pieces):
-    world = World(len(pieces[-1]) % 3)  # each profile, one of them with a memory limit
+    world = Harness(len(pieces[-1]) % 3)  # each profile, one of them with a memory limit
     try:
         feed(world, pieces)
     finally:

@@ -31,7 +31,7 @@ from minibroker.wire.amqp1.sections import ANNOTATIONS, APPLICATION, DATA, FOOTE
 from minibroker.wire.amqp1.values import Array, Described, Symbol, Timestamp, UnsignedLong, decode
 from minibroker.wire.typed_values import Long, UnsignedByte
 
-from ...server.amqp1.amqp1_pair import Client, Said, condition
+from ...server.amqp1.amqp1_pair import Client, ReceivedFrame, condition
 
 PROGRAMS = []
 BODY = section(DATA, b"body")
@@ -44,7 +44,7 @@ class Peer(Client):
 
     def __init__(self, port, channel, name):
         self.port, self.channel, self.name = port, channel, name
-        self.said, self.deliveries, self.payload = [], 0, b""
+        self.received, self.deliveries, self.payload = [], 0, b""
         self.socket = socket.create_connection(("127.0.0.1", port), timeout=30)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.file = self.socket.makefile("rb")
@@ -57,21 +57,21 @@ class Peer(Client):
     def send(self, data):
         self.socket.sendall(data)
 
-    def look(self):
+    def read(self):
         head = self.file.read(frames.HEADER_SIZE)
-        assert head, f"the server closed the connection after {self.said}"
+        assert head, f"the server closed the connection after {self.received}"
         if not head.startswith(b"AMQP"):
             body = self.file.read(int.from_bytes(head[:4]) - frames.HEADER_SIZE)
             if body:
                 record, end = records.decode_record(body)
-                self.said.append(Said(0, record, body[end:]))
+                self.received.append(ReceivedFrame(0, record, body[end:]))
 
-    def heard(self, kind):
+    def expect(self, kind):
         """Wait for the next record of a type and return it. Other records remain buffered."""
-        while not (found := [each for each in self.said if isinstance(each.record, kind)]):
-            assert not [each for each in self.said if isinstance(each.record, End)]
-            self.look()
-        self.said.remove(found[0])
+        while not (found := [each for each in self.received if isinstance(each.record, kind)]):
+            assert not [each for each in self.received if isinstance(each.record, End)]
+            self.read()
+        self.received.remove(found[0])
         self.payload = found[0].payload
         return found[0].record
 
@@ -90,7 +90,7 @@ class Peer(Client):
 
     def publish_outcome(self):
         """Return a published message's outcome, or the error that detached its link."""
-        value = self.heard(Disposition | Detach)
+        value = self.expect(Disposition | Detach)
         if isinstance(value, Detach):
             return condition(value.error)
         state = record_of(value.state)
@@ -99,11 +99,11 @@ class Peer(Client):
     def attach_error(self, answer):
         """Return the error condition of a rejected link, or None if the link was attached."""
         end = answer.target if answer.role else answer.source
-        return None if end else condition(self.heard(Detach).error)
+        return None if end else condition(self.expect(Detach).error)
 
     def message(self):
         """Return the sections of the next delivery."""
-        self.heard(Transfer)
+        self.expect(Transfer)
         at, found = 0, []
         while at < len(self.payload):
             value, at = decode(self.payload, at)
@@ -117,7 +117,7 @@ class Peer(Client):
     def drained(self, credit=10):
         """Drain the link. Return its flow state and the last byte of each delivered message."""
         self.grant(credit, drain=True)
-        while not (flow := self.heard(Flow)).drain:
+        while not (flow := self.expect(Flow)).drain:
             pass
         return flow.delivery_count, flow.available, [each[-1:] for each in self.bodies()]
 
@@ -129,7 +129,7 @@ class Peer(Client):
     def request(self, method, path, body=None):
         requested = MessageProperties("id", to=path, subject=method, reply_to="$me")
         self.put(requested.encoded() + section(VALUE, body), 8, settled=True)
-        self.heard(Transfer)
+        self.expect(Transfer)
         answer = sections.read(self.payload)
         value = decode(answer.body)[0].value
         return answer.properties.subject, None if isinstance(value, str) else typed(value)
@@ -179,7 +179,7 @@ def settle_modes(peer, sending, receiving, settled):
         return attach_error
     answer = peer.receiver(queue, **modes)
     peer.put(BODY, settled=settled)
-    value = peer.heard(Transfer | Detach)
+    value = peer.expect(Transfer | Detach)
     return answer.snd_settle_mode, record_of(answer.source), getattr(value, "settled", "detached")
 
 
@@ -206,7 +206,7 @@ def dynamic_source(peer, kind, expiry, mode):
         return attach_error
     source = record_of(answers[0].source)
     peer.grant(1, echo=True)
-    peer.heard(Flow)
+    peer.expect(Flow)
     with closing(Peer(peer.port, peer.channel, peer.name)) as other:
         other.sender(source.address)
         other.put(BODY)
@@ -255,8 +255,8 @@ def link_ends(peer, kind):
     peer.channel.basic_publish("", peer.name, b"1")
     peer.receiver(queue)
     peer.message()
-    peer.ask(Detach(1, closed=True), Detach(7, closed=True))
-    peer.heard(Detach)
+    peer.send_records(Detach(1, closed=True), Detach(7, closed=True))
+    peer.expect(Detach)
     peer.receiver(queue, 2)
     again = peer.message()
     peer.channel.queue_delete(peer.name)
@@ -383,7 +383,7 @@ def boolean_encodings(peer):
     peer.receiver(f"/queues/{peer.name}")
     headers = {"flag": True, "x-flag": False}
     peer.channel.basic_publish("", peer.name, b"", pika.BasicProperties(headers=headers))
-    peer.heard(Transfer)
+    peer.expect(Transfer)
     return sorted(
         re.findall(rb"(durable|exclusive|auto_delete|flag)(V.|.)", response + peer.payload)
     )

@@ -14,7 +14,7 @@ import pytest
 
 from minibroker.cli import main
 
-from ...support.hanging import may_take_long
+from ...support.hanging import disable_watchdog
 from ...support.servers.rabbitmq import INSTALLED, VERSION, RabbitMQServer
 from .test_programs import recorded_on
 
@@ -53,7 +53,7 @@ def test_clients_see_the_same_on_the_other_versions(
     version: str, tmp_path: Path, capsys: Capture
 ) -> None:
     """Run all of a version's programs in one test, so that its server starts only once."""
-    may_take_long()
+    disable_watchdog()
     with RabbitMQServer(tmp_path, version=version) as server:
         for file in recorded_on(version):
             count_equal(server.url, version, capsys, "--replay", str(file))

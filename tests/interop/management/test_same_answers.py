@@ -26,7 +26,7 @@ from .steps import STEPS
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from ...management.api_client import Answer
+    from ...management.api_client import ApiResponse
     from .conftest import ManagedServer
 
 VALUE_DIFFERS = {
@@ -60,7 +60,7 @@ def difference(real: Any, ours: Any, at: str = "") -> Iterator[str]:
         yield f"{at}: {real!r} on RabbitMQ, {ours!r} on MiniBroker"
 
 
-def json_body(answer: Answer) -> Any:
+def json_body(answer: ApiResponse) -> Any:
     return answer.json if answer.content else None
 
 

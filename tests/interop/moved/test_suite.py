@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ...support.hanging import may_take_long
+from ...support.hanging import disable_watchdog
 from ...support.servers.kinds import create_server
 from ...support.servers.shared import shared_server
 from ..suites.runner import run_tests, source_of
@@ -43,7 +43,7 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize("server", ["minibroker", "rabbitmq"])
 def test_kombus_tests_pass_on_amqp(server: str, source: Path, tmp_path: Path) -> None:
-    may_take_long()
+    disable_watchdog()
     assert (
         deviations(AMQP, source, address_variables("amqp", shared_server(server).url), tmp_path)
         == ""
@@ -52,7 +52,7 @@ def test_kombus_tests_pass_on_amqp(server: str, source: Path, tmp_path: Path) ->
 
 def test_kombus_common_tests_pass_on_other_transports(source: Path, tmp_path: Path) -> None:
     """Run the transports concurrently, because their tests mostly wait."""
-    may_take_long()
+    disable_watchdog()
     with ExitStack() as stack:
         jobs = []
         for number, run in enumerate(OTHER_TRANSPORTS):

@@ -14,7 +14,7 @@ from .with_aio_pika import AioPikaShop
 from .with_kombu import KombuShop
 from .with_pika import PikaShop
 
-pytestmark = pytest.mark.usefixtures("leaves_sockets")
+pytestmark = pytest.mark.usefixtures("collect_leaked_sockets")
 SHORT_RETRY_DELAY = 50
 """The retry delay in milliseconds for tests that cannot advance the clock."""
 real_time = pytest.mark.broker(clock="system")

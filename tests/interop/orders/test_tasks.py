@@ -9,7 +9,7 @@ from celery import Celery, shared_task
 from celery.contrib.testing.worker import start_worker
 
 pytestmark = [
-    pytest.mark.usefixtures("leaves_sockets"),
+    pytest.mark.usefixtures("collect_leaked_sockets"),
     pytest.mark.broker(clock="system"),
 ]
 BILLS: list[int] = []

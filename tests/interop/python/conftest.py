@@ -38,7 +38,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _collect_leaked_sockets(leaves_sockets: None) -> None:
+def _collect_leaked_sockets(collect_leaked_sockets: None) -> None:
     """Collect the libraries' leaked sockets after each module."""
 
 

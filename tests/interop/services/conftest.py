@@ -12,8 +12,8 @@ import pytest
 
 from minibroker_client import Connection
 
-from ...cli.served import environment
 from ...support.servers.process import ServerProcess
+from ...support.servers.serve import environment
 from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:

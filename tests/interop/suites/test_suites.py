@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ...support.hanging import may_take_long
+from ...support.hanging import disable_watchdog
 from .catalogue import SUITES, Suite
 from .packages import PACKAGES
 
@@ -22,7 +22,7 @@ def as_param(suite: Suite):
 def test_the_clients_own_tests_pass_as_on_rabbitmq(
     suite: Suite, background: BackgroundRunner
 ) -> None:
-    may_take_long()
+    disable_watchdog()
     outcome = background.outcome(suite)
     unexpected = set(outcome.failed) - set(suite.expected_failures)
     assert not unexpected, outcome.output

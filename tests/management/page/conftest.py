@@ -21,7 +21,7 @@ TIMEOUT = 20_000
 
 # Playwright keeps an event loop running, which would break the asyncio tests of other modules.
 @pytest.fixture(scope="module")
-def chromium(other_programs: None) -> Iterator[Any]:
+def chromium(third_party_server: None) -> Iterator[Any]:
     """Launch one browser for all tests of a module."""
     program = shutil.which("chromium")
     if program is None:
@@ -35,7 +35,7 @@ def chromium(other_programs: None) -> Iterator[Any]:
 
 
 @pytest.fixture
-def opened(chromium: Any) -> Iterator[Callable[..., Any]]:
+def open_page(chromium: Any) -> Iterator[Callable[..., Any]]:
     """Return a function that opens a URL in a new page. A script error fails the test."""
     contexts: list[Any] = []
     errors: list[str] = []

@@ -17,8 +17,8 @@ def tab_to(page, target):
     pytest.fail(f"Tab does not reach {target}")
 
 
-def test_an_exchange_is_declared_without_a_mouse(opened, url, broker):
-    page = opened(url)
+def test_an_exchange_is_declared_without_a_mouse(open_page, url, broker):
+    page = open_page(url)
     tab_to(page, page.get_by_role("navigation").get_by_role("link", name="Exchanges"))
     page.keyboard.press("Enter")
     declare = page.get_by_role("button", name="Declare an exchange")
@@ -38,10 +38,10 @@ def test_an_exchange_is_declared_without_a_mouse(opened, url, broker):
     assert "orders/eu" in broker.vhosts["/"].exchanges
 
 
-def test_a_list_keeps_the_focus_while_it_is_filtered_and_sorted(opened, url, channel):
+def test_a_list_keeps_the_focus_while_it_is_filtered_and_sorted(open_page, url, channel):
     for name in ("orders.eu", "orders.us", "payments"):
         channel.declare_exchange(name)
-    page = opened(f"{url}/#/exchanges")
+    page = open_page(f"{url}/#/exchanges")
     tab_to(page, page.get_by_role("link", name="Skip to content"))
     expect(page.get_by_role("link", name="payments")).to_be_visible()
     page.keyboard.press("Enter")
@@ -55,8 +55,8 @@ def test_a_list_keeps_the_focus_while_it_is_filtered_and_sorted(opened, url, cha
     expect(sort).to_be_focused()
 
 
-def test_the_phone_menu_is_one_row_until_it_is_opened(opened, url):
-    page = opened(url, viewport={"width": 390, "height": 844})
+def test_the_phone_menu_is_one_row_until_it_is_opened(open_page, url):
+    page = open_page(url, viewport={"width": 390, "height": 844})
     menu, navigation = page.get_by_role("button", name="Menu"), page.get_by_role("navigation")
     tab_to(page, menu)
     expect(navigation).to_be_hidden()

@@ -25,16 +25,16 @@ def problems_of(page, url, fragments):
     return found
 
 
-def test_every_view_is_legible_under_a_realistic_load(opened):
+def test_every_view_is_legible_under_a_realistic_load(open_page):
     with running_shop(minutes=2) as url:
-        page, fragments = opened(f"{url}/#/"), views(url).values()
+        page, fragments = open_page(f"{url}/#/"), views(url).values()
         assert problems_of(page, url, fragments) == []
         links = page.locator("nav a").evaluate_all("all => all.map((it) => it.hash)")
         assert set(links) <= {it.partition("?")[0] for it in fragments}
 
 
-def test_the_checks_report_each_kind_of_problem(opened):
-    page = opened("about:blank", viewport=SIZES["phone"])
+def test_the_checks_report_each_kind_of_problem(open_page):
+    page = open_page("about:blank", viewport=SIZES["phone"])
     page.set_content(
         '<!doctype html><body style="background: white; margin: 0">'
         '<p style="width: 500px; color: #aaa">faint</p>'
@@ -47,7 +47,7 @@ def test_the_checks_report_each_kind_of_problem(opened):
     ]
 
 
-def test_long_names_do_not_widen_the_page(opened, url, channel, publish):
+def test_long_names_do_not_widen_the_page(open_page, url, channel, publish):
     name = f"customer_notifications.{'0123456789abcdef' * 12}.undeliverable"
     channel.declare_exchange(name)
     channel.declare_queue(name, arguments={"x-dead-letter-exchange": name})
@@ -55,4 +55,4 @@ def test_long_names_do_not_widen_the_page(opened, url, channel, publish):
     publish(name, name.encode(), name, correlation_id=name, headers={name: name})
     fragments = ["#/", "#/queues", "#/exchanges", f"#/try?exchange={name}&routing_key={name}"]
     fragments += [f"#/queues/%2F/{name}", f"#/exchanges/%2F/{name}"]
-    assert problems_of(opened(f"{url}/#/"), url, fragments) == []
+    assert problems_of(open_page(f"{url}/#/"), url, fragments) == []

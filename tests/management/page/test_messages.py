@@ -17,8 +17,8 @@ def broker():
 
 
 @pytest.fixture
-def page(opened, url):
-    page = opened(f"{url}/#/messages")
+def page(open_page, url):
+    page = open_page(f"{url}/#/messages")
     expect(page.get_by_text("No messages yet.")).to_be_visible()
     return page
 
@@ -108,18 +108,18 @@ def test_a_message_shows_its_journey_and_links_to_related_messages(page, publish
     assert download.value.path().read_bytes() == b"lost"
 
 
-def test_an_empty_queue_shows_its_recent_messages(opened, url, publish, channel):
+def test_an_empty_queue_shows_its_recent_messages(open_page, url, publish, channel):
     publish("jobs", b"done")
     publish("elsewhere", b"other")
     channel.get("jobs", no_ack=True)
-    page = opened(f"{url}/#/queues/%2F/jobs")
+    page = open_page(f"{url}/#/queues/%2F/jobs")
     expect(rows(page)).to_contain_text(["ackeddone"])
     expect(rows(page)).to_have_count(1)
     page.get_by_role("button", name="Waiting (0)").click()
     expect(page.get_by_text("No messages.")).to_be_visible()
 
 
-def test_the_view_explains_how_to_turn_the_history_on(opened):
+def test_the_view_explains_how_to_turn_the_history_on(open_page):
     with Broker() as broker, broker.listen(management=0) as server:
-        page = opened(f"{server.management_url}/#/messages")
+        page = open_page(f"{server.management_url}/#/messages")
         expect(page.get_by_text("minibroker serve --history")).to_be_visible()

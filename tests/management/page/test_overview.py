@@ -22,14 +22,14 @@ def box(page: Any, name: str) -> Any:
 
 
 def test_the_map_shows_exchanges_bindings_queues_and_consumers(
-    opened: Callable[..., Any], url: str, channel: Any
+    open_page: Callable[..., Any], url: str, channel: Any
 ) -> None:
     channel.declare_exchange("orders", "topic")
     channel.declare_queue("invoices")
     channel.bind_queue("invoices", "orders", "order.paid")
     channel.consume("invoices")
     channel.declare_queue("forgotten")
-    page = opened(url)
+    page = open_page(url)
     expect(box(page, "exchange orders, topic")).to_be_visible()
     expect(box(page, "queue invoices, 0 messages, 1 consumer")).to_be_visible()
     expect(page.locator(".map text").get_by_text("order.paid", exact=True)).to_be_visible()
@@ -37,10 +37,10 @@ def test_the_map_shows_exchanges_bindings_queues_and_consumers(
 
 
 def test_the_map_updates_live_with_a_stable_layout(
-    opened: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None]
+    open_page: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None]
 ) -> None:
     channel.declare_queue("jobs")
-    page = opened(url)
+    page = open_page(url)
     before = box(page, "queue jobs").bounding_box()
     for number in range(3):
         publish("jobs", b"%d" % number)
@@ -67,7 +67,7 @@ OVERLAPS = """() => {
 
 @pytest.mark.parametrize("width", [1440, 390])
 def test_the_map_draws_dead_letter_and_alternate_edges_and_marks_retry_loops(
-    opened, url, broker, channel, width
+    open_page, url, broker, channel, width
 ):
     for name, kind in {"work": "direct", "retry": "topic", "unrouted": "fanout"}.items():
         channel.declare_exchange(name, kind)
@@ -82,7 +82,7 @@ def test_the_map_draws_dead_letter_and_alternate_edges_and_marks_retry_loops(
     channel.declare_queue("jobs", arguments=dead_letters_to("", "jobs.wait"))
     channel.declare_queue("jobs.wait", arguments=dead_letters_to("", "jobs", ttl=1000))
     channel.declare_queue("broken", arguments=dead_letters_to("nowhere"))
-    page = opened(url, viewport={"width": width, "height": 900})
+    page = open_page(url, viewport={"width": width, "height": 900})
     for title in (
         "Dead letters: mail → retry",
         "Dead letters: mail.wait → work",
@@ -102,24 +102,24 @@ def test_the_map_draws_dead_letter_and_alternate_edges_and_marks_retry_loops(
     expect(loops.locator(".loop")).to_have_count(4)
 
 
-def test_a_long_list_of_queues_on_one_exchange_is_folded(opened, url, channel, publish):
+def test_a_long_list_of_queues_on_one_exchange_is_folded(open_page, url, channel, publish):
     for number in range(20):
         channel.declare_queue(f"shop.{number:02}")
         channel.bind_queue(f"shop.{number:02}", "amq.fanout", "")
     publish("shop.19", b"x")
-    page = opened(url)
+    page = open_page(url)
     expect(page.locator("figure .queue")).to_have_count(8)
     box(page, "Show 13 more queues, 1 message").press("Enter")
     expect(page.locator("figure .queue")).to_have_count(20)
 
 
 def test_hundreds_of_queues_are_grouped_by_prefix_and_can_be_filtered(
-    opened: Callable[..., Any], url: str, channel: Any
+    open_page: Callable[..., Any], url: str, channel: Any
 ) -> None:
     for number in range(150):
         channel.declare_queue(f"{'orders' if number % 2 else 'mails'}.{number:03}")
     channel.declare_queue("mails.retry", arguments=dead_letters_to("", "mails.000", ttl=1000))
-    page = opened(url)
+    page = open_page(url)
     expect(box(page, "queue mails.retry, 0 messages, TTL 1 s")).to_be_visible()
     box(page, "queues orders.…, 75 queues").click()
     expect(page.get_by_label("Filter exchanges and queues")).to_have_value("orders.")
@@ -129,11 +129,11 @@ def test_hundreds_of_queues_are_grouped_by_prefix_and_can_be_filtered(
 
 
 def test_ten_thousand_queues_leave_it_usable(
-    opened: Callable[..., Any], url: str, channel: Any
+    open_page: Callable[..., Any], url: str, channel: Any
 ) -> None:
     for number in range(10_000):
         channel.declare_queue(f"{number % 20}.{number}")
-    page = opened(url)
+    page = open_page(url)
     expect(box(page, "queues 7.…, 500 queues")).to_be_visible()
     page.get_by_label("Filter exchanges and queues").fill("7.9907")
     expect(box(page, "queue 7.9907")).to_be_visible()
@@ -141,12 +141,12 @@ def test_ten_thousand_queues_leave_it_usable(
     expect(page.get_by_text("Page 1 of 100")).to_be_visible()
 
 
-def test_names_are_never_markup(opened: Callable[..., Any], url: str, channel: Any) -> None:
+def test_names_are_never_markup(open_page: Callable[..., Any], url: str, channel: Any) -> None:
     name = "<img src=x onerror=alert(1)>"
     channel.declare_exchange(name, "fanout")
     channel.declare_queue(name)
     channel.bind_queue(name, name, name)
-    page = opened(url)
+    page = open_page(url)
     expect(box(page, f"queue {name}")).to_be_visible()
     assert page.locator("main img").count() == 0
     box(page, f"queue {name}").click()
@@ -156,11 +156,11 @@ def test_names_are_never_markup(opened: Callable[..., Any], url: str, channel: A
 
 @reserving_automatic_ports()
 def test_an_unreachable_broker_is_reported_and_the_ui_reconnects(
-    opened: Callable[..., Any], broker: Broker
+    open_page: Callable[..., Any], broker: Broker
 ) -> None:
     with broker.listen(management=0) as server:
         url = server.management_url
-        page = opened(url)
+        page = open_page(url)
         expect(page.get_by_text("Connected", exact=True)).to_be_visible()
     expect(page.get_by_text("Cannot reach the broker")).to_be_visible()
     port = int(url.rpartition(":")[2])

@@ -32,10 +32,10 @@ def broker() -> Iterator[Broker]:
 
 
 @pytest.fixture
-def queue(opened: Callable[..., Any], url: str, channel: Any) -> Any:
+def queue(open_page: Callable[..., Any], url: str, channel: Any) -> Any:
     """Open the web UI at the empty queue `jobs`."""
     channel.declare_queue("jobs")
-    return opened(f"{url}/#/queues/%2F/jobs")
+    return open_page(f"{url}/#/queues/%2F/jobs")
 
 
 def choose(page: Any, number: int) -> None:
@@ -117,14 +117,14 @@ def test_viewing_messages_neither_removes_nor_redelivers_them(
 
 
 def test_a_dead_lettered_message_shows_its_history_and_can_be_requeued(
-    opened: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None]
+    open_page: Callable[..., Any], url: str, channel: Any, publish: Callable[..., None]
 ) -> None:
     channel.declare_queue("dead")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
     channel.declare_queue("jobs", arguments=arguments)
     publish("jobs", b"poison")
     channel.reject(channel.get("jobs").entry.tag, requeue=False)
-    page = opened(f"{url}/#/queues/%2F/dead")
+    page = open_page(f"{url}/#/queues/%2F/dead")
     page.get_by_role("button", name="Open message").click()
     expect(page.locator(".deaths")).to_contain_text("Rejected by a consumer of jobs")
     page.get_by_role("button", name="Requeue").click()

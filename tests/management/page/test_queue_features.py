@@ -10,7 +10,7 @@ expect = pytest.importorskip("playwright.sync_api").expect
 
 
 def test_badges_show_the_effective_settings_from_arguments_and_policies(
-    opened, url, broker, channel
+    open_page, url, broker, channel
 ):
     arguments = {
         "x-message-ttl": 90_000,
@@ -24,7 +24,7 @@ def test_badges_show_the_effective_settings_from_arguments_and_policies(
     definition = {"message-ttl": 120_000, "max-length": 10, "dead-letter-exchange": "ignored"}
     broker.set_policy("limits", "^jobs$", definition)
     badges = ["classic", "TTL 90 s", "DLX → failed", "max 10", "priority 0–5", "policy limits"]  # noqa: RUF001 -- a range
-    page = opened(f"{url}/#/queues", viewport={"width": 1440, "height": 900})
+    page = open_page(f"{url}/#/queues", viewport={"width": 1440, "height": 900})
     expect(page.locator("tbody .badge:visible")).to_have_text([*badges[1:], "stream"])
     page.set_viewport_size({"width": 390, "height": 900})
     expect(page.locator("tbody .badge:visible")).to_have_text([*badges[1:], "stream"])
@@ -34,12 +34,14 @@ def test_badges_show_the_effective_settings_from_arguments_and_policies(
     expect(link).to_have_attribute("href", "#/messages?vhost=%2F&queue=jobs")
 
 
-def test_a_queue_has_charts_of_its_depth_and_rates(opened, broker, channel, publish, monkeypatch):
+def test_a_queue_has_charts_of_its_depth_and_rates(
+    open_page, broker, channel, publish, monkeypatch
+):
     now = [1_000_000]
     monkeypatch.setattr(rates, "now", lambda: now[0])
     channel.declare_queue("jobs")
     with broker.listen(management=0) as server:
-        page = opened(f"{server.management_url}/#/queues/%2F/jobs")
+        page = open_page(f"{server.management_url}/#/queues/%2F/jobs")
         depth, rate = page.get_by_label("Queued messages"), page.get_by_label("Messages per second")
         expect(depth.locator("dd")).to_have_text(["0", "0"])
         for _ in range(35):

@@ -66,10 +66,12 @@ def take(channel, queue="jobs"):
     return channel.get(queue, no_ack=True).entry.message
 
 
-def test_an_unedited_message_keeps_its_large_body_and_header_types(opened, view, publish, channel):
+def test_an_unedited_message_keeps_its_large_body_and_header_types(
+    open_page, view, publish, channel
+):
     body = b"mixed\r\nline\rbreaks\n".ljust(500_000, b"x")
     publish("jobs", body, headers=HEADERS, timestamp=HEADERS["time"], priority=3, message_id="1e5")
-    page = opened(view)
+    page = open_page(view)
     with page.expect_request("**/resend") as request:
         resend(open_form(page))
     assert len(request.value.post_data) < 100
@@ -78,11 +80,11 @@ def test_an_unedited_message_keeps_its_large_body_and_header_types(opened, view,
     assert encode_properties(copy.properties) == encode_properties(original.properties)
 
 
-def test_only_the_edits_change_and_integers_stay_exact(opened, url, publish, channel):
+def test_only_the_edits_change_and_integers_stay_exact(open_page, url, publish, channel):
     headers = {**HEADERS, "compression": "application/x-gzip"}
     body = zlib.compress(b'{"id": %d,\r\n "state": "old"}' % BIG)
     publish("jobs", body, headers=headers, content_type="application/json", type="t", app_id="a")
-    dialog = open_form(opened(f"{url}/#/queues/%2F/jobs"))
+    dialog = open_form(open_page(f"{url}/#/queues/%2F/jobs"))
     replace(dialog.get_by_label("Body"), "old", "new")
     replace(dialog.get_by_label("Headers"), str(BIG), str(BIG + 2))
     replace(dialog.get_by_label("Headers"), '"short": 2', '"short": 5')
@@ -97,14 +99,14 @@ def test_only_the_edits_change_and_integers_stay_exact(opened, url, publish, cha
     assert encode_properties(copy.properties) == encode_properties(expected)
 
 
-def test_a_celery_task_is_summarised_and_resent(opened, view, broker, channel):
+def test_a_celery_task_is_summarised_and_resent(open_page, view, broker, channel):
     with broker.listen() as server, Celery(broker=server.url, set_as_current=False) as app:
         app.conf.task_default_queue = "jobs"
         app.conf.broker_transport_options = {"confirm_publish": True}
         with app.connection_for_write() as connection:
             options = {"retries": 2, "countdown": 60, "connection": connection}
             app.send_task("shop.charge", [41], {"to": "ada"}, **options)
-    page = opened(view)
+    page = open_page(view)
     expect(page.locator(".message-item")).to_contain_text(
         'shop.charge(41, {"to": "ada"})2 retriesETA'
     )
@@ -118,7 +120,7 @@ def test_a_celery_task_is_summarised_and_resent(opened, view, broker, channel):
 
 
 def test_a_dead_letter_goes_to_its_first_queue_unless_the_target_is_changed(
-    opened, url, publish, channel
+    open_page, url, publish, channel
 ):
     channel.declare_exchange("dlx", "fanout")
     channel.declare_queue("dead")
@@ -126,7 +128,7 @@ def test_a_dead_letter_goes_to_its_first_queue_unless_the_target_is_changed(
     channel.declare_queue("orders", arguments={"x-dead-letter-exchange": "dlx"})
     publish("orders", b"poison")
     channel.reject(channel.get("orders").entry.tag, requeue=False)
-    page = opened(f"{url}/#/queues/%2F/dead")
+    page = open_page(f"{url}/#/queues/%2F/dead")
     dialog = open_form(page)
     dialog.get_by_label("Body").fill("repaired")
     resend(dialog)

@@ -19,13 +19,13 @@ expect: Any = pytest.importorskip("playwright.sync_api").expect
 
 
 def test_the_routing_test_shows_destinations_and_reasons(
-    opened: Callable[..., Any], url: str, channel: Any, broker: Broker
+    open_page: Callable[..., Any], url: str, channel: Any, broker: Broker
 ) -> None:
     channel.declare_exchange("orders", "topic")
     for name, key in (("paid", "order.paid"), ("all", "#")):
         channel.declare_queue(name)
         channel.bind_queue(name, "orders", key)
-    page = opened(f"{url}/#/try?vhost=%2F&exchange=orders")
+    page = open_page(f"{url}/#/try?vhost=%2F&exchange=orders")
     page.get_by_label("Routing key").fill("order.new")
     page.get_by_role("button", name="Show routing").click()
     expect(page.get_by_text("would be routed to all.")).to_be_visible()
@@ -34,11 +34,11 @@ def test_the_routing_test_shows_destinations_and_reasons(
 
 
 def test_a_user_logs_in_and_out_with_a_password(
-    opened: Callable[..., Any], url: str, broker: Broker
+    open_page: Callable[..., Any], url: str, broker: Broker
 ) -> None:
     broker.add_user("ada", "administrator", password="pässword")
     broker.set_permissions("ada", "/")
-    page = opened(url)
+    page = open_page(url)
     page.get_by_label("User").fill("ada")
     page.get_by_label("Password").fill("wrong")
     page.get_by_role("button", name="Log in").click()
@@ -51,9 +51,9 @@ def test_a_user_logs_in_and_out_with_a_password(
 
 
 def test_a_policy_is_added_changed_and_deleted(
-    opened: Callable[..., Any], url: str, broker: Broker
+    open_page: Callable[..., Any], url: str, broker: Broker
 ) -> None:
-    page = opened(f"{url}/#/policies")
+    page = open_page(f"{url}/#/policies")
     page.get_by_role("button", name="Add a policy").click()
     page.get_by_label("Name", exact=True).fill("short")
     page.get_by_label("Pattern").fill("^jobs")
@@ -70,10 +70,10 @@ def test_a_policy_is_added_changed_and_deleted(
 
 
 def test_definitions_are_downloaded_and_uploaded(
-    opened: Callable[..., Any], url: str, broker: Broker, channel: Any, tmp_path: Path
+    open_page: Callable[..., Any], url: str, broker: Broker, channel: Any, tmp_path: Path
 ) -> None:
     channel.declare_queue("kept", durable=True)
-    page = opened(f"{url}/#/definitions")
+    page = open_page(f"{url}/#/definitions")
     with page.expect_download() as download:
         page.get_by_role("button", name="Download").click()
     found = json.loads(download.value.path().read_text())
@@ -88,10 +88,10 @@ def test_definitions_are_downloaded_and_uploaded(
 
 
 def test_a_connection_is_closed_from_its_detail_view(
-    opened: Callable[..., Any], url: str, broker: Broker
+    open_page: Callable[..., Any], url: str, broker: Broker
 ) -> None:
     connection = broker.connect()
-    page = opened(f"{url}/#/connections")
+    page = open_page(f"{url}/#/connections")
     page.locator("tbody a").first.click()
     page.get_by_role("button", name="Close connection").click()
     page.get_by_role("dialog").get_by_role("button", name="Close").click()
@@ -99,9 +99,9 @@ def test_a_connection_is_closed_from_its_detail_view(
     assert connection.closed
 
 
-def test_a_connection_is_closed_from_the_list_without_an_error(opened, url, broker):
+def test_a_connection_is_closed_from_the_list_without_an_error(open_page, url, broker):
     connection = broker.connect()
-    page = opened(f"{url}/#/connections")
+    page = open_page(f"{url}/#/connections")
     page.locator("tbody").get_by_role("button", name="Close").click()
     page.get_by_role("dialog").get_by_role("button", name="Close").click()
     expect(page.get_by_role("dialog")).to_be_hidden()
@@ -109,9 +109,9 @@ def test_a_connection_is_closed_from_the_list_without_an_error(opened, url, brok
     assert connection.closed
 
 
-def test_adding_a_user_does_not_replace_an_existing_one(opened, url, broker):
+def test_adding_a_user_does_not_replace_an_existing_one(open_page, url, broker):
     broker.add_user("guest", "administrator", password="guest")
-    page = opened(f"{url}/#/users")
+    page = open_page(f"{url}/#/users")
     page.get_by_role("button", name="Add a user").click()
     page.get_by_label("Name").fill("guest")
     page.get_by_role("button", name="Add", exact=True).click()
@@ -120,46 +120,46 @@ def test_adding_a_user_does_not_replace_an_existing_one(opened, url, broker):
 
 
 def test_the_channel_list_shows_unacked_messages_and_links_to_the_connection(
-    opened, url, channel, publish
+    open_page, url, channel, publish
 ):
     channel.declare_queue("jobs")
     channel.qos(prefetch_count=2)
     channel.consume("jobs")
     for _ in range(3):
         publish("jobs", b"")
-    page = opened(f"{url}/#/channels")
+    page = open_page(f"{url}/#/channels")
     expect(page.get_by_title("The prefetch limit is reached")).to_have_text("2")
     page.locator("tbody a").click()
     expect(page.get_by_role("table", name="Consumers")).to_contain_text("jobs")
 
 
-def test_idle_built_in_exchanges_are_listed_on_request(opened, url, publish):
+def test_idle_built_in_exchanges_are_listed_on_request(open_page, url, publish):
     publish("key", b"", "amq.topic")
-    page = opened(f"{url}/#/exchanges")
+    page = open_page(f"{url}/#/exchanges")
     expect(page.get_by_role("link", name="amq.topic")).to_be_visible()
     expect(page.get_by_role("link", name="amq.direct")).to_be_hidden()
     page.get_by_label("idle built-in exchanges").check()
     expect(page.get_by_role("link", name="amq.direct")).to_be_visible()
 
 
-def test_a_malformed_address_shows_a_view(opened, url):
-    page = opened(f"{url}/#/constructor")
+def test_a_malformed_address_shows_a_view(open_page, url):
+    page = open_page(f"{url}/#/constructor")
     expect(page.get_by_role("heading", name="Overview")).to_be_visible()
     page.goto(f"{url}/#/exchanges/%2F/100%")
     expect(page.get_by_text("Exchange 100% does not exist")).to_be_visible()
 
 
 @pytest.fixture
-def control_ui_url(other_programs: None, tmp_path: Path) -> Iterator[str]:
+def control_ui_url(third_party_server: None, tmp_path: Path) -> Iterator[str]:
     """Run `minibroker serve --test`, and yield the URL of its web UI."""
     with MiniBrokerServer(tmp_path, "--test", "--management", "0") as server:
         yield server.management_url
 
 
 def test_the_clock_of_a_test_broker_can_be_advanced(
-    opened: Callable[..., Any], control_ui_url: str
+    open_page: Callable[..., Any], control_ui_url: str
 ) -> None:
-    page = opened(f"{control_ui_url}/#/test")
+    page = open_page(f"{control_ui_url}/#/test")
     expect(page.get_by_text("2026-01-01T00:00:00")).to_be_visible()
     page.get_by_role("button", name="+ 1h").click()
     expect(page.get_by_text("2026-01-01T01:00:00")).to_be_visible()

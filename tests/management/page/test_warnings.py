@@ -20,7 +20,7 @@ def entries(page, level=""):
 
 
 def test_normal_queues_and_celery_broadcasts_cause_no_warning(
-    opened, url, broker, channel, publish
+    open_page, url, broker, channel, publish
 ):
     back_to_jobs = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs"}
     channel.declare_queue("jobs")
@@ -33,7 +33,7 @@ def test_normal_queues_and_celery_broadcasts_cause_no_warning(
         publish(name, b"x", expiration="3600000")
     channel.declare_exchange("celeryev", "topic")
     publish("worker.heartbeat", b"{}", "celeryev")
-    page = opened(url)
+    page = open_page(url)
     expect(page.get_by_role("link", name="queue queue-ttl, 1 message, TTL 1 h")).to_be_visible()
     expect(entries(page)).to_have_count(0)
     # This warning shows that the history has loaded, and that the broadcast is not counted.
@@ -42,7 +42,7 @@ def test_normal_queues_and_celery_broadcasts_cause_no_warning(
     expect(entries(page)).to_have_count(1)
 
 
-def test_warnings_are_grouped_by_kind_and_are_not_red(opened, url, channel, publish):
+def test_warnings_are_grouped_by_kind_and_are_not_red(open_page, url, channel, publish):
     to_failed = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"}
     queues = {
         **{f"idle.{number}": {} for number in range(9)},
@@ -58,7 +58,7 @@ def test_warnings_are_grouped_by_kind_and_are_not_red(opened, url, channel, publ
     channel.declare_exchange("orders", arguments={"alternate-exchange": "amq.fanout"})
     channel.bind_queue("unrouted", "amq.fanout", "")
     channel.declare_queue("broken", arguments={"x-dead-letter-exchange": "nowhere"})
-    page = opened(url)
+    page = open_page(url)
     expect(entries(page).locator("strong")).to_have_text(
         [
             "1 dead-letter or alternate target does not exist",
@@ -74,11 +74,11 @@ def test_warnings_are_grouped_by_kind_and_are_not_red(opened, url, channel, publ
     expect(page.get_by_role("heading", name="failed")).to_be_visible()
 
 
-def test_a_consumer_that_stops_acking_is_reported(opened, url, channel, publish):
+def test_a_consumer_that_stops_acking_is_reported(open_page, url, channel, publish):
     channel.declare_queue("jobs")
     channel.consume("jobs")
     publish("jobs", b"x")
-    page = opened(url)
+    page = open_page(url)
     expect(page.get_by_role("link", name="queue jobs, 1 message")).to_be_visible()
     expect(entries(page)).to_have_count(0)
     page.evaluate("() => { const later = performance.now() + 6e4; performance.now = () => later }")
@@ -86,13 +86,13 @@ def test_a_consumer_that_stops_acking_is_reported(opened, url, channel, publish)
 
 
 def test_the_unroutable_warning_names_the_routes_and_links_to_the_messages(
-    opened, url, channel, publish
+    open_page, url, channel, publish
 ):
     channel.declare_exchange("orders", "direct")
     for _ in range(2):
         publish("order.payed", b"misspelled", "orders")
     publish("jobz", b"no such queue")
-    page = opened(url)
+    page = open_page(url)
     warning = entries(page, ".bad")
     expect(warning).to_contain_text("3 messages were unroutable and dropped")
     routes = ["orders → order.payed 2", "(default exchange) → jobz 1"]
@@ -105,8 +105,10 @@ def test_the_unroutable_warning_names_the_routes_and_links_to_the_messages(
 
 
 @pytest.mark.parametrize("broker", [0], indirect=True)
-def test_without_a_history_the_unroutable_warning_links_to_the_routing_test(opened, url, publish):
+def test_without_a_history_the_unroutable_warning_links_to_the_routing_test(
+    open_page, url, publish
+):
     publish("jobz", b"x")
-    warning = entries(opened(url))
+    warning = entries(open_page(url))
     expect(warning).to_contain_text("1 message was unroutable and dropped")
     expect(warning.get_by_role("link")).to_have_text("Test routing")

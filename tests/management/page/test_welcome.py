@@ -23,9 +23,9 @@ def run(program):
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
 
 
-def test_an_empty_broker_shows_its_urls_and_programs_that_work(opened, broker):
+def test_an_empty_broker_shows_its_urls_and_programs_that_work(open_page, broker):
     with broker.listen(management=0, mqtt=0) as server:
-        page = opened(server.management_url)
+        page = open_page(server.management_url)
         heading = page.get_by_role("heading", name=f"MiniBroker {__version__} is running")
         expect(heading).to_be_visible()
         ports = {each.protocol: each.port for each in broker.listeners}
@@ -35,11 +35,11 @@ def test_an_empty_broker_shows_its_urls_and_programs_that_work(opened, broker):
         expect(page.get_by_role("link", name="queue hello, 3 messages")).to_be_visible()
 
 
-def test_the_program_uses_the_login_and_virtual_host_but_omits_the_password(opened, url, broker):
+def test_the_program_uses_the_login_and_virtual_host_but_omits_the_password(open_page, url, broker):
     broker.add_vhost("shop/eu")
     broker.add_user("ada@shop", "monitoring", password="secret")
     broker.set_permissions("ada@shop", "shop/eu")
-    page = opened(url)
+    page = open_page(url)
     page.get_by_label("User").fill("ada@shop")
     page.get_by_label("Password").fill("secret")
     page.get_by_role("button", name="Log in").click()

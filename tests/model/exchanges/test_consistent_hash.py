@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from minibroker import Properties
+from minibroker.common.unix_time import utc_datetime
 from minibroker.errors import PreconditionFailed
 from minibroker.model.exchanges import Binding
 
@@ -170,10 +171,7 @@ def test_hash_property_hashes_that_property(
     make_hash_exchange: Callable[[Table], Exchange], matched: Callable[..., list[str]], name: str
 ) -> None:
     exchange = make_hash_exchange({"hash-property": name})
-    values = [
-        datetime.fromtimestamp(number, UTC) if name == "timestamp" else str(number)
-        for number in range(100)
-    ]
+    values = [utc_datetime(number) if name == "timestamp" else str(number) for number in range(100)]
     owners = [matched(exchange, "k", **{name: value})[0] for value in values]
     assert set(owners) == set("abcdefgh")
     assert owners == [matched(exchange, "l", **{name: value})[0] for value in values]

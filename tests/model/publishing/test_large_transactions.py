@@ -8,7 +8,7 @@ import pytest
 
 from minibroker import Broker, ManualClock, Properties
 
-from ...broker.restarts import Restarts
+from ...broker.restarts import RestartableBroker
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -84,7 +84,7 @@ def test_queue_contents_match_individual_publishes(
 ) -> None:
     results = []
     for together in (False, True):
-        world = Restarts(clock)
+        world = RestartableBroker(clock)
         broker = world.broker if logged else Broker(clock=clock)
         published(broker, arguments, exchange, together)
         if logged:

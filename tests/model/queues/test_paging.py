@@ -20,8 +20,8 @@ from minibroker.model.queues.paged import (
 from minibroker.model.queues.paged import first_seq as first
 from minibroker.wire.properties import PLAIN, Properties
 
-from ...broker.described import assert_usage_counts
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.durable_state import assert_usage_counts
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Declare the durable queue `q` and return the channel."""
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -43,7 +43,7 @@ def publish(
         channel.publish("", "q", bytes(size), properties)
 
 
-def fifo(world: Restarts) -> PagedFifo:
+def fifo(world: RestartableBroker) -> PagedFifo:
     queue = world.broker.vhosts["/"].queues["q"]
     assert isinstance(queue, Queue)
     assert isinstance(queue.ready, PagedFifo)
@@ -60,13 +60,13 @@ def taken(channel: Channel, count: int) -> list[int]:
     return found
 
 
-def entries_in_memory(world: Restarts) -> int:
+def entries_in_memory(world: RestartableBroker) -> int:
     """Count the entries that are in memory rather than paged out."""
     return sum(not isinstance(piece, Page) for _, _, piece in fifo(world).pieces())
 
 
 def test_all_entries_stay_in_memory_up_to_the_count_and_size_limits(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, IN_MEMORY_ENTRIES)
     world.broker.sync()
@@ -74,7 +74,7 @@ def test_all_entries_stay_in_memory_up_to_the_count_and_size_limits(
 
 
 def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     for _ in range(5):
         publish(channel, 1000)
@@ -85,7 +85,7 @@ def test_above_the_limits_only_the_head_and_a_partial_tail_page_stay_in_memory(
     assert all(len(page) <= PAGE_ENTRIES for page in fifo(world).middle if isinstance(page, Page))
 
 
-def test_large_bodies_are_paged_by_their_bytes(world: Restarts, channel: Channel) -> None:
+def test_large_bodies_are_paged_by_their_bytes(world: RestartableBroker, channel: Channel) -> None:
     size = IN_MEMORY_BYTES // 8
     publish(channel, 40, size=size)
     world.broker.sync()
@@ -96,7 +96,7 @@ def test_large_bodies_are_paged_by_their_bytes(world: Restarts, channel: Channel
     assert taken(channel, 42) == list(range(1, 43))
 
 
-def test_paging_preserves_publish_order(world: Restarts, channel: Channel) -> None:
+def test_paging_preserves_publish_order(world: RestartableBroker, channel: Channel) -> None:
     expected = iter(range(1, 10**6))
     for _ in range(10):
         publish(channel, 400)
@@ -113,7 +113,7 @@ def test_paging_preserves_publish_order(world: Restarts, channel: Channel) -> No
 
 
 def test_transient_entries_are_spilled_into_separate_pages_in_order(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     for _ in range(100):
         publish(channel, 9)
@@ -129,7 +129,7 @@ def test_transient_entries_are_spilled_into_separate_pages_in_order(
 
 
 def test_spilled_messages_are_gone_after_a_restart_and_use_no_space(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 2000, PLAIN)
     publish(channel, 3)
@@ -146,7 +146,7 @@ def test_spilled_messages_are_gone_after_a_restart_and_use_no_space(
 def test_records_about_spilled_messages_do_not_affect_messages_after_a_restart(
     clock: ManualClock,
 ) -> None:
-    world = Restarts(clock, segment_size=1 << 24)  # large enough for no checkpoint
+    world = RestartableBroker(clock, segment_size=1 << 24)  # large enough for no checkpoint
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     publish(channel, 2000, PLAIN)
@@ -164,7 +164,7 @@ def test_records_about_spilled_messages_do_not_affect_messages_after_a_restart(
 
 
 def test_a_message_that_two_queues_spill_is_written_for_each(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     channel.declare_queue("r", durable=True)
     for queue in ("q", "r"):
@@ -181,7 +181,9 @@ def test_a_message_that_two_queues_spill_is_written_for_each(
     assert world.committer.log.live_bytes == 0
 
 
-def test_entries_not_yet_written_wait_at_the_tail(world: Restarts, channel: Channel) -> None:
+def test_entries_not_yet_written_wait_at_the_tail(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 200)
     world.broker.sync()
     publish(channel, 1000)
@@ -193,7 +195,9 @@ def test_entries_not_yet_written_wait_at_the_tail(world: Restarts, channel: Chan
     assert taken(channel, 1200) == list(range(1, 1201))
 
 
-def test_a_page_lies_within_one_segment_of_the_log(world: Restarts, channel: Channel) -> None:
+def test_a_page_lies_within_one_segment_of_the_log(
+    world: RestartableBroker, channel: Channel
+) -> None:
     for _ in range(100):
         publish(channel, 10)
         world.broker.sync()
@@ -205,7 +209,7 @@ def test_a_page_lies_within_one_segment_of_the_log(world: Restarts, channel: Cha
 
 
 def test_entries_with_an_expiry_are_paged_with_it(
-    world: Restarts, clock: ManualClock, channel: Channel
+    world: RestartableBroker, clock: ManualClock, channel: Channel
 ) -> None:
     for number in range(1000):
         publish(channel, 1, persistent(expiration=str(1000 + number)))
@@ -217,7 +221,7 @@ def test_entries_with_an_expiry_are_paged_with_it(
 
 
 def test_a_requeued_entry_precedes_all_never_delivered_ones(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 1000)
     world.broker.sync()
@@ -233,7 +237,7 @@ def test_a_requeued_entry_precedes_all_never_delivered_ones(
 
 
 def test_an_unreadable_page_stays_in_the_queue_and_is_retried(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 1000)
     world.broker.sync()
@@ -247,7 +251,9 @@ def test_an_unreadable_page_stays_in_the_queue_and_is_retried(
     assert held + taken(channel, 1000 - PAGE_ENTRIES) == list(range(1, 1001))
 
 
-def test_iterating_over_all_entries_changes_nothing(world: Restarts, channel: Channel) -> None:
+def test_iterating_over_all_entries_changes_nothing(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 1000)
     world.broker.sync()
     before = entries_in_memory(world)
@@ -256,7 +262,7 @@ def test_iterating_over_all_entries_changes_nothing(world: Restarts, channel: Ch
 
 
 def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 1000)
     world.broker.sync()
@@ -272,7 +278,7 @@ def test_clear_returns_in_memory_entries_and_notifies_the_store_of_pages(
 
 
 def test_pages_are_restored_after_a_restart_without_loading_them(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 1000)
     world.restart()
@@ -285,7 +291,9 @@ def test_pages_are_restored_after_a_restart_without_loading_them(
     assert taken(world.channel(), 1001) == list(range(1, 1002))
 
 
-def test_a_page_reports_its_first_sequence_number(world: Restarts, channel: Channel) -> None:
+def test_a_page_reports_its_first_sequence_number(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 1000)
     world.broker.sync()
     page = fifo(world).middle[0]

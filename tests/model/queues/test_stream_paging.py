@@ -13,7 +13,7 @@ from minibroker.model.queues import Stream
 from minibroker.model.queues.offsets import CACHED_PAGES, COMPACT_THRESHOLD, Offsets, StreamEntry
 from minibroker.model.queues.paged import IN_MEMORY_BYTES, IN_MEMORY_ENTRIES, PAGE_ENTRIES, Page
 
-from ...broker.restarts import Restarts
+from ...broker.restarts import RestartableBroker
 from ...support.counting import calls
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Declare the stream `s` and return the channel."""
     channel = world.channel()
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -48,7 +48,7 @@ def shape(offsets: Offsets) -> tuple[int, int]:
 
 
 def test_the_newest_entries_stay_in_memory_and_the_rest_are_paged(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 3000)
     world.broker.sync()
@@ -58,7 +58,7 @@ def test_the_newest_entries_stay_in_memory_and_the_rest_are_paged(
     world.broker._check()
 
 
-def test_a_few_large_entries_are_paged_too(world: Restarts, channel: Channel) -> None:
+def test_a_few_large_entries_are_paged_too(world: RestartableBroker, channel: Channel) -> None:
     publish(channel, 12, size=IN_MEMORY_BYTES // 4)
     world.broker.sync()
     _, held = shape(stream(world.broker).offsets)
@@ -66,7 +66,7 @@ def test_a_few_large_entries_are_paged_too(world: Restarts, channel: Channel) ->
     world.broker._check()
 
 
-def test_entries_not_yet_written_stay_in_memory(world: Restarts, channel: Channel) -> None:
+def test_entries_not_yet_written_stay_in_memory(world: RestartableBroker, channel: Channel) -> None:
     publish(channel, 3000)
     offsets = stream(world.broker).offsets
     assert not offsets.page_out(world.committer.log.synced)
@@ -74,7 +74,7 @@ def test_entries_not_yet_written_stay_in_memory(world: Restarts, channel: Channe
 
 
 def test_a_large_backlog_is_paged_in_batches(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish(channel, 3000)
     page_out, more = Offsets.page_out, []
@@ -101,7 +101,7 @@ def test_without_a_log_all_entries_stay_in_memory(broker: Broker) -> None:
 
 
 def test_every_offset_is_readable_and_a_page_is_loaded_once(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 3000)
     world.broker.sync()
@@ -117,7 +117,7 @@ def test_every_offset_is_readable_and_a_page_is_loaded_once(
 
 
 def test_a_reread_page_stays_cached_while_older_ones_are_evicted(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 3000)
     world.broker.sync()
@@ -147,7 +147,9 @@ def test_the_page_of_each_reader_stays_loaded_until_the_last_one_leaves(world, c
     assert len(offsets._page_cache) <= CACHED_PAGES
 
 
-def test_the_oldest_leave_one_by_one_also_out_of_a_page(world: Restarts, channel: Channel) -> None:
+def test_the_oldest_leave_one_by_one_also_out_of_a_page(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 3000)
     world.broker.sync()
     found = stream(world.broker)
@@ -161,7 +163,7 @@ def test_the_oldest_leave_one_by_one_also_out_of_a_page(world: Restarts, channel
 
 
 def test_clear_returns_in_memory_entries_and_notifies_the_store_of_the_rest(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 3000)
     world.broker.sync()
@@ -175,7 +177,9 @@ def test_clear_returns_in_memory_entries_and_notifies_the_store_of_the_rest(
     assert sum(map(len, pages)) + len(entries) == 3000 - held - 1
 
 
-def test_a_page_that_cannot_be_read_is_read_again_later(world: Restarts, channel: Channel) -> None:
+def test_a_page_that_cannot_be_read_is_read_again_later(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 3000)
     world.broker.sync()
     offsets = stream(world.broker).offsets
@@ -187,7 +191,7 @@ def test_a_page_that_cannot_be_read_is_read_again_later(world: Restarts, channel
 
 
 def test_entries_from_before_a_restart_are_restored_as_pages(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, 1000)
     world.restart()

@@ -11,7 +11,7 @@ from faulty import PowerCut
 from minibroker import Broker, ManualClock
 from minibroker.wire.properties import Properties
 
-from ...broker.restarts import Restarts, persistent
+from ...broker.restarts import RestartableBroker, persistent
 from ..helpers import next_message
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
-def declared(world: Restarts, kind: str = "classic", **arguments: Any) -> Channel:
+def declared(world: RestartableBroker, kind: str = "classic", **arguments: Any) -> Channel:
     """Declare the durable queues `q` and `dead`, and return the channel."""
     channel = world.channel()
     given = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
@@ -51,7 +51,7 @@ def deaths(message: Message) -> Any:
 @pytest.mark.parametrize(("ttl", "expiration"), [(1000, None), (None, "1000"), (5000, "1000")])
 @pytest.mark.semantics(92)
 def test_the_ttl_keeps_running_across_a_restart(
-    world: Restarts,
+    world: RestartableBroker,
     clock: ManualClock,
     restart: Restart,
     kind: str,
@@ -74,7 +74,7 @@ def test_the_ttl_keeps_running_across_a_restart(
 @KINDS
 @pytest.mark.semantics(92)
 def test_the_property_expiration_is_delivered_unchanged_after_a_restart(
-    world: Restarts, clock: ManualClock, restart: Restart, kind: str
+    world: RestartableBroker, clock: ManualClock, restart: Restart, kind: str
 ) -> None:
     publish(declared(world, kind, message_ttl=50000), "m", expiration="10000")
     clock.advance("5s")
@@ -85,7 +85,7 @@ def test_the_property_expiration_is_delivered_unchanged_after_a_restart(
 @KINDS
 @pytest.mark.semantics(92)
 def test_messages_that_expired_during_downtime_are_dead_lettered_on_open(
-    world: Restarts, clock: ManualClock, kind: str
+    world: RestartableBroker, clock: ManualClock, kind: str
 ) -> None:
     channel = declared(world, kind)
     publish(channel, "a", expiration="1000")
@@ -99,7 +99,7 @@ def test_messages_that_expired_during_downtime_are_dead_lettered_on_open(
 @KINDS
 @pytest.mark.semantics(91, 92)
 def test_an_unacked_message_that_was_to_expire_expires_after_the_restart(
-    world: Restarts, clock: ManualClock, restart: Restart, kind: str
+    world: RestartableBroker, clock: ManualClock, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind, message_ttl=1000)
     publish(channel, "m")
@@ -114,7 +114,7 @@ def test_an_unacked_message_that_was_to_expire_expires_after_the_restart(
 
 @pytest.mark.semantics(89, 92)
 def test_also_after_a_restart_a_message_behind_a_live_one_expires_at_the_head_only(
-    world: Restarts, clock: ManualClock, restart: Restart
+    world: RestartableBroker, clock: ManualClock, restart: Restart
 ) -> None:
     channel = declared(world)
     publish(channel, "alive")
@@ -137,7 +137,7 @@ def test_after_a_crash_a_message_is_in_its_queue_or_in_the_dead_letter_queue(
 ) -> None:
     outcomes = set()
     for seed in range(40):
-        world = Restarts(clock)
+        world = RestartableBroker(clock)
         channel = declared(world, kind)
         publish(channel, "m")
         world.broker.sync()
@@ -152,16 +152,16 @@ def test_after_a_crash_a_message_is_in_its_queue_or_in_the_dead_letter_queue(
     assert outcomes == {(1, 0), (0, 1)}
 
 
-def after_power_cut(world: Restarts, seed: int) -> Restarts:
+def after_power_cut(world: RestartableBroker, seed: int) -> RestartableBroker:
     """Return a new broker on the files that survive a power cut, without closing the old one."""
     world.clock.detach(world.broker)
-    return Restarts(world.clock, world.files.after_power_cut(seed))
+    return RestartableBroker(world.clock, world.files.after_power_cut(seed))
 
 
 @KINDS
 @pytest.mark.semantics(102, 125)
 def test_dead_letters_without_an_exchange_stay_dropped(
-    world: Restarts, restart: Restart, kind: str
+    world: RestartableBroker, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind, dead_letter_exchange="nowhere")
     publish(channel, "m")
@@ -177,7 +177,7 @@ def test_dead_letters_without_an_exchange_stay_dropped(
 @KINDS
 @pytest.mark.semantics(105, 125)
 def test_x_death_continues_counting_after_a_restart(
-    world: Restarts, clock: ManualClock, restart: Restart, kind: str
+    world: RestartableBroker, clock: ManualClock, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     back: dict[str, Any] = {**DEAD, "x-dead-letter-routing-key": "q", "x-message-ttl": 1000}
@@ -205,7 +205,7 @@ def test_x_death_continues_counting_after_a_restart(
 @KINDS
 @pytest.mark.semantics(51, 103, 125)
 def test_further_routing_keys_are_kept_for_the_dead_letters(
-    world: Restarts, restart: Restart, kind: str
+    world: RestartableBroker, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     arguments: dict[str, Any] = {"x-queue-type": kind, "x-dead-letter-exchange": "amq.direct"}

@@ -15,8 +15,8 @@ from minibroker.errors import (
 )
 from minibroker.model.access import TopicPermissions
 
-from ...broker.described import durable_state
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.durable_state import durable_state
+from ...broker.restarts import PERSISTENT, RestartableBroker
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 ALL_TYPES = ("direct", "fanout", "topic", "headers", "x-consistent-hash", "x-delayed-message")
 
 
-def assert_survives_restart(world: Restarts, restart: Restart) -> None:
+def assert_survives_restart(world: RestartableBroker, restart: Restart) -> None:
     """Restart the broker, and assert that its durable state is unchanged."""
     world.broker.sync()
     before = durable_state(world.broker)
@@ -36,7 +36,7 @@ def assert_survives_restart(world: Restarts, restart: Restart) -> None:
     assert durable_state(world.broker) == before
 
 
-def names(world: Restarts, what: str) -> set[str]:
+def names(world: RestartableBroker, what: str) -> set[str]:
     """Return the names of the queues or exchanges, except the predeclared ones."""
     found = getattr(world.broker.vhosts["/"], what)
     return {name for name in found if name and not name.startswith("amq.")}
@@ -48,7 +48,7 @@ def names(world: Restarts, what: str) -> set[str]:
 @pytest.mark.semantics(125)
 @pytest.mark.parametrize("type", ALL_TYPES)
 def test_a_durable_exchange_of_any_type_survives_with_its_flags_and_arguments(
-    world: Restarts, restart: Restart, type: str
+    world: RestartableBroker, restart: Restart, type: str
 ) -> None:
     arguments: dict[str, Any] = {"alternate-exchange": "amq.fanout", "own": [1, {"a": None}]}
     if type == "x-delayed-message":
@@ -64,7 +64,7 @@ def test_a_durable_exchange_of_any_type_survives_with_its_flags_and_arguments(
 
 @pytest.mark.semantics(125)
 def test_transient_exchanges_and_queues_and_all_their_bindings_are_gone(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_exchange("lasting", "direct", durable=True)
@@ -85,7 +85,9 @@ def test_transient_exchanges_and_queues_and_all_their_bindings_are_gone(
 
 
 @pytest.mark.semantics(125)
-def test_deletions_and_unbinds_survive_a_restart(world: Restarts, restart: Restart) -> None:
+def test_deletions_and_unbinds_survive_a_restart(
+    world: RestartableBroker, restart: Restart
+) -> None:
     channel = world.channel()
     for name in ("x", "y", "z"):
         channel.declare_exchange(name, "topic", durable=True)
@@ -112,7 +114,7 @@ def test_deletions_and_unbinds_survive_a_restart(world: Restarts, restart: Resta
 
 @pytest.mark.semantics(36, 125)
 def test_an_auto_delete_exchange_is_still_deleted_with_its_last_binding(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_exchange("x", "direct", durable=True, auto_delete=True)
@@ -125,7 +127,9 @@ def test_an_auto_delete_exchange_is_still_deleted_with_its_last_binding(
 
 
 @pytest.mark.semantics(125)
-def test_bindings_with_arguments_route_as_before(world: Restarts, restart: Restart) -> None:
+def test_bindings_with_arguments_route_as_before(
+    world: RestartableBroker, restart: Restart
+) -> None:
     channel = world.channel()
     for queue, match in {"all": "all", "any": "any"}.items():
         channel.declare_queue(queue, durable=True)
@@ -144,7 +148,7 @@ def test_bindings_with_arguments_route_as_before(world: Restarts, restart: Resta
 
 @pytest.mark.semantics(125)
 def test_consistent_hashing_chooses_the_same_queues_as_before(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_exchange("x", "x-consistent-hash", durable=True)
@@ -182,7 +186,7 @@ def test_consistent_hashing_chooses_the_same_queues_as_before(
     ],
 )
 def test_a_durable_queue_survives_with_its_arguments(
-    world: Restarts, restart: Restart, arguments: dict[str, Any]
+    world: RestartableBroker, restart: Restart, arguments: dict[str, Any]
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments=arguments)
     assert_survives_restart(world, restart)
@@ -195,7 +199,7 @@ def test_a_durable_queue_survives_with_its_arguments(
 
 @pytest.mark.semantics(33, 125)
 def test_exclusive_queues_are_gone_even_when_declared_durable(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_queue("mine", durable=True, exclusive=True)
@@ -208,7 +212,7 @@ def test_exclusive_queues_are_gone_even_when_declared_durable(
 
 @pytest.mark.semantics(28, 125)
 def test_a_durable_queue_named_by_the_broker_keeps_its_name(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     name = channel.declare_queue("", durable=True).queue
@@ -219,7 +223,7 @@ def test_a_durable_queue_named_by_the_broker_keeps_its_name(
 
 @pytest.mark.semantics(36, 125)
 def test_a_durable_auto_delete_queue_ends_with_its_consumer_but_survives_a_crash(
-    world: Restarts,
+    world: RestartableBroker,
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True, auto_delete=True)
@@ -235,7 +239,7 @@ def test_a_durable_auto_delete_queue_ends_with_its_consumer_but_survives_a_crash
 
 @pytest.mark.semantics(93, 125)
 def test_x_expires_restarts_when_the_broker_is_opened(
-    world: Restarts, clock: ManualClock, restart: Restart
+    world: RestartableBroker, clock: ManualClock, restart: Restart
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments={"x-expires": 1000})
     clock.advance("900ms")
@@ -253,7 +257,7 @@ def test_x_expires_restarts_when_the_broker_is_opened(
 
 @pytest.mark.semantics(125)
 def test_virtual_hosts_limits_users_and_permissions_survive_a_restart(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     broker = world.broker
     broker.add_vhost("v")
@@ -281,7 +285,7 @@ def test_virtual_hosts_limits_users_and_permissions_survive_a_restart(
 
 @pytest.mark.semantics(125)
 def test_policies_and_operator_policies_survive_a_restart_and_apply(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -302,7 +306,7 @@ def test_policies_and_operator_policies_survive_a_restart_and_apply(
 
 @pytest.mark.semantics(125)
 def test_a_policy_restores_the_alternate_of_a_predeclared_exchange(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -315,7 +319,7 @@ def test_a_policy_restores_the_alternate_of_a_predeclared_exchange(
 
 @pytest.mark.semantics(125)
 def test_each_virtual_host_has_its_own_queues_of_the_same_name(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     world.broker.add_vhost("v")
     for vhost in ("/", "v"):

@@ -14,7 +14,7 @@ from minibroker.events import Confirmed
 from minibroker.model.queues import Entry, Queue
 from minibroker.model.queues.entry import ExtendedEntry
 
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 KINDS = pytest.mark.parametrize("kind", ["classic", "quorum"])
 
 
-def declared(world: Restarts, kind: str = "classic", **arguments: Any) -> Channel:
+def declared(world: RestartableBroker, kind: str = "classic", **arguments: Any) -> Channel:
     """Declare the durable queue `q` and return the channel."""
     channel = world.channel()
     given = {name.replace("_", "-"): value for name, value in arguments.items()}
@@ -42,7 +42,7 @@ def publish(channel: Channel, *bodies: str, queue: str = "q") -> None:
         channel.publish("", queue, body.encode(), PERSISTENT)
 
 
-def got(world: Restarts, queue: str = "q") -> list[tuple[str, bool]]:
+def got(world: RestartableBroker, queue: str = "q") -> list[tuple[str, bool]]:
     """Consume all ready messages, and return each body with its redelivered flag."""
     channel = world.channel()
     found = []
@@ -64,7 +64,7 @@ def confirms(channel: Channel) -> list[tuple[int, bool]]:
 
 @pytest.mark.semantics(125)
 def test_only_persistent_messages_survive_in_a_durable_classic_queue(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = declared(world)
     for mode in (2, 1, None, 2):
@@ -75,7 +75,7 @@ def test_only_persistent_messages_survive_in_a_durable_classic_queue(
 
 @pytest.mark.semantics(125)
 def test_quorum_queues_and_streams_keep_transient_messages_too(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = declared(world, "quorum")
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -88,7 +88,7 @@ def test_quorum_queues_and_streams_keep_transient_messages_too(
 @KINDS
 @pytest.mark.semantics(72, 125)
 def test_unacked_messages_come_first_as_redelivered_and_the_rest_in_order(
-    world: Restarts, restart: Restart, kind: str
+    world: RestartableBroker, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     publish(channel, *"abcd")
@@ -99,7 +99,7 @@ def test_unacked_messages_come_first_as_redelivered_and_the_rest_in_order(
 
 
 @pytest.mark.semantics(72, 125)
-def test_a_requeued_message_stays_redelivered(world: Restarts, restart: Restart) -> None:
+def test_a_requeued_message_stays_redelivered(world: RestartableBroker, restart: Restart) -> None:
     channel = declared(world)
     publish(channel, *"ab")
     answer = channel.get("q")
@@ -113,7 +113,7 @@ def test_a_requeued_message_stays_redelivered(world: Restarts, restart: Restart)
 @KINDS
 @pytest.mark.semantics(125)
 def test_acked_fetched_purged_and_dropped_messages_are_not_restored(
-    world: Restarts, restart: Restart, kind: str
+    world: RestartableBroker, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     publish(channel, *"abc")
@@ -132,7 +132,7 @@ def test_acked_fetched_purged_and_dropped_messages_are_not_restored(
 
 @pytest.mark.semantics(125)
 def test_a_message_in_several_queues_is_kept_where_it_was_not_acked(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = world.channel()
     for queue in ("a", "b", "c"):
@@ -149,7 +149,7 @@ def test_a_message_in_several_queues_is_kept_where_it_was_not_acked(
 
 @pytest.mark.semantics(125)
 def test_messages_of_a_queue_that_was_deleted_and_declared_again_are_gone(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     publish(declared(world), "old")
     channel = world.channel()
@@ -160,7 +160,7 @@ def test_messages_of_a_queue_that_was_deleted_and_declared_again_are_gone(
 
 
 @pytest.mark.semantics(125)
-def test_the_order_is_kept_over_many_restarts(world: Restarts, restart: Restart) -> None:
+def test_the_order_is_kept_over_many_restarts(world: RestartableBroker, restart: Restart) -> None:
     declared(world)
     for number in range(6):
         publish(world.channel(), *(f"{number}.{part}" for part in range(40)))
@@ -207,7 +207,7 @@ EVERY_TYPE = {
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
 @pytest.mark.semantics(125)
 def test_every_property_and_every_type_of_header_is_delivered_as_it_was_published(
-    world: Restarts, restart: Restart, kind: str
+    world: RestartableBroker, restart: Restart, kind: str
 ) -> None:
     channel = declared(world, kind)
     properties = persistent(
@@ -246,7 +246,7 @@ def test_every_property_and_every_type_of_header_is_delivered_as_it_was_publishe
 
 @pytest.mark.semantics(125)
 def test_committed_transactions_survive_and_uncommitted_ones_do_not(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = declared(world)
     publish(channel, *"abc")
@@ -263,7 +263,7 @@ def test_committed_transactions_survive_and_uncommitted_ones_do_not(
 
 
 @pytest.mark.semantics(126)
-def test_a_transaction_is_on_the_disk_when_its_commit_returns(world: Restarts) -> None:
+def test_a_transaction_is_on_the_disk_when_its_commit_returns(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, "a")
     channel.tx_select()
@@ -283,7 +283,7 @@ def test_a_transaction_is_on_the_disk_when_its_commit_returns(world: Restarts) -
 def test_a_persistent_message_is_confirmed_when_it_was_committed_and_not_before(
     clock: ManualClock, fsync: str
 ) -> None:
-    world = Restarts(clock, fsync=fsync)
+    world = RestartableBroker(clock, fsync=fsync)
     channel = declared(world)
     channel.confirm_select()
     publish(channel, "a")
@@ -298,7 +298,7 @@ def test_a_persistent_message_is_confirmed_when_it_was_committed_and_not_before(
 @pytest.mark.semantics(126)
 def test_with_fsync_always_confirmed_messages_survive_any_power_cut(clock: ManualClock) -> None:
     for seed in range(20):
-        world = Restarts(clock)
+        world = RestartableBroker(clock)
         declared(world)
         connection = world.broker.connect()
         channel = connection.channel()
@@ -312,7 +312,7 @@ def test_with_fsync_always_confirmed_messages_survive_any_power_cut(clock: Manua
 
 
 @pytest.mark.semantics(62, 126)
-def test_a_message_that_is_not_persisted_is_confirmed_immediately(world: Restarts) -> None:
+def test_a_message_that_is_not_persisted_is_confirmed_immediately(world: RestartableBroker) -> None:
     channel = declared(world)
     channel.declare_queue("transient")
     channel.confirm_select()
@@ -324,7 +324,7 @@ def test_a_message_that_is_not_persisted_is_confirmed_immediately(world: Restart
 
 @pytest.mark.semantics(126)
 def test_an_ack_not_committed_before_a_crash_causes_a_redelivery(
-    world: Restarts,
+    world: RestartableBroker,
 ) -> None:
     channel = declared(world)
     publish(channel, "a")
@@ -336,7 +336,7 @@ def test_an_ack_not_committed_before_a_crash_causes_a_redelivery(
 
 
 @pytest.mark.semantics(65, 127)
-def test_one_sync_confirms_all_earlier_publishes(world: Restarts) -> None:
+def test_one_sync_confirms_all_earlier_publishes(world: RestartableBroker) -> None:
     first, second = declared(world), world.channel()
     world.broker.sync()
     for channel in (first, second):
@@ -348,7 +348,7 @@ def test_one_sync_confirms_all_earlier_publishes(world: Restarts) -> None:
     assert confirms(first) == confirms(second) == [(3, True)]
 
 
-def syncs(world: Restarts) -> int:
+def syncs(world: RestartableBroker) -> int:
     """Count the sync operations on the disk."""
     return sum(each.startswith("sync") for each in world.files.history)
 

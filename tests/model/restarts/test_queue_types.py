@@ -12,7 +12,7 @@ from minibroker import ManualClock
 from minibroker.model.queues import Entry
 from minibroker.storage.inspection.check import check
 
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
-def declared(world: Restarts, **arguments: Any) -> Channel:
+def declared(world: RestartableBroker, **arguments: Any) -> Channel:
     """Declare the durable queues `q` and `dead`, and return the channel."""
     channel = world.channel()
     given = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
@@ -49,7 +49,9 @@ def taken(channel: Channel, queue: str = "q") -> Entry:
 
 
 @pytest.mark.semantics(73, 125)
-def test_a_quorum_queue_continues_counting_deliveries(world: Restarts, restart: Restart) -> None:
+def test_a_quorum_queue_continues_counting_deliveries(
+    world: RestartableBroker, restart: Restart
+) -> None:
     publish(declared(world, queue_type="quorum", delivery_limit=5), *"ab")
     for count in range(3):
         entry = taken(world.channel())
@@ -64,7 +66,7 @@ def test_a_quorum_queue_continues_counting_deliveries(world: Restarts, restart: 
 
 @pytest.mark.semantics(74, 125)
 def test_a_message_that_every_crash_finds_unacked_is_dead_lettered_at_the_delivery_limit(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     publish(declared(world, queue_type="quorum", delivery_limit=2), *"ab")
     for _ in range(3):
@@ -79,7 +81,7 @@ def test_a_message_that_every_crash_finds_unacked_is_dead_lettered_at_the_delive
 
 @pytest.mark.semantics(71, 125)
 def test_requeued_quorum_messages_still_precede_never_delivered_ones(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = declared(world, queue_type="quorum")
     publish(channel, *"abc")
@@ -94,7 +96,7 @@ def test_requeued_quorum_messages_still_precede_never_delivered_ones(
 
 @pytest.mark.parametrize("taken_again", [False, True])
 def test_an_unseen_requeued_quorum_message_stays_first_and_is_settled_durably(
-    world: Restarts, restart: Restart, taken_again: bool
+    world: RestartableBroker, restart: Restart, taken_again: bool
 ) -> None:
     channel = declared(world, queue_type="quorum")
     for body in "abc":
@@ -112,7 +114,7 @@ def test_an_unseen_requeued_quorum_message_stays_first_and_is_settled_durably(
 
 
 def test_an_unseen_requeued_message_without_a_checkpoint_row_is_not_lost(
-    world: Restarts, restart: Restart
+    world: RestartableBroker, restart: Restart
 ) -> None:
     channel = declared(world, queue_type="quorum")
     for body in "abc":
@@ -133,7 +135,7 @@ def test_an_unseen_requeued_message_without_a_checkpoint_row_is_not_lost(
 def test_without_a_delivery_limit_requeued_messages_stay_at_the_tail(
     clock: ManualClock,
 ) -> None:
-    world = Restarts(clock, profile="rabbitmq-3.10")
+    world = RestartableBroker(clock, profile="rabbitmq-3.10")
     channel = declared(world, queue_type="quorum")
     publish(channel, *"abc")
     channel.nack(taken(channel).tag)
@@ -149,8 +151,8 @@ def test_without_a_delivery_limit_requeued_messages_stay_at_the_tail(
 @pytest.mark.semantics(113, 125)
 def test_priorities_of_a_quorum_queue_are_kept(clock: ManualClock, profile: str) -> None:
     orders = []
-    for end in (lambda _: None, Restarts.restart, Restarts.crash):
-        world = Restarts(clock, profile=profile)
+    for end in (lambda _: None, RestartableBroker.restart, RestartableBroker.crash):
+        world = RestartableBroker(clock, profile=profile)
         channel = declared(world, queue_type="quorum")
         for number in range(20):
             priority = (None, 0, 4, 5, 9)[number % 5]
@@ -164,8 +166,8 @@ def test_priorities_of_a_quorum_queue_are_kept(clock: ManualClock, profile: str)
 
 @pytest.mark.semantics("113b", 125)
 def test_a_delayed_retry_is_kept_with_its_time(clock: ManualClock) -> None:
-    for end in (Restarts.restart, Restarts.crash):
-        world = Restarts(clock, profile="rabbitmq-4.3")
+    for end in (RestartableBroker.restart, RestartableBroker.crash):
+        world = RestartableBroker(clock, profile="rabbitmq-4.3")
         retry = {"delayed_retry_type": "all", "delayed_retry_min": 1000}
         channel = declared(world, queue_type="quorum", **retry)
         publish(channel, "a")
@@ -185,7 +187,9 @@ def test_a_delayed_retry_is_kept_with_its_time(clock: ManualClock) -> None:
 
 
 @pytest.mark.semantics(112, 125)
-def test_priorities_and_the_order_within_them_are_kept(world: Restarts, restart: Restart) -> None:
+def test_priorities_and_the_order_within_them_are_kept(
+    world: RestartableBroker, restart: Restart
+) -> None:
     channel = declared(world, max_priority=3)
     for number in range(16):
         publish(channel, str(number), priority=(None, 1, 3, 9)[number % 4])
@@ -198,7 +202,7 @@ def test_priorities_and_the_order_within_them_are_kept(world: Restarts, restart:
 @pytest.mark.semantics(97, 125)
 @pytest.mark.parametrize("limit", [{"max_length": 2}, {"max_length_bytes": 8}])
 def test_a_length_limit_holds_after_a_restart(
-    world: Restarts, restart: Restart, limit: dict[str, int]
+    world: RestartableBroker, restart: Restart, limit: dict[str, int]
 ) -> None:
     publish(declared(world, **limit), "1...", "2...", "3...")
     restart()
@@ -209,7 +213,9 @@ def test_a_length_limit_holds_after_a_restart(
 
 
 @pytest.mark.semantics(100, 125)
-def test_a_full_queue_still_rejects_after_a_restart(world: Restarts, restart: Restart) -> None:
+def test_a_full_queue_still_rejects_after_a_restart(
+    world: RestartableBroker, restart: Restart
+) -> None:
     publish(declared(world, max_length=1, overflow="reject-publish"), *"ab")
     restart()
     publish(world.channel(), "c")
@@ -219,7 +225,7 @@ def test_a_full_queue_still_rejects_after_a_restart(world: Restarts, restart: Re
 # -- streams
 
 
-def offsets(world: Restarts, offset: Any) -> list[int]:
+def offsets(world: RestartableBroker, offset: Any) -> list[int]:
     """Return the offsets that a new consumer receives."""
     channel = world.channel()
     channel.qos(1000)
@@ -234,7 +240,7 @@ def offsets(world: Restarts, offset: Any) -> list[int]:
 
 @pytest.mark.semantics(125)
 def test_stream_offsets_continue_and_every_offset_form_works(
-    world: Restarts, clock: ManualClock, restart: Restart
+    world: RestartableBroker, clock: ManualClock, restart: Restart
 ) -> None:
     world.channel().declare_queue("q", durable=True, arguments={"x-queue-type": "stream"})
     for number in range(6):
@@ -251,7 +257,7 @@ def test_stream_offsets_continue_and_every_offset_form_works(
 
 @pytest.mark.semantics(125)
 def test_entries_removed_by_retention_are_not_restored(
-    world: Restarts, clock: ManualClock, restart: Restart
+    world: RestartableBroker, clock: ManualClock, restart: Restart
 ) -> None:
     arguments: dict[str, Any] = {
         "x-queue-type": "stream",
@@ -279,7 +285,7 @@ def test_entries_removed_by_retention_are_not_restored(
 
 
 @pytest.fixture
-def later(world: Restarts) -> Channel:
+def later(world: RestartableBroker) -> Channel:
     """Declare a delayed exchange that routes to `q`, and return the channel."""
     channel = declared(world)
     arguments = {"x-delayed-type": "direct"}
@@ -290,7 +296,7 @@ def later(world: Restarts) -> Channel:
 
 @pytest.mark.semantics("113b", 125)
 def test_a_delayed_exchange_holds_persistent_messages_through_a_restart_until_they_are_due(
-    world: Restarts, later: Channel, clock: ManualClock, restart: Restart
+    world: RestartableBroker, later: Channel, clock: ManualClock, restart: Restart
 ) -> None:
     for body, delay in {"b": 2000, "a": 1000, "c": 2000}.items():
         later.publish("later", "k", body.encode(), persistent(headers={"x-delay": delay}))
@@ -310,7 +316,7 @@ def test_a_delayed_exchange_holds_persistent_messages_through_a_restart_until_th
 
 @pytest.mark.semantics("113b", 125)
 def test_messages_that_fell_due_during_downtime_are_released_on_open(
-    world: Restarts, later: Channel, clock: ManualClock
+    world: RestartableBroker, later: Channel, clock: ManualClock
 ) -> None:
     later.publish("later", "k", b"m", persistent(headers={"x-delay": 1000}))
     world.close()
@@ -320,7 +326,7 @@ def test_messages_that_fell_due_during_downtime_are_released_on_open(
 
 @pytest.mark.semantics("113b", 125)
 def test_messages_of_a_deleted_delayed_exchange_are_not_restored(
-    world: Restarts, later: Channel, clock: ManualClock, restart: Restart
+    world: RestartableBroker, later: Channel, clock: ManualClock, restart: Restart
 ) -> None:
     later.publish("later", "k", b"m", persistent(headers={"x-delay": 1000}))
     world.checkpoint()
@@ -338,7 +344,7 @@ def test_messages_of_a_deleted_delayed_exchange_are_not_restored(
 
 @pytest.mark.parametrize("served", [False, True])
 def test_closing_a_broker_counts_one_delivery_however_many_consumers_wait(
-    world: Restarts, served: bool
+    world: RestartableBroker, served: bool
 ) -> None:
     channel = declared(world, queue_type="quorum", delivery_limit=2)
     for _ in range(30):
@@ -354,7 +360,9 @@ def test_closing_a_broker_counts_one_delivery_however_many_consumers_wait(
     assert {taken(channel).deliveries for _ in range(30)} == {1}
 
 
-def test_closing_a_broker_delivers_nothing_to_an_auto_ack_consumer(world: Restarts) -> None:
+def test_closing_a_broker_delivers_nothing_to_an_auto_ack_consumer(
+    world: RestartableBroker,
+) -> None:
     channel = declared(world)
     publish(channel, "a")
     taken(channel)

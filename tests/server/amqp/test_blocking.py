@@ -13,7 +13,7 @@ from minibroker.wire.amqp.constants import HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import method_frame
 
 from ...support.raw_client import Received
-from ..pair import PLAIN, Client, publishing
+from ..pair import PLAIN, Client, publish_frames
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -61,9 +61,9 @@ def test_a_publisher_is_notified_blocked_and_later_resumed(full_broker: Broker) 
     client = Client(full_broker).open(1)
     assert client.publish(1, b"m", key="q") == [BLOCKED]
     assert ready_count(full_broker) == 1
-    woken = client.outlet.woken_times
+    woken = client.outlet.wakeups
     free_memory(full_broker)
-    assert client.outlet.woken_times > woken
+    assert client.outlet.wakeups > woken
     assert client.read() == [UNBLOCKED]
     assert ready_count(full_broker) == 1
     assert client.send(1, spec.BasicGet("q"))[0].body == b"m"
@@ -171,7 +171,7 @@ def test_input_after_a_blocked_publish_is_not_read(full_broker: Broker) -> None:
     client = Client(full_broker).open(1, 2)
     client.send(2, spec.BasicGet("q"))
     behind = method_frame(2, spec.BasicAck(1)) + method_frame(0, spec.ConnectionClose())
-    assert client.feed(publishing(1, b"m", key="q") + behind[:10]) == [BLOCKED]
+    assert client.feed(publish_frames(1, b"m", key="q") + behind[:10]) == [BLOCKED]
     assert not client.server.reading
     assert client.feed(behind[10:]) == []
     assert not client.server.ending
@@ -220,7 +220,7 @@ def test_a_blocked_client_still_receives_deliveries(full_broker: Broker) -> None
 @pytest.mark.parametrize("cut", range(1, 63, 3))
 def test_a_fragmented_publish_is_blocked_as_a_whole(full_broker: Broker, cut: int) -> None:
     client = Client(full_broker).open(1)
-    whole = publishing(1, b"in two pieces", key="q")
+    whole = publish_frames(1, b"in two pieces", key="q")
     first = client.feed(whole[:cut])
     second = client.feed(whole[cut:] + HEARTBEAT_FRAME)
     assert first + second == [BLOCKED]
@@ -233,7 +233,7 @@ def test_a_fragmented_publish_is_blocked_as_a_whole(full_broker: Broker, cut: in
 def test_flow_control_may_start_between_the_frames_of_a_publish(broker: Broker) -> None:
     client = Client(broker).open(1)
     client.declare(1, "q")
-    whole = publishing(1, b"body", key="q")
+    whole = publish_frames(1, b"body", key="q")
     cut = len(method_frame(1, spec.BasicPublish("", "q")))
     assert client.feed(whole[:cut]) == []
     raise_alarm(broker, MEMORY)
@@ -249,7 +249,7 @@ def test_publishes_that_raise_the_alarm_block_the_following_ones(
     broker = make_broker(memory_limit=LIMIT)
     client = Client(broker).open(1)
     client.declare(1, "q")
-    many = b"".join(publishing(1, bytes(300), key="q") for _ in range(10))
+    many = b"".join(publish_frames(1, bytes(300), key="q") for _ in range(10))
     assert client.feed(many) == [BLOCKED]
     held = ready_count(broker)
     assert 0 < held < 10
@@ -268,9 +268,9 @@ def test_a_client_that_disconnects_while_blocked_publishes_nothing(full_broker: 
     client = Client(full_broker).open(1)
     client.publish(1, b"m", key="q")
     client.server.lost()
-    woken = client.outlet.woken_times
+    woken = client.outlet.wakeups
     free_memory(full_broker)
-    assert client.outlet.woken_times == woken
+    assert client.outlet.wakeups == woken
     assert client.read() == []
     assert ready_count(full_broker) == 0
 
@@ -316,7 +316,7 @@ def test_a_close_queued_behind_a_blocked_publish_completes_the_brokers_close(
 ) -> None:
     client = Client(full_broker).open(1)
     goodbye = method_frame(0, spec.ConnectionClose())
-    assert client.feed(publishing(1, b"m", key="q") + goodbye) == [BLOCKED]
+    assert client.feed(publish_frames(1, b"m", key="q") + goodbye) == [BLOCKED]
     client.server.fail(ConnectionForced("shutdown"))
     close, answer = client.read()
     assert isinstance(close.method, spec.ConnectionClose)
@@ -328,8 +328,8 @@ def test_a_close_queued_behind_a_blocked_publish_completes_the_brokers_close(
 @pytest.mark.parametrize(
     "data",
     [
-        publishing(1, bytes(1000), key="nowhere", mandatory=True) * 100,
-        publishing(1, b"", key="nowhere") * 2500,
+        publish_frames(1, bytes(1000), key="nowhere", mandatory=True) * 100,
+        publish_frames(1, b"", key="nowhere") * 2500,
     ],
     ids=["returns", "confirms"],
 )

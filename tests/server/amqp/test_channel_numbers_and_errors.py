@@ -16,7 +16,7 @@ from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
 from ...support.raw_client import Received
-from ..pair import PLAIN, Client, frame, publishing, raw_method
+from ..pair import PLAIN, Client, frame, publish_frames, raw_method
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -69,7 +69,7 @@ def test_unacked_messages_are_requeued_when_a_connection_ends(broker: Broker) ->
 def test_earlier_deliveries_precede_close_ok(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "tag"))
-    piece = publishing(1, b"m", key="q") + method_frame(0, spec.ConnectionClose())
+    piece = publish_frames(1, b"m", key="q") + method_frame(0, spec.ConnectionClose())
     received = client.feed(piece)
     assert [type(each.method) for each in received] == [spec.BasicDeliver, spec.ConnectionCloseOk]
 
@@ -271,8 +271,8 @@ def test_replies_to_one_read_are_bounded_and_all_arrive(client: Client) -> None:
     assert not client.server.reading
     received: list[Received] = []
     woken = -1
-    while client.outlet.woken_times > woken:
-        woken = client.outlet.woken_times
+    while client.outlet.wakeups > woken:
+        woken = client.outlet.wakeups
         answers = client.read()
         assert sum(len(each.body) for each in answers) <= MAX_REPLY_BACKLOG + 2 * size
         received += answers
@@ -311,14 +311,14 @@ def test_the_owner_is_woken_once_until_output_is_taken(broker: Broker, client: C
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
     client.read()
-    woken = client.outlet.woken_times
+    woken = client.outlet.wakeups
     other = broker.connect().channel()
     for _ in range(5):
         other.publish("", "q", b"m")
-    assert client.outlet.woken_times == woken + 1
+    assert client.outlet.wakeups == woken + 1
     assert len(client.read()) == 5
     other.publish("", "q", b"m")
-    assert client.outlet.woken_times == woken + 2
+    assert client.outlet.wakeups == woken + 2
 
 
 def test_two_channels_may_interleave_their_content_frames(broker: Broker) -> None:

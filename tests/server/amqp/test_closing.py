@@ -13,7 +13,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
 from ...support.raw_client import Received
-from ..pair import Client, publishing
+from ..pair import Client, publish_frames
 
 if TYPE_CHECKING:
     from minibroker import Broker, ManualClock
@@ -31,9 +31,9 @@ def test_the_broker_closes_a_connection_and_waits_for_close_ok(
     broker: Broker, client: Client
 ) -> None:
     client.declare(1, "mine", exclusive=True, durable=False)
-    woken = client.outlet.woken_times
+    woken = client.outlet.wakeups
     client.server.fail(SHUTDOWN)
-    assert client.outlet.woken_times > woken
+    assert client.outlet.wakeups > woken
     assert "mine" not in broker.vhosts["/"].queues
     assert client.read() == [CLOSE]
     assert (client.server.state, client.server.ending) == (CLOSING, False)
@@ -83,7 +83,7 @@ def test_a_client_is_notified_when_the_broker_closes_its_model_connection(
     broker.add_vhost("gone")
     other = Client(broker).open(1, vhost="gone")
     broker.delete_vhost("gone")
-    assert other.outlet.woken_times
+    assert other.outlet.wakeups
     (received,) = other.read()
     assert isinstance(received.method, spec.ConnectionClose)
     assert received.method.reply_code == 320
@@ -112,13 +112,13 @@ def test_an_aborted_client_is_sent_nothing_more(broker: Broker, client: Client) 
     assert reasons(client) == ["why not"]
     assert broker.vhosts["/"].connections == set()
     assert broker.next_deadline() is None
-    assert client.feed(publishing(1, b"m", key="q")) == []
+    assert client.feed(publish_frames(1, b"m", key="q")) == []
 
 
 def test_pending_deliveries_are_sent_before_close_and_then_requeued(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
-    client.server.receive(publishing(1, b"m", key="q"))
+    client.server.receive(publish_frames(1, b"m", key="q"))
     client.server.fail(SHUTDOWN)
     delivered, close = client.read()
     assert (delivered.body, close) == (b"m", CLOSE)
@@ -127,7 +127,7 @@ def test_pending_deliveries_are_sent_before_close_and_then_requeued(client: Clie
 def test_closing_a_connection_with_many_channels_requeues_in_order(broker: Broker) -> None:
     client = Client(broker).open(1, 2, 3)
     client.declare(1, "q")
-    client.feed(b"".join(publishing(1, bytes((each,)), key="q") for each in range(9)))
+    client.feed(b"".join(publish_frames(1, bytes((each,)), key="q") for each in range(9)))
     for channel in (3, 1, 2):
         client.send(channel, *[spec.BasicGet("q")] * 3)
     client.feed(method_frame(0, spec.ConnectionClose()))

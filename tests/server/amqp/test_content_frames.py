@@ -17,7 +17,7 @@ from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
 from ...support.raw_client import Received
-from ..pair import PLAIN, Client, frame, publishing
+from ..pair import PLAIN, Client, frame, publish_frames
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -78,7 +78,7 @@ def test_an_empty_body_is_published_with_its_header(client: Client) -> None:
     assert client.send(1, GET) == [Received(1, spec.BasicGetOk(1, False, "", "q", 0), PLAIN, b"")]
 
 
-PUBLISH = publishing(1, b"0123456789", key="q", properties=Properties(priority=3), frame_max=14)
+PUBLISH = publish_frames(1, b"0123456789", key="q", properties=Properties(priority=3), frame_max=14)
 
 
 @pytest.mark.semantics(19)
@@ -169,7 +169,7 @@ def test_a_body_longer_than_announced_is_rejected(client: Client) -> None:
 def test_malformed_properties_close_the_connection(client: Client, header: bytes) -> None:
     client.declare(1, "q")
     slowly = Client(client.server.broker).open(1)  # type: ignore[arg-type]  # it is a broker
-    whole = publishing(1, b"m", key="q", header=header)
+    whole = publish_frames(1, b"m", key="q", header=header)
     for received in (client.feed(whole), slowly.feed(whole[:30]) + slowly.feed(whole[30:])):
         assert connection_close(received).reply_code in {501, 502}
         assert connection_close(received)[2:] == (60, 40)
@@ -232,7 +232,7 @@ def test_a_closing_channel_ignores_frames_until_close_ok(client: Client) -> None
     client.declare(1, "q")
     channel_close(client.send(1, spec.BasicGet("nowhere")))
     ignored: list[bytes] = [
-        publishing(1, b"m", key="q"),
+        publish_frames(1, b"m", key="q"),
         PUBLISH,
         METHOD,
         frame(BODY, 1, b"x"),
@@ -323,7 +323,7 @@ def test_the_consumer_timeout_closes_the_channel(
     [
         method_frame(1, spec.BasicQos()),
         method_frame(1, spec.BasicAck(1)),
-        publishing(1, b"m", key="q"),
+        publish_frames(1, b"m", key="q"),
         PUBLISH,
         METHOD + header_frame(1, 5, PLAIN),
     ],

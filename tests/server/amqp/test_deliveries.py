@@ -15,7 +15,7 @@ from minibroker.wire.amqp import encode_properties, encode_properties_cached, sp
 from minibroker.wire.amqp.frames import content_frames
 
 from ...support.raw_client import FrameDecoder, Received
-from ..pair import Client, publishing
+from ..pair import Client, publish_frames
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.frames import Piece
@@ -104,7 +104,7 @@ def test_the_template_cache_is_bounded(client: Client) -> None:
     client.ask(1, spec.BasicConsume("q", "t", no_ack=True), spec.BasicConsumeOk)
     count = CACHE_SIZE + 100
     data = b"".join(
-        publishing(1, b"", exchange="amq.fanout", key=str(number)) for number in range(count)
+        publish_frames(1, b"", exchange="amq.fanout", key=str(number)) for number in range(count)
     )
     received = client.feed(data)
     keys = [each.method.routing_key for each in received]  # type: ignore[attr-defined]  # deliveries

@@ -16,7 +16,7 @@ from minibroker.wire.amqp.frames import header_frame, method_frame
 from minibroker.wire.amqp.reading import describe_frame
 
 from ...support.raw_client import Received
-from ..pair import PLAIN, Client, frame, publishing, raw_method
+from ..pair import PLAIN, Client, frame, publish_frames, raw_method
 
 
 def connection_close(received: list[Received]) -> spec.ConnectionClose:
@@ -30,11 +30,11 @@ def connection_close(received: list[Received]) -> spec.ConnectionClose:
 SESSION = b"".join(
     [
         method_frame(1, spec.QueueDeclare("s", durable=True)),
-        publishing(1, b"one", key="s"),
-        publishing(1, b"", key="s"),
+        publish_frames(1, b"one", key="s"),
+        publish_frames(1, b"", key="s"),
         HEARTBEAT_FRAME,
         method_frame(2, spec.ChannelOpen()),
-        publishing(2, b"x" * 100, key="s", header=b"\x10\x00\x02", frame_max=50),
+        publish_frames(2, b"x" * 100, key="s", header=b"\x10\x00\x02", frame_max=50),
         method_frame(1, spec.BasicGet("s", no_ack=True)),
         method_frame(1, spec.BasicGet("s")),
         method_frame(1, spec.BasicAck(2)),
@@ -79,7 +79,7 @@ def test_many_frames_in_one_read_are_all_handled(client: Client) -> None:
     count = 3000
     received = client.feed(
         b"".join(
-            publishing(1, str(number).encode(), key="q")
+            publish_frames(1, str(number).encode(), key="q")
             + method_frame(1, spec.BasicGet("q", no_ack=True))
             for number in range(count)
         )
@@ -144,7 +144,7 @@ def test_a_frame_without_an_end_marker_is_rejected(
 @pytest.mark.semantics(6)
 def test_a_publish_without_an_end_marker_is_rejected_and_not_published(client: Client) -> None:
     client.declare(1, "q")
-    whole = publishing(1, b"body", key="q")
+    whole = publish_frames(1, b"body", key="q")
     ends = [at for at, byte in enumerate(whole) if byte == 0xCE]
     assert len(ends) == 3
     broker = client.server.broker
@@ -209,7 +209,7 @@ def test_an_error_shows_the_first_octets_as_rabbitmq_does(payload: bytes, text: 
 def test_after_an_error_everything_but_close_ok_is_ignored(client: Client) -> None:
     client.declare(1, "q")
     wrong = frame(9, 0, b"")
-    after = publishing(1, b"m", key="q") + method_frame(1, spec.QueueDelete("q"))
+    after = publish_frames(1, b"m", key="q") + method_frame(1, spec.QueueDelete("q"))
     connection_close(client.feed(wrong + after))
     assert client.feed(after + frame(9, 0, b"") + b"half") == []
     assert client.server.state is CLOSING
@@ -225,11 +225,11 @@ def test_close_ok_is_read_in_the_next_chunk_after_a_malformed_frame(client: Clie
 
 def test_closing_the_connection_discards_the_rest_of_the_read(client: Client) -> None:
     client.declare(1, "q")
-    piece = method_frame(0, spec.ConnectionClose()) + publishing(1, b"m", key="q") + b"half"
+    piece = method_frame(0, spec.ConnectionClose()) + publish_frames(1, b"m", key="q") + b"half"
     (received,) = client.feed(piece)
     assert received.method == spec.ConnectionCloseOk()
     assert client.server.discarding
-    assert client.feed(publishing(1, b"m", key="q")) == []
+    assert client.feed(publish_frames(1, b"m", key="q")) == []
 
 
 # -- The ack fast path
@@ -237,7 +237,7 @@ def test_closing_the_connection_discards_the_rest_of_the_read(client: Client) ->
 
 def test_acks_are_read_in_any_form(client: Client) -> None:
     client.declare(1, "q")
-    client.feed(b"".join(publishing(1, b"m", key="q") for _ in range(6)))
+    client.feed(b"".join(publish_frames(1, b"m", key="q") for _ in range(6)))
     client.send(1, *[spec.BasicGet("q")] * 6)
     assert client.send(1, spec.BasicAck(1), spec.BasicAck(3, multiple=True)) == []
     bits_nobody_has = raw_method(1, 60, 80, struct.pack(">QB", 5, 0xFF))

@@ -448,7 +448,7 @@ def test_a_handshake_that_takes_longer_than_ten_seconds_is_dropped(
     clock.advance(0.001)
     assert client.server.aborted
     assert client.outlet.events[-1][1]["reason"] == "handshake timed out"
-    assert client.outlet.woken_times
+    assert client.outlet.wakeups
 
 
 @pytest.mark.semantics(2)

@@ -110,11 +110,11 @@ def test_no_timer_fires_after_stop() -> None:
 def test_an_idle_connection_sends_heartbeats(broker: Broker, clock: ManualClock) -> None:
     client = Client(broker).open(1, heartbeat=INTERVAL)
     client.raw()
-    woken = client.outlet.woken_times
+    woken = client.outlet.wakeups
     clock.advance(5)  # the handshake counts as output
     assert client.raw() == b""
     clock.advance(5)
-    assert client.outlet.woken_times > woken
+    assert client.outlet.wakeups > woken
     assert client.raw() == HEARTBEAT_FRAME
     for _ in range(3):
         clock.advance(5)

@@ -16,7 +16,7 @@ from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
 from ...support.raw_client import Received
-from ..pair import Client, publishing, raw_method
+from ..pair import Client, publish_frames, raw_method
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,7 +65,9 @@ def test_a_client_may_use_capabilities_it_did_not_announce(broker: Broker) -> No
     client.ask(1, spec.ExchangeBind("amq.fanout", "x"), spec.ExchangeBindOk)
     client.ask(1, spec.BasicConsume("q", arguments={"x-priority": 5}), spec.BasicConsumeOk)
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    received = client.feed(publishing(1, b"m", key="nowhere") + publishing(1, b"m", key="q"))
+    received = client.feed(
+        publish_frames(1, b"m", key="nowhere") + publish_frames(1, b"m", key="q")
+    )
     assert received == [
         Received(1, spec.BasicAck(1)),
         Received(1, spec.BasicNack(2, multiple=False, requeue=False)),
@@ -124,7 +126,7 @@ def test_these_consumer_arguments_are_accepted_on_a_classic_queue(
     client: Client, key: str, value: FieldValue
 ) -> None:
     client.declare(1, "q")
-    client.feed(publishing(1, b"m", key="q") * 3)
+    client.feed(publish_frames(1, b"m", key="q") * 3)
     received = client.send(1, spec.BasicConsume("q", "t", arguments={key: value}))
     assert bodies(received) == [b"m"] * 3
 
@@ -132,7 +134,7 @@ def test_these_consumer_arguments_are_accepted_on_a_classic_queue(
 @pytest.mark.semantics(139)
 def test_the_x_credit_consumer_argument_has_no_effect(client_4_2: Client) -> None:
     client_4_2.declare(1, "q")
-    client_4_2.feed(publishing(1, b"m", key="q") * 3)
+    client_4_2.feed(publish_frames(1, b"m", key="q") * 3)
     arguments: Table = {"x-credit": {"credit": 1, "drain": False}}
     assert (
         bodies(client_4_2.send(1, spec.BasicConsume("q", "t", arguments=arguments))) == [b"m"] * 3

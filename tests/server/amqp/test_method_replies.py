@@ -12,7 +12,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import LAYOUTS
 
 from ...support.raw_client import Received
-from ..pair import Client, publishing
+from ..pair import Client, publish_frames
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -37,7 +37,7 @@ def prepared(client: Client) -> Client:
     ):
         client.ask(1, declared, spec.ExchangeDeclareOk)
     client.ask(1, spec.QueueBind("q", "e", "a.*"), spec.QueueBindOk)
-    client.feed(publishing(1, b"1", key="q") + publishing(1, b"2", key="q"))
+    client.feed(publish_frames(1, b"1", key="q") + publish_frames(1, b"2", key="q"))
     return client
 
 

@@ -14,7 +14,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.frames import method_frame
 
 from ...support.raw_client import Received
-from ..pair import Client, publishing
+from ..pair import Client, publish_frames
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,8 +44,8 @@ def test_a_message_is_returned_before_it_is_confirmed(client: Client) -> None:
 def test_returns_between_confirmed_messages_keep_their_order(client: Client) -> None:
     client.declare(1, "q")
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    good = publishing(1, b"m", key="q", mandatory=True)
-    lost = publishing(1, b"m", key="nowhere", mandatory=True)
+    good = publish_frames(1, b"m", key="q", mandatory=True)
+    lost = publish_frames(1, b"m", key="nowhere", mandatory=True)
     received = client.feed(good + lost + good + lost)
     assert method_names(received) == ["BasicReturn", "BasicReturn", "BasicAck"]
     assert received[-1].method == spec.BasicAck(4, multiple=True)
@@ -53,7 +53,7 @@ def test_returns_between_confirmed_messages_keep_their_order(client: Client) -> 
 
 def test_consume_ok_comes_before_the_deliveries(client: Client) -> None:
     client.declare(1, "q")
-    client.feed(publishing(1, b"m", key="q") * 3)
+    client.feed(publish_frames(1, b"m", key="q") * 3)
     received = client.send(1, spec.BasicConsume("q", "t"))
     assert method_names(received) == ["BasicConsumeOk", *["BasicDeliver"] * 3]
 
@@ -73,7 +73,7 @@ def test_consume_ok_comes_before_the_deliveries(client: Client) -> None:
 def test_earlier_deliveries_precede_a_reply(client: Client, method: object) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t"))
-    received = client.feed(publishing(1, b"m", key="q") + method_frame(1, method))  # type: ignore[arg-type]  # a method
+    received = client.feed(publish_frames(1, b"m", key="q") + method_frame(1, method))  # type: ignore[arg-type]  # a method
     assert method_names(received)[0] == "BasicDeliver"
     assert method_names(received)[1].startswith(type(method).__name__)
 
@@ -81,7 +81,7 @@ def test_earlier_deliveries_precede_a_reply(client: Client, method: object) -> N
 def test_earlier_deliveries_precede_channel_close(client: Client) -> None:
     client.declare(1, "q")
     client.send(1, spec.BasicConsume("q", "t", no_ack=True))
-    data = publishing(1, b"m", key="q") + publishing(1, b"m", exchange="nowhere")
+    data = publish_frames(1, b"m", key="q") + publish_frames(1, b"m", exchange="nowhere")
     assert method_names(client.feed(data)) == ["BasicDeliver", "ChannelClose"]
 
 
@@ -93,7 +93,7 @@ def test_a_full_queue_causes_a_nack(client: Client) -> None:
     arguments = {"x-max-length": 2, "x-overflow": "reject-publish"}
     client.declare(1, "q", arguments=arguments)
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    received = client.feed(publishing(1, b"m", key="q") * 4)
+    received = client.feed(publish_frames(1, b"m", key="q") * 4)
     assert received == [
         Received(1, spec.BasicAck(2, multiple=True)),
         Received(1, spec.BasicNack(3, multiple=False, requeue=False)),
@@ -107,7 +107,9 @@ def test_each_channel_has_its_own_confirms(broker: Broker) -> None:
     client.declare(1, "q")
     for channel in (1, 2):
         client.ask(channel, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    received = client.feed(b"".join(publishing(number, b"m", key="q") for number in (1, 2, 3, 1)))
+    received = client.feed(
+        b"".join(publish_frames(number, b"m", key="q") for number in (1, 2, 3, 1))
+    )
     assert sorted(received, key=lambda each: each.channel) == [
         Received(1, spec.BasicAck(2, multiple=True)), Received(2, spec.BasicAck(1)),
     ]  # fmt: skip
@@ -119,10 +121,10 @@ def test_confirms_of_a_closed_channel_are_not_sent_to_its_successor(
     client.declare(1, "q")
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
     received = client.feed(
-        publishing(1, b"m", key="q")
+        publish_frames(1, b"m", key="q")
         + method_frame(1, spec.ChannelClose())
         + method_frame(1, spec.ChannelOpen())
-        + publishing(1, b"m", key="q")
+        + publish_frames(1, b"m", key="q")
     )
     assert method_names(received)[-2:] == ["ChannelCloseOk", "ChannelOpenOk"]
     assert method_names(received)[:-2] in ([], ["BasicAck"])
@@ -136,12 +138,12 @@ def test_with_a_data_directory_a_confirm_waits_for_the_disk(
     client = Client(broker).open(1)
     client.declare(1, "q")
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    persistent = publishing(1, b"m", key="q", properties=Properties(delivery_mode=2))
-    transient = publishing(1, b"m", key="q")
+    persistent = publish_frames(1, b"m", key="q", properties=Properties(delivery_mode=2))
+    transient = publish_frames(1, b"m", key="q")
     assert client.feed(persistent * 2 + transient + persistent) == [Received(1, spec.BasicAck(3))]
-    woken = client.outlet.woken_times
+    woken = client.outlet.wakeups
     broker.sync()
-    assert client.outlet.woken_times == woken + 1
+    assert client.outlet.wakeups == woken + 1
     assert client.read() == [Received(1, spec.BasicAck(4, multiple=True))]
 
 
@@ -153,7 +155,7 @@ def test_a_commit_after_a_channel_closed_confirms_nothing_to_its_successor(
     client = Client(broker).open(1)
     client.declare(1, "q")
     client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
-    persistent = publishing(1, b"m", key="q", properties=Properties(delivery_mode=2))
+    persistent = publish_frames(1, b"m", key="q", properties=Properties(delivery_mode=2))
     assert client.feed(persistent) == []
     client.ask(1, spec.ChannelClose(), spec.ChannelCloseOk)
     if again:

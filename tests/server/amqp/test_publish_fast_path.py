@@ -14,7 +14,7 @@ from minibroker.wire.amqp.constants import BODY, HEADER, HEARTBEAT_FRAME
 from minibroker.wire.amqp.frames import header_frame, method_frame
 
 from ...support.raw_client import Received
-from ..pair import PLAIN, Client, frame, publishing, raw_method
+from ..pair import PLAIN, Client, frame, publish_frames, raw_method
 
 if TYPE_CHECKING:
     from minibroker import Broker
@@ -29,24 +29,26 @@ def feed_bytewise(client: Client, data: bytes) -> list[Received]:
 
 
 PUBLISHES: dict[str, bytes] = {
-    "plain": publishing(1, b"body", key="q"),
-    "empty": publishing(1, b"", key="q"),
-    "with properties": publishing(1, b"body", key="q", properties=HEADERS),
-    "to an exchange": publishing(1, b"body", exchange="amq.fanout", key="any"),
-    "unroutable": publishing(1, b"body", key="nowhere"),
-    "returned": publishing(1, b"body", key="nowhere", mandatory=True),
-    "returned with properties": publishing(
+    "plain": publish_frames(1, b"body", key="q"),
+    "empty": publish_frames(1, b"", key="q"),
+    "with properties": publish_frames(1, b"body", key="q", properties=HEADERS),
+    "to an exchange": publish_frames(1, b"body", exchange="amq.fanout", key="any"),
+    "unroutable": publish_frames(1, b"body", key="nowhere"),
+    "returned": publish_frames(1, b"body", key="nowhere", mandatory=True),
+    "returned with properties": publish_frames(
         1, b"", exchange="amq.direct", key="k", mandatory=True, properties=HEADERS
     ),
-    "immediate": publishing(1, b"body", key="q", immediate=True),
-    "no exchange": publishing(1, b"body", exchange="nowhere"),
-    "a wrong expiration": publishing(1, b"b", key="q", properties=Properties(expiration="soon")),
-    "of another user": publishing(1, b"b", key="q", properties=Properties(user_id="root")),
-    "CC": publishing(1, b"b", key="nowhere", properties=Properties(headers={"CC": ["q"]})),
-    "a wrong CC": publishing(1, b"b", key="q", properties=Properties(headers={"CC": 5})),
-    "no properties at all": publishing(1, b"b", key="q", header=b""),
-    "half properties": publishing(1, b"b", key="q", header=b"\x80\x00\x05a"),
-    "too many properties": publishing(1, b"b", key="q", header=PLAIN + b"x"),
+    "immediate": publish_frames(1, b"body", key="q", immediate=True),
+    "no exchange": publish_frames(1, b"body", exchange="nowhere"),
+    "a wrong expiration": publish_frames(
+        1, b"b", key="q", properties=Properties(expiration="soon")
+    ),
+    "of another user": publish_frames(1, b"b", key="q", properties=Properties(user_id="root")),
+    "CC": publish_frames(1, b"b", key="nowhere", properties=Properties(headers={"CC": ["q"]})),
+    "a wrong CC": publish_frames(1, b"b", key="q", properties=Properties(headers={"CC": 5})),
+    "no properties at all": publish_frames(1, b"b", key="q", header=b""),
+    "half properties": publish_frames(1, b"b", key="q", header=b"\x80\x00\x05a"),
+    "too many properties": publish_frames(1, b"b", key="q", header=PLAIN + b"x"),
     "a name that is not UTF-8": raw_method(1, 60, 40, b"\0\0\0\x01\xff\0")
     + header_frame(1, 1, PLAIN)
     + frame(BODY, 1, b"b"),
@@ -105,7 +107,7 @@ def normalize(received: list[Received]) -> list[object]:
 def test_messages_that_match_the_template_keep_their_own_bodies(client: Client) -> None:
     client.declare(1, "q")
     bodies = [b"one", b"two", b"three", b"", b"\xce" * 30, b"x", b"y", bytes(5000)]
-    client.feed(b"".join(publishing(1, body, key="q") for body in bodies))
+    client.feed(b"".join(publish_frames(1, body, key="q") for body in bodies))
     assert [client.send(1, GET)[0].body for _ in bodies] == bodies
 
 
@@ -123,7 +125,7 @@ def test_a_rejected_message_is_consumed_and_later_frames_are_handled(client: Cli
         PUBLISHES["plain"]
         + PUBLISHES["no exchange"]
         + PUBLISHES["plain"]
-        + publishing(2, b"after", key="q")
+        + publish_frames(2, b"after", key="q")
         + method_frame(2, spec.QueueDeclare("q", passive=True))
     )
     text = "NOT_FOUND - no exchange 'nowhere' in vhost '/'"
@@ -137,8 +139,8 @@ def test_a_rejected_message_is_consumed_and_later_frames_are_handled(client: Cli
 def test_the_fast_path_rejects_an_oversized_body_frame(broker: Broker) -> None:
     client = Client(broker).open(1, frame_max=4096)
     client.declare(1, "q")
-    most = publishing(1, bytes(4088), key="q")
-    (received,) = client.feed(most + publishing(1, bytes(4097), key="q"))
+    most = publish_frames(1, bytes(4088), key="q")
+    (received,) = client.feed(most + publish_frames(1, bytes(4097), key="q"))
     assert isinstance(received.method, spec.ConnectionClose)
     assert received.method.reply_code == 501
     other = Client(broker).open(1)
@@ -179,7 +181,7 @@ def test_the_caches_are_bounded(client: Client) -> None:
     client.declare(1, "q")
     for number in range(2 * CACHE_SIZE + 10):
         properties = Properties(message_id=str(number))
-        client.server.receive(publishing(1, b"", key=f"k{number}", properties=properties))
+        client.server.receive(publish_frames(1, b"", key=f"k{number}", properties=properties))
     publisher = client.server.publisher
     assert len(publisher._methods) <= CACHE_SIZE
     assert len(client.server.properties.known) <= CACHE_SIZE
@@ -208,7 +210,7 @@ def test_unroutable_messages_are_returned_before_commit_ok(
 ) -> None:
     client.declare(1, "q")
     client.ask(1, spec.TxSelect(), spec.TxSelectOk)
-    assert client.feed(publishing(1, b"body", key="q", mandatory=True)) == []
+    assert client.feed(publish_frames(1, b"body", key="q", mandatory=True)) == []
     client.ask(1, spec.QueueDelete("q"), spec.QueueDeleteOk)
     received = [each.method for each in client.send(1, spec.TxCommit())]
     assert [type(method) for method in received] == [spec.BasicReturn, spec.TxCommitOk]

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 Found = TypeVar("Found", bound=Record)
 
 
-class Said(NamedTuple):
+class ReceivedFrame(NamedTuple):
     """A frame received from the server."""
 
     channel: int
@@ -50,15 +50,15 @@ class Client:
         self.server = AMQP1Connection(
             broker, settings or ServerSettings(heartbeat=0), Peer(loopback=True), self.outlet
         )
-        self.said: list[Said] = []
+        self.received: list[ReceivedFrame] = []
         self.deliveries = 0
 
     def send(self, data: bytes) -> None:
         """Send bytes and collect the replies."""
         self.server.receive(data)
-        self.look()
+        self.read()
 
-    def look(self) -> None:
+    def read(self) -> None:
         """Collect the server's pending output, as at the end of an event-loop iteration."""
         data, at = b"".join(self.server.take()), 0
         while at < len(data):
@@ -69,16 +69,16 @@ class Client:
             assert found is not None, "incomplete frame"
             if found.body:
                 record, end = decode_record(found.body)
-                self.said.append(Said(found.channel, record, found.body[end:]))
+                self.received.append(ReceivedFrame(found.channel, record, found.body[end:]))
 
-    def ask(self, *records: Record, channel: int = 0) -> None:
+    def send_records(self, *records: Record, channel: int = 0) -> None:
         """Send records."""
         self.send(b"".join(frame(channel, each.encoded()) for each in records))
 
-    def heard(self, kind: type[Found]) -> Found:
+    def expect(self, kind: type[Found]) -> Found:
         """Return the next received record of this type, discarding earlier records."""
-        while self.said:
-            record = self.said.pop(0).record
+        while self.received:
+            record = self.received.pop(0).record
             if isinstance(record, kind):
                 return record
         raise AssertionError(f"no {kind.__name__} came")
@@ -89,24 +89,24 @@ class Client:
         """Log in, open the connection, and begin session 0."""
         self.send(SASL_HEADER)
         self.send(frame(0, SaslInit(mechanism, response).encoded(), SASL))
-        assert self.heard(SaslOutcome).outcome == 0
+        assert self.expect(SaslOutcome).outcome == 0
         self.send(AMQP1_HEADER)
-        self.ask(Open("test", **fields))
-        self.heard(Open)
-        self.ask(Begin(None, 0, 1000, 1000))
-        self.heard(Begin)
+        self.send_records(Open("test", **fields))
+        self.expect(Open)
+        self.send_records(Begin(None, 0, 1000, 1000))
+        self.expect(Begin)
         return self
 
     def sender(self, address: str | None, handle: int = 0, **fields: Any) -> Attach:
         """Attach a link for publishing."""
         name = str(fields.pop("name", ""))
-        self.ask(
+        self.send_records(
             Attach(
                 name or f"sender {handle}", handle, role=False, source=Source(),
                 target=Target(address), initial_delivery_count=0, **fields,
             )
         )  # fmt: skip
-        return self.heard(Attach)
+        return self.expect(Attach)
 
     def receiver(
         self, address: str | None, handle: int = 1, credit: int = 10, **fields: Any
@@ -114,7 +114,7 @@ class Client:
         """Attach a link for consuming, with credit."""
         name = str(fields.pop("name", ""))
         source = fields.pop("source", None) or Source(address)
-        self.ask(
+        self.send_records(
             Attach(
                 name or f"receiver {handle}",
                 handle,
@@ -124,14 +124,14 @@ class Client:
                 **fields,
             )
         )
-        answer = self.heard(Attach)
+        answer = self.expect(Attach)
         if credit:
             self.grant(credit, handle)
         return answer
 
     def grant(self, credit: int, handle: int = 1, count: int = 0, **fields: Any) -> None:
         """Grant link credit."""
-        self.ask(Flow(0, 1000, 0, 1000, handle, count, credit, **fields))
+        self.send_records(Flow(0, 1000, 0, 1000, handle, count, credit, **fields))
 
     def publish(
         self, body: bytes, handle: int = 0, before: bytes = b"", settled: bool = False
@@ -145,12 +145,12 @@ class Client:
 
     def settle(self, number: int, state: Record) -> None:
         """Settle a delivery with the given outcome."""
-        self.ask(Disposition(role=True, first=number, settled=True, state=state))
+        self.send_records(Disposition(role=True, first=number, settled=True, state=state))
 
     def bodies(self) -> list[bytes]:
         """Return the payloads of the received transfers, and clear all received frames."""
-        messages = [each.payload for each in self.said if isinstance(each.record, Transfer)]
-        self.said.clear()
+        messages = [each.payload for each in self.received if isinstance(each.record, Transfer)]
+        self.received.clear()
         return messages
 
 

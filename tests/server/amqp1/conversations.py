@@ -194,13 +194,15 @@ def play(chunks):
         client = Client(broker)
         for chunk in chunks:
             client.send(chunk)
-        client.look()
+        client.read()
         client.server.lost()
         assert (client.server.backlog, client.server.incomplete.size) == (0, 0)
         assert "dropped" not in dict(client.outlet.events)
         channel.publish("", channel.declare_queue(exclusive=True).queue, b"2")
         assert channel.get("").entry.message.body == b"2"
         broker._check()
-    errors = [error.value for each in client.said if (error := getattr(each.record, "error", None))]
+    errors = [
+        error.value for each in client.received if (error := getattr(each.record, "error", None))
+    ]
     assert not [each for each in errors if each[0] == "amqp:internal-error"]
     return errors

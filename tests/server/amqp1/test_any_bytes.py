@@ -62,7 +62,7 @@ def test_arbitrary_records_are_answered_or_rejected(asked: list[tuple[bytes, byt
 
 def test_a_number_that_does_not_fit_its_field_closes_the_connection(client: Client) -> None:
     client.send(frame(0, encode(Described(UnsignedLong(Attach.code), ["a", -1, False]))))
-    assert condition(client.heard(Close).error) == "amqp:decode-error"
+    assert condition(client.expect(Close).error) == "amqp:decode-error"
 
 
 @given(st.data())
@@ -82,7 +82,7 @@ def test_a_mutated_byte_is_answered_or_rejected(data: st.DataObject) -> None:
 
 def test_a_frame_that_comes_byte_by_byte_is_joined_once(broker: Broker) -> None:
     client = connected(broker)
-    client.said.clear()
+    client.received.clear()
     whole = frame(0, Transfer(0, 1, b"1", 0, True).encoded() + section(DATA, bytes(500)))
 
     def trickle() -> None:
@@ -90,5 +90,5 @@ def test_a_frame_that_comes_byte_by_byte_is_joined_once(broker: Broker) -> None:
             client.server.receive(bytes((byte,)))
 
     assert calls(trickle).count("AMQP1Connection.consume") <= 3
-    client.look()
+    client.read()
     assert len(client.bodies()) == 1

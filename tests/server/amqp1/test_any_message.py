@@ -85,7 +85,7 @@ def publish_mqtt(broker, random):
     values = some(random, ["content_type", "response_topic"], texts[1:])
     user = list(some(random, NAMES, texts).items())
     device.publish("a", random.choice(BODIES), user=user, correlation_data=b"\xff", **values)
-    device.vanish()
+    device.drop()
 
 
 def publish_1_0(broker, random):
@@ -116,8 +116,8 @@ def receive_1_0(broker, queue, outcome):
     (message,) = client.bodies()
     read(message)
     client.settle(0, outcome)
-    client.ask(Detach(1, closed=True))
-    assert client.heard(Detach).error is None
+    client.send_records(Detach(1, closed=True))
+    assert client.expect(Detach).error is None
     client.server.lost()
 
 
@@ -169,7 +169,7 @@ def test_a_body_that_only_claims_to_be_encoded_is_delivered_as_data(client, chan
 def test_a_message_too_large_for_one_link_remains_for_the_others(client, channel):
     channel.publish("", "q", bytes(1000))
     client.receiver("/queues/q", max_message_size=100)
-    assert condition(client.heard(Detach).error) == "amqp:link:message-size-exceeded"
+    assert condition(client.expect(Detach).error) == "amqp:link:message-size-exceeded"
     client.receiver("/queues/q", 2)
     assert len(client.bodies()) == 1
 
@@ -186,7 +186,7 @@ def test_a_header_that_no_protocol_can_encode_does_not_block_the_queue(client, c
     channel.publish("", "q", b"1", Properties(headers={"x-a": value}))
     channel.publish("", "q", b"2")
     client.receiver("/queues/q", credit=1)
-    client.look()
+    client.read()
     assert [read(each).body for each in client.bodies()] == [b"2"]
     assert "dropped" in dict(client.outlet.events)
 

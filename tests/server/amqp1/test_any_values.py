@@ -84,8 +84,8 @@ def test_an_odd_value_in_any_field_causes_no_internal_error(name):
     ids=["text as a symbol", "a coordinator as the source"],
 )
 def test_an_invalid_source_rejects_the_link(client, channel, source):
-    client.ask(Attach("link", 0, True, source=source))
-    assert condition(client.heard(Detach).error) in {"amqp:decode-error", "amqp:invalid-field"}
+    client.send_records(Attach("link", 0, True, source=source))
+    assert condition(client.expect(Detach).error) in {"amqp:decode-error", "amqp:invalid-field"}
 
 
 @pytest.mark.parametrize(
@@ -95,4 +95,4 @@ def test_an_invalid_source_rejects_the_link(client, channel, source):
 )
 def test_an_invalid_performative_is_a_decode_error(client, value):
     client.send(frame(0, *frame_bodies([[value]])))
-    assert condition(client.heard(Close).error) == "amqp:decode-error"
+    assert condition(client.expect(Close).error) == "amqp:decode-error"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 from contextlib import suppress
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 import pytest
 
 from minibroker import Broker, ManualClock, Properties
+from minibroker.common.unix_time import utc_datetime
 from minibroker.errors import SyntaxInvalid
 from minibroker.server.amqp1.conversion import (
     from_field,
@@ -88,7 +88,7 @@ def test_a_0_9_1_consumer_gets_the_fields_that_it_can_represent(
         reply_to="a b",
         expiration="60000",
         message_id=ID.urn,
-        timestamp=datetime.fromtimestamp(1_700_000_000, UTC),
+        timestamp=utc_datetime(1_700_000_000),
         user_id="guest",
         app_id="group",
     )
@@ -125,7 +125,7 @@ def test_a_1_0_consumer_gets_a_message_published_over_0_9_1(
             reply_to="a b",
             expiration="60000",
             message_id=ID.urn,
-            timestamp=datetime.fromtimestamp(1_700_000_000, UTC),
+            timestamp=utc_datetime(1_700_000_000),
             type="kind",
             app_id="group",
         ),
@@ -179,7 +179,7 @@ def test_dead_letter_history_becomes_annotations(client: Client, channel: Channe
     client.sender("/queues/jobs")
     client.publish(b"1")
     client.receiver("/queues/jobs")
-    client.said.clear()
+    client.received.clear()
     client.settle(0, Rejected())
     client.receiver("/queues/q", 2)
     letter = delivered(client)
@@ -189,7 +189,7 @@ def test_dead_letter_history_becomes_annotations(client: Client, channel: Channe
     assert (death["queue"], death["reason"], death["count"]) == ("jobs", "rejected", 1)
     assert death["routing-keys"] == ["jobs"]
     assert notes["x-first-death-queue"] == "jobs"
-    client.ask(Detach(1, closed=True))
+    client.send_records(Detach(1, closed=True))
     client.publish(b"2", before=section(ANNOTATIONS, notes))
     headers = channel.get("jobs").entry.message.headers
     assert [(row["queue"], row["count"]) for row in headers["x-death"]] == [("jobs", 1)]
@@ -206,7 +206,7 @@ def test_headers_exchanges_route_1_0_messages(client: Client, channel: Channel) 
 @pytest.mark.parametrize(
     ("value", "field"),
     [
-        (Timestamp(5000), datetime.fromtimestamp(5, UTC)),
+        (Timestamp(5000), utc_datetime(5)),
         (ID, ID.urn),
         (Symbol("s"), "s"),
         ({Symbol("a"): [UnsignedLong(1)]}, {"a": [Long(1)]}),
@@ -248,7 +248,7 @@ def test_an_application_property_named_cc_routes_no_copies(client, channel, name
 def test_an_annotation_with_a_reserved_name_is_rejected(client, channel, name):
     client.sender("/queues/q")
     client.publish(b"1", before=section(ANNOTATIONS, {name: 1}))
-    assert condition(client.heard(Detach).error) == "amqp:decode-error"
+    assert condition(client.expect(Detach).error) == "amqp:decode-error"
 
 
 @pytest.mark.parametrize(
@@ -298,7 +298,7 @@ def test_a_priority_beyond_one_byte_is_rejected_rather_than_lost(
     client.sender("/queues/q")
     client.publish(b"1", before=section(Header.code, [True, 5]))
     client.publish(b"2", before=section(Header.code, [True, priority]))
-    assert condition(client.heard(Detach).error) == "amqp:decode-error"
+    assert condition(client.expect(Detach).error) == "amqp:decode-error"
     assert channel.declare_queue("q", passive=True).message_count == 1
 
 

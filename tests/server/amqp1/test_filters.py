@@ -71,11 +71,11 @@ def test_a_stream_is_read_through_a_filter(
         client.publish(b"1", before=MessageProperties(subject=subject).encoded() + fields)
     filters = {**FIRST, Symbol("f"): expression(name, wanted)}
     assert attached(client, "s", filters, credit=0) == filters
-    client.said.clear()
+    client.received.clear()
     client.grant(2, drain=True)
     for _ in range(4):
-        client.look()
-    drained = next(each.record for each in client.said if isinstance(each.record, Flow))
+        client.read()
+    drained = next(each.record for each in client.received if isinstance(each.record, Flow))
     assert drained.delivery_count == 2
     assert len(client.bodies()) == count
 
@@ -89,13 +89,13 @@ def stream(client: Client, channel: Channel) -> Client:
         fields = section(APPLICATION, {"colour": colour, "size": number})
         notes = section(ANNOTATIONS, {Symbol("x-stream-filter-value"): colour})
         client.publish(b"%d" % number, before=notes + fields)
-    client.said.clear()
+    client.received.clear()
     return client
 
 
 def numbers(client: Client) -> str:
     for _ in range(4):
-        client.look()
+        client.read()
     return "".join(chr(each[-1]) for each in client.bodies())
 
 
@@ -103,7 +103,7 @@ def test_an_sql_filter_selects_messages(stream: Client) -> None:
     wanted = expression("sql", "colour = 'red' OR size BETWEEN 1 AND 2")
     assert attached(stream, "s", {**FIRST, Symbol("sql-filter"): wanted}) == FIRST
     assert numbers(stream) == "0123"  # so a client must check the confirmed filters
-    stream.ask(Detach(1, closed=True))
+    stream.send_records(Detach(1, closed=True))
     filters = {**FIRST, Symbol("sql-filter"): expression("sql", "colour = 'red' OR size = 2")}
     assert attached(stream, "s", filters) == filters
     assert numbers(stream) == "023"
@@ -114,7 +114,7 @@ def test_an_sql_filter_is_not_combined_with_other_filters(stream: Client) -> Non
     fields = {Symbol("f"): expression("application-properties", {"colour": "red"})}
     assert attached(stream, "s", {**FIRST, **fields, **sql}) == {**FIRST, **sql}
     assert numbers(stream) == "23"
-    stream.ask(Detach(1, closed=True))
+    stream.send_records(Detach(1, closed=True))
     assert attached(stream, "s", {**FIRST, **sql, **fields}) == {**FIRST, **fields}
     assert numbers(stream) == "03"
 

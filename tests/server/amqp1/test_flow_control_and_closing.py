@@ -37,14 +37,14 @@ def test_a_publisher_is_blocked_during_an_alarm() -> None:
         channel.declare_queue("large", durable=True)
         client = Client(broker).login()
         client.sender("/queues/q")
-        client.said.clear()
+        client.received.clear()
         channel.publish("", "large", bytes(2000))
         client.publish(b"1")
         assert not client.server.reading
-        assert not client.said
+        assert not client.received
         channel.purge_queue("large")
-        client.look()
-        assert type(record_of(client.heard(Disposition).state)) is Accepted
+        client.read()
+        assert type(record_of(client.expect(Disposition).state)) is Accepted
         assert client.server.reading
 
 
@@ -61,9 +61,9 @@ def test_an_idle_client_gets_heartbeats_and_a_silent_one_times_out() -> None:
 
 def test_the_broker_sends_the_reason_for_a_close(client: Client) -> None:
     client.server.fail(ConnectionForced("broker forced connection closure with reason 'shutdown'"))
-    client.look()
-    assert condition(client.heard(Close).error) == "amqp:internal-error"
-    client.ask(Close())
+    client.read()
+    assert condition(client.expect(Close).error) == "amqp:internal-error"
+    client.send_records(Close())
     assert client.server.ending
 
 
@@ -76,45 +76,45 @@ def test_a_lost_connection_loses_no_messages(client: Client, channel: Channel) -
 
 
 def test_sessions_are_independent(client: Client, channel: Channel) -> None:
-    client.ask(Begin(None, 0, 1000, 1000), channel=3)
-    client.heard(Begin)
-    client.ask(Transfer(7, 0, b"", 0), channel=3)
-    assert condition(client.heard(End).error) == "amqp:session:unattached-handle"
-    client.ask(Flow(0, 1, 0, 1, 7), End(), channel=3)
-    assert not client.said
-    client.ask(Begin(None, 0, 1000, 1000), channel=3)
-    client.heard(Begin)
+    client.send_records(Begin(None, 0, 1000, 1000), channel=3)
+    client.expect(Begin)
+    client.send_records(Transfer(7, 0, b"", 0), channel=3)
+    assert condition(client.expect(End).error) == "amqp:session:unattached-handle"
+    client.send_records(Flow(0, 1, 0, 1, 7), End(), channel=3)
+    assert not client.received
+    client.send_records(Begin(None, 0, 1000, 1000), channel=3)
+    client.expect(Begin)
     client.sender("/queues/q")
     client.publish(b"1")
-    assert type(record_of(client.heard(Disposition).state)) is Accepted
+    assert type(record_of(client.expect(Disposition).state)) is Accepted
 
 
 def test_frames_for_a_rejected_link_are_ignored(client: Client) -> None:
     client.sender("/queues/none")
-    client.heard(Detach)
+    client.expect(Detach)
     client.publish(b"1")
-    client.ask(Flow(0, 1000, 1, 1000, 0), Detach(0, closed=True))
-    assert not client.said
+    client.send_records(Flow(0, 1000, 1, 1000, 0), Detach(0, closed=True))
+    assert not client.received
 
 
 @pytest.mark.parametrize("channel_number", [64, 65535])
 def test_exceeding_the_session_limit_closes_the_connection(
     client: Client, channel_number: int
 ) -> None:
-    client.ask(Begin(None, 0, 1, 1), channel=channel_number)
-    assert condition(client.heard(Close).error) == "amqp:connection:framing-error"
+    client.send_records(Begin(None, 0, 1, 1), channel=channel_number)
+    assert condition(client.expect(Close).error) == "amqp:connection:framing-error"
 
 
 def test_the_close_reason_is_sent_even_if_a_queue_was_just_deleted(client, channel):
     client.receiver("/queues/q")
     channel.delete_queue("q")
     client.server.model.close(ConnectionForced("by an administrator"))
-    client.look()
-    assert condition(client.heard(Close).error) == "amqp:internal-error"
+    client.read()
+    assert condition(client.expect(Close).error) == "amqp:internal-error"
 
 
 def test_a_close_directly_after_an_invalid_frame_is_handled(client):
-    client.ask(Begin(None, 0, 1, 1), Close(), channel=64)
+    client.send_records(Begin(None, 0, 1, 1), Close(), channel=64)
     assert client.server.ending
 
 
@@ -130,5 +130,5 @@ def test_a_transfer_with_a_symbolic_descriptor_is_blocked_too():
         client.send(frame(0, named + section(DATA, b"1")))
         assert not client.server.reading
         channel.purge_queue("q")
-        client.look()
-        assert type(record_of(client.heard(Disposition).state)) is Accepted
+        client.read()
+        assert type(record_of(client.expect(Disposition).state)) is Accepted

@@ -47,16 +47,16 @@ def test_a_failed_login_is_reported_and_disconnects(
 ) -> None:
     client = Client(broker)
     client.send(SASL_HEADER + frame(0, SaslInit(mechanism, response).encoded(), SASL))
-    assert client.heard(SaslOutcome).outcome == 1
+    assert client.expect(SaslOutcome).outcome == 1
     assert client.server.ending
 
 
 def test_anonymous_logins_can_be_disabled(broker: Broker) -> None:
     client = Client(broker, ServerSettings(anonymous_user=""))
     client.send(SASL_HEADER)
-    assert client.heard(SaslMechanisms).sasl_server_mechanisms == ["PLAIN"]
+    assert client.expect(SaslMechanisms).sasl_server_mechanisms == ["PLAIN"]
     client.send(frame(0, SaslInit("ANONYMOUS").encoded(), SASL))
-    assert client.heard(SaslOutcome).outcome == 1
+    assert client.expect(SaslOutcome).outcome == 1
 
 
 @pytest.mark.parametrize("password", ["secret", None])
@@ -64,7 +64,7 @@ def test_anonymous_logins_fail_once_guest_has_another_password(broker, password)
     broker.add_user("guest", password=password)
     client = Client(broker)
     client.send(SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL))
-    assert client.heard(SaslOutcome).outcome == 1
+    assert client.expect(SaslOutcome).outcome == 1
 
 
 def test_the_host_name_selects_the_virtual_host(broker: Broker) -> None:
@@ -94,16 +94,16 @@ def test_a_rejected_open_closes_the_socket_and_logs_the_reason(
     broker.set_permissions("guest")
     client = Client(broker)
     client.send(SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + AMQP1_HEADER)
-    client.said.clear()
-    client.ask(Open("test", **fields))
-    assert not client.said
+    client.received.clear()
+    client.send_records(Open("test", **fields))
+    assert not client.received
     assert client.server.ending
     assert expected in str(dict(client.outlet.events)["closing"]["reason"])
 
 
 def test_closing_is_answered(client: Client) -> None:
-    client.ask(Close())
-    assert client.heard(Close).error is None
+    client.send_records(Close())
+    assert client.expect(Close).error is None
     assert client.server.ending
 
 
@@ -112,9 +112,9 @@ def test_bytes_may_come_one_by_one(broker: Broker) -> None:
     data = SASL_HEADER + frame(0, SaslInit("ANONYMOUS").encoded(), SASL) + AMQP1_HEADER
     for byte in data + frame(0, Open("test").encoded()):
         client.send(bytes((byte,)))
-    assert client.heard(Open).channel_max == 63
+    assert client.expect(Open).channel_max == 63
 
 
 def test_a_malformed_frame_closes_the_connection(client: Client) -> None:
     client.send(b"\x00\x00\x00\x01\x02\x00\x00\x00")
-    assert condition(client.heard(Close).error) == "amqp:connection:framing-error"
+    assert condition(client.expect(Close).error) == "amqp:connection:framing-error"

@@ -105,12 +105,12 @@ def test_a_body_is_published_filtered_and_delivered_without_being_decoded(client
 def test_too_many_values_before_the_body_detach_the_link(client, channel):
     client.sender("/queues/q")
     client.publish(b"", before=section(ANNOTATIONS, {Symbol("x-a"): LONG_LIST}))
-    assert condition(client.heard(Detach).error) == "amqp:decode-error"
+    assert condition(client.expect(Detach).error) == "amqp:decode-error"
 
 
 def test_too_many_values_in_a_management_request_detach_the_link(client):
     converse(client, managing(request("PUT", "/queues/a", LONG_LIST)))
-    assert condition(client.heard(Detach).error) == "amqp:decode-error"
+    assert condition(client.expect(Detach).error) == "amqp:decode-error"
 
 
 @pytest.mark.parametrize("field", ["to", "reply_to"])
@@ -133,7 +133,7 @@ def test_incomplete_messages_on_many_links_share_one_limit(small_buffers):
     for handle in range(5):
         client.sender("/queues/q", handle)
         send_parts(client, 19 * PART, handle, more=True)
-    detach = client.heard(Detach)
+    detach = client.expect(Detach)
     assert (detach.handle, condition(detach.error)) == (4, LIMIT_EXCEEDED)
 
 
@@ -156,7 +156,7 @@ def test_an_incomplete_message_counts_until_it_is_discarded(small_buffers, end):
     client.sender("/queues/q")
     send_parts(client, 19 * PART, more=True)
     assert broker.model.alarm.active
-    client.ask(end) if end else client.server.lost()
+    client.send_records(end) if end else client.server.lost()
     assert broker.model.alarm.used == 0
 
 
@@ -165,7 +165,7 @@ def test_a_message_that_raises_the_alarm_by_itself_can_be_finished(small_buffers
     client = Client(broker).login()
     client.sender("/queues/q")
     send_parts(client, section(DATA, 19 * PART))
-    assert type(record_of(client.heard(Disposition).state)) is Accepted
+    assert type(record_of(client.expect(Disposition).state)) is Accepted
     client.publish(b"the next one waits")
     assert (client.server.reading, ready(channel)) == (False, 1)
 
@@ -177,13 +177,13 @@ def test_messages_stay_in_the_queue_while_the_window_is_closed(client, channel):
     for _ in range(50):
         channel.publish("", "q", PART)
     client.receiver("/queues/q", credit=0)
-    client.ask(Flow(0, 0, 0, 1000, 1, 0, 40))
+    client.send_records(Flow(0, 0, 0, 1000, 1, 0, 40))
     for _ in range(50):
-        client.look()
+        client.read()
     assert ready(channel) >= 40
-    client.ask(Flow(0, 1000, 0, 1000))
+    client.send_records(Flow(0, 1000, 0, 1000))
     for _ in range(50):
-        client.look()
+        client.read()
     assert (len(client.bodies()), ready(channel)) == (40, 10)
 
 
@@ -191,12 +191,12 @@ def test_a_closed_window_does_not_stop_other_sessions(client, channel):
     for _ in range(50):
         channel.publish("", "q", PART)
     client.receiver("/queues/q", credit=0)
-    client.ask(Flow(0, 0, 0, 1000, 1, 0, 50))
+    client.send_records(Flow(0, 0, 0, 1000, 1, 0, 50))
     source = described(0x28, ["/queues/q"])
-    client.ask(Begin(None, 0, 99, 99), Attach("b", 1, True, source=source), channel=1)
-    client.ask(Flow(0, 99, 0, 99, 1, 0, 30), channel=1)
+    client.send_records(Begin(None, 0, 99, 99), Attach("b", 1, True, source=source), channel=1)
+    client.send_records(Flow(0, 99, 0, 99, 1, 0, 30), channel=1)
     for _ in range(50):
-        client.look()
+        client.read()
     assert len(client.bodies()) == 30
 
 
@@ -207,7 +207,7 @@ def test_closed_windows_of_many_sessions_share_one_limit(small_buffers):
     client, source = Client(broker).login(), described(0x28, ["/queues/q"])
     for number in range(1, 20):
         attach = Attach("a", 1, True, source=source)
-        client.ask(Begin(None, 0, 0, 0), attach, Flow(0, 0, 0, 0, 1, 0, 1), channel=number)
+        client.send_records(Begin(None, 0, 0, 0), attach, Flow(0, 0, 0, 0, 1, 0, 1), channel=number)
     assert ready(channel) >= 14
 
 
@@ -215,11 +215,11 @@ def test_direct_replies_are_dropped_when_the_backlog_is_full(small_buffers):
     broker, channel = small_buffers()
     client = Client(broker).login()
     converse(client, CONVERSATIONS["dynamic"][3:4])
-    client.ask(Flow(0, 0, 0, 0, 1, 0, 1000))
+    client.send_records(Flow(0, 0, 0, 0, 1, 0, 1000))
     (address,) = broker.model.vhosts["/"].replies
     for _ in range(20):
         channel.publish("", address, 10 * PART)
-        client.look()
+        client.read()
     assert client.server.backlog < 6_000_000
 
 
@@ -232,7 +232,7 @@ def test_replies_cannot_pile_up_behind_a_closed_window(client, channel, frames, 
     client.server.buffer_limit = 10_000
     converse(client, [*managing(), [Flow(0, 0, 0, 0, 1, 0, 1000)], request("GET", "/queues/q")])
     converse(client, [frames] * 50)
-    assert condition(client.heard(answer).error) == LIMIT_EXCEEDED
+    assert condition(client.expect(answer).error) == LIMIT_EXCEEDED
 
 
 # -- Requests whose cost does not depend on the rest of the connection
@@ -266,7 +266,7 @@ def test_a_range_yields_exactly_its_deliveries(start):
 def test_a_flow_frame_does_not_visit_the_links_of_other_sessions(client, channel):
     for number in range(1, 11):
         links = [Attach("a", handle, False, target=Target()) for handle in range(100)]
-        client.ask(Begin(None, 0, 1, 1), *links, channel=number)
+        client.send_records(Begin(None, 0, 1, 1), *links, channel=number)
     client.receiver("/queues/q")
     data = frame(0, Flow(0, 1, 0, 1, 1, 0, 1).encoded())
     assert cost_of(client.server.receive, data).steps < 500
@@ -288,9 +288,9 @@ def test_detaching_requeues_only_the_links_own_deliveries_whether_sent_or_not(cl
         channel.publish("", "q", body)
     client.receiver("/queues/q", 2, credit=1)
     client.receiver("/queues/q", credit=0)
-    client.ask(Flow(1, 1, 0, 0, 1, 0, 4))  # one is sent, and two wait for the window
+    client.send_records(Flow(1, 1, 0, 0, 1, 0, 4))  # one is sent, and two wait for the window
     channel.publish("", "q", b"5")  # still in the connection's delivery queue
-    client.ask(Detach(1, closed=True))
+    client.send_records(Detach(1, closed=True))
     assert [channel.get("q").entry.message.body for _ in range(4)] == [b"2", b"3", b"4", b"5"]
     assert ready(channel) == 0
 
@@ -309,7 +309,7 @@ def test_annotations_cannot_grow_a_message_without_limit(client, channel):
     client.receiver("/queues/jobs")
     for number in range(3):
         client.settle(number, Modified(message_annotations={Symbol(f"x-{number}"): PART}))
-    assert condition(client.heard(End).error) == LIMIT_EXCEEDED
+    assert condition(client.expect(End).error) == LIMIT_EXCEEDED
     assert ready(channel, "jobs") == 1
 
 
@@ -323,5 +323,5 @@ def test_one_disposition_cannot_multiply_its_annotations(client, channel, added)
     for _ in range(200):
         channel.publish("", "jobs", b"1")
     client.receiver("/queues/jobs", credit=200)
-    client.ask(Disposition(True, 0, 199, True, Modified(message_annotations=added)))
-    assert condition(client.heard(End).error) == LIMIT_EXCEEDED
+    client.send_records(Disposition(True, 0, 199, True, Modified(message_annotations=added)))
+    assert condition(client.expect(End).error) == LIMIT_EXCEEDED

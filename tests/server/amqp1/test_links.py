@@ -45,7 +45,7 @@ VOLATILE = Array([Symbol("rabbitmq:volatile-queue")])
 
 def outcome(client: Client) -> type[Record]:
     """Return the outcome type of the last published message."""
-    return type(record_of(client.heard(Disposition).state))
+    return type(record_of(client.expect(Disposition).state))
 
 
 # -- Addresses
@@ -96,9 +96,9 @@ def test_a_link_with_a_bad_address_is_rejected_without_ending_the_session(
     client: Client, channel: Channel, address: str, expected: str
 ) -> None:
     assert client.sender(address, handle=5).target is None
-    ended = client.heard(Detach)
+    ended = client.expect(Detach)
     assert (ended.handle, ended.closed, condition(ended.error)) == (5, True, expected)
-    client.ask(Detach(5, closed=True))
+    client.send_records(Detach(5, closed=True))
     client.sender("/queues/q", handle=5)
     client.publish(b"1", handle=5)
     assert outcome(client) is Accepted
@@ -119,7 +119,7 @@ def test_a_message_with_an_unusable_to_address_is_rejected(
     client.sender(None)
     encoded = MessageProperties(to=to).encoded()
     client.publish(b"1", before=encoded)
-    state = record_of(client.heard(Disposition).state)
+    state = record_of(client.expect(Disposition).state)
     assert isinstance(state, Rejected)
     assert condition(state.error) == expected
     client.publish(b"2", before=MessageProperties(to="/queues/q").encoded())
@@ -127,7 +127,7 @@ def test_a_message_with_an_unusable_to_address_is_rejected(
     number = client.publish(
         b"3", before=encoded, settled=True
     )  # pre-settled, so no outcome is sent
-    error = record_of(client.heard(Detach).error)
+    error = record_of(client.expect(Detach).error)
     assert isinstance(error, Error)
     assert (error.condition, error.info) == (expected, {"delivery-tag": b"%d" % number})
 
@@ -139,10 +139,10 @@ def test_a_publisher_link_is_detached_when_its_queue_is_deleted(
     client.sender("/queues/q")
     client.sender("/queues/other", handle=1)
     client.sender("/exchanges/amq.direct/q", handle=2)
-    client.said.clear()
+    client.received.clear()
     channel.delete_queue("q")
-    client.look()
-    (received,) = (each.record for each in client.said if isinstance(each.record, Detach))
+    client.read()
+    (received,) = (each.record for each in client.received if isinstance(each.record, Detach))
     assert (received.handle, received.closed, condition(received.error)) == (
         0,
         True,
@@ -160,25 +160,25 @@ def test_a_publisher_link_is_detached_at_the_first_message_for_a_deleted_exchang
     channel.delete_exchange("e")
     client.publish(b"1")
     assert outcome(client) is Released
-    assert condition(client.heard(Detach).error) == "amqp:not-found"
+    assert condition(client.expect(Detach).error) == "amqp:not-found"
 
 
 def test_unsupported_features_are_rejected(client: Client, channel: Channel) -> None:
-    client.ask(Attach("t", 0, role=False, source=Source(), target=Coordinator()))
-    assert condition(client.heard(Detach).error) == "amqp:not-implemented"
+    client.send_records(Attach("t", 0, role=False, source=Source(), target=Coordinator()))
+    assert condition(client.expect(Detach).error) == "amqp:not-implemented"
     client.sender("/queues/q", handle=1, unsettled={b"1": None})
-    assert condition(client.heard(Detach).error) == "amqp:not-implemented"
+    assert condition(client.expect(Detach).error) == "amqp:not-implemented"
     client.receiver("/queues/q", 2, 0, rcv_settle_mode=1)
-    assert condition(client.heard(Detach).error) == "amqp:not-implemented"
+    assert condition(client.expect(Detach).error) == "amqp:not-implemented"
 
 
 def test_a_link_rejected_for_its_outcomes_leaves_no_consumer(
     client: Client, channel: Channel
 ) -> None:
     client.receiver(None, credit=0, source=Source("/queues/q", outcomes=Symbol("other")))
-    assert condition(client.heard(Detach).error) == "amqp:not-implemented"
+    assert condition(client.expect(Detach).error) == "amqp:not-implemented"
     assert channel.declare_queue("q", passive=True).consumer_count == 0
-    client.ask(Detach(1, closed=True))
+    client.send_records(Detach(1, closed=True))
     assert client.receiver("/queues/q").source is not None
 
 
@@ -208,16 +208,16 @@ def test_outcomes_are_batched(client: Client, channel: Channel) -> None:
     for _ in range(5):
         client.publish(b"1")
     del client.server.take
-    client.look()
-    received = client.heard(Disposition)
+    client.read()
+    received = client.expect(Disposition)
     assert (received.first, received.last) == (0, 4)
 
 
 def test_a_presettled_message_gets_no_disposition(client: Client, channel: Channel) -> None:
     client.sender("/queues/q")
-    client.said.clear()
+    client.received.clear()
     client.publish(b"1", settled=True)
-    assert not [each for each in client.said if isinstance(each.record, Disposition)]
+    assert not [each for each in client.received if isinstance(each.record, Disposition)]
     assert channel.get("q") is not None
 
 
@@ -236,10 +236,10 @@ def test_a_message_may_span_several_transfers(client: Client, channel: Channel) 
 
 def test_credit_is_renewed(client: Client, channel: Channel) -> None:
     client.sender("/queues/q")
-    assert client.heard(Flow).link_credit == 1000
+    assert client.expect(Flow).link_credit == 1000
     for _ in range(500):
         client.publish(b"1", settled=True)
-    received = client.heard(Flow)
+    received = client.expect(Flow)
     assert (received.delivery_count, received.link_credit) == (500, 1000)
 
 
@@ -250,7 +250,7 @@ def test_nothing_is_delivered_without_credit(client: Client, channel: Channel) -
     for number in range(5):
         channel.publish("", "q", b"%d" % number)
     client.receiver("/queues/q", credit=0)
-    client.said.clear()
+    client.received.clear()
     client.grant(2)
     assert len(client.bodies()) == 2
     client.settle(0, Accepted())
@@ -263,11 +263,11 @@ def test_draining_ends_with_the_credit_used_up(client: Client, channel: Channel)
     channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=0)
     client.grant(10, drain=True)
-    received = client.heard(Flow)
+    received = client.expect(Flow)
     assert (received.delivery_count, received.link_credit, received.drain) == (10, 0, True)
-    client.said.clear()
+    client.received.clear()
     channel.publish("", "q", b"2")
-    client.look()
+    client.read()
     assert not client.bodies()
 
 
@@ -299,8 +299,8 @@ def test_the_outcome_determines_how_a_delivery_is_settled(
 def test_an_invalid_outcome_ends_the_session(client: Client, channel: Channel) -> None:
     channel.publish("", "q", b"1")
     client.receiver("/queues/q")
-    client.ask(Disposition(role=True, first=0, settled=True))
-    assert condition(client.heard(End).error) == "amqp:invalid-field"
+    client.send_records(Disposition(role=True, first=0, settled=True))
+    assert condition(client.expect(End).error) == "amqp:invalid-field"
     assert channel.get("q") is not None
 
 
@@ -308,7 +308,7 @@ def test_a_presettled_delivery_is_removed_from_the_queue(client: Client, channel
     channel.publish("", "q", b"1")
     client.receiver("/queues/q", snd_settle_mode=1)
     assert len(client.bodies()) == 1
-    client.ask(Detach(1, closed=True))
+    client.send_records(Detach(1, closed=True))
     assert channel.get("q") is None
 
 
@@ -316,8 +316,8 @@ def test_a_detached_link_requeues_its_unsettled_messages(client: Client, channel
     for number in range(3):
         channel.publish("", "q", b"%d" % number)
     client.receiver("/queues/q", credit=2)
-    client.ask(Detach(1, closed=True))
-    assert client.heard(Detach).closed
+    client.send_records(Detach(1, closed=True))
+    assert client.expect(Detach).closed
     bodies = [got.entry.message.body for _ in range(3) if (got := channel.get("q"))]
     assert bodies == [b"0", b"1", b"2"]
 
@@ -327,18 +327,18 @@ def test_a_consumer_link_is_detached_when_its_queue_is_deleted(
 ) -> None:
     client.receiver("/queues/q")
     channel.delete_queue("q")
-    client.look()
-    assert condition(client.heard(Detach).error) == "amqp:resource-deleted"
+    client.read()
+    assert condition(client.expect(Detach).error) == "amqp:resource-deleted"
 
 
 def test_deliveries_wait_for_a_small_session_window(client: Client, channel: Channel) -> None:
     for _ in range(5):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=0)
-    client.said.clear()
-    client.ask(Flow(0, 2, 0, 1000, 1, 0, 5))
+    client.received.clear()
+    client.send_records(Flow(0, 2, 0, 1000, 1, 0, 5))
     assert len(client.bodies()) == 2
-    client.ask(Flow(2, 10, 0, 1000))
+    client.send_records(Flow(2, 10, 0, 1000))
     assert len(client.bodies()) == 3
 
 
@@ -377,19 +377,19 @@ def test_a_dynamic_source_is_a_temporary_queue(client: Client, channel: Channel)
     client.sender(source.address)
     client.publish(b"1")
     assert len(client.bodies()) == 1
-    client.ask(Detach(1, closed=True))
+    client.send_records(Detach(1, closed=True))
     assert set(channel.vhost.queues) == {"q"}
 
 
 def test_a_dynamic_target_is_a_temporary_queue(client: Client, channel: Channel) -> None:
     wanted = Target(dynamic=True, capabilities=TEMPORARY)
-    client.ask(Attach("t", 0, role=False, source=Source(), target=wanted))
-    target = record_of(client.heard(Attach).target)
+    client.send_records(Attach("t", 0, role=False, source=Source(), target=wanted))
+    target = record_of(client.expect(Attach).target)
     assert isinstance(target, Target)
     client.receiver(target.address)
     client.publish(b"1")
     assert len(client.bodies()) == 1
-    client.ask(Detach(0, closed=True))
+    client.send_records(Detach(0, closed=True))
     assert set(channel.vhost.queues) == {"q"}
 
 
@@ -398,8 +398,8 @@ def test_a_dynamic_target_is_deleted_when_its_session_ends(
     client: Client, channel: Channel, last: Record
 ) -> None:
     wanted = Target(dynamic=True, capabilities=TEMPORARY)
-    client.ask(Attach("t", 0, role=False, source=Source(), target=wanted), last)
-    client.heard(End)
+    client.send_records(Attach("t", 0, role=False, source=Source(), target=wanted), last)
+    client.expect(End)
     assert set(channel.vhost.queues) == {"q"}
 
 
@@ -416,7 +416,7 @@ def test_a_dynamic_target_is_deleted_when_its_session_ends(
 )
 def test_a_dynamic_terminus_requires_a_supported_capability(client, asked, mode):
     client.receiver(None, source=Source(dynamic=True, **asked), credit=0, snd_settle_mode=mode)
-    assert condition(client.heard(Detach).error) == "amqp:not-implemented"
+    assert condition(client.expect(Detach).error) == "amqp:not-implemented"
 
 
 def dynamic(client, capabilities, handle=1):
@@ -430,13 +430,13 @@ def test_another_connection_may_publish_to_a_dynamic_source(broker, client):
     other.sender(dynamic(client, TEMPORARY))
     other.publish(b"1")
     assert outcome(other) is Accepted
-    client.look()
+    client.read()
     assert len(client.bodies()) == 1
 
 
 def test_a_dynamic_source_is_deleted_with_its_link_despite_other_consumers(client, channel):
     client.receiver(dynamic(client, TEMPORARY), 2)
-    client.ask(Detach(1, closed=True))
+    client.send_records(Detach(1, closed=True))
     assert set(channel.vhost.queues) == {"q"}
 
 
@@ -445,7 +445,7 @@ def test_a_rejected_dynamic_source_leaves_no_queue(broker, channel):
     broker.set_permissions("eve", "/", configure=".*", write="", read="")
     eve = Client(broker).login(response=b"\0eve\0secret")
     eve.receiver(None, credit=0, source=Source(dynamic=True, capabilities=TEMPORARY))
-    assert condition(eve.heard(Detach).error) == "amqp:unauthorized-access"
+    assert condition(eve.expect(Detach).error) == "amqp:unauthorized-access"
     assert set(channel.vhost.queues) == {"q"}
 
 
@@ -453,11 +453,11 @@ def test_a_rejected_dynamic_source_leaves_no_queue(broker, channel):
 def test_each_link_of_a_session_may_have_a_reply_address(client, channel, last):
     for address in [dynamic(client, VOLATILE, handle) for handle in (1, 2, 3)]:
         channel.publish("", address.removeprefix("/queues/"), b"1")
-    client.look()
+    client.read()
     assert len(client.bodies()) == 3
-    client.ask(Detach(2, closed=True))
+    client.send_records(Detach(2, closed=True))
     assert len(channel.vhost.replies) == 2
-    client.ask(last)
+    client.send_records(last)
     assert not channel.vhost.replies
 
 
@@ -469,9 +469,9 @@ def test_a_direct_reply_reaches_the_requester(client: Client, channel: Channel) 
     assert got is not None
     reply_to = got.entry.message.properties.reply_to
     assert reply_to is not None
-    client.said.clear()
+    client.received.clear()
     channel.publish("", reply_to, b"answer", Properties(correlation_id="1"))
-    client.look()
+    client.read()
     (answer,) = client.bodies()
     assert answer.endswith(b"answer")
 
@@ -489,7 +489,7 @@ def test_a_0_9_1_request_can_be_answered_over_1_0(client: Client, channel: Chann
     assert isinstance(answer, Entry)
     assert answer.message.body == b"answer"
     client.sender(f"{address}-gone", 2)
-    assert condition(client.heard(Detach).error) == "amqp:not-found"
+    assert condition(client.expect(Detach).error) == "amqp:not-found"
 
 
 def test_many_outcomes_in_one_frame_give_no_credit(broker, client, channel):
@@ -497,16 +497,16 @@ def test_many_outcomes_in_one_frame_give_no_credit(broker, client, channel):
     for _ in range(2 * many + 1):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=0)
-    client.ask(Flow(0, 4 * many, 0, 1000, 1, 0, many))
+    client.send_records(Flow(0, 4 * many, 0, 1000, 1, 0, many))
     broker.clock.advance(1)
-    client.look()
+    client.read()
     assert len(client.bodies()) == many
-    client.ask(
+    client.send_records(
         Disposition(role=True, first=0, last=many - 1, settled=True, state=Accepted()),
         Flow(many, 4 * many, 0, 1000, 1, many, 1),
     )
     broker.clock.advance(1)
-    client.look()
+    client.read()
     assert len(client.bodies()) == 1
     assert channel.declare_queue("q", passive=True).message_count == many
 
@@ -518,8 +518,10 @@ def test_detaching_a_link_does_not_cut_short_the_drain_of_another(client, channe
     client.receiver("/queues/other", 2, credit=0, max_message_size=100)
     client.receiver("/queues/q", credit=0)
     client.server.model.pause_consumers()  # both links get deliveries after resuming
-    client.ask(Flow(0, 1000, 0, 1000, 2, 0, 5), Flow(0, 1000, 0, 1000, 1, 0, 5, drain=True))
-    client.look()
+    client.send_records(
+        Flow(0, 1000, 0, 1000, 2, 0, 5), Flow(0, 1000, 0, 1000, 1, 0, 5, drain=True)
+    )
+    client.read()
     assert len(client.bodies()) == 1
 
 
@@ -532,45 +534,45 @@ def test_a_stream_filter_is_omitted_for_other_queue_types(client, channel):
 
 def test_a_non_closing_detach_gets_a_non_closing_reply(client, channel):
     client.receiver("/queues/q")
-    client.ask(Detach(1))
-    assert not client.heard(Detach).closed
+    client.send_records(Detach(1))
+    assert not client.expect(Detach).closed
 
 
 def test_a_drain_waits_for_a_large_release_to_be_requeued(broker, client, channel):
     for _ in range(4):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=4)
-    client.said.clear()
+    client.received.clear()
     channel.vhost.work_batch_size = 3
-    client.ask(
+    client.send_records(
         Disposition(role=True, first=0, last=3, settled=True, state=Released()),
         Flow(4, 1000, 0, 1000, 1, 4, 10, drain=True),
     )
     broker.clock.advance(1)
-    client.look()
+    client.read()
     assert len(client.bodies()) == 4
 
 
 def test_the_consumer_timeout_does_not_apply(broker, client, channel):
     channel.publish("", "q", b"1")
     client.receiver("/queues/q")
-    client.said.clear()
+    client.received.clear()
     for _ in range(100):
         broker.clock.advance(60_000)
-    client.look()
-    assert not client.said
+    client.read()
+    assert not client.received
 
 
 def test_detach_and_disposition_for_unknown_targets_are_ignored(client):
-    client.ask(Detach(7, closed=True), Disposition(role=True, first=0, settled=True))
-    assert not client.said
+    client.send_records(Detach(7, closed=True), Disposition(role=True, first=0, settled=True))
+    assert not client.received
 
 
 @pytest.mark.parametrize(("mode", "settled"), [(0, True), (1, False)])
 def test_a_message_must_follow_the_links_settle_mode(client, channel, mode, settled):
     client.sender("/queues/q", snd_settle_mode=mode)
     client.publish(b"1", settled=settled)
-    assert condition(client.heard(Detach).error) == "amqp:invalid-field"
+    assert condition(client.expect(Detach).error) == "amqp:invalid-field"
     assert channel.get("q") is None
 
 
@@ -585,7 +587,7 @@ def test_a_message_must_follow_the_links_settle_mode(client, channel, mode, sett
 def test_a_forbidden_message_detaches_its_link(client, channel, expected):
     client.sender(None)
     client.publish(b"1", before=expected.encoded())
-    assert condition(client.heard(Detach).error) == "amqp:unauthorized-access"
+    assert condition(client.expect(Detach).error) == "amqp:unauthorized-access"
 
 
 @pytest.mark.parametrize("copies", ["q", [1], Array(["q"])])
@@ -593,14 +595,14 @@ def test_x_cc_must_be_a_list_of_strings(client, channel, copies):
     client.sender("/queues/q")
     client.publish(b"1", before=section(ANNOTATIONS, {Symbol("x-cc"): copies}))
     assert outcome(client) is Released
-    assert condition(client.heard(Detach).error) == "amqp:invalid-field"
+    assert condition(client.expect(Detach).error) == "amqp:invalid-field"
 
 
 def test_all_sections_count_towards_the_size_of_a_message(client, channel):
     client.server.sessions[0].model.max_message_size = 100
     client.sender("/queues/q")
     client.publish(bytes(96))
-    assert condition(client.heard(Detach).error) == "amqp:link:message-size-exceeded"
+    assert condition(client.expect(Detach).error) == "amqp:link:message-size-exceeded"
 
 
 def test_the_maximum_credit_is_not_treated_as_zero(client, channel):
@@ -615,7 +617,9 @@ def test_a_drained_stream_reports_its_available_messages_once(client, channel):
     for _ in range(3):
         channel.publish("", "s", b"1")
     client.grant(2, drain=True, echo=True)
-    assert [each.record.available for each in client.said if isinstance(each.record, Flow)] == [1]
+    assert [each.record.available for each in client.received if isinstance(each.record, Flow)] == [
+        1
+    ]
 
 
 @pytest.mark.parametrize(("priority", "served"), [(5, 2), (Long(5), 1), ("high", 1)])
@@ -623,9 +627,9 @@ def test_only_an_int_sets_the_consumer_priority(client, channel, priority, serve
     client.receiver("/queues/q")
     client.receiver("/queues/q", 2, properties={Symbol("rabbitmq:priority"): priority})
     channel.publish("", "q", b"1")
-    client.look()
-    assert not [each for each in client.said if isinstance(each.record, Detach)]
-    assert client.heard(Transfer).handle == served
+    client.read()
+    assert not [each for each in client.received if isinstance(each.record, Detach)]
+    assert client.expect(Transfer).handle == served
 
 
 def test_an_unencodable_message_uses_no_credit(client, channel):
@@ -633,7 +637,7 @@ def test_an_unencodable_message_uses_no_credit(client, channel):
         channel.publish("", "q", b"1", Properties(headers={"odd": object()}))
     channel.publish("", "q", b"2")
     client.receiver("/queues/q", credit=1)
-    client.look()
+    client.read()
     assert [each[-1:] for each in client.bodies()] == [b"2"]
 
 
@@ -641,13 +645,13 @@ def test_a_drain_that_lowers_credit_limits_redelivery_after_a_large_release(clie
     for _ in range(4):
         channel.publish("", "q", b"1")
     client.receiver("/queues/q", credit=10)
-    client.said.clear()
+    client.received.clear()
     channel.vhost.work_batch_size = 3
-    client.ask(
+    client.send_records(
         Disposition(role=True, first=0, last=3, settled=True, state=Released()),
         Flow(4, 1000, 0, 1000, 1, 4, 1, drain=True),
     )
     client.server.broker.clock.advance(1)
-    client.look()
+    client.read()
     assert len(client.bodies()) == 1
     assert channel.vhost.queues["q"].message_count == 3

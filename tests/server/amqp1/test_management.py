@@ -28,7 +28,9 @@ class Manager(Client):
         asked = MessageProperties(message_id=1, to=path, subject=method, reply_to="$me")
         message = asked.encoded() + section(VALUE, body)
         self.send(frame(0, Transfer(0, 0, b"", 0, settled=True).encoded() + message))
-        self.others = [each.record for each in self.said if not isinstance(each.record, Transfer)]
+        self.others = [
+            each.record for each in self.received if not isinstance(each.record, Transfer)
+        ]
         (self.answer,) = self.bodies()
         found = read(self.answer)
         assert found.properties.correlation_id == 1
@@ -48,7 +50,7 @@ def paired(client: Manager, **login: bytes) -> Manager:
     client.login(**login)
     client.sender("/management", 0, name="pair", properties=PAIRED, snd_settle_mode=1)
     client.receiver("/management", 1, 100, name="pair", properties=PAIRED)
-    client.said.clear()
+    client.received.clear()
     return client
 
 
@@ -124,21 +126,21 @@ def test_a_request_without_permission_is_forbidden(broker: Broker) -> None:
 @pytest.mark.parametrize("asked", [{"snd_settle_mode": 1}, {"properties": PAIRED}])
 def test_management_links_must_be_paired_and_requests_presettled(client, asked):
     client.sender("/management", **asked)
-    assert condition(client.heard(Detach).error) == "amqp:invalid-field"
+    assert condition(client.expect(Detach).error) == "amqp:invalid-field"
 
 
 def test_an_endless_request_is_rejected_for_its_size(manager: Manager) -> None:
     piece = frame(0, Transfer(0, 0, b"", 0, settled=True, more=True).encoded() + bytes(100_000))
     for _ in range(200):
         manager.send(piece)
-    assert condition(manager.heard(Detach).error) == "amqp:link:message-size-exceeded"
+    assert condition(manager.expect(Detach).error) == "amqp:link:message-size-exceeded"
 
 
 def test_a_request_needs_credit_for_its_response(manager, channel):
     manager.grant(0)
     asked = MessageProperties(to="/queues/q", subject="DELETE", reply_to="$me")
     manager.publish(b"", before=asked.encoded(), settled=True)
-    assert condition(manager.heard(Detach).error) == "amqp:precondition-failed"
+    assert condition(manager.expect(Detach).error) == "amqp:precondition-failed"
     assert "q" in channel.vhost.queues
 
 
@@ -185,7 +187,7 @@ def test_a_token_refresh_applies_changed_permissions(broker: Broker) -> None:
     assert eve.request("PUT", "/auth/tokens", b"secret") == (204, None)
     (consumer,) = (each for each in eve.others if isinstance(each, Detach))
     eve.publish(b"m", 3)
-    for handle, detach in ((2, consumer), (3, eve.heard(Detach))):
+    for handle, detach in ((2, consumer), (3, eve.expect(Detach))):
         assert (detach.handle, condition(detach.error)) == (handle, "amqp:unauthorized-access")
     broker.clear_permissions("eve")
     assert eve.request("PUT", "/auth/tokens", b"secret") == (204, None)

@@ -44,7 +44,7 @@ def test_a_quorum_queue_keeps_added_annotations(client: Client, channel: Channel
     client.sender("/queues/jobs")
     before = section(ANNOTATIONS, {Symbol("x-mine"): 1, Symbol("x-reason"): "new"})
     client.publish(b"1", before=before + MessageProperties(subject="s").encoded())
-    client.said.clear()
+    client.received.clear()
     client.receiver("/queues/jobs", credit=3)
     (first,) = client.bodies()
     client.settle(0, Modified(delivery_failed=True, message_annotations=ADDED))
@@ -63,7 +63,7 @@ def test_a_classic_queue_discards_added_annotations(client: Client, channel: Cha
     declare(channel, "classic")
     channel.publish("", "jobs", b"1")
     client.receiver("/queues/jobs")
-    client.said.clear()
+    client.received.clear()
     client.settle(0, Modified(message_annotations=ADDED))
     (again,) = client.bodies()
     assert annotations_of(again) == {}
@@ -147,7 +147,7 @@ def test_an_annotation_with_an_invalid_name_ends_the_session(
     channel.publish("", "jobs", b"1")
     client.receiver("/queues/jobs", credit=1)
     client.settle(0, Modified(message_annotations={Symbol(name): 1}))
-    assert condition(client.heard(End).error) == "amqp:invalid-field"
+    assert condition(client.expect(End).error) == "amqp:invalid-field"
     assert channel.get("jobs") is not None
 
 
@@ -155,11 +155,11 @@ def test_the_header_counts_only_deliveries_that_failed(broker, client, channel):
     declare(channel)
     channel.publish("", "jobs", b"1")
     client.receiver("/queues/jobs")
-    client.said.clear()
+    client.received.clear()
     outcomes = Released(), Modified(True), Modified(message_annotations=ADDED), Modified(True)
     for number, outcome in enumerate(outcomes):
         client.settle(number, outcome)
-    client.ask(End())
+    client.send_records(End())
     other = Client(broker).login()
     other.receiver("/queues/jobs")
     messages = [read(each) for each in client.bodies() + other.bodies()]

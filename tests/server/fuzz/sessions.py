@@ -12,7 +12,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.constants import HEARTBEAT_FRAME, PROTOCOL_HEADER
 from minibroker.wire.amqp.frames import method_frame
 
-from ..pair import publishing
+from ..pair import publish_frames
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
@@ -63,7 +63,7 @@ def _topology() -> list[bytes]:
         spec.QueueBind("x", "f"),
         spec.QueueBind("", "h", arguments={"x-match": "any", "k": "v"}),
         spec.ExchangeBind("f", "t", "#"),
-        publishing(1, b"to all", exchange="t", key="a.b.c", properties=PERSISTENT),
+        publish_frames(1, b"to all", exchange="t", key="a.b.c", properties=PERSISTENT),
         spec.QueueUnbind("q", "t", "a.*.#"),
         spec.ExchangeUnbind("f", "t", "#"),
         spec.QueuePurge("q"),
@@ -77,12 +77,12 @@ def _publisher() -> list[bytes]:
         2,
         spec.QueueDeclare("p", durable=True),
         spec.ConfirmSelect(),
-        publishing(2, b"one", key="p"),
-        publishing(2, b"two" * 50, key="p", properties=PERSISTENT, frame_max=60),
-        publishing(2, b"", key="p", properties=Properties(priority=3)),
-        publishing(2, b"back", key="nowhere", mandatory=True),
-        publishing(2, b"soon", key="p", properties=Properties(expiration="10", message_id="m")),
-        publishing(2, b"cc", key="p", properties=Properties(headers={"CC": ["q", "p"]})),
+        publish_frames(2, b"one", key="p"),
+        publish_frames(2, b"two" * 50, key="p", properties=PERSISTENT, frame_max=60),
+        publish_frames(2, b"", key="p", properties=Properties(priority=3)),
+        publish_frames(2, b"back", key="nowhere", mandatory=True),
+        publish_frames(2, b"soon", key="p", properties=Properties(expiration="10", message_id="m")),
+        publish_frames(2, b"cc", key="p", properties=Properties(headers={"CC": ["q", "p"]})),
         HEARTBEAT_FRAME,
         spec.QueueDelete("p"),
     )
@@ -92,7 +92,7 @@ def _consumer() -> list[bytes]:
     return _on(
         3,
         spec.QueueDeclare("c", durable=True, arguments={"x-dead-letter-exchange": "amq.fanout"}),
-        b"".join(publishing(3, bytes((each,)), key="c") for each in range(8)),
+        b"".join(publish_frames(3, bytes((each,)), key="c") for each in range(8)),
         spec.BasicQos(0, 3),
         spec.BasicConsume("c", "tag", arguments={"x-priority": 2}),
         spec.BasicAck(1),
@@ -112,9 +112,9 @@ def _transaction() -> list[bytes]:
         4,
         spec.QueueDeclare("tx", exclusive=True),
         spec.TxSelect(),
-        publishing(4, b"kept", key="tx"),
+        publish_frames(4, b"kept", key="tx"),
         spec.TxCommit(),
-        publishing(4, b"gone", key="tx", mandatory=True),
+        publish_frames(4, b"gone", key="tx", mandatory=True),
         spec.TxRollback(),
         spec.BasicGet("tx"),
         spec.BasicAck(0, multiple=True),
@@ -129,7 +129,7 @@ def _special_queues() -> list[bytes]:
         spec.QueueDeclare("ss", durable=True, arguments={"x-queue-type": "stream"}),
         spec.QueueDeclare("pp", durable=True, arguments={"x-max-priority": 10}),
         spec.QueueDeclare("ee", arguments={"x-expires": 50, "x-message-ttl": 5}, exclusive=True),
-        *(publishing(5, b"m", key=key) for key in ("qq", "ss", "pp", "ee")),
+        *(publish_frames(5, b"m", key=key) for key in ("qq", "ss", "pp", "ee")),
         spec.BasicQos(0, 10),
         spec.BasicConsume("qq", "1"),
         spec.BasicConsume("ss", "2", arguments={"x-stream-offset": "first"}),
@@ -147,7 +147,7 @@ def _requests() -> list[bytes]:
         6,
         spec.BasicConsume("amq.rabbitmq.reply-to", "r", no_ack=True),
         spec.QueueDeclare("rpc", exclusive=True),
-        publishing(6, b"ask", key="rpc", properties=reply_to),
+        publish_frames(6, b"ask", key="rpc", properties=reply_to),
         spec.BasicGet("rpc", no_ack=True),
         spec.ChannelFlow(active=True),
         spec.AccessRequest("/data"),
@@ -165,7 +165,7 @@ def _errors() -> list[bytes]:
     frames = []
     for method in failing:
         frames += [*_on(7, method)[:-1], method_frame(7, spec.ChannelCloseOk())]
-    return [*frames, *_on(7, publishing(7, b"m", exchange="nowhere"))[:-1]]
+    return [*frames, *_on(7, publish_frames(7, b"m", exchange="nowhere"))[:-1]]
 
 
 SESSIONS: list[list[bytes]] = [

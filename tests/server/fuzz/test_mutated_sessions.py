@@ -16,7 +16,7 @@ from ...support.raw_client import Received
 from ..pair import Client
 from .mutations import mutated_session, pieces
 from .sessions import HANDSHAKE, SESSIONS
-from .world import World
+from .world import Harness
 
 INPUTS = int(os.environ.get("MINIBROKER_FUZZ_INPUTS", "34000"))
 SEED = int(os.environ.get("MINIBROKER_FUZZ_SEED", "1"))
@@ -26,10 +26,10 @@ INPUTS_PER_BROKER = 250
 """The number of inputs before the broker is replaced."""
 
 
-def try_one(world: World, seed: int, number: int) -> list[Received]:
+def try_one(world: Harness, seed: int, number: int) -> list[Received]:
     """Send one mutated session on a new connection, and return the replies."""
     before, data = mutated_session(seed, number)
-    client = world.newcomer()
+    client = world.new_client()
     received = world.feed(client, [b"".join(before), *pieces(seed, number, data)])
     world.after(client)
     return received
@@ -40,7 +40,7 @@ def test_mutated_sessions_do_not_affect_other_clients(part: int, every: int) -> 
     inputs = INPUTS // every
     numbers = range(part * inputs // PARTS, (part + 1) * inputs // PARTS)
     for first in range(numbers.start, numbers.stop, INPUTS_PER_BROKER):
-        world = World(first // INPUTS_PER_BROKER)
+        world = Harness(first // INPUTS_PER_BROKER)
         for number in range(first, min(first + INPUTS_PER_BROKER, numbers.stop)):
             try:
                 try_one(world, SEED, number)
@@ -52,8 +52,8 @@ def test_mutated_sessions_do_not_affect_other_clients(part: int, every: int) -> 
 
 @pytest.mark.parametrize("number", range(len(SESSIONS)))
 def test_the_seed_sessions_are_valid(number: int) -> None:
-    world = World()
-    client: Client = world.newcomer()
+    world = Harness()
+    client: Client = world.new_client()
     received = world.feed(client, [*HANDSHAKE, *SESSIONS[number]])
     assert not [each for each in received if isinstance(each.method, spec.ConnectionClose)]
     closed = [each for each in received if isinstance(each.method, spec.ChannelClose)]
@@ -65,7 +65,7 @@ def test_the_seed_sessions_are_valid(number: int) -> None:
 def test_mutations_reach_every_part_of_the_protocol() -> None:
     codes: set[int] = set()
     healthy = 0
-    world = World()
+    world = Harness()
     for number in range(300):
         received = try_one(world, 0, number)
         closes = [each.method for each in received if isinstance(each.method, CLOSES)]

@@ -23,7 +23,7 @@ from minibroker.wire.native import METHOD, frame
 from ...fuzz.mutate import BYTE_MUTATIONS
 from ..native.native_pair import CLOSE, NativeClient
 from .native_sessions import HANDSHAKE, SESSIONS
-from .world import REPLY_CODES, World, snapshot
+from .world import REPLY_CODES, Harness, snapshot
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -55,7 +55,7 @@ def mutated_session(seed: int, number: int) -> list[bytes]:
     return [b"".join(frames[:at]), *pieces]
 
 
-def feed(world: World, pieces: Iterable[bytes]) -> list[list[Any]]:
+def feed(world: Harness, pieces: Iterable[bytes]) -> list[list[Any]]:
     """Send the pieces on a new connection, and check that the replies are valid and bounded."""
     client = NativeClient(world.broker, SETTINGS)
     received: list[list[Any]] = []
@@ -93,7 +93,7 @@ def test_mutated_native_sessions_do_not_affect_other_clients(part: int, every: i
     inputs = INPUTS // every
     numbers = range(part * inputs // PARTS, (part + 1) * inputs // PARTS)
     for first in range(numbers.start, numbers.stop, INPUTS_PER_BROKER):
-        world = World(first // INPUTS_PER_BROKER)
+        world = Harness(first // INPUTS_PER_BROKER)
         for number in range(first, min(first + INPUTS_PER_BROKER, numbers.stop)):
             try:
                 feed(world, mutated_session(SEED, number))
@@ -105,7 +105,7 @@ def test_mutated_native_sessions_do_not_affect_other_clients(part: int, every: i
 
 @pytest.mark.parametrize("number", range(len(SESSIONS)))
 def test_the_native_seed_sessions_are_valid(number: int) -> None:
-    world = World()
+    world = Harness()
     received = feed(world, [*HANDSHAKE, *SESSIONS[number]])
     assert not [each for each in received if each[0] == METHOD and isinstance(each[2], CLOSE)]
     world.close()
@@ -114,7 +114,7 @@ def test_the_native_seed_sessions_are_valid(number: int) -> None:
 def test_mutations_reach_every_part_of_the_native_protocol() -> None:
     codes: set[int] = set()
     healthy = 0
-    world = World()
+    world = Harness()
     for number in range(1500):
         received = feed(world, mutated_session(0, number))
         closes = [each[2] for each in received if each[0] == METHOD and isinstance(each[2], CLOSE)]
@@ -152,13 +152,13 @@ PAYLOADS = st.one_of(
 
 @given(st.lists(PAYLOADS, max_size=6))
 def test_generated_payloads_get_a_reply_or_a_reply_code(payloads: list[list[Any]]) -> None:
-    world = World()
+    world = Harness()
     feed(world, [*HANDSHAKE, *SESSIONS[0][:2], *(frame(payload) for payload in payloads)])
     world.close()
 
 
 def test_a_rejected_frame_changes_nothing() -> None:
-    world = World()
+    world = Harness()
     feed(world, [*HANDSHAKE, *SESSIONS[0][:2]])
     before = snapshot(world.broker)
     for payload in ([5, 1, [["no", "q", b"", False], b"x"]], [7, 1, [5, 5]], [4, 1, 3276811, "q"]):

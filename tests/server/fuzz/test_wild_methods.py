@@ -16,7 +16,7 @@ from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.spec import LAYOUTS
 
 from ...support.raw_client import Received
-from ..pair import Client, publishing
+from ..pair import Client, publish_frames
 from .test_mutated_sessions import CLOSES, INPUTS, SEED
 from .wild import (
     ARGUMENTS,
@@ -28,7 +28,7 @@ from .wild import (
     wild_method,
     wild_value,
 )
-from .world import World, snapshot
+from .world import Harness, snapshot
 
 if TYPE_CHECKING:
     from minibroker.wire.amqp.spec import MethodRecord
@@ -94,7 +94,7 @@ def wild_publish(channel: int, source: random.Random) -> bytes:
     )
     body = bytes(source.choice((0, 1, 100, 5000)))
     frame_max = source.choice((131_072, 64))
-    return publishing(
+    return publish_frames(
         channel,
         body,
         exchange=source.choice(NAMES if wild else ("", "", *EXCHANGES)),
@@ -113,7 +113,7 @@ def next_frame(source: random.Random) -> tuple[int, bytes]:
     return channel, method_frame(channel, wild_method(source))
 
 
-def answer_closes(world: World, client: Client, received: list[Received]) -> bool:
+def answer_closes(world: Harness, client: Client, received: list[Received]) -> bool:
     """Confirm each close and reopen closed channels. Return whether the connection is open."""
     if client.server.state is not OPEN:
         world.feed(client, [method_frame(0, spec.ConnectionCloseOk())])
@@ -128,9 +128,9 @@ def answer_closes(world: World, client: Client, received: list[Received]) -> boo
     return client.server.state is OPEN
 
 
-def run(world: World, source: random.Random) -> int:
+def run(world: Harness, source: random.Random) -> int:
     """Run one random program on a new connection, and return the number of methods sent."""
-    client = world.newcomer().open(1, 2, 3)
+    client = world.new_client().open(1, 2, 3)
     if source.random() < 0.6:
         answer_closes(world, client, prepare(client))
     done = 0
@@ -151,7 +151,7 @@ def test_arbitrary_methods_do_not_affect_other_clients(part: int, every: int) ->
     source = random.Random(SEED * 1000 + part)
     done = number = 0
     while number < PROGRAMS // 10 // every:
-        world = World(part + number)
+        world = Harness(part + number)
         for _ in range(20):
             number += 1
             try:
@@ -168,15 +168,15 @@ def test_arbitrary_methods_do_not_affect_other_clients(part: int, every: int) ->
 def test_a_rejected_method_changes_nothing(part: int, every: int) -> None:
     source = random.Random(SEED * 1000 + part)
     refused = 0
-    world = World(part % 2)
+    world = Harness(part % 2)
     for number in range(PROGRAMS // 4 // every):
         if number % 20 == 0:
-            client = world.newcomer().open(1)
+            client = world.new_client().open(1)
             prepare(client)
-            client.feed(b"".join(publishing(1, b"m", key=name) for name in DECLARED_QUEUES))
+            client.feed(b"".join(publish_frames(1, b"m", key=name) for name in DECLARED_QUEUES))
             world.after(client)
         before = snapshot(world.broker)
-        client = world.newcomer().open(1)
+        client = world.new_client().open(1)
         frame = next_frame(random.Random(source.randrange(2**32)))
         received = world.feed(
             client, [frame[1] if frame[0] == 1 else method_frame(1, wild_method(source))]
@@ -222,11 +222,11 @@ STEPS = st.lists(
 def test_hypothesis_finds_no_program_that_affects_other_clients(
     steps: list[tuple[int, MethodRecord | str]],
 ) -> None:
-    world = World()
-    client = world.newcomer().open(1)
+    world = Harness()
+    client = world.new_client().open(1)
     for channel, step in steps:
         data = (
-            publishing(channel, b"body", key=step)
+            publish_frames(channel, b"body", key=step)
             if isinstance(step, str)
             else method_frame(channel, step)
         )

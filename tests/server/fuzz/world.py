@@ -19,7 +19,7 @@ from ..pair import Client
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["REPLY_CODES", "World", "snapshot"]
+__all__ = ["REPLY_CODES", "Harness", "snapshot"]
 
 REPLY_CODES = frozenset({311, 312, 313, 320, 402, 403, 404, 405, 406}) | frozenset(
     {501, 502, 503, 504, 505, 506, 530, 540, 541}
@@ -37,7 +37,7 @@ BROKER_OPTIONS: list[dict[str, Any]] = [
 """Broker options, used in rotation. `logged` selects an append-only log in memory."""
 
 
-class World:
+class Harness:
     """A broker under test, and a bystander client that must remain unaffected."""
 
     def __init__(self, number: int = 0) -> None:
@@ -51,7 +51,7 @@ class World:
     def _broker(self) -> Broker:
         return Broker(clock=self.clock, data=self.files, segment_size=65_536, **self.options)
 
-    def newcomer(self) -> Client:
+    def new_client(self) -> Client:
         """Return a new client that has not started the handshake."""
         return Client(self.broker, SETTINGS)
 

@@ -16,13 +16,13 @@ from ..pair import FakeSocketOwner
 if TYPE_CHECKING:
     from minibroker import Broker
 
-__all__ = ["Device", "Said"]
+__all__ = ["Device", "Packet"]
 
 UNLIMITED = 1 << 28
 
 
 @dataclass
-class Said:
+class Packet:
     """A decoded packet from the server."""
 
     kind: int
@@ -51,16 +51,16 @@ class Device:
     def is_5(self) -> bool:
         return self.version == MQTT5
 
-    def more(self, **values: Any) -> bytes:
+    def encode_properties(self, **values: Any) -> bytes:
         """Encode properties for MQTT 5. Earlier versions have none."""
         return mqtt.properties(values) if self.is_5 else b""
 
-    def send(self, kind: int, contents: bytes = b"", flags: int = 0) -> list[Said]:
+    def send(self, kind: int, contents: bytes = b"", flags: int = 0) -> list[Packet]:
         """Send a packet and return the replies."""
         self.server.receive(mqtt.packet(kind, contents, flags))
-        return self.hear()
+        return self.read()
 
-    def hear(self) -> list[Said]:
+    def read(self) -> list[Packet]:
         """Return the packets that the server has sent since the last call."""
         data, at, received = b"".join(map(bytes, self.server.take())), 0, []
         while at < len(data):
@@ -70,8 +70,8 @@ class Device:
             at = span[1]
         return received
 
-    def _read(self, first: int, reader: Reader) -> Said:
-        received = Said(first >> 4)
+    def _read(self, first: int, reader: Reader) -> Packet:
+        received = Packet(first >> 4)
         if received.kind == mqtt.PUBLISH:
             received.topic, received.qos = reader.text(), first >> 1 & 3
             received.retain, received.dup = bool(first & 1), bool(first & 8)
@@ -102,14 +102,17 @@ class Device:
         keep_alive: int = 0,
         user_properties: list[tuple[str, str]] | None = None,
         **values: Any,
-    ) -> Said:
+    ) -> Packet:
         """Send CONNECT and return the first reply. Store any further packets in `early`."""
         flags, rest = clean << 1, mqtt.text(name)
         if will is not None:
             topic, body, qos, retain = will
             flags |= 4 | qos << 3 | retain << 5
             rest += (
-                self.more(**will_values or {}) + mqtt.text(topic) + mqtt.number(len(body)) + body
+                self.encode_properties(**will_values or {})
+                + mqtt.text(topic)
+                + mqtt.number(len(body))
+                + body
             )
         for text, flag in ((user, 128), (password, 64)):
             if text is not None:
@@ -117,49 +120,56 @@ class Device:
                 rest += mqtt.text(text)
         head = mqtt.text("MQTT") + bytes((self.version, flags)) + mqtt.number(keep_alive)
         values["user"] = user_properties or []
-        answer, *self.early = self.send(mqtt.CONNECT, head + self.more(**values) + rest)
+        answer, *self.early = self.send(
+            mqtt.CONNECT, head + self.encode_properties(**values) + rest
+        )
         return answer
 
-    def subscribe(self, *filters: str, qos: int = 1, options: int = 0, **values: Any) -> list[Said]:
+    def subscribe(
+        self, *filters: str, qos: int = 1, options: int = 0, **values: Any
+    ) -> list[Packet]:
         """Send SUBSCRIBE, and return the reply and any packets that accompany it."""
         self._number += 1
         wanted = b"".join(mqtt.text(each) + bytes((qos | options,)) for each in filters)
-        contents = mqtt.number(self._number) + self.more(**values) + wanted
+        contents = mqtt.number(self._number) + self.encode_properties(**values) + wanted
         return self.send(mqtt.SUBSCRIBE, contents, 2)
 
-    def unsubscribe(self, topic_filter: str) -> list[Said]:
+    def unsubscribe(self, topic_filter: str) -> list[Packet]:
         """Send UNSUBSCRIBE and return the replies."""
-        contents = mqtt.number(9) + self.more() + mqtt.text(topic_filter)
+        contents = mqtt.number(9) + self.encode_properties() + mqtt.text(topic_filter)
         return self.send(mqtt.UNSUBSCRIBE, contents, 2)
 
     def publish(
         self, topic: str, body: bytes = b"x", qos: int = 1, *, retain: bool = False, **values: Any
-    ) -> list[Said]:
+    ) -> list[Packet]:
         """Send PUBLISH, and return the reply and any packets that accompany it."""
         self._number += 1
         known = mqtt.number(self._number) if qos else b""
-        contents = mqtt.text(topic) + known + self.more(**values) + body
+        contents = mqtt.text(topic) + known + self.encode_properties(**values) + body
         return self.send(mqtt.PUBLISH, contents, qos << 1 | retain)
 
-    def ack(self, received: Said) -> list[Said]:
+    def ack(self, received: Packet) -> list[Packet]:
         """Send PUBACK for a message."""
         return self.send(mqtt.PUBACK, mqtt.number(received.identifier))
 
     def bodies(self) -> list[bytes]:
         """Ack all new messages and return their bodies."""
         found = []
-        while received := [each for each in self.hear() if each.kind == mqtt.PUBLISH]:
+        while received := [each for each in self.read() if each.kind == mqtt.PUBLISH]:
             found += [each.body for each in received]
             for each in received:
                 if each.qos:
                     self.server.receive(mqtt.packet(mqtt.PUBACK, mqtt.number(each.identifier)))
         return found
 
-    def leave(self, reason: int = 0, **values: Any) -> None:
+    def disconnect(self, reason: int = 0, **values: Any) -> None:
         """Send DISCONNECT and close the connection."""
-        self.send(mqtt.DISCONNECT, bytes((reason,)) + self.more(**values) if self.is_5 else b"")
+        self.send(
+            mqtt.DISCONNECT,
+            bytes((reason,)) + self.encode_properties(**values) if self.is_5 else b"",
+        )
         self.server.lost()
 
-    def vanish(self) -> None:
+    def drop(self) -> None:
         """Drop the connection without sending DISCONNECT."""
         self.server.lost()

@@ -96,7 +96,7 @@ def interfere(channel, random):
 def receive_all(device, pending):
     """Check and ack all messages as a strict client would, and return their bodies."""
     bodies = []
-    while pending := [*pending, *device.hear()]:
+    while pending := [*pending, *device.read()]:
         packet = pending.pop(0)
         if packet.kind != mqtt.PUBLISH:
             continue
@@ -134,7 +134,7 @@ def test_a_client_can_connect_and_receive_after_any_amqp_operations(make_broker,
         for _ in range(20):
             interfere(channel, random)
             receive_all(device, [])
-        device.vanish()
+        device.drop()
         clock.advance(f"{random.choice((1, 1500))}ms")
         broker._check()
 
@@ -160,7 +160,7 @@ def test_an_exclusive_consumer_is_cancelled_and_the_session_keeps_its_messages(m
     device, channel = Device(broker), broker.connect().channel()
     device.connect(clean=False)
     device.subscribe("a")
-    device.leave()
+    device.disconnect()
     for body in (b"taken", b"kept"):
         channel.publish("amq.topic", "a", body, Properties(delivery_mode=2))
     channel.qos(1)
@@ -194,7 +194,7 @@ def test_a_client_gets_one_disconnect_when_both_of_its_queues_are_deleted(make_b
         device.subscribe(str(qos), qos=qos)
     for name in QUEUES[:2]:
         broker.connect().channel().delete_queue(name)
-    assert [each.kind for each in device.hear()] == [mqtt.DISCONNECT]
+    assert [each.kind for each in device.read()] == [mqtt.DISCONNECT]
 
 
 def test_a_client_identifier_with_a_line_break_has_its_own_session(make_broker):

@@ -50,9 +50,9 @@ def test_arbitrary_packets_are_answered_or_rejected(version: int, data: st.DataO
         reader.subscribe("#", options=8)
         for packet in data.draw(st.lists(packets(version == MQTT5), max_size=5)):
             sender.server.receive(packet)
-            sender.hear()
+            sender.read()
         reader.bodies()
         reader.subscribe("+")
-        sender.vanish()
+        sender.drop()
         assert not reader.server.ending
         broker._check()

@@ -49,7 +49,7 @@ def test_a_will_goes_to_the_configured_exchange(broker, clock, delay):
     reader = connected(broker, "reader")
     reader.subscribe("gone")
     will = {"will": ("gone", b"bye", 1, False), "will_values": {"will_delay": delay}}
-    connected(broker, **will, **PERSISTENT).vanish()
+    connected(broker, **will, **PERSISTENT).drop()
     clock.advance(delay)
     assert reader.bodies() == [b"bye"]
 
@@ -67,7 +67,7 @@ def test_permissions_refer_to_the_configured_exchange(broker):
 def test_a_resumed_session_has_its_subscriptions(broker):
     device = connected(broker, **PERSISTENT)
     device.subscribe("a")
-    device.leave()
+    device.disconnect()
     assert connected(broker, **PERSISTENT).unsubscribe("a")[0].codes[0] == Reason.SUCCESS
 
 
@@ -75,7 +75,7 @@ def test_a_resumed_session_has_its_subscriptions(broker):
 def test_bindings_to_the_previous_exchange_deliver_but_are_not_subscriptions(broker, exchange):
     device = connected(broker, settings=ServerSettings(), **PERSISTENT)
     device.subscribe("a")
-    device.leave()
+    device.disconnect()
     device = Device(broker, MQTT5, ServerSettings(mqtt_exchange=exchange))
     assert device.connect(**PERSISTENT).codes == b"\1\0"
     assert device.unsubscribe("a")[0].codes[0] == Reason.NO_SUBSCRIPTION_EXISTED
@@ -90,7 +90,7 @@ def test_bindings_to_the_previous_exchange_deliver_but_are_not_subscriptions(bro
         lambda device: device.publish("a", qos=1, retain=True),
         lambda device: device.subscribe("known"),
         lambda device: device.subscribe("new"),
-        lambda device: device.leave(Reason.DISCONNECT_WITH_WILL),
+        lambda device: device.disconnect(Reason.DISCONNECT_WITH_WILL),
     ],
     ids=["QoS 0", "QoS 1", "resubscribe", "subscribe", "will"],
 )

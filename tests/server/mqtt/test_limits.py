@@ -38,9 +38,9 @@ def packets_by_iteration(device):
     """Return the packets of each event-loop iteration, for as long as the server requests one."""
     found = []
     while True:
-        woken = device.outlet.woken_times
-        found.append(device.hear())
-        if device.outlet.woken_times == woken:
+        woken = device.outlet.wakeups
+        found.append(device.read())
+        if device.outlet.wakeups == woken:
             return found
 
 
@@ -71,7 +71,7 @@ def test_a_list_header_becomes_a_limited_number_of_user_properties(make_broker):
     device.subscribe("a")
     properties = Properties(headers={"n" * 255: [None] * 100_000})
     broker.connect().channel().publish("amq.topic", "a", b"x", properties)
-    assert [len(each.values["user"]) for each in device.hear()] == [MAX_PROPERTIES]
+    assert [len(each.values["user"]) for each in device.read()] == [MAX_PROPERTIES]
 
 
 def test_long_strings_from_a_client_are_not_cached(make_broker):
@@ -230,7 +230,7 @@ def test_live_messages_behind_retained_ones_stay_in_their_queue(make_broker):
     _, first = device.subscribe("a", "b")
     for _ in range(10):
         publisher.publish("live", bytes(DELIVERY_WINDOW), 0)
-        assert not device.hear()
+        assert not device.read()
     assert broker.vhosts["/"].queues["mqtt-subscription-deviceqos0"].message_count == 9
     device.server.receive(mqtt.packet(mqtt.PUBACK, mqtt.number(first.identifier)))
     assert [each.topic for each in packets(device)] == ["b", *["live"] * 10]
@@ -266,7 +266,7 @@ def test_an_alarm_caused_by_retained_messages_can_be_ended(make_broker, clock, h
         clock.advance("5s")
     else:
         broker.connect().channel().delete_queue("mqtt-retained")
-    assert [each.kind for each in publisher.hear()] == [mqtt.PUBACK]
+    assert [each.kind for each in publisher.read()] == [mqtt.PUBACK]
     assert broker.model.alarm.used < 20_000
 
 
@@ -290,7 +290,7 @@ def test_sessions_count_towards_the_memory_limit_until_they_expire(make_broker, 
     assert alarm.used > small + 50_000 > 50_000
     device.unsubscribe("/" * 200)
     assert alarm.used == small
-    device.vanish()
+    device.drop()
     assert alarm.used > small + memory.QUEUE_BYTES
     clock.advance("100s")
     assert alarm.used == 0
@@ -316,7 +316,7 @@ def test_wills_cannot_fill_the_memory(make_broker, monkeypatch, delay):
     for name in map(str, range(20)):
         will = {"will": (name, bytes(10_000), 1, True), "will_values": {"will_delay": delay}}
         device = connected(broker, name, session_expiry=100, **will)
-        device.vanish()
+        device.drop()
     assert 60_000 < broker.model.alarm.used < 100_000
     assert ("dropped", {"will": "19", "reason": session.NO_HEADROOM}) in device.outlet.events
 
@@ -335,4 +335,4 @@ def test_a_large_packet_counts_from_its_start_and_may_then_finish(make_broker):
     device.server.receive(packet[:1000])
     assert broker.model.alarm.active
     device.server.receive(packet[1000:])
-    assert ([each.kind for each in device.hear()], broker.model.alarm.used) == ([mqtt.PUBACK], 0)
+    assert ([each.kind for each in device.read()], broker.model.alarm.used) == ([mqtt.PUBACK], 0)

@@ -105,7 +105,7 @@ def test_invalid_packets_close_the_connection(
     device = Device(make_broker(), MQTT5)
     device.connect()
     device.server.receive(data)
-    (received,) = device.hear()
+    (received,) = device.read()
     assert (received.kind, received.codes[0], device.server.ending) == (
         mqtt.DISCONNECT,
         reason,

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 import pytest
 
 from minibroker import Broker, Properties
+from minibroker.common.unix_time import utc_datetime
 from minibroker.model.flow_control import LOG_BEHIND
 from minibroker.server.mqtt.conversion import to_mqtt
 from minibroker.wire import mqtt
@@ -39,7 +39,7 @@ def test_a_message_is_delivered_with_the_lower_qos(
     sensor.publish("a/b/c", b"none", 0)
     assert [each.kind for each in sensor.publish("a/b/c", b"one", 1)] == [mqtt.PUBACK]
     sensor.publish("low/x", b"low", 1)
-    packets = [(each.topic, each.body, each.qos) for each in reader.hear()]
+    packets = [(each.topic, each.body, each.qos) for each in reader.read()]
     assert packets == [("a/b/c", b"none", 0), ("a/b/c", b"one", 1), ("low/x", b"low", 0)]
 
 
@@ -91,7 +91,7 @@ def test_properties_that_mqtt_cannot_represent_are_omitted(
     device.connect()
     device.subscribe("a")
     broker.connect().channel().publish("amq.topic", "a", b"x", properties)
-    assert [(each.body, each.values) for each in device.hear()] == [(b"x", {})]
+    assert [(each.body, each.values) for each in device.read()] == [(b"x", {})]
 
 
 def test_qos_2_closes_an_mqtt_5_connection(make_broker: Callable[..., Broker]) -> None:
@@ -125,7 +125,7 @@ def test_messages_go_to_amqp_and_back(make_broker: Callable[..., Broker]) -> Non
 
     answer = Properties(headers={"ok": True, "table": {}}, correlation_id="id", delivery_mode=2)
     channel.publish("amq.topic", "replies.7", b"done", answer)
-    (received,) = device.hear()
+    (received,) = device.read()
     assert (received.topic, received.body, received.qos) == ("replies/7", b"done", 1)
     assert received.values == {"correlation_data": b"id", "user": [("ok", "true")]}
 
@@ -137,7 +137,7 @@ def test_a_subscriber_gets_the_remaining_expiry(
     device = Device(broker, MQTT5)
     device.connect(session_expiry=100)
     device.subscribe("a")
-    device.leave()
+    device.disconnect()
     sender = Device(broker, MQTT5)
     sender.connect("other")
     sender.publish("a", b"late", message_expiry=3)
@@ -175,7 +175,7 @@ def test_no_local_excludes_a_clients_own_messages(make_broker: Callable[..., Bro
     bridge.subscribe("#", options=4, subscription_id=[5])
     assert [each.kind for each in bridge.publish("a", b"own")] == [mqtt.PUBACK]
     other.publish("a", b"foreign")
-    (received,) = bridge.hear()
+    (received,) = bridge.read()
     assert (received.body, received.values) == (b"foreign", {"subscription_id": [5]})
 
 
@@ -187,7 +187,7 @@ def test_deliveries_respect_the_receive_maximum(make_broker: Callable[..., Broke
     sender.connect("sender")
     for number in range(5):
         sender.publish("a", b"%d" % number)
-    first, second = reader.hear()
+    first, second = reader.read()
     assert (first.body, second.body) == (b"0", b"1")
     assert [each.body for each in reader.ack(first)] == [b"2"]
 
@@ -278,7 +278,7 @@ def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(
     _, first = reader.subscribe("first")
     _, *packets = reader.subscribe("state", qos=qos)
     sender.publish("state", b"new", retain=retain)
-    packets += reader.hear() + reader.ack(first)
+    packets += reader.read() + reader.ack(first)
     packets += reader.ack(packets[-1])
     assert [each.body for each in packets] == expected
 
@@ -294,11 +294,11 @@ def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker
         assert not device.publish("a")
         gate.unblock(LOG_BEHIND)
         gate.block(LOG_BEHIND, str)  # by another publisher, before this one resumes
-        assert not device.hear()
+        assert not device.read()
         woken.clear()
         gate.unblock(LOG_BEHIND)
     assert woken
-    assert [each.kind for each in device.hear()] == [mqtt.PUBACK]
+    assert [each.kind for each in device.read()] == [mqtt.PUBACK]
 
 
 @pytest.mark.parametrize(
@@ -326,9 +326,9 @@ def test_timestamp_and_void_headers_become_strings(make_broker):
     device = Device(broker, MQTT5)
     device.connect()
     device.subscribe("a")
-    headers = {"at": datetime.fromtimestamp(7, UTC), "void": None}
+    headers = {"at": utc_datetime(7), "void": None}
     broker.connect().channel().publish("amq.topic", "a", b"x", Properties(headers=headers))
-    assert [each.values for each in device.hear()] == [{"user": [("at", "7"), ("void", "")]}]
+    assert [each.values for each in device.read()] == [{"user": [("at", "7"), ("void", "")]}]
 
 
 def test_each_copy_of_a_message_serves_the_subscriptions_of_its_qos(make_broker):
@@ -339,7 +339,7 @@ def test_each_copy_of_a_message_serves_the_subscriptions_of_its_qos(make_broker)
     device.subscribe("a", qos=0, subscription_id=[5])
     device.subscribe("#", qos=1, options=4, subscription_id=[6])
     other.publish("a")
-    assert sorted((each.qos, *each.values["subscription_id"]) for each in device.hear()) == [
+    assert sorted((each.qos, *each.values["subscription_id"]) for each in device.read()) == [
         (0, 5),
         (1, 6),
     ]
@@ -411,7 +411,7 @@ def republish(broker, headers, **changes):
     came = channel.get("q").entry.message.properties
     changed = came.replace(headers={**came.headers, **headers}, **changes)
     channel.publish("amq.topic", "out", b"x", changed)
-    (received,) = device.hear()
+    (received,) = device.read()
     return received.values
 
 
@@ -467,6 +467,6 @@ def test_a_resumed_session_starts_without_topic_aliases(make_broker):
     first.subscribe("t/1")
     first.publish("t/1")
     first.publish("t/1")
-    first.vanish()
+    first.drop()
     second.connect(clean=False, **options)
-    assert [each.topic for each in second.early + second.hear()] == ["t/1", ""]
+    assert [each.topic for each in second.early + second.read()] == ["t/1", ""]

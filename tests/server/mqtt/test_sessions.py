@@ -33,8 +33,8 @@ def test_messages_for_an_offline_client_are_persisted(
     device.subscribe("a/#")
     sender.connect("sender")
     sender.publish("a/b", b"unacked")
-    (unacked,) = device.hear()
-    device.vanish()
+    (unacked,) = device.read()
+    device.drop()
     sender.publish("a/b", b"away")
     sender.publish("state", b"on", retain=True)
     broker.close()
@@ -62,9 +62,9 @@ def test_a_changed_session_expiry_survives_a_restart(
     device.connect(clean=False, session_expiry=100)
     device.subscribe("a")
     if when == "disconnect":
-        device.leave(session_expiry=seconds)
+        device.disconnect(session_expiry=seconds)
     else:
-        device.leave()
+        device.disconnect()
         device = Device(broker, MQTT5)
         assert device.connect(clean=False, session_expiry=seconds).codes == b"\1\0"
     broker.close()  # without notifying the connected clients
@@ -86,7 +86,7 @@ def test_a_session_made_non_persistent_does_not_survive_a_restart(
     device = Device(broker, MQTT5)
     device.connect(clean=False, session_expiry=100)
     device.subscribe("a")
-    device.leave()
+    device.disconnect()
     Device(broker, MQTT5).connect(clean=False)
     broker.close()
     broker = make_broker(data=tmp_path)
@@ -103,7 +103,7 @@ def test_a_session_expires_a_day_after_the_disconnect(
     device.subscribe("a")
     assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues
     clock.advance("2d")  # a connected session does not expire
-    device.leave()
+    device.disconnect()
     clock.advance("23h59m")
     assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues
     clock.advance("1m")
@@ -117,7 +117,7 @@ def test_a_clean_session_replaces_a_persistent_one(
     device = Device(broker)
     device.connect(clean=False)
     device.subscribe("a")
-    device.leave()
+    device.disconnect()
     device = Device(broker)
     assert device.connect(clean=True).codes == b"\0\0"
     assert not broker.vhosts["/"].queues
@@ -129,11 +129,11 @@ def test_a_client_identifier_has_only_one_connection(make_broker: Callable[..., 
     first.connect()
     first.subscribe("a")
     second.connect()
-    (received,) = first.hear()
+    (received,) = first.read()
     assert (received.kind, received.codes[0]) == (mqtt.DISCONNECT, Reason.SESSION_TAKEN_OVER)
     second.subscribe("a")
     second.publish("a", b"x")
-    first.vanish()
+    first.drop()
     assert second.publish("a", b"y")[0].body == b"y"
 
 
@@ -144,14 +144,14 @@ def test_a_will_is_published_unless_the_client_sends_disconnect(
     watcher = Device(broker)
     watcher.connect("watcher")
     watcher.subscribe("gone/#")
-    for number, leave in enumerate((Device.vanish, Device.leave)):
+    for number, leave in enumerate((Device.drop, Device.disconnect)):
         device = Device(broker)
         device.connect(will=(f"gone/{number}", b"bye", 1, True))
         leave(device)
     device = Device(broker, MQTT5)
     device.connect(will=("gone/5", b"bye", 0, False))
-    device.leave(Reason.DISCONNECT_WITH_WILL)
-    assert [each.topic for each in watcher.hear()] == ["gone/0", "gone/5"]
+    device.disconnect(Reason.DISCONNECT_WITH_WILL)
+    assert [each.topic for each in watcher.read()] == ["gone/0", "gone/5"]
     _, kept = watcher.subscribe("gone/0")
     assert (kept.body, kept.retain) == (b"bye", True)
 
@@ -165,7 +165,7 @@ def test_a_delayed_will_waits_for_the_client_to_reconnect(
         device.connect(
             name, session_expiry=100, will=(name, b"bye", 0, False), will_values={"will_delay": 20}
         )
-        device.vanish()
+        device.drop()
     broker.close()
     broker = make_broker(data=tmp_path)
     watcher = Device(broker, MQTT5)
@@ -173,9 +173,9 @@ def test_a_delayed_will_waits_for_the_client_to_reconnect(
     watcher.subscribe("#")
     clock.advance("19s")
     Device(broker, MQTT5).connect("back", clean=False, session_expiry=100)
-    assert not watcher.hear()
+    assert not watcher.read()
     clock.advance("1s")
-    (received,) = watcher.hear()
+    (received,) = watcher.read()
     assert (received.topic, received.body, received.values) == ("gone", b"bye", {})
 
 
@@ -190,8 +190,8 @@ def test_a_delayed_will_is_retained_and_expires(
             will_values={"will_delay": 20, "message_expiry": 30},
         )  # fmt: skip
     sleeper.subscribe("gone")
-    sleeper.leave()
-    device.vanish()
+    sleeper.disconnect()
+    device.drop()
     broker.close()
     broker = make_broker(data=tmp_path)
     clock.advance("19s")
@@ -199,7 +199,7 @@ def test_a_delayed_will_is_retained_and_expires(
     watcher.connect("watcher")
     assert not watcher.subscribe("gone")[1:]
     clock.advance("1s")
-    assert [(each.body, each.values) for each in watcher.hear()] == [
+    assert [(each.body, each.values) for each in watcher.read()] == [
         (b"bye", {"message_expiry": 30})
     ]
     clock.advance("10s")
@@ -221,12 +221,12 @@ def test_the_most_recent_session_expiry_applies(
     device.connect(session_expiry=100)
     device.subscribe("a")
     if how == "by connecting":
-        device.leave()
+        device.disconnect()
         device = Device(broker, MQTT5)
         assert device.connect(clean=False, session_expiry=500).codes == b"\1\0"
-        device.vanish()
+        device.drop()
     else:
-        device.leave(session_expiry=500)
+        device.disconnect(session_expiry=500)
     clock.advance("499s")
     assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues
     clock.advance("1s")
@@ -299,7 +299,7 @@ def test_a_silent_client_times_out_after_one_and_a_half_intervals(
     assert not device.server.ending
     clock.advance("16s")
     assert device.server.ending
-    assert [each.codes[0] for each in device.hear()] == expected
+    assert [each.codes[0] for each in device.read()] == expected
 
 
 @pytest.mark.parametrize("topic", ["", "a/#", "a" * 256], ids=["empty", "wildcard", "long"])
@@ -329,7 +329,7 @@ def test_the_session_expiry_applies_even_if_the_will_is_rejected(
     device.connect(user="ada", password="secret", will=("a", b"x", 0, False), session_expiry=100)
     device.subscribe("b")
     assert broker.vhosts["/"].queues
-    device.leave(Reason.DISCONNECT_WITH_WILL, session_expiry=0)
+    device.disconnect(Reason.DISCONNECT_WITH_WILL, session_expiry=0)
     assert not broker.vhosts["/"].queues
 
 
@@ -391,10 +391,10 @@ def test_a_will_that_is_retained_during_shutdown_survives(
     with make_broker(data=tmp_path) as broker:
         device = Device(broker)
         device.connect(will=("state", b"offline", qos, True))
-        broker.on_close(device.vanish)
+        broker.on_close(device.drop)
         device.publish("state", b"online", 0, retain=True)
         if server_closes_first:  # the most recent callback runs first
-            broker.on_close(device.vanish)
+            broker.on_close(device.drop)
     assert retained_after_restart(make_broker, tmp_path) == [(b"offline", qos, {})]
 
 
@@ -412,7 +412,7 @@ def test_a_will_leaves_no_queues_in_a_closed_broker_or_deleted_vhost(
     )  # fmt: skip
     assert answer.codes == b"\0\0"
     broker.close() if end == "broker" else broker.delete_vhost("v")
-    assert [each.kind for each in device.hear()] == [mqtt.DISCONNECT]
+    assert [each.kind for each in device.read()] == [mqtt.DISCONNECT]
     left = list(vhost.queues)
     broker.close()
     make_broker(data=tmp_path)
@@ -429,7 +429,7 @@ def test_a_client_of_a_deleted_vhost_does_not_affect_its_successor(make_broker):
     broker.add_vhost("v")
     new.connect(**login)
     assert [each.kind for each in new.subscribe("a")] == [mqtt.SUBACK]
-    old.vanish()
+    old.drop()
     newest.connect(**login)  # takes over the client ID
     assert new.server.ending
 
@@ -442,7 +442,7 @@ def test_mqtt_state_does_not_keep_a_deleted_vhost_in_memory(make_broker, tmp_pat
     device.connect(user="v:guest", password="guest")
     device.publish("a", qos=0, retain=True)
     broker.delete_vhost("v")
-    device.vanish()
+    device.drop()
     del device
     gc.collect()
     assert vhost() is None
@@ -455,7 +455,7 @@ def test_the_will_delay_also_applies_when_an_administrator_closes_the_client(mak
     watcher.subscribe("a")
     device.connect(session_expiry=100, will=("a", b"bye", 1, True), will_values={"will_delay": 20})
     device.server.model.close()
-    device.hear()
+    device.read()
     assert not watcher.bodies()
     clock.advance("20s")
     assert watcher.bodies() == [b"bye"]
@@ -467,7 +467,7 @@ def test_a_delayed_will_is_discarded_after_a_clean_start_too(make_broker, clock)
     watcher.connect("watcher")
     watcher.subscribe("a")
     device.connect(session_expiry=100, will=("a", b"bye", 1, True), will_values={"will_delay": 20})
-    device.vanish()
+    device.drop()
     Device(broker, MQTT5).connect(clean=True)
     clock.advance("20s")
     assert not watcher.bodies()
@@ -479,7 +479,7 @@ def test_the_consumer_timeout_does_not_apply(make_broker, clock):
     device.subscribe("a")
     device.publish("a")
     clock.advance("1d")
-    assert not device.hear()
+    assert not device.read()
     assert not device.server.ending
 
 

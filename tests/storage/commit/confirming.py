@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from typing import TYPE_CHECKING, Any
 
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 __all__ = ["confirming", "events", "fail", "publish"]
 
 
-def confirming(world: Restarts) -> Channel:
+def confirming(world: RestartableBroker) -> Channel:
     """Return a channel in confirm mode, with a synced durable queue `q`.
 
     Blocked publishers fail immediately instead of waiting.
@@ -40,6 +40,6 @@ def events(channel: Channel) -> list[Any]:
     return found
 
 
-def fail(world: Restarts, *kinds: str, times: int | None = 1) -> None:
+def fail(world: RestartableBroker, *kinds: str, times: int | None = 1) -> None:
     """Make the given kinds of disk operation fail. The default is `sync`."""
     world.files.fail(kinds=kinds or ("sync",), code=errno.EIO, times=times)

@@ -22,7 +22,7 @@ from minibroker.storage.commit.worker import (
     CommitWorker,
 )
 
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -289,7 +289,7 @@ def test_closing_the_broker_stops_the_worker(files: FaultyFiles) -> None:
 
 
 @pytest.fixture
-def idle(world: Restarts) -> Iterator[tuple[CommitWorker, list[float]]]:
+def idle(world: RestartableBroker) -> Iterator[tuple[CommitWorker, list[float]]]:
     """Yield a stopped commit worker, and a one-item list that sets its clock."""
     world.channel().declare_queue("q", durable=True)
     world.broker.sync()
@@ -314,7 +314,7 @@ def test_worker_sleeps_after_an_idle_period(
 
 
 def test_work_without_pending_confirms_has_a_longer_delay(
-    world: Restarts, idle: tuple[CommitWorker, list[float]]
+    world: RestartableBroker, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, now = idle
     channel = world.channel()
@@ -333,7 +333,7 @@ def test_work_without_pending_confirms_has_a_longer_delay(
 
 
 def test_worker_is_woken_only_if_it_would_sleep_past_the_deadline(
-    world: Restarts, idle: tuple[CommitWorker, list[float]]
+    world: RestartableBroker, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, now = idle
     now[0] += 10
@@ -351,7 +351,7 @@ def test_worker_is_woken_only_if_it_would_sleep_past_the_deadline(
 
 
 def test_worker_rechecks_soon_while_another_thread_commits(
-    world: Restarts, idle: tuple[CommitWorker, list[float]]
+    world: RestartableBroker, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, _ = idle
     with world.writer.exclusive_commit():
@@ -359,7 +359,7 @@ def test_worker_rechecks_soon_while_another_thread_commits(
 
 
 def test_worker_pauses_after_a_failure(
-    world: Restarts, idle: tuple[CommitWorker, list[float]]
+    world: RestartableBroker, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, now = idle
     world.channel().publish("", "q", b"m", PERSISTENT)
@@ -373,7 +373,9 @@ def test_worker_pauses_after_a_failure(
     world.committer.commit()
 
 
-def test_worker_polls_a_full_disk(world: Restarts, idle: tuple[CommitWorker, list[float]]) -> None:
+def test_worker_polls_a_full_disk(
+    world: RestartableBroker, idle: tuple[CommitWorker, list[float]]
+) -> None:
     worker, _ = idle
     world.writer.reserve.allocated = False
     assert worker._delay() == pytest.approx(RETRY_DELAY)
@@ -383,7 +385,7 @@ def test_worker_polls_a_full_disk(world: Restarts, idle: tuple[CommitWorker, lis
 
 
 def test_worker_wakes_for_a_sync_and_for_compaction(
-    world: Restarts, idle: tuple[CommitWorker, list[float]]
+    world: RestartableBroker, idle: tuple[CommitWorker, list[float]]
 ) -> None:
     worker, now = idle
     world.writer.policy = type(world.writer.policy).parse("interval:10s")

@@ -15,8 +15,8 @@ from minibroker.events import Confirmed
 from minibroker.storage.commit import committer as module
 from minibroker.storage.commit.options import SyncPolicy
 
-from ...broker.described import assert_usage_counts
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.durable_state import assert_usage_counts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 from .confirming import confirming, events, publish
 
 if TYPE_CHECKING:
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     return confirming(world)
 
 
 # -- a commit
 
 
-def test_commit_confirms_only_earlier_publishes(world: Restarts, channel: Channel) -> None:
+def test_commit_confirms_only_earlier_publishes(world: RestartableBroker, channel: Channel) -> None:
     publish(channel, "a", "b")
     assert world.committer.commit()
     publish(channel, "c")
@@ -42,21 +42,21 @@ def test_commit_confirms_only_earlier_publishes(world: Restarts, channel: Channe
     assert events(channel) == [Confirmed(channel, 3, True, True)]
 
 
-def test_closed_channel_receives_no_confirms(world: Restarts, channel: Channel) -> None:
+def test_closed_channel_receives_no_confirms(world: RestartableBroker, channel: Channel) -> None:
     publish(channel, "a")
     channel.close()
     world.broker.sync()
     assert events(channel) == []
 
 
-def test_empty_commit_writes_nothing(world: Restarts, channel: Channel) -> None:
+def test_empty_commit_writes_nothing(world: RestartableBroker, channel: Channel) -> None:
     before = world.files.count
     assert world.committer.commit()
     world.broker.sync()
     assert world.files.count == before
 
 
-def test_draining_thread_runs_the_commit_itself(world: Restarts) -> None:
+def test_draining_thread_runs_the_commit_itself(world: RestartableBroker) -> None:
     world.channel().declare_queue("q", durable=True)
     connection = world.broker.connect()
     channel = connection.channel()
@@ -67,7 +67,7 @@ def test_draining_thread_runs_the_commit_itself(world: Restarts) -> None:
         connection.drain(0)
 
 
-def test_only_one_thread_commits_at_a_time(world: Restarts, channel: Channel) -> None:
+def test_only_one_thread_commits_at_a_time(world: RestartableBroker, channel: Channel) -> None:
     committer = world.committer
     with committer.writer.exclusive_commit() as mine:
         assert mine
@@ -77,7 +77,9 @@ def test_only_one_thread_commits_at_a_time(world: Restarts, channel: Channel) ->
     assert committer.commit()
 
 
-def test_thread_waiting_for_exclusive_commit_acquires_it(world: Restarts, channel: Channel) -> None:
+def test_thread_waiting_for_exclusive_commit_acquires_it(
+    world: RestartableBroker, channel: Channel
+) -> None:
     committer = world.committer
     turns: list[bool] = []
 
@@ -95,7 +97,7 @@ def test_thread_waiting_for_exclusive_commit_acquires_it(world: Restarts, channe
 
 @pytest.mark.parametrize("how", ["sync", "drain"])
 def test_waiter_commits_after_the_running_commit(
-    world: Restarts, channel: Channel, how: str
+    world: RestartableBroker, channel: Channel, how: str
 ) -> None:
     committer = world.committer
     connection = world.broker.connect()
@@ -125,7 +127,7 @@ def test_waiter_commits_after_the_running_commit(
 
 
 def test_a_forked_child_commits_nothing(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish(channel, "a")
     before = world.files.count
@@ -143,11 +145,11 @@ def test_a_forked_child_commits_nothing(
 # -- sync timing
 
 
-def syncs(world: Restarts) -> int:
+def syncs(world: RestartableBroker) -> int:
     return sum(each.startswith("sync") for each in world.files.history)
 
 
-def test_fsync_always_syncs_before_confirming(world: Restarts, channel: Channel) -> None:
+def test_fsync_always_syncs_before_confirming(world: RestartableBroker, channel: Channel) -> None:
     before = syncs(world)
     publish(channel, "a")
     world.committer.commit()
@@ -155,7 +157,7 @@ def test_fsync_always_syncs_before_confirming(world: Restarts, channel: Channel)
 
 
 def test_fsync_never_syncs_when_too_much_is_unsynced(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world.writer.policy = SyncPolicy.parse("never")
     publish(channel, "a")
@@ -171,7 +173,7 @@ def test_fsync_never_syncs_when_too_much_is_unsynced(
 
 
 def test_sync_requested_during_a_sync_runs_afterwards(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     committer, log = world.committer, world.committer.log
     committer.writer.policy = SyncPolicy.parse("never")
@@ -202,7 +204,7 @@ def test_sync_requested_during_a_sync_runs_afterwards(
 
 
 def test_fsync_interval_syncs_when_the_interval_has_elapsed(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     now = [100.0]
     committer = world.committer
@@ -226,7 +228,7 @@ def test_fsync_interval_syncs_when_the_interval_has_elapsed(
 
 
 def test_unsynced_messages_are_neither_accounted_nor_paged_out(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     world.writer.policy = SyncPolicy.parse("never")
     publish(channel, *map(str, range(2000)))
@@ -242,7 +244,7 @@ def test_unsynced_messages_are_neither_accounted_nor_paged_out(
 
 
 def test_publisher_commits_when_the_batch_is_full(clock: ManualClock) -> None:
-    world = Restarts(clock, blocked_timeout=0, segment_size=1 << 24)
+    world = RestartableBroker(clock, blocked_timeout=0, segment_size=1 << 24)
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     for _ in range(9):
@@ -267,7 +269,9 @@ class RecordingWorker:
         self.requests.append("now")
 
 
-def test_full_batch_makes_the_worker_commit_immediately(world: Restarts, channel: Channel) -> None:
+def test_full_batch_makes_the_worker_commit_immediately(
+    world: RestartableBroker, channel: Channel
+) -> None:
     hurried: list[str] = []
     committer = world.committer
     committer.worker = cast("CommitWorker", RecordingWorker(hurried))

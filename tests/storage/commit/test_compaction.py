@@ -12,8 +12,8 @@ from minibroker.storage.commit import compaction as module
 from minibroker.storage.journal import checkpoint as checkpoints
 from minibroker.storage.segments.filesystem import TEMP_SUFFIX
 
-from ...broker.described import assert_usage_counts, durable_state
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.durable_state import assert_usage_counts, durable_state
+from ...broker.restarts import PERSISTENT, RestartableBroker
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Declare the durable queue `q` and return the channel."""
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     return channel
 
 
-def publish(world: Restarts, count: int, size: int = 20, queue: str = "q") -> None:
+def publish(world: RestartableBroker, count: int, size: int = 20, queue: str = "q") -> None:
     """Publish messages and commit them ten at a time, without compaction."""
     channel = world.channel()
     for number in range(count):
@@ -39,13 +39,13 @@ def publish(world: Restarts, count: int, size: int = 20, queue: str = "q") -> No
     channel.connection.close()
 
 
-def write(world: Restarts) -> None:
+def write(world: RestartableBroker) -> None:
     """Commit without running compaction."""
     with world.writer.exclusive_commit():
         world.writer.write(sync=True)
 
 
-def take(world: Restarts, keep: int = 0) -> None:
+def take(world: RestartableBroker, keep: int = 0) -> None:
     """Ack all messages, except that a nonzero `keep` requeues tags with `tag % 10 == keep`."""
     channel = world.channel()
     channel.consume("q", tag="t")
@@ -56,7 +56,7 @@ def take(world: Restarts, keep: int = 0) -> None:
     write(world)
 
 
-def assert_survives_crash(world: Restarts) -> None:
+def assert_survives_crash(world: RestartableBroker) -> None:
     """Commit, and assert that the durable state survives a power cut."""
     write(world)
     assert_usage_counts(world.broker)
@@ -71,7 +71,7 @@ def assert_survives_crash(world: Restarts) -> None:
 
 
 def test_checkpoint_is_due_after_one_segment_or_twice_the_last_checkpoint_size(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(world, 5)
     world.committer.commit()
@@ -88,7 +88,7 @@ def test_checkpoint_is_due_after_one_segment_or_twice_the_last_checkpoint_size(
 
 
 def test_a_large_batch_before_a_checkpoint_is_encoded_without_the_lock(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal, lock = world.committer.journal, world.committer.lock
     encode, under_the_lock = journal.encode, []
@@ -109,7 +109,7 @@ def test_a_large_batch_before_a_checkpoint_is_encoded_without_the_lock(
 
 
 def test_old_checkpoint_is_deleted_once_the_new_one_is_written(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     for number in range(3):
         publish(world, 1)
@@ -121,7 +121,9 @@ def test_old_checkpoint_is_deleted_once_the_new_one_is_written(
     assert_survives_crash(world)
 
 
-def test_checkpoint_includes_uncommitted_changes(world: Restarts, channel: Channel) -> None:
+def test_checkpoint_includes_uncommitted_changes(
+    world: RestartableBroker, channel: Channel
+) -> None:
     channel.publish("", "q", b"m", PERSISTENT)
     world.checkpoint()
     assert not world.committer.journal.has_work
@@ -131,7 +133,7 @@ def test_checkpoint_includes_uncommitted_changes(world: Restarts, channel: Chann
 
 @pytest.mark.parametrize("kind", ["create", "rename"])
 def test_failed_checkpoint_is_not_an_error_and_is_retried(
-    world: Restarts, channel: Channel, kind: str, caplog: pytest.LogCaptureFixture
+    world: RestartableBroker, channel: Channel, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     publish(world, 200)
     world.files.fail(kinds={kind}, code=errno.EIO)
@@ -147,7 +149,9 @@ def test_failed_checkpoint_is_not_an_error_and_is_retried(
     assert_survives_crash(world)
 
 
-def test_no_checkpoint_is_written_while_writes_fail(world: Restarts, channel: Channel) -> None:
+def test_no_checkpoint_is_written_while_writes_fail(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(world, 200)
     channel.publish("", "q", b"m", PERSISTENT)
     world.files.fail(kinds={"sync"}, code=errno.EIO, times=None)
@@ -165,7 +169,7 @@ def test_no_checkpoint_is_written_while_writes_fail(world: Restarts, channel: Ch
 
 @pytest.mark.parametrize("listing", [None, 0, 1, 2, 3])
 def test_compaction_failure_does_not_abort_the_log(
-    world: Restarts,
+    world: RestartableBroker,
     channel: Channel,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -196,7 +200,7 @@ def test_compaction_failure_does_not_abort_the_log(
 
 
 def test_unused_segments_are_deleted_only_after_a_checkpoint(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(world, 500)
     take(world)
@@ -212,7 +216,7 @@ def test_unused_segments_are_deleted_only_after_a_checkpoint(
 
 
 def test_a_file_that_cannot_be_deleted_is_deleted_later(
-    world: Restarts, channel: Channel, caplog: pytest.LogCaptureFixture
+    world: RestartableBroker, channel: Channel, caplog: pytest.LogCaptureFixture
 ) -> None:
     publish(world, 500)
     take(world)
@@ -228,7 +232,7 @@ def test_a_file_that_cannot_be_deleted_is_deleted_later(
 
 
 def test_repeated_delete_failures_are_logged_once(
-    world: Restarts, channel: Channel, caplog: pytest.LogCaptureFixture
+    world: RestartableBroker, channel: Channel, caplog: pytest.LogCaptureFixture
 ) -> None:
     publish(world, 500)
     take(world)
@@ -243,7 +247,7 @@ def test_repeated_delete_failures_are_logged_once(
 
 
 def test_mostly_unused_segments_are_rewritten_with_their_live_records(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(world, 2000)
     world.checkpoint()
@@ -259,7 +263,7 @@ def test_mostly_unused_segments_are_rewritten_with_their_live_records(
 
 
 def test_rewrite_may_omit_entries_settled_after_the_checkpoint(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     """The checkpoint's pages still list these entries, so recovery must not read them."""
     publish(world, 3000)
@@ -272,7 +276,7 @@ def test_rewrite_may_omit_entries_settled_after_the_checkpoint(
 
 
 def test_rewrite_runs_in_slices_and_tolerates_changes_in_between(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.segments.rewrite.SLICE_BYTES", 200)
     monkeypatch.setattr("minibroker.storage.segments.rewrite.RECORDS_PER_READ", 3)
@@ -295,7 +299,7 @@ def test_rewrite_runs_in_slices_and_tolerates_changes_in_between(
 
 
 def test_unfinished_rewrite_is_ignored_after_a_crash(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.segments.rewrite.SLICE_BYTES", 200)
     monkeypatch.setattr("minibroker.storage.segments.rewrite.RECORDS_PER_READ", 3)
@@ -312,7 +316,7 @@ def test_unfinished_rewrite_is_ignored_after_a_crash(
 
 @pytest.mark.parametrize("kind", ["create", "write", "sync", "rename", "read"])
 def test_failed_rewrite_is_aborted_and_retried(
-    world: Restarts, channel: Channel, kind: str, caplog: pytest.LogCaptureFixture
+    world: RestartableBroker, channel: Channel, kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     now = [0.0]
     publish(world, 1000)
@@ -336,7 +340,7 @@ def test_failed_rewrite_is_aborted_and_retried(
     assert_survives_crash(world)
 
 
-def test_no_rewrite_starts_while_writes_fail(world: Restarts, channel: Channel) -> None:
+def test_no_rewrite_starts_while_writes_fail(world: RestartableBroker, channel: Channel) -> None:
     publish(world, 1000)
     world.checkpoint()
     take(world, keep=3)
@@ -350,7 +354,7 @@ def test_no_rewrite_starts_while_writes_fail(world: Restarts, channel: Channel) 
 
 
 def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "REWRITE_RATE", 1000)
     monkeypatch.setattr("minibroker.storage.segments.rewrite.SLICE_BYTES", 200)
@@ -377,13 +381,15 @@ def test_rewrite_is_rate_limited_unless_the_log_is_too_large(
         assert copied(world) != done
 
 
-def copied(world: Restarts) -> int:
+def copied(world: RestartableBroker) -> int:
     """Return the bytes written by the current rewrite, or -1 if none is running."""
     rewriting = world.compactor._rewrite
     return -1 if rewriting is None else rewriting.new.size
 
 
-def test_idle_compaction_runs_only_once_per_commit(world: Restarts, channel: Channel) -> None:
+def test_idle_compaction_runs_only_once_per_commit(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(world, 20)
     assert world.compactor.due_in is not None
     world.compactor._next_step = 0
@@ -398,7 +404,7 @@ def test_idle_compaction_runs_only_once_per_commit(world: Restarts, channel: Cha
 def test_directory_size_stays_bounded_under_sustained_traffic(
     clock: ManualClock, kind: str
 ) -> None:
-    world = Restarts(clock)
+    world = RestartableBroker(clock)
     channel = world.channel()
     arguments = {"x-queue-type": kind}
     channel.declare_queue("kept", durable=True)
@@ -423,7 +429,7 @@ def test_directory_size_stays_bounded_under_sustained_traffic(
 
 
 def test_full_disk_triggers_periodic_checkpoints_to_free_space(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     now = [100.0]
     publish(world, 500)

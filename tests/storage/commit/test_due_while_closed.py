@@ -13,7 +13,7 @@ from minibroker import Broker
 from minibroker.model.queues.classic import EXPIRY_BATCH
 from minibroker.model.timers import Timers
 
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -26,14 +26,14 @@ def dead_letter_to(queue: str, **arguments: Any) -> dict[str, Any]:
     return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue, **named}
 
 
-def ready(world: Restarts) -> dict[str, int]:
+def ready(world: RestartableBroker) -> dict[str, int]:
     """Return the ready count of each non-empty queue, without advancing the clock."""
     queues = world.broker.vhosts["/"].queues.values()
     return {queue.name: queue.message_count for queue in queues if queue.message_count}
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Declare the durable queue `dead` and return the channel."""
     channel = world.channel()
     channel.declare_queue("dead", durable=True)
@@ -43,7 +43,7 @@ def channel(world: Restarts) -> Channel:
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
 @pytest.mark.parametrize("ends", ["in order", "by a crash"])
 def test_overdue_messages_have_expired_after_opening(
-    world: Restarts, channel: Channel, clock: ManualClock, kind: str, ends: str
+    world: RestartableBroker, channel: Channel, clock: ManualClock, kind: str, ends: str
 ) -> None:
     arguments = {"x-queue-type": kind, **dead_letter_to("dead", message_ttl=60_000)}
     channel.declare_queue("q", durable=True, arguments=arguments)
@@ -64,7 +64,7 @@ def test_overdue_messages_have_expired_after_opening(
 
 
 def test_message_not_yet_due_expires_at_its_original_time(
-    world: Restarts, channel: Channel, clock: ManualClock
+    world: RestartableBroker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=60_000))
     channel.publish("", "q", b"m", PERSISTENT)
@@ -76,7 +76,7 @@ def test_message_not_yet_due_expires_at_its_original_time(
 
 
 def test_overdue_delayed_messages_arrive_in_due_order(
-    world: Restarts, channel: Channel, clock: ManualClock
+    world: RestartableBroker, channel: Channel, clock: ManualClock
 ) -> None:
     kind = {"x-delayed-type": "fanout"}
     channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)
@@ -90,7 +90,7 @@ def test_overdue_delayed_messages_arrive_in_due_order(
 
 
 def test_message_follows_a_dead_letter_chain_until_it_must_wait(
-    world: Restarts, channel: Channel, clock: ManualClock
+    world: RestartableBroker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("1", durable=True, arguments=dead_letter_to("2", message_ttl=60_000))
     channel.declare_queue("2", durable=True, arguments=dead_letter_to("3", message_ttl=0))
@@ -105,7 +105,7 @@ def test_message_follows_a_dead_letter_chain_until_it_must_wait(
 
 
 def test_unacked_message_over_the_delivery_limit_is_dead_lettered_after_a_crash(
-    world: Restarts, channel: Channel, clock: ManualClock
+    world: RestartableBroker, channel: Channel, clock: ManualClock
 ) -> None:
     arguments = {"x-queue-type": "quorum", **dead_letter_to("dead", delivery_limit=0)}
     channel.declare_queue("q", durable=True, arguments=arguments)
@@ -117,7 +117,7 @@ def test_unacked_message_over_the_delivery_limit_is_dead_lettered_after_a_crash(
 
 
 def test_expired_backlog_is_committed_incrementally(
-    world: Restarts, channel: Channel, clock: ManualClock
+    world: RestartableBroker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=1_000))
     body, count = bytes(8 << 10), EXPIRY_BATCH + 100
@@ -169,7 +169,7 @@ class StallingClock:
 
 
 def test_overdue_timers_run_without_the_timer_thread(
-    world: Restarts, channel: Channel, clock: ManualClock
+    world: RestartableBroker, channel: Channel, clock: ManualClock
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=1_000))
     channel.publish("", "q", b"m", PERSISTENT)
@@ -183,7 +183,7 @@ def test_overdue_timers_run_without_the_timer_thread(
 
 
 def test_timer_failure_while_opening_does_not_prevent_opening(
-    world: Restarts, channel: Channel, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, clock: ManualClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     channel.declare_queue("q", durable=True, arguments=dead_letter_to("dead", message_ttl=60_000))
     channel.publish("", "q", b"m", PERSISTENT)

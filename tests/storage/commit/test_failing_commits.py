@@ -12,8 +12,8 @@ from minibroker.errors import InternalError, LogError, PublisherBlocked, Publish
 from minibroker.events import Blocked, Confirmed, Unblocked
 from minibroker.storage.commit.options import SyncPolicy
 
-from ...broker.described import assert_usage_counts, durable_state
-from ...broker.restarts import Restarts
+from ...broker.durable_state import assert_usage_counts, durable_state
+from ...broker.restarts import RestartableBroker
 from ...support.waiting import TIMEOUT
 from .confirming import confirming, events, fail, publish
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     return confirming(world)
 
 
@@ -31,7 +31,7 @@ def channel(world: Restarts) -> Channel:
 
 @pytest.mark.parametrize("kind", ["write", "sync"])
 def test_failed_write_is_nacked_and_blocks_publishers_until_it_succeeds(
-    world: Restarts, channel: Channel, kind: str
+    world: RestartableBroker, channel: Channel, kind: str
 ) -> None:
     publish(channel, "a")
     fail(world, kind)
@@ -49,7 +49,9 @@ def test_failed_write_is_nacked_and_blocks_publishers_until_it_succeeds(
     assert events(channel) == [Confirmed(channel, 2, True, True)]
 
 
-def test_blocked_publisher_error_includes_the_disk_error(world: Restarts, channel: Channel) -> None:
+def test_blocked_publisher_error_includes_the_disk_error(
+    world: RestartableBroker, channel: Channel
+) -> None:
     fail(world, times=None)
     publish(channel, "a")
     world.committer.commit()
@@ -60,7 +62,9 @@ def test_blocked_publisher_error_includes_the_disk_error(world: Restarts, channe
     world.files.heal()
 
 
-def test_later_sync_does_not_confirm_a_failed_batch(world: Restarts, channel: Channel) -> None:
+def test_later_sync_does_not_confirm_a_failed_batch(
+    world: RestartableBroker, channel: Channel
+) -> None:
     """A failed sync may drop its data, although the next sync succeeds."""
     for seed in range(8):
         publish(channel, "refused")
@@ -71,7 +75,7 @@ def test_later_sync_does_not_confirm_a_failed_batch(world: Restarts, channel: Ch
         answers = [event.ok for event in events(channel) if isinstance(event, Confirmed)]
         assert answers == [False, True]
         left = world.files.after_power_cut(seed)
-        other = Restarts(world.clock, left)
+        other = RestartableBroker(world.clock, left)
         bodies = other.drained("q")
         other.close()
         assert [f"confirmed {each}" for each in range(seed + 1)] == [
@@ -80,7 +84,7 @@ def test_later_sync_does_not_confirm_a_failed_batch(world: Restarts, channel: Ch
 
 
 def test_nacked_messages_are_written_after_the_disk_recovers(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, "a")
     fail(world, "write", "sync", "create", times=5)
@@ -94,7 +98,9 @@ def test_nacked_messages_are_written_after_the_disk_recovers(
     assert durable_state(world.broker) == before
 
 
-def test_sync_and_tx_commit_raise_when_the_write_fails(world: Restarts, channel: Channel) -> None:
+def test_sync_and_tx_commit_raise_when_the_write_fails(
+    world: RestartableBroker, channel: Channel
+) -> None:
     other = world.channel()
     other.tx_select()
     publish(other, "a")
@@ -108,7 +114,9 @@ def test_sync_and_tx_commit_raise_when_the_write_fails(world: Restarts, channel:
     assert world.count("q") == 1
 
 
-def test_other_operations_continue_while_the_disk_fails(world: Restarts, channel: Channel) -> None:
+def test_other_operations_continue_while_the_disk_fails(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, "a", "b")
     fail(world, times=None)
     world.committer.commit()
@@ -124,7 +132,7 @@ def test_other_operations_continue_while_the_disk_fails(world: Restarts, channel
     assert "other" in world.broker.vhosts["/"].queues
 
 
-def test_retry_writes_only_the_failed_data(world: Restarts, channel: Channel) -> None:
+def test_retry_writes_only_the_failed_data(world: RestartableBroker, channel: Channel) -> None:
     fail(world, times=None)
     publish(channel, "a")
     world.committer.commit()
@@ -138,7 +146,7 @@ def test_retry_writes_only_the_failed_data(world: Restarts, channel: Channel) ->
 
 
 def test_interrupted_commit_is_repeated_and_then_confirmed(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(_: int) -> None:
         raise KeyboardInterrupt
@@ -157,7 +165,7 @@ def test_interrupted_commit_is_repeated_and_then_confirmed(
 
 
 def test_abort_nacks_pending_publishes_and_stops_committing(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     world.writer.policy = SyncPolicy.parse("never")
     world.writer.abort(RuntimeError("a bug"))
@@ -170,7 +178,7 @@ def test_abort_nacks_pending_publishes_and_stops_committing(
 
 
 def test_abort_nacks_an_interrupted_batch_and_later_publishes(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def interrupt(_: int) -> None:
         raise KeyboardInterrupt
@@ -189,7 +197,7 @@ def test_abort_nacks_an_interrupted_batch_and_later_publishes(
 
 
 def test_aborted_log_rejects_publishers_immediately_but_serves_consumers(
-    world: Restarts,
+    world: RestartableBroker,
     channel: Channel,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
@@ -226,7 +234,7 @@ def test_aborted_log_rejects_publishers_immediately_but_serves_consumers(
 
 @pytest.mark.parametrize("code", [errno.EROFS, errno.ENOENT])
 def test_permanent_disk_error_rejects_publishers_without_blocking(
-    world: Restarts, channel: Channel, code: int
+    world: RestartableBroker, channel: Channel, code: int
 ) -> None:
     world.files.fail(kinds=("write", "create"), code=code, times=None)
     publish(channel, "a")
@@ -241,7 +249,7 @@ def test_permanent_disk_error_rejects_publishers_without_blocking(
 
 
 def test_write_outage_is_logged_when_it_begins_and_ends(
-    world: Restarts, channel: Channel, caplog: pytest.LogCaptureFixture
+    world: RestartableBroker, channel: Channel, caplog: pytest.LogCaptureFixture
 ) -> None:
     fail(world, times=3)
     publish(channel, "a")
@@ -258,7 +266,7 @@ def test_write_outage_is_logged_when_it_begins_and_ends(
 
 
 def test_full_disk_uses_the_reserve_and_blocks_publishers(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     publish(channel, "a")
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC)
@@ -275,7 +283,9 @@ def test_full_disk_uses_the_reserve_and_blocks_publishers(
     assert events(channel) == [Unblocked()]
 
 
-def test_write_fails_if_the_reserve_is_not_enough(world: Restarts, channel: Channel) -> None:
+def test_write_fails_if_the_reserve_is_not_enough(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, "a")
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC, times=None)
     world.committer.commit()

@@ -7,7 +7,7 @@ import pytest
 from minibroker import ManualClock
 from minibroker.storage.commit.options import SyncPolicy
 
-from ...broker.restarts import Restarts
+from ...broker.restarts import RestartableBroker
 from .confirming import confirming, publish
 
 
@@ -41,14 +41,14 @@ WEAKEST_FIRST = ["never", "interval:1m", "interval:100ms", "always"]
 def test_require_fsync_keeps_the_stronger_policy(
     clock: ManualClock, opened: str, required: str
 ) -> None:
-    world = Restarts(clock, fsync=opened)
+    world = RestartableBroker(clock, fsync=opened)
     world.broker._durability.require_fsync(required)
     assert world.writer.policy == SyncPolicy.parse(max(opened, required, key=WEAKEST_FIRST.index))
     world.close()
 
 
 def test_confirms_wait_for_the_disk_once_always_is_required(clock: ManualClock) -> None:
-    world = Restarts(clock, fsync="never")
+    world = RestartableBroker(clock, fsync="never")
     channel = confirming(world)
     world.broker._durability.require_fsync("always")
     publish(channel, "a")
@@ -57,6 +57,6 @@ def test_confirms_wait_for_the_disk_once_always_is_required(clock: ManualClock) 
     world.close()
 
 
-def test_require_fsync_rejects_an_invalid_policy(world: Restarts) -> None:
+def test_require_fsync_rejects_an_invalid_policy(world: RestartableBroker) -> None:
     with pytest.raises(ValueError, match="fsync must be"):
         world.broker._durability.require_fsync("sometimes")

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 from ...support.tracing import run_profiled
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def test_interrupt_at_any_call_of_a_commit_loses_and_duplicates_nothing(
 ) -> None:
     moment = 0
     while True:
-        world = Restarts(clock)
+        world = RestartableBroker(clock)
         channel = world.channel()
         channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
         channel.confirm_select()

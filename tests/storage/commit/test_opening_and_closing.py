@@ -18,7 +18,7 @@ from minibroker.model.timers import Timers
 from minibroker.storage.commit import DurabilityOptions
 from minibroker.storage.journal import checkpoint as checkpoints
 
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Declare the durable queue `q` with one message, and return the channel."""
     channel = world.channel()
     channel.declare_queue("q", durable=True)
@@ -126,7 +126,7 @@ def test_broker_that_fails_to_open_runs_no_timers(clock: ManualClock) -> None:
     assert threading.active_count() == before
 
 
-def test_compression_may_be_switched_on_and_off(world: Restarts, channel: Channel) -> None:
+def test_compression_may_be_switched_on_and_off(world: RestartableBroker, channel: Channel) -> None:
     for compress in ("lz4", None, "lz4"):
         world.channel().publish("", "q", b"x" * 10000, PERSISTENT)
         world.options["compress"] = compress
@@ -137,7 +137,7 @@ def test_compression_may_be_switched_on_and_off(world: Restarts, channel: Channe
 def test_compressed_bodies_use_less_space(clock: ManualClock) -> None:
     sizes = []
     for compress in (None, "lz4"):
-        world = Restarts(clock, compress=compress)
+        world = RestartableBroker(clock, compress=compress)
         channel = world.channel()
         channel.declare_queue("q", durable=True)
         for _ in range(50):
@@ -153,7 +153,7 @@ def test_compressed_bodies_use_less_space(clock: ManualClock) -> None:
 
 def test_close_commits_pending_changes_regardless_of_fsync(clock: ManualClock) -> None:
     for fsync in ("always", "interval:1h", "never"):
-        world = Restarts(clock, fsync=fsync)
+        world = RestartableBroker(clock, fsync=fsync)
         channel = world.channel()
         channel.declare_queue("q", durable=True)
         channel.publish("", "q", b"m", PERSISTENT)
@@ -163,7 +163,9 @@ def test_close_commits_pending_changes_regardless_of_fsync(clock: ManualClock) -
         world.close()
 
 
-def test_closing_leaves_one_checkpoint_and_no_file_open(world: Restarts, channel: Channel) -> None:
+def test_closing_leaves_one_checkpoint_and_no_file_open(
+    world: RestartableBroker, channel: Channel
+) -> None:
     world.restart()
     world.close()
     assert len(checkpoints.find(world.files)) == 1
@@ -171,7 +173,9 @@ def test_closing_leaves_one_checkpoint_and_no_file_open(world: Restarts, channel
     assert not any(name.endswith(".tmp") for name in world.files.list())
 
 
-def test_close_without_changes_writes_no_new_checkpoint(world: Restarts, channel: Channel) -> None:
+def test_close_without_changes_writes_no_new_checkpoint(
+    world: RestartableBroker, channel: Channel
+) -> None:
     world.close()
     before = world.files.contents()
     world.restart()
@@ -180,7 +184,7 @@ def test_close_without_changes_writes_no_new_checkpoint(world: Restarts, channel
 
 
 def test_close_raises_on_write_failure_and_releases_the_directory(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     world.broker.sync()
     channel.publish("", "q", b"lost", PERSISTENT)
@@ -196,7 +200,7 @@ def test_close_raises_on_write_failure_and_releases_the_directory(
     assert world.drained("q")[:1] == ["m"]
 
 
-def test_operations_fail_after_close(world: Restarts, channel: Channel) -> None:
+def test_operations_fail_after_close(world: RestartableBroker, channel: Channel) -> None:
     broker = world.broker
     world.close()
     with pytest.raises(ConnectionForced):
@@ -231,7 +235,7 @@ def test_system_clock_broker_has_a_commit_thread_until_it_closes(
         assert broker.vhosts["/"].queues["q"].message_count == 1
 
 
-def test_sync_raises_on_write_failure(world: Restarts, channel: Channel) -> None:
+def test_sync_raises_on_write_failure(world: RestartableBroker, channel: Channel) -> None:
     world.files.fail(kinds={"sync"}, code=errno.EIO)
     with pytest.raises(InternalError, match="the data directory cannot be written"):
         world.broker.sync()
@@ -251,7 +255,7 @@ channel.publish("", "q", b"last words", Properties(delivery_mode=2))
         assert broker.vhosts["/"].queues["q"].message_count == 1
 
 
-def test_close_raises_if_the_log_was_aborted(world: Restarts, channel: Channel) -> None:
+def test_close_raises_if_the_log_was_aborted(world: RestartableBroker, channel: Channel) -> None:
     world.writer.abort(ValueError("a bug"))
     with pytest.raises(LogError, match="because storage had failed: ValueError: a bug"):
         world.broker.close()
@@ -268,7 +272,7 @@ def test_directory_path_may_be_bytes(tmp_path: Path, clock: ManualClock) -> None
 
 
 def test_publishers_are_blocked_while_a_fork_waits_for_a_commit(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     gate, log = world.broker.model.flow_control, world.committer.log
     waited: list[bool] = []

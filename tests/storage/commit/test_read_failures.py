@@ -10,7 +10,7 @@ import pytest
 from minibroker.errors import InternalError
 from minibroker.model.queues.paged import IN_MEMORY_ENTRIES, PAGE_ENTRIES
 
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -24,7 +24,9 @@ KINDS = [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}]
 NAMES = ["classic", "priorities", "quorum"]
 
 
-def fill(world: Restarts, arguments: dict[str, Any] | None = None, number: int = NUMBER) -> Channel:
+def fill(
+    world: RestartableBroker, arguments: dict[str, Any] | None = None, number: int = NUMBER
+) -> Channel:
     """Fill `q`, which dead-letters to `dead`, with numbered messages. Return the channel."""
     channel = world.channel()
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
@@ -36,7 +38,7 @@ def fill(world: Restarts, arguments: dict[str, Any] | None = None, number: int =
     return channel
 
 
-def break_reading(world: Restarts) -> None:
+def break_reading(world: RestartableBroker) -> None:
     """Make all further reads fail."""
     world.files.fail(kinds=("read", "open"), times=None)
 
@@ -58,7 +60,7 @@ def bodies(channel: Channel) -> list[int]:
 
 @pytest.mark.parametrize("kind", KINDS, ids=NAMES)
 def test_all_messages_expire_though_some_could_not_be_read_in_time(
-    world: Restarts, clock: ManualClock, kind: dict[str, Any]
+    world: RestartableBroker, clock: ManualClock, kind: dict[str, Any]
 ) -> None:
     fill(world, {"x-message-ttl": 1000, **kind})
     break_reading(world)
@@ -73,7 +75,7 @@ def test_all_messages_expire_though_some_could_not_be_read_in_time(
 
 @pytest.mark.parametrize("kind", KINDS, ids=NAMES)
 def test_consumer_receives_all_messages_in_order_after_a_read_failure(
-    world: Restarts, clock: ManualClock, kind: dict[str, Any]
+    world: RestartableBroker, clock: ManualClock, kind: dict[str, Any]
 ) -> None:
     channel = fill(world, kind)
     break_reading(world)
@@ -88,7 +90,7 @@ def test_consumer_receives_all_messages_in_order_after_a_read_failure(
 
 
 def test_ack_succeeds_and_the_next_delivery_follows_later(
-    world: Restarts, clock: ManualClock
+    world: RestartableBroker, clock: ManualClock
 ) -> None:
     channel = fill(world)
     channel.qos(1)
@@ -107,7 +109,7 @@ def test_ack_succeeds_and_the_next_delivery_follows_later(
     assert got == list(range(NUMBER))
 
 
-def test_get_raises_during_a_read_failure_and_then_recovers(world: Restarts) -> None:
+def test_get_raises_during_a_read_failure_and_then_recovers(world: RestartableBroker) -> None:
     channel = fill(world)
     break_reading(world)
     for each in range(PAGE_ENTRIES):  # the in-memory head
@@ -122,7 +124,7 @@ def test_get_raises_during_a_read_failure_and_then_recovers(world: Restarts) -> 
 
 
 def test_get_skips_expired_messages_behind_an_unreadable_page(
-    world: Restarts, clock: ManualClock
+    world: RestartableBroker, clock: ManualClock
 ) -> None:
     channel = fill(world, {"x-message-ttl": 1000})
     break_reading(world)
@@ -132,11 +134,11 @@ def test_get_skips_expired_messages_behind_an_unreadable_page(
     assert world.count("dead") == NUMBER
 
 
-def a_shorter_limit(world: Restarts, _: Channel) -> None:
+def a_shorter_limit(world: RestartableBroker, _: Channel) -> None:
     world.broker.set_policy("short", "^q$", {"max-length": 10})
 
 
-def a_limit_of_bytes(world: Restarts, _: Channel) -> None:
+def a_limit_of_bytes(world: RestartableBroker, _: Channel) -> None:
     """Set a byte limit that fits the last ten messages, which have 4 bytes each."""
     world.broker.set_policy("short", "^q$", {"max-length-bytes": 40})
 
@@ -144,9 +146,9 @@ def a_limit_of_bytes(world: Restarts, _: Channel) -> None:
 @pytest.mark.parametrize("shorten", [a_shorter_limit, a_limit_of_bytes])
 @pytest.mark.parametrize("restarted", [False, True])
 def test_only_messages_over_a_new_limit_are_dead_lettered(
-    world: Restarts,
+    world: RestartableBroker,
     clock: ManualClock,
-    shorten: Callable[[Restarts, Channel], None],
+    shorten: Callable[[RestartableBroker, Channel], None],
     restarted: bool,
 ) -> None:
     channel = fill(world)
@@ -163,7 +165,7 @@ def test_only_messages_over_a_new_limit_are_dead_lettered(
 
 
 def test_overflow_is_deferred_until_the_oldest_messages_can_be_read(
-    world: Restarts, clock: ManualClock
+    world: RestartableBroker, clock: ManualClock
 ) -> None:
     channel = fill(world, {"x-max-length": NUMBER})
     break_reading(world)
@@ -175,7 +177,7 @@ def test_overflow_is_deferred_until_the_oldest_messages_can_be_read(
     assert world.drained("q") == [str(each) for each in range(NUMBER, 2 * NUMBER)]
 
 
-def test_requeued_message_keeps_its_position(world: Restarts, clock: ManualClock) -> None:
+def test_requeued_message_keeps_its_position(world: RestartableBroker, clock: ManualClock) -> None:
     channel = fill(world, {"x-message-ttl": 60_000})
     taken = [channel.get("q") for _ in range(PAGE_ENTRIES)]  # the in-memory head
     assert all(taken)
@@ -187,7 +189,7 @@ def test_requeued_message_keeps_its_position(world: Restarts, clock: ManualClock
     assert world.drained("q") == [str(each) for each in range(NUMBER)]
 
 
-def test_purge_needs_no_reads(world: Restarts) -> None:
+def test_purge_needs_no_reads(world: RestartableBroker) -> None:
     channel = fill(world)
     break_reading(world)
     assert channel.purge_queue("q") == NUMBER
@@ -195,7 +197,7 @@ def test_purge_needs_no_reads(world: Restarts) -> None:
 
 
 def test_dead_letters_wait_for_a_full_target_queue_that_cannot_be_read(
-    world: Restarts, clock: ManualClock
+    world: RestartableBroker, clock: ManualClock
 ) -> None:
     channel = fill(world, {"x-max-length": NUMBER})
     letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "q"}
@@ -212,7 +214,7 @@ def test_dead_letters_wait_for_a_full_target_queue_that_cannot_be_read(
     assert (world.count("q"), world.count("dead")) == (NUMBER, 2 * PAGE_ENTRIES)
 
 
-def test_stream_consumer_misses_no_messages(world: Restarts, clock: ManualClock) -> None:
+def test_stream_consumer_misses_no_messages(world: RestartableBroker, clock: ManualClock) -> None:
     channel = fill(world, number=0)
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
     for each in range(NUMBER):
@@ -230,7 +232,7 @@ def test_stream_consumer_misses_no_messages(world: Restarts, clock: ManualClock)
 
 
 def test_stream_retention_resumes_once_the_log_can_be_read(
-    world: Restarts, clock: ManualClock
+    world: RestartableBroker, clock: ManualClock
 ) -> None:
     channel = fill(world, number=0)
     arguments = {"x-queue-type": "stream", "x-max-age": "1m"}
@@ -247,7 +249,7 @@ def test_stream_retention_resumes_once_the_log_can_be_read(
 
 
 def test_stream_consumer_is_not_registered_if_its_start_time_cannot_be_read(
-    world: Restarts, clock: ManualClock
+    world: RestartableBroker, clock: ManualClock
 ) -> None:
     channel = fill(world, number=0)
     channel.declare_queue("s", durable=True, arguments={"x-queue-type": "stream"})
@@ -264,7 +266,7 @@ def test_stream_consumer_is_not_registered_if_its_start_time_cannot_be_read(
     assert bodies(channel) == [0]
 
 
-def test_each_read_outage_is_logged_once(world: Restarts, clock: ManualClock) -> None:
+def test_each_read_outage_is_logged_once(world: RestartableBroker, clock: ManualClock) -> None:
     fill(world, {"x-message-ttl": 1000})
     break_reading(world)
     with pytest.raises(InternalError, match="'q'"):
@@ -277,7 +279,7 @@ def test_each_read_outage_is_logged_once(world: Restarts, clock: ManualClock) ->
 
 
 def test_per_message_ttl_applies_behind_an_unreadable_page(
-    world: Restarts, clock: ManualClock
+    world: RestartableBroker, clock: ManualClock
 ) -> None:
     channel = fill(world)
     channel.publish("", "q", b"short", persistent(expiration="1000"))

@@ -9,7 +9,7 @@ import pytest
 from faulty import FaultyFiles
 from minibroker.errors import PublisherBlocked
 
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 BODY = bytes(16 << 10)
 
 
-def publish_until_full(world: Restarts, channel: Channel) -> int:
+def publish_until_full(world: RestartableBroker, channel: Channel) -> int:
     """Publish until the disk is full, and return the number of accepted messages."""
     count = 0
     while True:
@@ -36,7 +36,7 @@ def publish_until_full(world: Restarts, channel: Channel) -> int:
 def test_publishing_can_always_resume_after_messages_are_consumed(
     clock: ManualClock, share: float
 ) -> None:
-    world = Restarts(clock, FaultyFiles(capacity=12 << 20), segment_size=64 << 20)
+    world = RestartableBroker(clock, FaultyFiles(capacity=12 << 20), segment_size=64 << 20)
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     there = publish_until_full(world, channel)

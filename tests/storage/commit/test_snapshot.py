@@ -12,8 +12,8 @@ from minibroker import Broker
 from minibroker.errors import LogError
 from minibroker.storage.journal.checkpoint import is_checkpoint
 
-from ...broker.described import durable_state
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.durable_state import durable_state
+from ...broker.restarts import PERSISTENT, RestartableBroker
 from ...support.platforms import requires
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Declare queues with a backlog that spans several segments, and return the channel."""
     channel = world.channel()
     for name, kind in {"c": "classic", "q": "quorum", "s": "stream"}.items():
@@ -37,7 +37,7 @@ def channel(world: Restarts) -> Channel:
 
 
 def test_broker_opened_from_a_snapshot_has_the_state_of_that_moment(
-    world: Restarts, channel: Channel, tmp_path: Path
+    world: RestartableBroker, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.snapshot(tmp_path / "copy")
     before = durable_state(world.broker)
@@ -49,7 +49,7 @@ def test_broker_opened_from_a_snapshot_has_the_state_of_that_moment(
 
 
 def test_snapshot_includes_uncommitted_changes(
-    world: Restarts, channel: Channel, tmp_path: Path
+    world: RestartableBroker, channel: Channel, tmp_path: Path
 ) -> None:
     channel.publish("", "c", b"last", PERSISTENT)
     world.broker.snapshot(tmp_path)
@@ -58,7 +58,7 @@ def test_snapshot_includes_uncommitted_changes(
 
 
 @requires("symbolic links for unprivileged users")
-def test_target_may_be_a_symlink(world: Restarts, tmp_path: Path) -> None:
+def test_target_may_be_a_symlink(world: RestartableBroker, tmp_path: Path) -> None:
     (tmp_path / "other disk").mkdir()
     (tmp_path / "backup").symlink_to("other disk")
     world.broker.snapshot(tmp_path / "backup")
@@ -66,7 +66,7 @@ def test_target_may_be_a_symlink(world: Restarts, tmp_path: Path) -> None:
 
 
 def test_snapshot_does_not_affect_the_running_broker(
-    world: Restarts, channel: Channel, tmp_path: Path
+    world: RestartableBroker, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.snapshot(tmp_path)
     for number in range(300):
@@ -81,7 +81,7 @@ def test_snapshot_does_not_affect_the_running_broker(
 
 @pytest.mark.parametrize("inside", ["a file", "a snapshot"])
 def test_non_empty_target_is_rejected_and_left_unchanged(
-    world: Restarts, channel: Channel, tmp_path: Path, inside: str
+    world: RestartableBroker, channel: Channel, tmp_path: Path, inside: str
 ) -> None:
     if inside == "a file":
         (tmp_path / "file").write_text("mine")
@@ -94,7 +94,7 @@ def test_non_empty_target_is_rejected_and_left_unchanged(
 
 
 def test_snapshot_fails_while_the_log_cannot_be_written(
-    world: Restarts, channel: Channel, tmp_path: Path
+    world: RestartableBroker, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.sync()
     channel.publish("", "c", b"m", PERSISTENT)
@@ -106,7 +106,7 @@ def test_snapshot_fails_while_the_log_cannot_be_written(
 
 
 def test_snapshot_after_a_failed_write_is_complete(
-    world: Restarts, channel: Channel, tmp_path: Path
+    world: RestartableBroker, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.sync()
     channel.publish("", "c", b"m", PERSISTENT)
@@ -119,7 +119,7 @@ def test_snapshot_after_a_failed_write_is_complete(
 
 
 def test_unfinished_snapshot_is_not_mistaken_for_a_complete_one(
-    world: Restarts, channel: Channel, tmp_path: Path
+    world: RestartableBroker, channel: Channel, tmp_path: Path
 ) -> None:
     world.checkpoint()
     world.files.fail(at=2, kinds={"read"}, code=errno.EIO)
@@ -166,7 +166,7 @@ def test_snapshot_is_consistent_while_publishing_continues(tmp_path: Path) -> No
 
 
 def test_broker_opened_from_a_snapshot_is_independent_of_the_original(
-    world: Restarts, clock: ManualClock, channel: Channel, tmp_path: Path
+    world: RestartableBroker, clock: ManualClock, channel: Channel, tmp_path: Path
 ) -> None:
     world.broker.snapshot(tmp_path)
     with Broker(data=tmp_path, clock=clock) as copy:

@@ -20,8 +20,8 @@ from minibroker.storage.commit import writer as writer_module
 from minibroker.storage.commit.options import SyncPolicy
 from minibroker_client import Connection, Consumer, Queue
 
-from ...broker.described import assert_usage_counts
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.durable_state import assert_usage_counts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 from ...support.waiting import TIMEOUT
 from .confirming import confirming, events, publish
 from .test_interrupted import interrupted_at
@@ -92,7 +92,7 @@ def stop_hooking(world):
 
 
 def recovered(world, files):
-    other = Restarts(world.clock, files)
+    other = RestartableBroker(world.clock, files)
     bodies = other.drained("q")
     other.close()
     return bodies

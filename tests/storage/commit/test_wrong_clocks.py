@@ -9,7 +9,7 @@ import pytest
 from minibroker import ManualClock
 from minibroker.model.queues.paged import PAGE_ENTRIES
 
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -37,15 +37,15 @@ class Machine(ManualClock):
 
 
 @pytest.fixture
-def world() -> Iterator[Restarts]:
+def world() -> Iterator[RestartableBroker]:
     """Yield a broker with a correct wall clock and the queue `dead`."""
-    world = Restarts(Machine(NOON))
+    world = RestartableBroker(Machine(NOON))
     world.channel().declare_queue("dead", durable=True)
     yield world
     world.close()
 
 
-def reboot(world: Restarts, wall: int, *, crashed: bool = False) -> Machine:
+def reboot(world: RestartableBroker, wall: int, *, crashed: bool = False) -> Machine:
     """Stop the broker, and reopen it on a machine that boots with the time `wall`."""
     if crashed:
         world.broker.sync()
@@ -68,7 +68,7 @@ def waiting_queue(channel: Channel, name: str, ttl: int, kind: str = "classic") 
 @pytest.mark.parametrize("wall", [0, 30 * SECOND, NOON - DAY, NOON - HOUR])
 @pytest.mark.parametrize("crashed", [False, True])
 def test_message_expires_on_time_although_the_clock_went_back(
-    world: Restarts, wall: int, crashed: bool
+    world: RestartableBroker, wall: int, crashed: bool
 ) -> None:
     waiting_queue(world.channel(), "q", 2 * SECOND)
     world.channel().publish("", "q", b"m", PERSISTENT)
@@ -82,7 +82,7 @@ def test_message_expires_on_time_although_the_clock_went_back(
 @pytest.mark.parametrize("kind", ["classic", "quorum"])
 @pytest.mark.parametrize("count", [1, 3 * PAGE_ENTRIES])
 def test_only_overdue_messages_expire_when_the_clock_is_corrected(
-    world: Restarts, kind: str, count: int
+    world: RestartableBroker, kind: str, count: int
 ) -> None:
     waiting_queue(world.channel(), "hour", HOUR, kind)
     waiting_queue(world.channel(), "day", DAY, kind)
@@ -103,7 +103,9 @@ def test_only_overdue_messages_expire_when_the_clock_is_corrected(
     assert (world.count("day"), world.count("dead")) == (0, 2 * count + 1)
 
 
-def test_correction_applies_to_delayed_unacked_and_stream_messages(world: Restarts) -> None:
+def test_correction_applies_to_delayed_unacked_and_stream_messages(
+    world: RestartableBroker,
+) -> None:
     channel = world.channel()
     kind = {"x-delayed-type": "fanout"}
     channel.declare_exchange("later", "x-delayed-message", durable=True, arguments=kind)
@@ -128,7 +130,7 @@ def test_correction_applies_to_delayed_unacked_and_stream_messages(world: Restar
 @pytest.mark.parametrize("crashed", [False, True])
 @pytest.mark.parametrize("got_the_time", [False, True])
 def test_message_published_under_a_wrong_clock_does_not_expire_early(
-    world: Restarts, crashed: bool, got_the_time: bool
+    world: RestartableBroker, crashed: bool, got_the_time: bool
 ) -> None:
     waiting_queue(world.channel(), "old", DAY)
     world.channel().publish("", "old", b"m", PERSISTENT)
@@ -148,7 +150,7 @@ def test_message_published_under_a_wrong_clock_does_not_expire_early(
 
 
 def test_time_keeps_advancing_if_the_clock_is_never_corrected(
-    world: Restarts,
+    world: RestartableBroker,
 ) -> None:
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
@@ -161,7 +163,7 @@ def test_time_keeps_advancing_if_the_clock_is_never_corrected(
 
 
 def test_log_created_in_1970_measures_time_correctly() -> None:
-    world = Restarts(Machine(0))
+    world = RestartableBroker(Machine(0))
     world.channel().declare_queue("dead", durable=True)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
@@ -173,7 +175,7 @@ def test_log_created_in_1970_measures_time_correctly() -> None:
     world.close()
 
 
-def test_changing_the_clock_of_a_running_broker_has_no_effect(world: Restarts) -> None:
+def test_changing_the_clock_of_a_running_broker_has_no_effect(world: RestartableBroker) -> None:
     assert isinstance(world.clock, Machine)
     machine = world.clock
     waiting_queue(world.channel(), "q", HOUR)
@@ -188,7 +190,7 @@ def test_changing_the_clock_of_a_running_broker_has_no_effect(world: Restarts) -
 
 @pytest.mark.parametrize("skew", [-3 * HOUR, DAY])
 def test_changing_the_clock_has_no_effect_after_a_restart_either(
-    world: Restarts, skew: int
+    world: RestartableBroker, skew: int
 ) -> None:
     assert isinstance(world.clock, Machine)
     waiting_queue(world.channel(), "q", HOUR)
@@ -200,7 +202,7 @@ def test_changing_the_clock_has_no_effect_after_a_restart_either(
     assert world.count("q") == 0
 
 
-def test_log_from_the_future_resumes_its_time_when_opened(world: Restarts) -> None:
+def test_log_from_the_future_resumes_its_time_when_opened(world: RestartableBroker) -> None:
     reboot(world, NOON + 10_000 * DAY)
     waiting_queue(world.channel(), "q", HOUR)
     world.channel().publish("", "q", b"m", PERSISTENT)
@@ -214,7 +216,7 @@ def test_log_from_the_future_resumes_its_time_when_opened(world: Restarts) -> No
     assert world.count("q") == 0
 
 
-def test_x_death_timestamps_use_the_wall_clock(world: Restarts) -> None:
+def test_x_death_timestamps_use_the_wall_clock(world: RestartableBroker) -> None:
     machine = reboot(world, 0)
     waiting_queue(world.channel(), "q", SECOND)
     machine.set(NOON)

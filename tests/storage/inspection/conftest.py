@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from .logs import contents_of, fill, opened, publish, settle
+from .logs import contents_of, fill, open_broker, publish, settle
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -15,19 +15,19 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture(scope="session")
-def whole(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
+def closed_log(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     """Return the files of a cleanly closed log with every kind of content."""
-    path = tmp_path_factory.mktemp("whole") / "log"
+    path = tmp_path_factory.mktemp("closed_log") / "log"
     fill(path)
     return contents_of(path)
 
 
 @pytest.fixture(scope="session")
-def running(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
+def killed_log(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     """Return the files of a log whose broker was killed some time after a checkpoint."""
-    path = tmp_path_factory.mktemp("running") / "log"
+    path = tmp_path_factory.mktemp("killed_log") / "log"
     fill(path)
-    with opened(path) as broker:
+    with open_broker(path) as broker:
         # Disable rewrites based on the last acks, because tests truncate these acks.
         broker._durability.committer.compactor._next_step = math.inf
         channel = broker.connect().channel()

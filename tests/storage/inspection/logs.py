@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 PERSISTENT = Properties(delivery_mode=2)
 
 
-def opened(path: Path, **settings: Any) -> Broker:
+def open_broker(path: Path, **settings: Any) -> Broker:
     """Open a broker with small segments and no threads."""
     return Broker(data=path, clock=ManualClock(), **{"segment_size": 4096, **settings})
 
@@ -70,7 +70,7 @@ def declare_everything(broker: Broker) -> Channel:
 
 def fill(path: Path, **settings: Any) -> None:
     """Write and close a log with every kind of content, including a sparse segment."""
-    with opened(path, **settings) as broker:
+    with open_broker(path, **settings) as broker:
         channel = declare_everything(broker)
         publish(channel, "jobs", 60)
         for number in range(6):
@@ -128,7 +128,7 @@ def small_log(vhosts: int) -> dict[str, bytes]:
     return files.contents()
 
 
-def damaged(
+def corrupted(
     contents: dict[str, bytes], name: str, offset: int, bits: int = 0x10
 ) -> dict[str, bytes]:
     """Return a copy of the files with `bits` flipped in one byte."""
@@ -156,7 +156,7 @@ def sparse_of(contents: dict[str, bytes]) -> str:
     return name
 
 
-def counted(data: FileSystem | Path) -> dict[str, int]:
+def message_counts(data: FileSystem | Path) -> dict[str, int]:
     """Open a broker, read all queued messages, and return each queue's count."""
     with Broker(data=data, clock=ManualClock()) as broker:
         broker._check()

@@ -9,7 +9,7 @@ from minibroker.storage.inspection.salvage import SalvagedLog, salvage
 from minibroker.storage.journal.log_clock import TimeCorrection
 from minibroker.storage.journal.opening import open_storage
 
-from .logs import PERSISTENT, checkpoint_of, counted
+from .logs import PERSISTENT, checkpoint_of, message_counts
 
 IDENTITY = b"rebuilt........."
 START = 1 << 20
@@ -30,18 +30,20 @@ def rebuilt(
     return found, left, names, files
 
 
-def test_new_log_is_written_next_to_the_old_files(running: Contents) -> None:
-    _, _, names, files = rebuilt(running)
-    assert {name: data for name, data in files.contents().items() if name in running} == running
+def test_new_log_is_written_next_to_the_old_files(killed_log: Contents) -> None:
+    _, _, names, files = rebuilt(killed_log)
+    assert {
+        name: data for name, data in files.contents().items() if name in killed_log
+    } == killed_log
     assert f"{START:020d}.segment" in names
     assert sum(name.endswith(".checkpoint") for name in names) == 1
     assert files.opened == []
 
 
-def test_new_log_restores_the_same_broker(running: Contents) -> None:
-    found, _, names, files = rebuilt(running)
+def test_new_log_restores_the_same_broker(killed_log: Contents) -> None:
+    found, _, names, files = rebuilt(killed_log)
     new = FaultyFiles({name: files.contents()[name] for name in names})
-    assert counted(new.after_kill()) == counted(FaultyFiles(running))
+    assert message_counts(new.after_kill()) == message_counts(FaultyFiles(killed_log))
     state = open_storage(new, bytes(16)).state
     for what in ("vhosts", "exchanges", "queues", "bindings", "users", "permissions", "policies"):
         assert getattr(state, what) == getattr(found.state, what), what
@@ -52,12 +54,12 @@ def test_new_log_restores_the_same_broker(running: Contents) -> None:
         assert (other.first, other.size) == (store.first, store.size)
 
 
-def test_only_live_messages_are_copied(running: Contents) -> None:
-    _, left, names, files = rebuilt(running)
+def test_only_live_messages_are_copied(killed_log: Contents) -> None:
+    _, left, names, files = rebuilt(killed_log)
     entries = sum(len(each.entries) for each in left.values())
     assert entries > 50
     size = sum(len(files.contents()[name]) for name in names)
-    assert size < sum(map(len, running.values()))
+    assert size < sum(map(len, killed_log.values()))
 
 
 def test_a_log_without_messages_needs_no_segment() -> None:

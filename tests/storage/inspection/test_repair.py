@@ -20,10 +20,10 @@ from .logs import (
     MemoryArchive,
     checkpoint_of,
     contents_of,
-    counted,
-    damaged,
+    corrupted,
     make_checkpoint,
-    opened,
+    message_counts,
+    open_broker,
     publish,
     segments_of,
     settle,
@@ -57,127 +57,129 @@ def message_at(contents: Contents, number: int, key: str) -> tuple[str, int]:
     return found[number]
 
 
-def test_intact_log_is_left_unchanged(whole: Contents) -> None:
-    done, files = repaired(whole)
+def test_intact_log_is_left_unchanged(closed_log: Contents) -> None:
+    done, files = repaired(closed_log)
     assert done.problems == []
     assert done.lines() == []
     assert files.count == 0
 
 
-def test_only_the_corrupt_message_is_lost(running: Contents) -> None:
-    before = counted(FaultyFiles(running))
-    file, offset = message_at(running, 4, "new")
-    done, files = repaired(damaged(running, file, offset + 80))
+def test_only_the_corrupt_message_is_lost(killed_log: Contents) -> None:
+    before = message_counts(FaultyFiles(killed_log))
+    file, offset = message_at(killed_log, 4, "new")
+    done, files = repaired(corrupted(killed_log, file, offset + 80))
     assert "queue 'new' in vhost '/': 1 message lost" in done.lost
-    assert counted(files) == {**before, "new": before["new"] - 1}
+    assert message_counts(files) == {**before, "new": before["new"] - 1}
 
 
-def test_only_the_corrupt_message_before_the_checkpoint_is_lost(whole: Contents) -> None:
-    before = counted(FaultyFiles(whole))
+def test_only_the_corrupt_message_before_the_checkpoint_is_lost(closed_log: Contents) -> None:
+    before = message_counts(FaultyFiles(closed_log))
     (*_, offset) = (
         each["offset"]
-        for each in dump(FaultyFiles(whole), everything=True)
-        if each["file"] == sparse_of(whole)
+        for each in dump(FaultyFiles(closed_log), everything=True)
+        if each["file"] == sparse_of(closed_log)
     )
-    done, files = repaired(damaged(whole, sparse_of(whole), offset + 80))
+    done, files = repaired(corrupted(closed_log, sparse_of(closed_log), offset + 80))
     assert done.lost == ["queue 'jobs' in vhost '/': 1 message lost"]
-    assert counted(files) == {**before, "jobs": before["jobs"] - 1}
+    assert message_counts(files) == {**before, "jobs": before["jobs"] - 1}
 
 
-def test_corrupt_frame_header_loses_nothing(running: Contents) -> None:
-    before = counted(FaultyFiles(running))
-    file, offset = message_at(running, 4, "new")
-    _, files = repaired(damaged(running, file, offset - 20))
-    assert counted(files) == before
+def test_corrupt_frame_header_loses_nothing(killed_log: Contents) -> None:
+    before = message_counts(FaultyFiles(killed_log))
+    file, offset = message_at(killed_log, 4, "new")
+    _, files = repaired(corrupted(killed_log, file, offset - 20))
+    assert message_counts(files) == before
 
 
-def test_corrupt_segment_header_loses_nothing(running: Contents) -> None:
-    before = counted(FaultyFiles(running))
-    for name in segments_of(running):
-        _, files = repaired(damaged(running, name, 20))
-        assert counted(files) == before
+def test_corrupt_segment_header_loses_nothing(killed_log: Contents) -> None:
+    before = message_counts(FaultyFiles(killed_log))
+    for name in segments_of(killed_log):
+        _, files = repaired(corrupted(killed_log, name, 20))
+        assert message_counts(files) == before
 
 
-def test_corrupt_index_loses_nothing(whole: Contents) -> None:
-    before = counted(FaultyFiles(whole))
-    name = sparse_of(whole)
-    _, files = repaired(damaged(whole, name, len(whole[name]) - 30))
-    assert counted(files) == before
+def test_corrupt_index_loses_nothing(closed_log: Contents) -> None:
+    before = message_counts(FaultyFiles(closed_log))
+    name = sparse_of(closed_log)
+    _, files = repaired(corrupted(closed_log, name, len(closed_log[name]) - 30))
+    assert message_counts(files) == before
 
 
-def test_messages_in_a_missing_segment_are_reported_as_lost(whole: Contents) -> None:
-    before = counted(FaultyFiles(whole))
-    name = sparse_of(whole)
-    done, files = repaired({each: data for each, data in whole.items() if each != name})
-    lost = before["jobs"] - counted(files)["jobs"]
+def test_messages_in_a_missing_segment_are_reported_as_lost(closed_log: Contents) -> None:
+    before = message_counts(FaultyFiles(closed_log))
+    name = sparse_of(closed_log)
+    done, files = repaired({each: data for each, data in closed_log.items() if each != name})
+    lost = before["jobs"] - message_counts(files)["jobs"]
     assert lost > 0
     assert f"queue 'jobs' in vhost '/': {lost} messages lost" in done.lost
 
 
-def test_intact_records_of_a_corrupt_checkpoint_are_used(whole: Contents, every: int) -> None:
-    before = counted(FaultyFiles(whole))
-    name = checkpoint_of(whole)
-    for offset in range(0, len(whole[name]), 53 * every):
-        done, files = repaired(damaged(whole, name, offset))
-        after = counted(files)
+def test_intact_records_of_a_corrupt_checkpoint_are_used(closed_log: Contents, every: int) -> None:
+    before = message_counts(FaultyFiles(closed_log))
+    name = checkpoint_of(closed_log)
+    for offset in range(0, len(closed_log[name]), 53 * every):
+        done, files = repaired(corrupted(closed_log, name, offset))
+        after = message_counts(files)
         assert done.lost or after == before
         assert sum(name in after for name in before) >= len(before) - 1, f"offset {offset}"
 
 
-def test_truncated_checkpoint_is_completed_from_the_log(running: Contents) -> None:
-    name = checkpoint_of(running)
-    done, files = repaired({**running, name: running[name][:500]})
-    assert counted(files)["new"] == counted(FaultyFiles(running))["new"]
+def test_truncated_checkpoint_is_completed_from_the_log(killed_log: Contents) -> None:
+    name = checkpoint_of(killed_log)
+    done, files = repaired({**killed_log, name: killed_log[name][:500]})
+    assert message_counts(files)["new"] == message_counts(FaultyFiles(killed_log))["new"]
     assert any("checkpoint" in what for what in done.lost)
 
 
 def test_without_a_checkpoint_the_log_is_replayed_from_its_beginning(tmp_path: Path) -> None:
-    with opened(tmp_path, segment_size=1 << 20) as broker:
+    with open_broker(tmp_path, segment_size=1 << 20) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("jobs", durable=True)
         publish(channel, "jobs", 5)
     contents = contents_of(tmp_path)
     del contents[checkpoint_of(contents)]
     assert check(FaultyFiles(contents)).problems == []  # nothing is missing
-    assert counted(FaultyFiles(contents)) == {"jobs": 5}
+    assert message_counts(FaultyFiles(contents)) == {"jobs": 5}
 
 
-def test_unknown_queues_are_reported_without_a_checkpoint_or_first_segment(whole: Contents) -> None:
+def test_unknown_queues_are_reported_without_a_checkpoint_or_first_segment(
+    closed_log: Contents,
+) -> None:
     done, files = repaired(
-        {name: data for name, data in whole.items() if name != checkpoint_of(whole)}
+        {name: data for name, data in closed_log.items() if name != checkpoint_of(closed_log)}
     )
     assert any("cannot be restored" in what for what in done.lost)
     assert any("unknown queues" in what for what in done.lost)
-    assert counted(files) == {}
+    assert message_counts(files) == {}
 
 
-def test_older_checkpoint_is_used_if_the_newest_is_corrupt(whole: Contents) -> None:
-    before = counted(FaultyFiles(whole))
-    newer = checkpoint_name(int(checkpoint_of(whole)[:20]) + 500)
-    done, files = repaired({**whole, newer: b"nothing of a checkpoint"})
+def test_older_checkpoint_is_used_if_the_newest_is_corrupt(closed_log: Contents) -> None:
+    before = message_counts(FaultyFiles(closed_log))
+    newer = checkpoint_name(int(checkpoint_of(closed_log)[:20]) + 500)
+    done, files = repaired({**closed_log, newer: b"nothing of a checkpoint"})
     assert done.problems[0].file == newer
     assert done.lost == []
-    assert counted(files) == before
+    assert message_counts(files) == before
 
 
 def test_mixed_files_of_two_brokers_keep_the_log_of_the_checkpoint(
-    whole: Contents, tmp_path: Path
+    closed_log: Contents, tmp_path: Path
 ) -> None:
-    before = counted(FaultyFiles(whole))
-    with opened(tmp_path) as broker:
+    before = message_counts(FaultyFiles(closed_log))
+    with open_broker(tmp_path) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("foreign", durable=True)
         publish(channel, "foreign", 60)
         broker.sync()
         foreign = {each.name: each.read_bytes() for each in tmp_path.glob("*.segment")}
-    done, files = repaired({**foreign, **whole})
+    done, files = repaired({**foreign, **closed_log})
     assert any("another broker" in problem.reason for problem in done.problems)
-    assert counted(files) == before
+    assert message_counts(files) == before
 
 
-def test_stream_offsets_are_renumbered_to_close_a_gap(whole: Contents) -> None:
-    file, offset = message_at(whole, 2, "events")
-    done, files = repaired(damaged(whole, file, offset + 50))
+def test_stream_offsets_are_renumbered_to_close_a_gap(closed_log: Contents) -> None:
+    file, offset = message_at(closed_log, 2, "events")
+    done, files = repaired(corrupted(closed_log, file, offset + 50))
     assert "stream 'events' in vhost '/': 1 message lost" in done.lost
     assert (
         "stream 'events' in vhost '/': the 2 oldest offsets are renumbered to close the gap"
@@ -193,9 +195,9 @@ def test_stream_offsets_are_renumbered_to_close_a_gap(whole: Contents) -> None:
     assert bodies == [(1, b"e0"), (2, b"e1"), (3, b"e3"), (4, b"e4"), (5, b"e5")]
 
 
-def test_settings_priorities_and_delayed_messages_are_kept(whole: Contents) -> None:
-    file, offset = message_at(whole, 0, "votes")
-    _, files = repaired(damaged(whole, file, offset + 50))
+def test_settings_priorities_and_delayed_messages_are_kept(closed_log: Contents) -> None:
+    file, offset = message_at(closed_log, 0, "votes")
+    _, files = repaired(corrupted(closed_log, file, offset + 50))
     clock = ManualClock()
     with Broker(data=files, clock=clock) as broker:
         host = broker.vhosts["/"]
@@ -212,8 +214,8 @@ def test_settings_priorities_and_delayed_messages_are_kept(whole: Contents) -> N
         assert host.queues["jobs"].message_count == jobs + 6
 
 
-def test_removed_files_are_archived_with_a_report(whole: Contents) -> None:
-    contents = damaged(whole, sparse_of(whole), 100)
+def test_removed_files_are_archived_with_a_report(closed_log: Contents) -> None:
+    contents = corrupted(closed_log, sparse_of(closed_log), 100)
     files = FaultyFiles(contents)
     archive = MemoryArchive(files)
     done = repair(files, archive, IDENTITY)
@@ -228,7 +230,7 @@ def requeued_log(
 ) -> Contents:
     """Return a log with requeued messages whose requeue records were compacted away."""
     path = tmp_path_factory.mktemp("came back") / "log"
-    with opened(path) as broker:
+    with open_broker(path) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("votes", durable=True, arguments={"x-queue-type": "quorum"})
         channel.declare_queue("jobs", durable=True)
@@ -259,7 +261,7 @@ def test_checkpoint_corruption_never_duplicates_a_message(
 ) -> None:
     name = checkpoint_of(requeued_log)
     for offset in range(3, len(requeued_log[name]), 11 * every):
-        _, files = repaired(damaged(requeued_log, name, offset))
+        _, files = repaired(corrupted(requeued_log, name, offset))
         with Broker(data=files, clock=ManualClock()) as broker:
             channel = broker.connect().channel()
             for queue in broker.vhosts["/"].queues:
@@ -271,19 +273,19 @@ def test_checkpoint_corruption_never_duplicates_a_message(
 
 
 def test_corrupt_entry_list_loses_nothing_even_with_rewritten_segments(
-    whole: Contents,
+    closed_log: Contents,
 ) -> None:
-    before, name = counted(FaultyFiles(whole)), checkpoint_of(whole)
-    lists = [item for item in checkpoint_items(FaultyFiles(whole), name) if item.kind == LOOSE]
+    before, name = message_counts(FaultyFiles(closed_log)), checkpoint_of(closed_log)
+    lists = [item for item in checkpoint_items(FaultyFiles(closed_log), name) if item.kind == LOOSE]
     assert len(lists) > 3
     for item in lists:
         assert isinstance(item, Record)
-        _, files = repaired(damaged(whole, name, item.offset + 15))
-        assert counted(files) == before
+        _, files = repaired(corrupted(closed_log, name, item.offset + 15))
+        assert message_counts(files) == before
 
 
-def test_dry_run_gives_the_same_report_and_changes_nothing(whole: Contents) -> None:
-    contents = damaged(whole, sparse_of(whole), 100)
+def test_dry_run_gives_the_same_report_and_changes_nothing(closed_log: Contents) -> None:
+    contents = corrupted(closed_log, sparse_of(closed_log), 100)
     files = FaultyFiles(contents)
     archive = MemoryArchive(files)
     planned = repair(files, archive, IDENTITY, dry_run=True)
@@ -292,22 +294,22 @@ def test_dry_run_gives_the_same_report_and_changes_nothing(whole: Contents) -> N
     assert planned.lines() == repaired(contents)[0].lines()
 
 
-def test_repaired_log_accepts_new_messages(whole: Contents) -> None:
-    _, files = repaired(damaged(whole, sparse_of(whole), 100))
-    before = counted(files)
+def test_repaired_log_accepts_new_messages(closed_log: Contents) -> None:
+    _, files = repaired(corrupted(closed_log, sparse_of(closed_log), 100))
+    before = message_counts(files)
     with Broker(data=files, clock=ManualClock(), segment_size=4096) as broker:
         publish(broker.connect().channel(), "jobs", 50)
-    assert counted(files) == {**before, "jobs": before["jobs"] + 50}
+    assert message_counts(files) == {**before, "jobs": before["jobs"] + 50}
     assert check(files).problems == []
 
 
 @pytest.mark.parametrize("how", [None, "all"])
 def test_repair_can_be_repeated_after_a_power_cut_at_any_point(
-    whole: Contents, how: str | None
+    closed_log: Contents, how: str | None
 ) -> None:
-    contents = damaged(whole, sparse_of(whole), 100)
+    contents = corrupted(closed_log, sparse_of(closed_log), 100)
     _, files = repaired(contents)
-    wanted, steps = counted(files), FaultyFiles(contents)
+    wanted, steps = message_counts(files), FaultyFiles(contents)
     repair(steps, MemoryArchive(steps), IDENTITY)
     for stop in range(steps.count):
         files = FaultyFiles(contents)
@@ -317,7 +319,7 @@ def test_repair_can_be_repeated_after_a_power_cut_at_any_point(
         left = files.after_power_cut(stop, how)
         assert contents.items() <= left.contents().items() or _is_complete(left), f"step {stop}"
         repair(left, MemoryArchive(left), b"repaired again..")
-        assert counted(left) == wanted, f"step {stop}: {files.history}"
+        assert message_counts(left) == wanted, f"step {stop}: {files.history}"
 
 
 def _is_complete(files: FaultyFiles) -> bool:
@@ -328,8 +330,8 @@ def _is_complete(files: FaultyFiles) -> bool:
 
 
 @pytest.mark.parametrize("kind", ["create", "write", "sync", "rename"])
-def test_a_full_disk_leaves_the_old_log_as_it_was(whole: Contents, kind: str) -> None:
-    contents = damaged(whole, sparse_of(whole), 100)
+def test_a_full_disk_leaves_the_old_log_as_it_was(closed_log: Contents, kind: str) -> None:
+    contents = corrupted(closed_log, sparse_of(closed_log), 100)
     files = FaultyFiles(contents)
     files.fail(kinds=[kind])
     with pytest.raises(OSError, match="No space"):
@@ -337,23 +339,23 @@ def test_a_full_disk_leaves_the_old_log_as_it_was(whole: Contents, kind: str) ->
     assert contents.items() <= files.contents().items()
 
 
-def test_newer_format_version_is_not_modified(whole: Contents) -> None:
-    name = checkpoint_of(whole)
+def test_newer_format_version_is_not_modified(closed_log: Contents) -> None:
+    name = checkpoint_of(closed_log)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("minibroker.storage.journal.checkpoint.VERSION", 0)
-        files = FaultyFiles(whole)
+        files = FaultyFiles(closed_log)
         with pytest.raises(LogVersionUnknown, match=name):
             repair(files, MemoryArchive(files), IDENTITY)
     assert files.count == 0
 
 
-def test_broker_rejects_the_log_before_it_is_repaired(whole: Contents) -> None:
+def test_broker_rejects_the_log_before_it_is_repaired(closed_log: Contents) -> None:
     with pytest.raises(LogCorrupt):
-        counted(FaultyFiles(damaged(whole, sparse_of(whole), 100)))
+        message_counts(FaultyFiles(corrupted(closed_log, sparse_of(closed_log), 100)))
 
 
-def test_unrelated_files_are_kept(whole: Contents) -> None:
-    contents = {**whole, "notes.tmp": b"mine", "1.segment.tmp": b""}
+def test_unrelated_files_are_kept(closed_log: Contents) -> None:
+    contents = {**closed_log, "notes.tmp": b"mine", "1.segment.tmp": b""}
     contents[checkpoint_of(contents)] = b"damaged"
     done, files = repaired(contents)
     assert done.problems

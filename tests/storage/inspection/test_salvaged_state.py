@@ -10,14 +10,14 @@ from minibroker.storage.journal.opening import open_storage
 from minibroker.storage.journal.state import QueueState, State, StoreState
 from minibroker.storage.segments.segment import position_of
 
-from .logs import checkpoint_of, damaged, segments_of
+from .logs import checkpoint_of, corrupted, segments_of
 
 Contents = dict[str, bytes]
 
 
-def test_intact_log_salvages_to_the_same_state_as_opening(running: Contents) -> None:
-    found = salvage(FaultyFiles(running), checkpoint_of(running))
-    opened = open_storage(FaultyFiles(running), bytes(16))
+def test_intact_log_salvages_to_the_same_state_as_opening(killed_log: Contents) -> None:
+    found = salvage(FaultyFiles(killed_log), checkpoint_of(killed_log))
+    opened = open_storage(FaultyFiles(killed_log), bytes(16))
     opened.log.close()
     assert found.problems == []
     assert found.state.queues == opened.state.queues
@@ -31,35 +31,35 @@ def test_intact_log_salvages_to_the_same_state_as_opening(running: Contents) -> 
         }
 
 
-def test_every_corrupt_checkpoint_byte_is_reported(whole: Contents, every: int) -> None:
-    name = checkpoint_of(whole)
-    for offset in range(0, len(whole[name]), 7 * every):
-        files = FaultyFiles(damaged(whole, name, offset))
+def test_every_corrupt_checkpoint_byte_is_reported(closed_log: Contents, every: int) -> None:
+    name = checkpoint_of(closed_log)
+    for offset in range(0, len(closed_log[name]), 7 * every):
+        files = FaultyFiles(corrupted(closed_log, name, offset))
         assert any(isinstance(item, CorruptRange) for item in checkpoint_items(files, name)), offset
 
 
 def test_checkpoint_truncated_at_any_offset_is_reported_as_incomplete(
-    whole: Contents, every: int
+    closed_log: Contents, every: int
 ) -> None:
-    name = checkpoint_of(whole)
-    for size in range(0, len(whole[name]), 31 * every):
-        files = FaultyFiles({name: whole[name][:size]})
+    name = checkpoint_of(closed_log)
+    for size in range(0, len(closed_log[name]), 31 * every):
+        files = FaultyFiles({name: closed_log[name][:size]})
         *_, last = checkpoint_items(files, name)
         assert isinstance(last, CorruptRange)
         assert last.reason == "the checkpoint has no valid end record"
 
 
-def test_corrupt_message_is_attributed_to_its_queue(running: Contents) -> None:
-    name = segments_of(running)[-1]
-    store = running[name].index(b"000039")
-    found = salvage(FaultyFiles(damaged(running, name, store + 10)), checkpoint_of(running))
+def test_corrupt_message_is_attributed_to_its_queue(killed_log: Contents) -> None:
+    name = segments_of(killed_log)[-1]
+    store = killed_log[name].index(b"000039")
+    found = salvage(FaultyFiles(corrupted(killed_log, name, store + 10)), checkpoint_of(killed_log))
     (new,) = (number for number, queue in found.state.queues.items() if queue.name == "new")
     assert found.corrupt_entries == [(new, 40)]
     assert found.corrupt_after_checkpoint
 
 
-def test_messages_of_unknown_queues_are_counted(whole: Contents) -> None:
-    found = salvage(FaultyFiles(whole), None)
+def test_messages_of_unknown_queues_are_counted(closed_log: Contents) -> None:
+    found = salvage(FaultyFiles(closed_log), None)
     assert sum(found.unknown_stores.values()) > 0
     assert found.state.queues == {}
 

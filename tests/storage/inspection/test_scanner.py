@@ -20,7 +20,7 @@ from minibroker.storage.journal.kinds import MESSAGE, USER_ADDED
 from minibroker.storage.segments import frame, record
 from minibroker.storage.segments.segment import HEADER_SIZE, Index, Segment, segment_name
 
-from .logs import checkpoint_of, damaged, segments_of, small_log, sparse_of
+from .logs import checkpoint_of, corrupted, segments_of, small_log, sparse_of
 
 RECORDS = [record.encode(MESSAGE, bytes([65 + number]) * 40) for number in range(4)]
 SIZE = len(RECORDS[0])
@@ -153,31 +153,31 @@ def test_only_the_last_segment_can_have_a_torn_write() -> None:
 Contents = dict[str, bytes]
 
 
-def test_all_segments_are_found_in_order(whole: Contents) -> None:
-    scanner = LogScanner(FaultyFiles(whole), int(checkpoint_of(whole)[:20]))
-    assert [segment.name for segment in scanner.recovery.segments] == segments_of(whole)
+def test_all_segments_are_found_in_order(closed_log: Contents) -> None:
+    scanner = LogScanner(FaultyFiles(closed_log), int(checkpoint_of(closed_log)[:20]))
+    assert [segment.name for segment in scanner.recovery.segments] == segments_of(closed_log)
     assert scanner.problems == []
     items = list(scanner.items())
     assert all(isinstance(item, Record) for item in items)
-    assert scanner.recovery.end == int(checkpoint_of(whole)[:20])
+    assert scanner.recovery.end == int(checkpoint_of(closed_log)[:20])
 
 
-def test_segments_with_corrupt_headers_are_still_read(whole: Contents) -> None:
-    since = int(checkpoint_of(whole)[:20])
-    before = list(LogScanner(FaultyFiles(whole), since).items())
-    contents = whole
-    for name in segments_of(whole):
-        contents = damaged(contents, name, 10)
+def test_segments_with_corrupt_headers_are_still_read(closed_log: Contents) -> None:
+    since = int(checkpoint_of(closed_log)[:20])
+    before = list(LogScanner(FaultyFiles(closed_log), since).items())
+    contents = closed_log
+    for name in segments_of(closed_log):
+        contents = corrupted(contents, name, 10)
     scanner = LogScanner(FaultyFiles(contents), since)
     assert [problem.reason for problem in scanner.problems] == [
         "the segment header is corrupt"
-    ] * len(segments_of(whole))
+    ] * len(segments_of(closed_log))
     assert list(scanner.items()) == before
 
 
-def test_segment_with_a_corrupt_index_is_listed_separately(whole: Contents) -> None:
-    name = sparse_of(whole)
-    scanner = LogScanner(FaultyFiles(damaged(whole, name, len(whole[name]) - 1)))
+def test_segment_with_a_corrupt_index_is_listed_separately(closed_log: Contents) -> None:
+    name = sparse_of(closed_log)
+    scanner = LogScanner(FaultyFiles(corrupted(closed_log, name, len(closed_log[name]) - 1)))
     assert [segment.name for segment in scanner.recovery.unindexed] == [name]
 
 
@@ -188,17 +188,17 @@ def test_segment_that_was_never_synced_is_obsolete() -> None:
     assert scanner.problems == []
 
 
-def test_identity_comes_from_the_newest_readable_checkpoint(whole: Contents) -> None:
-    name = checkpoint_of(whole)
-    identity = newest_identity(FaultyFiles(whole))
+def test_identity_comes_from_the_newest_readable_checkpoint(closed_log: Contents) -> None:
+    name = checkpoint_of(closed_log)
+    identity = newest_identity(FaultyFiles(closed_log))
     assert identity is not None
-    broken = {**whole, "99999999999999999999.checkpoint": b"x"}
+    broken = {**closed_log, "99999999999999999999.checkpoint": b"x"}
     assert newest_identity(FaultyFiles(broken)) == identity
     assert newest_identity(FaultyFiles({name: b"x"})) is None
 
 
-def test_records_can_be_read_by_their_positions(whole: Contents) -> None:
-    scanner = LogScanner(FaultyFiles(whole), int(checkpoint_of(whole)[:20]))
+def test_records_can_be_read_by_their_positions(closed_log: Contents) -> None:
+    scanner = LogScanner(FaultyFiles(closed_log), int(checkpoint_of(closed_log)[:20]))
     items = [item for item in scanner.items() if isinstance(item, Record)]
     log = scanner.log()
     for item in items:

@@ -16,7 +16,7 @@ from minibroker.storage.inspection.scanner import LogScanner
 from minibroker.storage.journal import kinds
 from minibroker.storage.journal.messages import store_refs
 
-from .logs import checkpoint_of, damaged, sparse_of
+from .logs import checkpoint_of, corrupted, sparse_of
 
 Contents = dict[str, bytes]
 
@@ -29,8 +29,8 @@ def number_of(found: SalvagedLog, name: str) -> int:
     return next(number for number, queue in found.state.queues.items() if queue.name == name)
 
 
-def test_every_entry_of_an_intact_log_is_found_in_its_store(whole: Contents) -> None:
-    found = salvaged(whole)
+def test_every_entry_of_an_intact_log_is_found_in_its_store(closed_log: Contents) -> None:
+    found = salvaged(closed_log)
     log = found.scanner.log()
     for number, store in found.state.stores.items():
         entries = list(stored_entries(found.state, number, log))
@@ -40,20 +40,22 @@ def test_every_entry_of_an_intact_log_is_found_in_its_store(whole: Contents) -> 
     log.close()
 
 
-def test_only_the_entry_with_a_corrupt_record_is_reported(whole: Contents) -> None:
-    before = salvaged(whole)
+def test_only_the_entry_with_a_corrupt_record_is_reported(closed_log: Contents) -> None:
+    before = salvaged(closed_log)
     number = number_of(before, "jobs")
-    found = salvaged(damaged(whole, sparse_of(whole), len(whole[sparse_of(whole)]) // 2))
+    found = salvaged(
+        corrupted(closed_log, sparse_of(closed_log), len(closed_log[sparse_of(closed_log)]) // 2)
+    )
     log = found.scanner.log()
     problems = [each.problem for each in stored_entries(found.state, number, log)]
     log.close()
     (problem,) = (each for each in problems if each is not None)
-    assert (problem.file, problem.reason) == (sparse_of(whole), "the record is corrupt")
+    assert (problem.file, problem.reason) == (sparse_of(closed_log), "the record is corrupt")
     assert len(problems) > 20
 
 
-def test_entry_with_the_wrong_store_or_sequence_number_is_reported(whole: Contents) -> None:
-    found = salvaged(whole)
+def test_entry_with_the_wrong_store_or_sequence_number_is_reported(closed_log: Contents) -> None:
+    found = salvaged(closed_log)
     number = number_of(found, "jobs")
     store = found.state.stores[number]
     log = found.scanner.log()
@@ -69,8 +71,8 @@ def test_entry_with_the_wrong_store_or_sequence_number_is_reported(whole: Conten
     assert any(what.startswith("the message has sequence number ") for what in whats)
 
 
-def test_stores_are_described_by_their_queue_or_exchange(whole: Contents) -> None:
-    state = salvaged(whole).state
+def test_stores_are_described_by_their_queue_or_exchange(closed_log: Contents) -> None:
+    state = salvaged(closed_log).state
     names = {describe_store(state, number) for number in (*state.stores, 77)}
     assert names == {
         "queue 'jobs' in vhost '/'",
@@ -82,8 +84,8 @@ def test_stores_are_described_by_their_queue_or_exchange(whole: Contents) -> Non
     }
 
 
-def test_message_positions_are_mapped_by_store_and_sequence_number(whole: Contents) -> None:
-    found = salvaged(whole)
+def test_message_positions_are_mapped_by_store_and_sequence_number(closed_log: Contents) -> None:
+    found = salvaged(closed_log)
     log = found.scanner.log()
     positions = positions_by_entry(found.state, 0, log.end)
     assert positions
@@ -99,13 +101,13 @@ def test_message_positions_are_mapped_by_store_and_sequence_number(whole: Conten
 # -- rebuilding an index
 
 
-def test_reindexing_finds_every_message(whole: dict[str, bytes]) -> None:
-    name = sparse_of(whole)
+def test_reindexing_finds_every_message(closed_log: dict[str, bytes]) -> None:
+    name = sparse_of(closed_log)
     (before,) = (
-        each for each in LogScanner(FaultyFiles(whole)).recovery.segments if each.name == name
+        each for each in LogScanner(FaultyFiles(closed_log)).recovery.segments if each.name == name
     )
-    files = FaultyFiles(damaged(whole, name, len(whole[name]) - 20))
-    found = salvage(files, checkpoint_of(whole))
+    files = FaultyFiles(corrupted(closed_log, name, len(closed_log[name]) - 20))
+    found = salvage(files, checkpoint_of(closed_log))
     (segment,) = found.scanner.recovery.unindexed
     wanted = set(positions_by_entry(found.state, segment.base, segment.end).values())
     assert reindex(files, segment, found.state) == len(wanted) > 0

@@ -18,7 +18,7 @@ from minibroker.storage.journal.stores import (
     StreamStore,
 )
 
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -29,7 +29,7 @@ KINDS = {"c": "classic", "q": "quorum", "s": "stream"}
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Bind three durable queues to `amq.fanout`, sync, and return the channel."""
     channel = world.channel()
     for name in ("a", "b", "c"):
@@ -40,18 +40,18 @@ def channel(world: Restarts) -> Channel:
 
 
 @pytest.fixture
-def journal(world: Restarts) -> Journal:
+def journal(world: RestartableBroker) -> Journal:
     return world.committer.journal
 
 
-def message_of(world: Restarts, queue: str) -> Message:
+def message_of(world: RestartableBroker, queue: str) -> Message:
     answer = world.channel().get(queue)
     assert answer is not None
     return answer.entry.message
 
 
 def test_each_durable_queue_has_a_store_of_its_type_with_a_unique_id(
-    world: Restarts,
+    world: RestartableBroker,
 ) -> None:
     channel = world.channel()
     for name, kind in KINDS.items():
@@ -76,7 +76,7 @@ def test_each_durable_queue_has_a_store_of_its_type_with_a_unique_id(
         assert store_id_of(world.broker.vhosts["/"].queues["s"]) == number
 
 
-def test_delayed_exchanges_have_a_store(world: Restarts) -> None:
+def test_delayed_exchanges_have_a_store(world: RestartableBroker) -> None:
     channel = world.channel()
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
@@ -88,7 +88,7 @@ def test_delayed_exchanges_have_a_store(world: Restarts) -> None:
 
 
 def test_only_the_deletion_of_a_durable_exchange_is_recorded(
-    world: Restarts, channel: Channel, journal: Journal
+    world: RestartableBroker, channel: Channel, journal: Journal
 ) -> None:
     channel.declare_exchange("x", "direct", durable=True)
     channel.declare_exchange("t", "direct")
@@ -103,7 +103,7 @@ def test_only_the_deletion_of_a_durable_exchange_is_recorded(
 
 
 def test_message_routed_to_several_queues_is_one_record(
-    world: Restarts, channel: Channel, journal: Journal
+    world: RestartableBroker, channel: Channel, journal: Journal
 ) -> None:
     channel.publish("amq.fanout", "", b"m", PERSISTENT)
     (found,) = journal.items
@@ -114,7 +114,7 @@ def test_message_routed_to_several_queues_is_one_record(
 
 
 def test_message_gets_a_second_record_after_an_intervening_change(
-    world: Restarts, channel: Channel, journal: Journal
+    world: RestartableBroker, channel: Channel, journal: Journal
 ) -> None:
     channel.declare_queue("b2", durable=True)
     limit: dict[str, Any] = {
@@ -141,7 +141,7 @@ def test_message_gets_a_second_record_after_an_intervening_change(
 
 @pytest.mark.parametrize("most", [1, 2, 3])
 def test_message_with_too_many_stores_is_split_across_records(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch, most: int
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch, most: int
 ) -> None:
     monkeypatch.setattr(module, "MAX_STORE_REFS", most)
     for number in range(5):
@@ -158,7 +158,7 @@ def test_message_with_too_many_stores_is_split_across_records(
 
 
 def test_batch_contains_all_changes_since_the_previous_one(
-    world: Restarts, channel: Channel, journal: Journal
+    world: RestartableBroker, channel: Channel, journal: Journal
 ) -> None:
     assert not journal.has_work
     channel.confirm_select()
@@ -179,7 +179,9 @@ def test_batch_contains_all_changes_since_the_previous_one(
     world.broker._durability = None
 
 
-def test_encoding_a_batch_assigns_the_record_positions(world: Restarts, channel: Channel) -> None:
+def test_encoding_a_batch_assigns_the_record_positions(
+    world: RestartableBroker, channel: Channel
+) -> None:
     for number in range(5):
         channel.publish("", "a", b"%d" % number, PERSISTENT)
         if number % 2:
@@ -194,7 +196,7 @@ def test_encoding_a_batch_assigns_the_record_positions(world: Restarts, channel:
 
 
 def test_committer_is_notified_of_work_once_per_batch(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     notifications: list[str] = []
     monkeypatch.setattr(world.committer, "notify_work", lambda: notifications.append("work"))
@@ -212,7 +214,7 @@ def test_committer_is_notified_of_work_once_per_batch(
 
 
 def test_full_journal_is_signaled_once_per_batch(
-    world: Restarts, channel: Channel, journal: Journal, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, journal: Journal, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     notifications: list[int] = []
     monkeypatch.setattr(
@@ -235,7 +237,7 @@ def test_full_journal_is_signaled_once_per_batch(
 
 
 def test_values_that_amqp_cannot_encode_are_rejected_up_front(
-    world: Restarts, channel: Channel, journal: Journal
+    world: RestartableBroker, channel: Channel, journal: Journal
 ) -> None:
     for properties in (persistent(headers={"big": 1 << 70}), persistent(app_id="a" * 256)):
         with pytest.raises(ValueError, match=r"big|app_id"):
@@ -246,7 +248,9 @@ def test_values_that_amqp_cannot_encode_are_rejected_up_front(
     assert "q" not in world.broker.vhosts["/"].queues
 
 
-def test_unencodable_dead_letter_does_not_abort_the_log(world: Restarts, channel: Channel) -> None:
+def test_unencodable_dead_letter_does_not_abort_the_log(
+    world: RestartableBroker, channel: Channel
+) -> None:
     arguments = {"x-dead-letter-exchange": "amq.fanout", "x-dead-letter-routing-key": "k" * 300}
     try:
         channel.declare_queue("q", durable=True, arguments=arguments)

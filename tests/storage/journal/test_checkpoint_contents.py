@@ -11,8 +11,8 @@ from minibroker.storage.journal.capture import capture, live_positions
 from minibroker.storage.journal.state import State, apply
 from minibroker.wire.properties import Properties
 
-from ...broker.described import durable_state
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.durable_state import durable_state
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from minibroker import ManualClock
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from minibroker.storage.journal.state import StoreState
 
 
-def captured(world: Restarts) -> State:
+def captured(world: RestartableBroker) -> State:
     """Return the state that a checkpoint written now would restore."""
     world.broker.sync()
     state = State()
@@ -29,13 +29,13 @@ def captured(world: Restarts) -> State:
     return state
 
 
-def store_of(world: Restarts, queue: str) -> StoreState:
+def store_of(world: RestartableBroker, queue: str) -> StoreState:
     state = captured(world)
     (number,) = [each.store_id for each in state.queues.values() if each.name == queue]
     return state.stores[number]
 
 
-def declared(world: Restarts, kind: str = "classic", **arguments: Any) -> Channel:
+def declared(world: RestartableBroker, kind: str = "classic", **arguments: Any) -> Channel:
     channel = world.channel()
     given = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind, **given})
@@ -53,7 +53,7 @@ def taken(channel: Channel) -> int:
     return answer.entry.tag
 
 
-def positions(world: Restarts) -> list[int]:
+def positions(world: RestartableBroker) -> list[int]:
     log = world.committer.log
     return list(live_positions(world.broker.model, world.committer.journal, 0, log.end))
 
@@ -61,7 +61,7 @@ def positions(world: Restarts) -> list[int]:
 # -- topology
 
 
-def test_checkpoint_contains_only_durable_state(world: Restarts) -> None:
+def test_checkpoint_contains_only_durable_state(world: RestartableBroker) -> None:
     channel = declared(world)
     channel.declare_queue("transient")
     channel.declare_queue("mine", durable=True, exclusive=True)
@@ -77,7 +77,7 @@ def test_checkpoint_contains_only_durable_state(world: Restarts) -> None:
     assert sorted(key[1] for key in state.bindings) == ["amq.topic", "lasting"]
 
 
-def test_checkpoint_contains_users_policies_limits_and_vhosts(world: Restarts) -> None:
+def test_checkpoint_contains_users_policies_limits_and_vhosts(world: RestartableBroker) -> None:
     world.broker.add_vhost("v")
     world.broker.set_limits("v", queues=3)
     world.broker.add_user("u", ["tag"], 5)
@@ -94,7 +94,9 @@ def test_checkpoint_contains_users_policies_limits_and_vhosts(world: Restarts) -
 # -- entries
 
 
-def test_in_memory_entries_are_listed_singly_and_the_rest_as_pages(world: Restarts) -> None:
+def test_in_memory_entries_are_listed_singly_and_the_rest_as_pages(
+    world: RestartableBroker,
+) -> None:
     publish(declared(world), 2000)
     store = store_of(world, "q")
     level = store.levels[0]
@@ -105,7 +107,7 @@ def test_in_memory_entries_are_listed_singly_and_the_rest_as_pages(world: Restar
 
 
 def test_pages_may_have_gaps_and_span_several_records(
-    world: Restarts, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("minibroker.storage.journal.capture.PAGES_PER_RECORD", 2)
     channel = declared(world)
@@ -121,7 +123,7 @@ def test_pages_may_have_gaps_and_span_several_records(
     assert durable_state(world.broker) == before
 
 
-def test_entries_are_separated_by_priority(world: Restarts) -> None:
+def test_entries_are_separated_by_priority(world: RestartableBroker) -> None:
     channel = declared(world, max_priority=3)
     for priority in (None, 1, 3, 200):
         publish(channel, priority=priority)
@@ -135,7 +137,7 @@ def test_entries_are_separated_by_priority(world: Restarts) -> None:
     assert store.delivered == {3}
 
 
-def test_unacked_and_requeued_entries_are_marked_as_delivered(world: Restarts) -> None:
+def test_unacked_and_requeued_entries_are_marked_as_delivered(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, 5)
     tags = [taken(channel) for _ in range(3)]
@@ -146,7 +148,7 @@ def test_unacked_and_requeued_entries_are_marked_as_delivered(world: Restarts) -
     assert store.delivered == {1, 2}
 
 
-def test_uncommitted_transactional_ack_counts_as_unacked(world: Restarts) -> None:
+def test_uncommitted_transactional_ack_counts_as_unacked(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, 2)
     channel.tx_select()
@@ -157,7 +159,7 @@ def test_uncommitted_transactional_ack_counts_as_unacked(world: Restarts) -> Non
     assert store.delivered == {1}
 
 
-def test_requeued_quorum_entry_keeps_its_counts(world: Restarts) -> None:
+def test_requeued_quorum_entry_keeps_its_counts(world: RestartableBroker) -> None:
     channel = declared(world, "quorum")
     publish(channel, 3)
     for tag in [taken(channel) for _ in range(3)]:
@@ -172,7 +174,7 @@ def test_requeued_quorum_entry_keeps_its_counts(world: Restarts) -> None:
 
 
 def test_delayed_retry_keeps_its_due_time(clock: ManualClock) -> None:
-    world = Restarts(clock, profile="rabbitmq-4.3")
+    world = RestartableBroker(clock, profile="rabbitmq-4.3")
     retry = {"delayed_retry_type": "all", "delayed_retry_min": 1000}
     channel = declared(world, "quorum", **retry)
     publish(channel)
@@ -189,7 +191,7 @@ def test_delayed_retry_keeps_its_due_time(clock: ManualClock) -> None:
 def test_quorum_entry_requeued_to_the_tail_is_marked_as_such(
     clock: ManualClock,
 ) -> None:
-    world = Restarts(clock, profile="rabbitmq-3.10")
+    world = RestartableBroker(clock, profile="rabbitmq-3.10")
     channel = declared(world, "quorum")
     publish(channel, 2)
     channel.nack(taken(channel))
@@ -198,7 +200,7 @@ def test_quorum_entry_requeued_to_the_tail_is_marked_as_such(
     world.close()
 
 
-def test_stream_is_captured_with_its_offsets_and_size(world: Restarts) -> None:
+def test_stream_is_captured_with_its_offsets_and_size(world: RestartableBroker) -> None:
     channel = declared(world, "stream", max_length_bytes=1000)
     assert (store_of(world, "q").last_seq, store_of(world, "q").first) == (-1, 0)
     for _ in range(300):
@@ -207,7 +209,7 @@ def test_stream_is_captured_with_its_offsets_and_size(world: Restarts) -> None:
     assert (store.first, store.last_seq, store.size) == (100, 299, 1000)
 
 
-def test_delayed_exchange_messages_are_captured(world: Restarts) -> None:
+def test_delayed_exchange_messages_are_captured(world: RestartableBroker) -> None:
     channel = world.channel()
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
@@ -225,7 +227,7 @@ def test_delayed_exchange_messages_are_captured(world: Restarts) -> None:
 # -- live records
 
 
-def test_records_of_ready_and_unacked_entries_are_live(world: Restarts) -> None:
+def test_records_of_ready_and_unacked_entries_are_live(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, 3)
     world.broker.sync()
@@ -235,7 +237,7 @@ def test_records_of_ready_and_unacked_entries_are_live(world: Restarts) -> None:
     assert len(positions(world)) == 2
 
 
-def test_records_stay_live_until_their_settlement_is_on_disk(world: Restarts) -> None:
+def test_records_stay_live_until_their_settlement_is_on_disk(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, 2000)
     world.broker.sync()
@@ -248,7 +250,7 @@ def test_records_stay_live_until_their_settlement_is_on_disk(world: Restarts) ->
     assert positions(world) == []
 
 
-def test_records_settled_in_an_uncommitted_transaction_are_live(world: Restarts) -> None:
+def test_records_settled_in_an_uncommitted_transaction_are_live(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel)
     channel.tx_select()
@@ -258,7 +260,9 @@ def test_records_settled_in_an_uncommitted_transaction_are_live(world: Restarts)
 
 
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
-def test_live_positions_are_limited_to_the_range_and_sorted(world: Restarts, kind: str) -> None:
+def test_live_positions_are_limited_to_the_range_and_sorted(
+    world: RestartableBroker, kind: str
+) -> None:
     publish(declared(world, kind), 2000)
     world.broker.sync()
     every = positions(world)
@@ -269,7 +273,7 @@ def test_live_positions_are_limited_to_the_range_and_sorted(world: Restarts, kin
     assert list(live_positions(host, journal, end, end)) == []
 
 
-def test_live_positions_reflect_the_time_of_the_call(world: Restarts) -> None:
+def test_live_positions_reflect_the_time_of_the_call(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, 2000)
     world.broker.sync()
@@ -282,7 +286,7 @@ def test_live_positions_reflect_the_time_of_the_call(world: Restarts) -> None:
     assert list(later) == before
 
 
-def test_message_in_several_queues_is_listed_once(world: Restarts) -> None:
+def test_message_in_several_queues_is_listed_once(world: RestartableBroker) -> None:
     channel = declared(world)
     channel.declare_queue("r", durable=True, arguments={"x-queue-type": "quorum"})
     channel.declare_queue("transient")

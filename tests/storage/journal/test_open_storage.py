@@ -17,7 +17,7 @@ from minibroker.storage.journal.state import StoreState
 from minibroker.storage.segments import record
 from minibroker.storage.segments.recovery import Recovery
 
-from ...broker.restarts import PERSISTENT, Restarts
+from ...broker.restarts import PERSISTENT, RestartableBroker
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -32,7 +32,7 @@ def opened(files: FaultyFiles) -> OpenedLog:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     channel = world.channel()
     channel.declare_queue("q", durable=True)
     return channel
@@ -63,7 +63,9 @@ def test_an_empty_directory_is_a_new_log() -> None:
     assert list(storage.state.vhosts) == ["/"]
 
 
-def test_all_records_are_replayed_without_a_checkpoint(world: Restarts, channel: Channel) -> None:
+def test_all_records_are_replayed_without_a_checkpoint(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 5)
     world.broker.sync()
     storage = opened(world.files.after_kill())
@@ -72,7 +74,9 @@ def test_all_records_are_replayed_without_a_checkpoint(world: Restarts, channel:
     assert list(store.levels[0].seqs) == [1, 2, 3, 4, 5]
 
 
-def test_only_records_after_the_checkpoint_are_replayed(world: Restarts, channel: Channel) -> None:
+def test_only_records_after_the_checkpoint_are_replayed(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 5)
     world.checkpoint()
     publish(channel, 2)
@@ -85,7 +89,7 @@ def test_only_records_after_the_checkpoint_are_replayed(world: Restarts, channel
 
 
 def test_newest_checkpoint_is_used_and_older_ones_are_deleted(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     world.checkpoint()
     older = checkpoints.find(world.files)
@@ -98,7 +102,9 @@ def test_newest_checkpoint_is_used_and_older_ones_are_deleted(
     assert checkpoints.find(files) == newest != older
 
 
-def test_a_checkpoint_without_its_log_is_not_enough(world: Restarts, channel: Channel) -> None:
+def test_a_checkpoint_without_its_log_is_not_enough(
+    world: RestartableBroker, channel: Channel
+) -> None:
     publish(channel, 5)
     world.checkpoint()
     name = checkpoints.find(world.files)[0]
@@ -107,7 +113,7 @@ def test_a_checkpoint_without_its_log_is_not_enough(world: Restarts, channel: Ch
         assert opened(other).log.end == world.compactor.checkpoint
 
 
-def test_log_of_another_broker_is_rejected(world: Restarts, channel: Channel) -> None:
+def test_log_of_another_broker_is_rejected(world: RestartableBroker, channel: Channel) -> None:
     publish(channel, 5)
     world.checkpoint()
     name = checkpoints.find(world.files)[0]
@@ -122,7 +128,7 @@ def test_log_of_another_broker_is_rejected(world: Restarts, channel: Channel) ->
     assert files.contents() == before
 
 
-def test_newer_format_is_rejected(world: Restarts) -> None:
+def test_newer_format_is_rejected(world: RestartableBroker) -> None:
     world.checkpoint()
     (name,) = checkpoints.find(world.files)
     content = world.files.contents()[name]
@@ -168,7 +174,7 @@ def test_invalid_checkpoint_is_reported_as_corruption_with_its_location(
         opened(files)
 
 
-def test_torn_write_is_truncated_and_reported(world: Restarts, channel: Channel) -> None:
+def test_torn_write_is_truncated_and_reported(world: RestartableBroker, channel: Channel) -> None:
     publish(channel, 5)
     world.broker.sync()
     end = world.committer.log.end
@@ -188,7 +194,7 @@ def test_torn_write_is_truncated_and_reported(world: Restarts, channel: Channel)
 
 
 def test_small_log_is_fully_verified_and_a_large_one_only_after_the_checkpoint(
-    world: Restarts, channel: Channel, monkeypatch: pytest.MonkeyPatch
+    world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for _ in range(10):
         publish(channel, 20)
@@ -204,7 +210,7 @@ def test_small_log_is_fully_verified_and_a_large_one_only_after_the_checkpoint(
     assert opened(files).records == 0
 
 
-def test_unreadable_directory_raises_os_error(world: Restarts, channel: Channel) -> None:
+def test_unreadable_directory_raises_os_error(world: RestartableBroker, channel: Channel) -> None:
     publish(channel, 5)
     world.checkpoint()
     for kind in ("list", "open", "read"):
@@ -215,7 +221,7 @@ def test_unreadable_directory_raises_os_error(world: Restarts, channel: Channel)
         assert not files.opened
 
 
-def test_delayed_exchange_stores_are_restored(world: Restarts, channel: Channel) -> None:
+def test_delayed_exchange_stores_are_restored(world: RestartableBroker, channel: Channel) -> None:
     arguments = {"x-delayed-type": "direct"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=arguments)
     world.broker.sync()

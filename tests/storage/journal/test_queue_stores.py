@@ -16,8 +16,8 @@ from minibroker.storage.journal.messages import decode
 from minibroker.storage.segments import record
 from minibroker.storage.segments.record import from_bytes
 
-from ...broker.described import assert_usage_counts
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.durable_state import assert_usage_counts
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 TRANSIENT = Properties(delivery_mode=1)
 
 
-def batch(world: Restarts) -> list[tuple[int, Any]]:
+def batch(world: RestartableBroker) -> list[tuple[int, Any]]:
     """Commit the next batch, and return the kind and contents of each record.
 
     Time records, which accompany messages with a TTL or an age, are omitted.
@@ -52,7 +52,7 @@ def contents(kind: int, payload: bytes) -> Any:
 
 
 @pytest.fixture
-def channel(world: Restarts) -> Channel:
+def channel(world: RestartableBroker) -> Channel:
     """Declare a queue of each type, sync, and return the channel."""
     channel = world.channel()
     for name, kind in {"c": "classic", "q": "quorum", "s": "stream"}.items():
@@ -73,7 +73,7 @@ def taken(channel: Channel, queue: str) -> int:
 
 
 def test_changes_between_commits_are_merged_into_few_records(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     for number in range(6):
         channel.publish("", "c", b"%d" % number, PERSISTENT)
@@ -89,7 +89,7 @@ def test_changes_between_commits_are_merged_into_few_records(
 
 
 def test_message_consumed_before_the_commit_is_written_and_settled(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     channel.publish("", "c", b"m", PERSISTENT)
     channel.ack(taken(channel, "c"))
@@ -98,7 +98,7 @@ def test_message_consumed_before_the_commit_is_written_and_settled(
 
 
 def test_classic_queue_does_not_record_transient_messages(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     for _ in range(3):
         channel.publish("", "c", b"m", TRANSIENT)
@@ -110,7 +110,7 @@ def test_classic_queue_does_not_record_transient_messages(
 
 @pytest.mark.parametrize("queue", ["q", "s"])
 def test_classic_queue_does_not_persist_a_transient_message_that_another_queue_stores(
-    world: Restarts, channel: Channel, queue: str
+    world: RestartableBroker, channel: Channel, queue: str
 ) -> None:
     for _ in range(400):  # not so many that the classic queue spills them
         channel.publish("amq.fanout", "", b"m", TRANSIENT)
@@ -127,7 +127,7 @@ def test_classic_queue_does_not_persist_a_transient_message_that_another_queue_s
 
 
 def test_persisted_transient_message_is_confirmed_by_the_commit(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     channel.confirm_select()
     for queue in ("c", "q", "s"):
@@ -140,7 +140,9 @@ def test_persisted_transient_message_is_confirmed_by_the_commit(
 # -- quorum queues
 
 
-def test_quorum_requeue_is_recorded_with_its_counts(world: Restarts, channel: Channel) -> None:
+def test_quorum_requeue_is_recorded_with_its_counts(
+    world: RestartableBroker, channel: Channel
+) -> None:
     channel.publish("", "q", b"m", PERSISTENT)
     world.broker.sync()
     tag = taken(channel, "q")
@@ -155,7 +157,7 @@ def test_quorum_requeue_is_recorded_with_its_counts(world: Restarts, channel: Ch
 
 
 def test_message_delivered_before_the_commit_is_written_as_published(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     channel.publish("", "q", b"m", PERSISTENT)
     channel.reject(taken(channel, "q"))
@@ -172,7 +174,7 @@ def test_message_delivered_before_the_commit_is_written_as_published(
 
 
 def test_quorum_queue_persists_a_message_shared_with_another_queue(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     channel.publish("amq.fanout", "", b"m", PERSISTENT)
     assert [kind for kind, _ in batch(world)] == [kinds.MESSAGE]
@@ -185,7 +187,9 @@ def test_quorum_queue_persists_a_message_shared_with_another_queue(
 # -- streams
 
 
-def test_stream_records_its_first_offset_after_retention(world: Restarts, channel: Channel) -> None:
+def test_stream_records_its_first_offset_after_retention(
+    world: RestartableBroker, channel: Channel
+) -> None:
     channel.publish("", "s", b"four")
     channel.publish("", "s", b"five!")
     assert [kind for kind, _ in batch(world)] == [kinds.MESSAGE] * 2
@@ -195,7 +199,7 @@ def test_stream_records_its_first_offset_after_retention(world: Restarts, channe
     assert_usage_counts(world.broker)
 
 
-def test_reading_a_stream_is_not_recorded(world: Restarts, channel: Channel) -> None:
+def test_reading_a_stream_is_not_recorded(world: RestartableBroker, channel: Channel) -> None:
     channel.publish("", "s", b"m")
     world.broker.sync()
     channel.qos(10)
@@ -204,7 +208,7 @@ def test_reading_a_stream_is_not_recorded(world: Restarts, channel: Channel) -> 
     assert batch(world) == []
 
 
-def test_deleted_stream_releases_its_pages(world: Restarts, channel: Channel) -> None:
+def test_deleted_stream_releases_its_pages(world: RestartableBroker, channel: Channel) -> None:
     for _ in range(2000):
         channel.publish("", "s", b"m")
     world.broker.sync()
@@ -218,7 +222,7 @@ def test_deleted_stream_releases_its_pages(world: Restarts, channel: Channel) ->
 
 
 def test_delayed_exchange_records_held_and_released_messages(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     delayed = {"x-delayed-type": "fanout"}
     channel.declare_exchange("d", "x-delayed-message", durable=True, arguments=delayed)
@@ -236,7 +240,7 @@ def test_delayed_exchange_records_held_and_released_messages(
 # -- pages
 
 
-def page_of(world: Restarts, queue: str = "c") -> tuple[Any, Page]:
+def page_of(world: RestartableBroker, queue: str = "c") -> tuple[Any, Page]:
     """Return a queue's store and its first page."""
     found = world.broker.vhosts["/"].queues[queue]
     pieces = found.offsets.pieces() if queue == "s" else (p for *_, p in found.ready.pieces())  # type: ignore[attr-defined]  # any queue type
@@ -245,7 +249,7 @@ def page_of(world: Restarts, queue: str = "c") -> tuple[Any, Page]:
 
 @pytest.mark.parametrize("queue", ["c", "q", "s"])
 def test_loaded_page_restores_its_entries_completely(
-    world: Restarts, channel: Channel, queue: str
+    world: RestartableBroker, channel: Channel, queue: str
 ) -> None:
     for number in range(1000):
         channel.publish("", queue, b"%d" % number, persistent(expiration="5000"))
@@ -261,7 +265,7 @@ def test_loaded_page_restores_its_entries_completely(
 
 
 def test_corrupt_record_error_names_the_queue_file_and_offset(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     for _ in range(1000):
         channel.publish("", "c", bytes(10), PERSISTENT)
@@ -280,7 +284,7 @@ def test_corrupt_record_error_names_the_queue_file_and_offset(
     file.close()
 
 
-def test_memory_alarm_counts_only_entries_in_memory(world: Restarts) -> None:
+def test_memory_alarm_counts_only_entries_in_memory(world: RestartableBroker) -> None:
     world.options["memory_limit"] = 1 << 30
     channel = world.channel()
     channel.declare_queue("c", durable=True)
@@ -305,7 +309,7 @@ def test_memory_alarm_counts_only_entries_in_memory(world: Restarts) -> None:
     assert world.broker.memory_used == 0
 
 
-def test_memory_alarm_counts_entries_restored_at_startup(world: Restarts) -> None:
+def test_memory_alarm_counts_entries_restored_at_startup(world: RestartableBroker) -> None:
     world.options["memory_limit"] = 1 << 30
     for name, kind in {"c": "classic", "q": "quorum"}.items():
         channel = world.channel()
@@ -323,7 +327,7 @@ def test_memory_alarm_counts_entries_restored_at_startup(world: Restarts) -> Non
 
 
 def test_message_passing_through_queues_is_written_only_for_the_last(
-    world: Restarts, channel: Channel
+    world: RestartableBroker, channel: Channel
 ) -> None:
     for each in range(5):
         letters = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": str(each + 1)}

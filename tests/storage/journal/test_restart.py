@@ -15,8 +15,8 @@ from minibroker.model.profile import PROFILES
 from minibroker.model.queues import Queue, QuorumQueue
 from minibroker.model.queues.paged import Page
 
-from ...broker.described import assert_usage_counts, durable_state
-from ...broker.restarts import PERSISTENT, Restarts, persistent
+from ...broker.durable_state import assert_usage_counts, durable_state
+from ...broker.restarts import PERSISTENT, RestartableBroker, persistent
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 KINDS = pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
 
 
-def declared(world: Restarts, kind: str = "classic", **arguments: Any) -> Channel:
+def declared(world: RestartableBroker, kind: str = "classic", **arguments: Any) -> Channel:
     channel = world.channel()
     given = {f"x-{name.replace('_', '-')}": value for name, value in arguments.items()}
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind, **given})
@@ -39,19 +39,21 @@ def publish(channel: Channel, count: int, **properties: Any) -> None:
         channel.publish("", "q", b"%d" % number, persistent(**properties))
 
 
-def queue(world: Restarts) -> Queue:
+def queue(world: RestartableBroker) -> Queue:
     found = world.broker.vhosts["/"].queues["q"]
     assert isinstance(found, Queue)
     return found
 
 
-def test_a_new_directory_is_a_new_broker(world: Restarts) -> None:
+def test_a_new_directory_is_a_new_broker(world: RestartableBroker) -> None:
     fresh = Broker(clock=world.clock)
     assert durable_state(world.broker) == durable_state(fresh)
     fresh.close()
 
 
-def test_all_durable_state_is_restored(world: Restarts, restart: Callable[[], Broker]) -> None:
+def test_all_durable_state_is_restored(
+    world: RestartableBroker, restart: Callable[[], Broker]
+) -> None:
     broker = world.broker
     broker.add_vhost("v")
     broker.set_limits("v", queues=3)
@@ -77,7 +79,9 @@ def test_all_durable_state_is_restored(world: Restarts, restart: Callable[[], Br
     assert world.broker.vhosts["v"].queues["q"].message_count == 2
 
 
-def test_restored_state_is_not_recorded_again_but_later_changes_are(world: Restarts) -> None:
+def test_restored_state_is_not_recorded_again_but_later_changes_are(
+    world: RestartableBroker,
+) -> None:
     publish(declared(world), 3)
     world.restart()
     assert not world.committer.journal.has_work
@@ -88,7 +92,7 @@ def test_restored_state_is_not_recorded_again_but_later_changes_are(world: Resta
     assert world.committer.journal.has_work
 
 
-def test_effects_of_the_restart_are_recorded(world: Restarts) -> None:
+def test_effects_of_the_restart_are_recorded(world: RestartableBroker) -> None:
     """A restart increments a quorum queue's delivery counts, and the new counts persist."""
     channel = declared(world, "quorum")
     publish(channel, 1)
@@ -104,7 +108,7 @@ def test_effects_of_the_restart_are_recorded(world: Restarts) -> None:
 
 @KINDS
 def test_segments_count_their_live_entries_after_a_restart(
-    world: Restarts, restart: Callable[[], Broker], kind: str
+    world: RestartableBroker, restart: Callable[[], Broker], kind: str
 ) -> None:
     channel = declared(world, kind, **({"max_length_bytes": 5000} if kind == "stream" else {}))
     publish(channel, 2000)
@@ -121,7 +125,9 @@ def test_segments_count_their_live_entries_after_a_restart(
 
 
 @KINDS
-def test_a_restart_changes_nothing_wherever_the_checkpoint_was(world: Restarts, kind: str) -> None:
+def test_a_restart_changes_nothing_wherever_the_checkpoint_was(
+    world: RestartableBroker, kind: str
+) -> None:
     channel = declared(world, kind)
     for number in range(60):
         publish(channel, 30)
@@ -138,7 +144,7 @@ def test_a_restart_changes_nothing_wherever_the_checkpoint_was(world: Restarts, 
             channel = world.channel()
 
 
-def test_only_the_head_of_a_long_backlog_is_loaded(world: Restarts) -> None:
+def test_only_the_head_of_a_long_backlog_is_loaded(world: RestartableBroker) -> None:
     publish(declared(world), 3000)
     for end in (world.crash, world.restart):
         world.broker.sync()
@@ -153,7 +159,7 @@ def test_only_the_head_of_a_long_backlog_is_loaded(world: Restarts) -> None:
 def test_quorum_queue_survives_a_profile_change(
     clock: ManualClock, before: str, after: str
 ) -> None:
-    world = Restarts(clock, profile=before)
+    world = RestartableBroker(clock, profile=before)
     channel = declared(world, "quorum")
     for number in range(800):
         priority = (None, 0, 4, 5, 9, 31)[number % 6]
@@ -175,7 +181,7 @@ def test_quorum_queue_survives_a_profile_change(
 def test_entries_are_delivered_by_the_priorities_of_the_current_profile(
     clock: ManualClock,
 ) -> None:
-    world = Restarts(clock, profile="rabbitmq-3.10")
+    world = RestartableBroker(clock, profile="rabbitmq-3.10")
     channel = declared(world, "quorum")
     for priority in (1, 9, 2, 8):
         channel.publish("", "q", b"%d" % priority, persistent(priority=priority))
@@ -187,7 +193,7 @@ def test_entries_are_delivered_by_the_priorities_of_the_current_profile(
 
 
 def test_queue_that_a_newer_profile_would_reject_is_kept(clock: ManualClock) -> None:
-    world = Restarts(clock, profile="rabbitmq-3.10")
+    world = RestartableBroker(clock, profile="rabbitmq-3.10")
     channel = world.channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-mode": "lazy"})
     channel.publish("", "q", b"m", PERSISTENT)
@@ -198,7 +204,7 @@ def test_queue_that_a_newer_profile_would_reject_is_kept(clock: ManualClock) -> 
 
 
 def test_overdue_retry_is_delivered_immediately(clock: ManualClock) -> None:
-    world = Restarts(clock, profile="rabbitmq-4.3")
+    world = RestartableBroker(clock, profile="rabbitmq-4.3")
     channel = declared(world, "quorum", delayed_retry_type="all", delayed_retry_min=1000)
     publish(channel, 1)
     answer = channel.get("q")
@@ -213,7 +219,7 @@ def test_overdue_retry_is_delivered_immediately(clock: ManualClock) -> None:
     world.close()
 
 
-def test_unreadable_log_fails_to_open_and_is_left_unchanged(world: Restarts) -> None:
+def test_unreadable_log_fails_to_open_and_is_left_unchanged(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, 300)
     channel.get("q")
@@ -233,7 +239,7 @@ def test_unreadable_log_fails_to_open_and_is_left_unchanged(world: Restarts) -> 
             broker.close()
 
 
-def test_missing_live_record_is_corruption(world: Restarts) -> None:
+def test_missing_live_record_is_corruption(world: RestartableBroker) -> None:
     channel = declared(world)
     publish(channel, 3)
     channel.get("q")

@@ -49,7 +49,7 @@ class Application:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _collect_leaked_sockets(leaves_sockets: None) -> None:
+def _collect_leaked_sockets(collect_leaked_sockets: None) -> None:
     """Collect the sockets that Celery leaves open."""
 
 

@@ -9,7 +9,7 @@ import pytest
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Target, serve_control
 
-from .http_client import Caller
+from .http_client import ControlClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,8 +28,8 @@ def target(broker: TestBroker) -> Target:
 
 
 @pytest.fixture
-def api(target: Target) -> Iterator[Caller]:
+def api(target: Target) -> Iterator[ControlClient]:
     endpoint = serve_control(target)
-    with Caller(endpoint.url) as caller:
+    with ControlClient(endpoint.url) as caller:
         yield caller
     endpoint.close()

@@ -10,10 +10,10 @@ from urllib.parse import urlencode, urlsplit
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Caller"]
+__all__ = ["ControlClient"]
 
 
-class Caller:
+class ControlClient:
     """One HTTP connection to the control API. As a context manager, it closes on exit."""
 
     def __init__(self, url: str) -> None:
@@ -43,19 +43,19 @@ class Caller:
 
     def get(self, path: str, **fields: object) -> Any:
         """Send a GET request, assert status 200, and return the decoded JSON."""
-        return self.done("GET", path, **fields)
+        return self.expect_ok("GET", path, **fields)
 
     def post(self, path: str, **fields: object) -> Any:
         """Send a POST request, assert status 200, and return the decoded JSON."""
-        return self.done("POST", path, **fields)
+        return self.expect_ok("POST", path, **fields)
 
-    def done(self, method: str, path: str, **fields: object) -> Any:
+    def expect_ok(self, method: str, path: str, **fields: object) -> Any:
         """Send a request, assert status 200, and return the decoded JSON."""
         status, answer = self.call(method, path, **fields)
         assert status == 200, (status, answer)
         return answer
 
-    def refused(self, method: str, path: str, status: int, **fields: object) -> str:
+    def expect_error(self, method: str, path: str, status: int, **fields: object) -> str:
         """Send a request, assert that it fails with `status`, and return the error message."""
         got, answer = self.call(method, path, **fields)
         assert got == status, (got, answer)

@@ -10,7 +10,7 @@ import pytest
 from minibroker.testing.control import Endpoint, HttpError, control_handler, endpoint, routes
 
 from ...fuzz.targets.http import CONTROL_FIELDS
-from .http_client import Caller
+from .http_client import ControlClient
 
 BAD_VALUES = [True, -1, 10**30, 1e300, "", "9" * 5000, "²", "\x00é" * 200, [[1]], {"a": 2**64}]
 JSON = {"Content-Type": "application/json"}
@@ -38,7 +38,10 @@ def test_an_invalid_url_is_rejected(api):
 
 
 def test_values_that_json_lacks_become_strings():
-    with closing(Endpoint(lambda *_: [float("nan")])) as endpoint, Caller(endpoint.url) as caller:
+    with (
+        closing(Endpoint(lambda *_: [float("nan")])) as endpoint,
+        ControlClient(endpoint.url) as caller,
+    ):
         assert caller.get("/") == ["nan"]
 
 
@@ -47,7 +50,7 @@ def test_silent_connections_make_room_for_a_request(monkeypatch):
     with closing(Endpoint(lambda *_: "ok")) as server, ExitStack() as stack:
         address = server.server_address
         silent = [stack.enter_context(socket.create_connection(address, 100)) for _ in range(3)]
-        with Caller(server.url) as caller:
+        with ControlClient(server.url) as caller:
             assert caller.get("/") == "ok"
         assert silent[0].recv(1) == b""
 

@@ -12,7 +12,7 @@ import pytest
 from minibroker.testing.control import routes
 
 from ...support.counting import calls
-from .http_client import Caller
+from .http_client import ControlClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -29,7 +29,7 @@ def channel(broker: TestBroker) -> Iterator[Any]:
         connection.close()
 
 
-def test_queue_list_includes_a_clients_latest_changes(api: Caller, channel: Any) -> None:
+def test_queue_list_includes_a_clients_latest_changes(api: ControlClient, channel: Any) -> None:
     channel.queue_declare("orders", arguments={"x-max-length": 10})
     channel.basic_qos(prefetch_count=1)
     channel.basic_consume("orders", print, consumer_tag="tag")
@@ -56,14 +56,14 @@ def test_queue_list_includes_a_clients_latest_changes(api: Caller, channel: Any)
     assert api.get("/queues/orders")["ready"] == 2  # no message was consumed
 
 
-def test_a_queue_is_purged(api: Caller, channel: Any) -> None:
+def test_a_queue_is_purged(api: ControlClient, channel: Any) -> None:
     channel.queue_declare("a/b")
     channel.basic_publish("", "a/b", b"x")
-    assert api.done("DELETE", "/queues/a%2Fb/messages") == {"purged": 1}
+    assert api.expect_ok("DELETE", "/queues/a%2Fb/messages") == {"purged": 1}
     assert api.get("/queues/a%2Fb")["ready"] == 0
 
 
-def test_exchanges_and_bindings_are_shown(api: Caller, channel: Any) -> None:
+def test_exchanges_and_bindings_are_shown(api: ControlClient, channel: Any) -> None:
     channel.exchange_declare("events", "topic")
     channel.queue_declare("q")
     channel.queue_bind("q", "events", "a.#")
@@ -78,32 +78,32 @@ def test_exchanges_and_bindings_are_shown(api: Caller, channel: Any) -> None:
     )
 
 
-def test_unknown_name_is_404_with_the_known_names(api: Caller, channel: Any) -> None:
+def test_unknown_name_is_404_with_the_known_names(api: ControlClient, channel: Any) -> None:
     channel.queue_declare("orders")
     for method, path in (
         ("GET", "/queues/order"),
         ("GET", "/queues/order/messages"),
         ("DELETE", "/queues/order/messages"),
     ):
-        assert "did you mean 'orders'?" in api.refused(method, path, 404)
+        assert "did you mean 'orders'?" in api.expect_error(method, path, 404)
     for path in ("/queues", "/exchanges", "/bindings", "/connections", "/queues/q/messages"):
-        assert "virtual host 'v' does not exist" in api.refused("GET", path, 404, vhost="v")
-    api.refused("DELETE", "/connections/99", 404)
-    api.refused("DELETE", "/vhosts/v", 404)
-    api.refused("GET", "/queues/orders/messages", 400, limit="x")
+        assert "virtual host 'v' does not exist" in api.expect_error("GET", path, 404, vhost="v")
+    api.expect_error("DELETE", "/connections/99", 404)
+    api.expect_error("DELETE", "/vhosts/v", 404)
+    api.expect_error("GET", "/queues/orders/messages", 400, limit="x")
 
 
-def test_a_connection_is_shown_and_closed(api: Caller, channel: Any) -> None:
+def test_a_connection_is_shown_and_closed(api: ControlClient, channel: Any) -> None:
     (shown,) = api.get("/connections")["connections"]
     assert (shown["user"], shown["vhost"], shown["channels"][0]["number"]) == ("guest", "/", 1)
     assert api.get("/connections", vhost="/")["connections"] == [shown]
-    assert api.done("DELETE", f"/connections/{shown['number']}") == {"closed": shown["name"]}
+    assert api.expect_ok("DELETE", f"/connections/{shown['number']}") == {"closed": shown["name"]}
     with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="closed by the test"):
         channel.connection.process_data_events(20)
     assert api.get("/connections")["connections"] == []
 
 
-def test_publish_accepts_all_fields(api: Caller, channel: Any) -> None:
+def test_publish_accepts_all_fields(api: ControlClient, channel: Any) -> None:
     channel.queue_declare("q")
     response = api.post(
         "/publish",
@@ -134,7 +134,7 @@ def test_publish_accepts_all_fields(api: Caller, channel: Any) -> None:
     assert api.post("/publish", routing_key="nobody")["unroutable"]
 
 
-def test_consumer_receives_a_message_published_over_http(api: Caller, channel: Any) -> None:
+def test_consumer_receives_a_message_published_over_http(api: ControlClient, channel: Any) -> None:
     got: list[bytes] = []
     channel.queue_declare("q")
     channel.basic_consume("q", lambda *args: got.append(args[3]), auto_ack=True)
@@ -163,22 +163,22 @@ def test_consumer_receives_a_message_published_over_http(api: Caller, channel: A
     ],
 )
 def test_invalid_publish_reports_the_reason(
-    api: Caller, broker: TestBroker, fields: dict[str, object], status: int, expected: str
+    api: ControlClient, broker: TestBroker, fields: dict[str, object], status: int, expected: str
 ) -> None:
-    assert expected in api.refused("POST", "/publish", status, **fields)
+    assert expected in api.expect_error("POST", "/publish", status, **fields)
     assert broker.published() == []
     assert api.get("/connections")["connections"] == []
 
 
 def test_publish_fails_immediately_while_publishers_are_blocked(
-    api: Caller, broker: TestBroker
+    api: ControlClient, broker: TestBroker
 ) -> None:
     broker.model.flow_control.block("disk", lambda: "an example")
-    assert "an example" in api.refused("POST", "/publish", 409, routing_key="q", body="x")
+    assert "an example" in api.expect_error("POST", "/publish", 409, routing_key="q", body="x")
 
 
 def test_reset_keeps_only_the_initial_virtual_hosts(
-    api: Caller, broker: TestBroker, channel: Any
+    api: ControlClient, broker: TestBroker, channel: Any
 ) -> None:
     channel.exchange_declare("e")
     channel.queue_declare("q")
@@ -194,7 +194,9 @@ def test_reset_keeps_only_the_initial_virtual_hosts(
     assert api.get("/connections")["connections"] == []
 
 
-def test_every_test_can_have_a_virtual_host_of_its_own(api: Caller, broker: TestBroker) -> None:
+def test_every_test_can_have_a_virtual_host_of_its_own(
+    api: ControlClient, broker: TestBroker
+) -> None:
     created = api.post("/vhosts")
     assert created["name"] in broker.vhosts
     with pika.BlockingConnection(pika.URLParameters(created["url"])) as connection:
@@ -203,25 +205,27 @@ def test_every_test_can_have_a_virtual_host_of_its_own(api: Caller, broker: Test
             "q"
         ]
         assert api.get("/queues")["queues"] == []
-        assert api.done("DELETE", f"/vhosts/{created['name']}") == {"deleted": created["name"]}
+        assert api.expect_ok("DELETE", f"/vhosts/{created['name']}") == {"deleted": created["name"]}
         with pytest.raises(pika.exceptions.ConnectionClosedByBroker, match="is deleted"):
             connection.process_data_events(20)
     assert [each["name"] for each in api.get("/vhosts")["vhosts"]] == ["/"]
     assert api.post("/vhosts", name="a b")["url"].endswith("/a%20b")
 
 
-def test_invalid_virtual_host_creation_or_deletion_reports_the_reason(api: Caller) -> None:
-    assert "'/' already exists" in api.refused("POST", "/vhosts", 409, name="/")
-    assert "255 bytes" in api.refused("POST", "/vhosts", 400, name="x" * 256)
-    assert "use POST /reset to empty it" in api.refused("DELETE", "/vhosts/%2F", 409)
+def test_invalid_virtual_host_creation_or_deletion_reports_the_reason(api: ControlClient) -> None:
+    assert "'/' already exists" in api.expect_error("POST", "/vhosts", 409, name="/")
+    assert "255 bytes" in api.expect_error("POST", "/vhosts", 400, name="x" * 256)
+    assert "use POST /reset to empty it" in api.expect_error("DELETE", "/vhosts/%2F", 409)
 
 
-def test_concurrent_requests_are_handled(api: Caller, broker: TestBroker, channel: Any) -> None:
+def test_concurrent_requests_are_handled(
+    api: ControlClient, broker: TestBroker, channel: Any
+) -> None:
     channel.queue_declare("q")
     url = api.connection.host, api.connection.port
 
     def publish() -> None:
-        with Caller(f"http://{url[0]}:{url[1]}") as own:
+        with ControlClient(f"http://{url[0]}:{url[1]}") as own:
             for _ in range(20):
                 own.post("/publish", routing_key="q", body="x")
                 own.post("/clock/advance", by="1s")

@@ -11,12 +11,14 @@ from minibroker.clock import SystemClock
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Target, serve_control
 
-from .http_client import Caller
+from .http_client import ControlClient
 
 START = 1_767_225_600_000
 
 
-def test_clock_reports_the_time_and_the_next_deadline(api: Caller, broker: TestBroker) -> None:
+def test_clock_reports_the_time_and_the_next_deadline(
+    api: ControlClient, broker: TestBroker
+) -> None:
     assert api.get("/clock") == {
         "now": START,
         "iso": "2026-01-01T00:00:00.000+00:00",
@@ -30,7 +32,7 @@ def test_clock_reports_the_time_and_the_next_deadline(api: Caller, broker: TestB
 
 
 def test_half_an_hour_passes_and_a_message_expires_and_is_dead_lettered(
-    api: Caller, broker: TestBroker
+    api: ControlClient, broker: TestBroker
 ) -> None:
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
         channel = connection.channel()
@@ -54,7 +56,7 @@ def test_half_an_hour_passes_and_a_message_expires_and_is_dead_lettered(
         assert properties.headers["x-death"][0]["reason"] == "expired"
 
 
-def test_clock_advances_to_the_next_deadline(api: Caller, broker: TestBroker) -> None:
+def test_clock_advances_to_the_next_deadline(api: ControlClient, broker: TestBroker) -> None:
     with broker.connect() as connection:
         channel = connection.channel()
         for minutes in (20, 5):
@@ -62,13 +64,15 @@ def test_clock_advances_to_the_next_deadline(api: Caller, broker: TestBroker) ->
         assert api.post("/clock/advance_to_next")["now"] == START + 5 * 60_000
         assert list(broker.vhosts["/"].queues) == ["q20"]
         assert api.post("/clock/advance_to_next")["now"] == START + 20 * 60_000
-        assert api.refused("POST", "/clock/advance_to_next", 409).startswith(
+        assert api.expect_error("POST", "/clock/advance_to_next", 409).startswith(
             "there is no next deadline"
         )
         assert api.get("/clock")["now"] == START + 20 * 60_000
 
 
-def test_handshake_timeout_does_not_count_as_a_deadline(api: Caller, broker: TestBroker) -> None:
+def test_handshake_timeout_does_not_count_as_a_deadline(
+    api: ControlClient, broker: TestBroker
+) -> None:
     parts = urlsplit(broker.url)
     assert parts.hostname is not None
     with socket.create_connection((parts.hostname, parts.port), timeout=20) as sock:
@@ -76,22 +80,22 @@ def test_handshake_timeout_does_not_count_as_a_deadline(api: Caller, broker: Tes
         assert sock.recv(1)
         assert broker.next_deadline() is not None
         assert api.get("/clock")["next_deadline"] is None
-        api.refused("POST", "/clock/advance_to_next", 409)
+        api.expect_error("POST", "/clock/advance_to_next", 409)
 
 
-def test_invalid_duration_is_rejected_and_the_clock_is_unchanged(api: Caller) -> None:
+def test_invalid_duration_is_rejected_and_the_clock_is_unchanged(api: ControlClient) -> None:
     wrong: list[object] = ["x", "-1s", "", -1, True, None, [], 1e300, "99999999d"]
     for by in wrong:
-        assert "'by'" in api.refused("POST", "/clock/advance", 400, by=by)
-    assert "beyond the year 9999" in api.refused("POST", "/clock/advance", 400, by="9000000d")
-    assert "unknown field 'for'" in api.refused("POST", "/clock/advance", 400, **{"for": "1m"})
+        assert "'by'" in api.expect_error("POST", "/clock/advance", 400, by=by)
+    assert "beyond the year 9999" in api.expect_error("POST", "/clock/advance", 400, by="9000000d")
+    assert "unknown field 'for'" in api.expect_error("POST", "/clock/advance", 400, **{"for": "1m"})
     assert api.get("/clock")["now"] == START
 
 
 def test_clock_callback_receives_the_new_time(broker: TestBroker) -> None:
     moved: list[int] = []
     endpoint = serve_control(Target(broker, broker.server, on_clock_advance=moved.append))
-    with Caller(endpoint.url) as api:
+    with ControlClient(endpoint.url) as api:
         api.post("/clock/advance", by="1s")
     endpoint.close()
     assert moved == [START + 1000]
@@ -100,10 +104,10 @@ def test_clock_callback_receives_the_new_time(broker: TestBroker) -> None:
 def test_system_clock_is_reported_but_cannot_be_advanced() -> None:
     with TestBroker(clock=SystemClock()) as broker:
         endpoint = serve_control(Target(broker, broker.server))
-        with Caller(endpoint.url) as api:
+        with ControlClient(endpoint.url) as api:
             before = api.get("/clock")["now"]
             assert before > START
-            assert "--clock manual" in api.refused("POST", "/clock/advance", 409, by="1m")
-            assert "--clock manual" in api.refused("POST", "/clock/advance_to_next", 409)
+            assert "--clock manual" in api.expect_error("POST", "/clock/advance", 409, by="1m")
+            assert "--clock manual" in api.expect_error("POST", "/clock/advance_to_next", 409)
             assert api.get("/clock")["now"] < before + 60_000
         endpoint.close()

@@ -13,7 +13,7 @@ from minibroker.testing import TestBroker
 from minibroker.testing.control import BorrowedServer, HttpError, Target
 from minibroker.testing.control.target import connection_number
 
-from .http_client import Caller
+from .http_client import ControlClient
 
 
 def test_failed_lookup_lists_the_known_names(target: Target) -> None:
@@ -85,7 +85,9 @@ def test_reset_recreates_the_initial_virtual_hosts(target: Target) -> None:
     assert not target.broker.vhosts["/"].queues
 
 
-def test_settle_without_a_virtual_host_waits_for_all_of_them(target: Target, api: Caller) -> None:
+def test_settle_without_a_virtual_host_waits_for_all_of_them(
+    target: Target, api: ControlClient
+) -> None:
     target.broker.add_vhost("other")
     with target.broker.connect("other") as connection:
         channel = connection.channel()

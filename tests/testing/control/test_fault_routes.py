@@ -12,7 +12,7 @@ from minibroker.testing.control import Target, serve_control
 from minibroker.testing.control.fault_routes import ACTIONS
 from minibroker.testing.faults import Fault
 
-from .http_client import Caller
+from .http_client import ControlClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -33,7 +33,7 @@ def channel(broker: TestBroker) -> Iterator[Any]:
         connection.close()
 
 
-def test_a_connection_is_closed_after_the_third_publish(api: Caller, channel: Any) -> None:
+def test_a_connection_is_closed_after_the_third_publish(api: ControlClient, channel: Any) -> None:
     created = api.post(
         "/faults", at="publish", number=3, queue="q", do="close_connection", text="no"
     )
@@ -60,7 +60,7 @@ def test_every_action_is_available_over_http() -> None:
 
 @pytest.mark.parametrize("action", sorted(set(ACTIONS) - {"lose_ack", "out_of_order"}))
 def test_every_action_is_accepted_for_a_publish(
-    api: Caller, broker: TestBroker, action: str
+    api: ControlClient, broker: TestBroker, action: str
 ) -> None:
     code = 406 if action == "close_channel" else 320
     created = api.post("/faults", at="publish", do=[action], code=code, duration="5s")
@@ -68,7 +68,9 @@ def test_every_action_is_accepted_for_a_publish(
     assert len(broker.faults.at["publish"]) == 1
 
 
-def test_fault_can_repeat_fire_randomly_and_have_several_actions(api: Caller, channel: Any) -> None:
+def test_fault_can_repeat_fire_randomly_and_have_several_actions(
+    api: ControlClient, channel: Any
+) -> None:
     api.post("/faults", at="publish", number=2, every=True, times=2, do=["deliver_twice", "nack"])
     answers = []
     for _ in range(6):
@@ -83,7 +85,9 @@ def test_fault_can_repeat_fire_randomly_and_have_several_actions(api: Caller, ch
         channel.basic_publish("", "q", b"x")
 
 
-def test_invalid_fault_is_rejected_and_not_registered(api: Caller, broker: TestBroker) -> None:
+def test_invalid_fault_is_rejected_and_not_registered(
+    api: ControlClient, broker: TestBroker
+) -> None:
     for fields, expected in (
         ({"do": "nack"}, "'at' is required"),
         ({"at": "publish"}, "'do' must be one or more of close_connection"),
@@ -100,64 +104,68 @@ def test_invalid_fault_is_rejected_and_not_registered(api: Caller, broker: TestB
         ({"at": "publish", "do": "nack", "number": 0}, "events are numbered from 1"),
         ({"at": "connect", "do": "abort", "queue": "q"}, "filter does not apply to connect"),
     ):
-        assert expected in api.refused("POST", "/faults", 400, **fields), fields
+        assert expected in api.expect_error("POST", "/faults", 400, **fields), fields
     assert not any(broker.faults.at.values())
 
 
-def test_connections_are_closed_or_aborted_immediately(api: Caller, channel: Any) -> None:
+def test_connections_are_closed_or_aborted_immediately(api: ControlClient, channel: Any) -> None:
     (shown,) = api.get("/connections")["connections"]
     (happened,) = api.post("/faults/now", connection=str(shown["number"]), do="abort")["happened"]
     assert happened["text"] == f"abort() of {shown['name']}"
     with pytest.raises(pika.exceptions.StreamLostError):
         channel.connection.process_data_events(20)
-    assert "no open connection matches 'x'" in api.refused(
+    assert "no open connection matches 'x'" in api.expect_error(
         "POST", "/faults/now", 404, connection="x", do="abort"
     )
-    assert "one or more of" in api.refused("POST", "/faults/now", 400, do="nack")
-    assert "must be a single action" in api.refused(
+    assert "one or more of" in api.expect_error("POST", "/faults/now", 400, do="nack")
+    assert "must be a single action" in api.expect_error(
         "POST", "/faults/now", 400, do=["abort", "half_open"]
     )
-    assert "closes a channel" in api.refused(
+    assert "closes a channel" in api.expect_error(
         "POST", "/faults/now", 400, do="close_connection", code=406
     )
 
 
-def test_publishers_are_blocked_and_released(api: Caller, broker: TestBroker) -> None:
+def test_publishers_are_blocked_and_released(api: ControlClient, broker: TestBroker) -> None:
     api.post("/faults/block", duration="5s")
-    assert "blocked by an injected fault" in api.refused("POST", "/publish", 409, routing_key="q")
+    assert "blocked by an injected fault" in api.expect_error(
+        "POST", "/publish", 409, routing_key="q"
+    )
     api.post("/clock/advance", by="5s")
     api.post("/publish", routing_key="q")
     api.post("/faults/block")
     api.post("/faults/release")
     api.post("/publish", routing_key="q")
-    assert "'soon' is not a duration" in api.refused("POST", "/faults/block", 400, duration="soon")
+    assert "'soon' is not a duration" in api.expect_error(
+        "POST", "/faults/block", 400, duration="soon"
+    )
 
 
-def test_logins_are_refused(api: Caller, broker: TestBroker) -> None:
+def test_logins_are_refused(api: ControlClient, broker: TestBroker) -> None:
     url = pika.URLParameters(broker.url)
     api.post("/faults/refuse_logins", times=1, user="guest")
     with pytest.raises(pika.exceptions.ProbableAuthenticationError):
         pika.BlockingConnection(url)
     pika.BlockingConnection(url).close()
-    assert "must be at least 1" in api.refused("POST", "/faults/refuse_logins", 400, times=0)
+    assert "must be at least 1" in api.expect_error("POST", "/faults/refuse_logins", 400, times=0)
 
 
-def test_all_faults_can_be_removed(api: Caller, broker: TestBroker, channel: Any) -> None:
+def test_all_faults_can_be_removed(api: ControlClient, broker: TestBroker, channel: Any) -> None:
     api.post("/faults", at="publish", do="nack")
     api.post("/faults/split_writes", size=1)
-    assert "size (in bytes) and seed" in api.refused("POST", "/faults/split_writes", 400)
+    assert "size (in bytes) and seed" in api.expect_error("POST", "/faults/split_writes", 400)
     api.post("/faults/refuse_logins")
     api.post("/faults/now", do="half_open")
-    assert api.done("DELETE", "/faults") == {"killed": False, "waiting": [], "happened": []}
+    assert api.expect_ok("DELETE", "/faults") == {"killed": False, "waiting": [], "happened": []}
     assert broker.faults.clients.split is None
     api.post("/reset")  # aborts half-open connections
     with pytest.raises(pika.exceptions.StreamLostError):
         channel.connection.process_data_events(20)
 
 
-def test_reset_reports_the_faults_that_never_fired(api: Caller, channel: Any) -> None:
+def test_reset_reports_the_faults_that_never_fired(api: ControlClient, channel: Any) -> None:
     api.post("/faults", at="publish", queue="qq", do="nack")
-    api.refused("POST", "/faults", 400, at="publish", do="close_channel", code=320)
+    api.expect_error("POST", "/faults", 400, at="publish", do="close_channel", code=320)
     channel.basic_publish("", "q", b"x")
     assert api.post("/reset")["never_happened"] == [
         "faults.after(publish=1, queue='qq').nack() never fired: no publish matched queue 'qq' "
@@ -168,7 +176,7 @@ def test_reset_reports_the_faults_that_never_fired(api: Caller, channel: Any) ->
         channel.connection.process_data_events(20)
 
 
-def test_the_broker_is_killed_and_started_again(api: Caller, channel: Any) -> None:
+def test_the_broker_is_killed_and_started_again(api: ControlClient, channel: Any) -> None:
     channel.basic_publish("", "q", b"kept", PERSISTENT)
     channel.basic_publish("", "q", b"lost")
     response = api.post("/kill")
@@ -186,8 +194,8 @@ def test_the_broker_is_killed_and_started_again(api: Caller, channel: Any) -> No
 def test_kill_without_keep_is_rejected_with_a_data_directory(tmp_path: Path) -> None:
     with TestBroker(data=tmp_path) as broker:
         endpoint = serve_control(Target(broker, broker.server))
-        with Caller(endpoint.url) as api:
-            assert "not supported with a data directory" in api.refused(
+        with ControlClient(endpoint.url) as api:
+            assert "not supported with a data directory" in api.expect_error(
                 "POST", "/kill", 409, keep=False
             )
         endpoint.close()

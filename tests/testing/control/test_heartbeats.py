@@ -12,7 +12,7 @@ import pytest
 from minibroker.testing.waiting.heartbeats import heartbeat_checks_suspended, send_heartbeats
 from minibroker.wire.amqp import spec
 
-from ...cli.served import Client
+from ...support.raw_client import RawClient
 
 if TYPE_CHECKING:
     from minibroker.testing.control import Target
@@ -26,19 +26,13 @@ HEADER_AND_BODY = struct.pack(">BHIHHQHB", 2, 1, 14, 60, 0, 1, 0, 0xCE) + struct
 """The content frames of a one-byte message on channel 1."""
 
 
-class HeartbeatClient(Client):
-    """A client that requests heartbeats regardless of the broker's proposal, as many do."""
-
-    def send(self, channel: int, method: MethodRecord) -> None:
-        if isinstance(method, spec.ConnectionTuneOk):
-            method = spec.ConnectionTuneOk(method.channel_max, method.frame_max, 10)
-        super().send(channel, method)
-
-
 def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> None:
     port = urlsplit(target.server.url).port
     assert port is not None
-    with Client(port) as other, HeartbeatClient(port) as heartbeat_client:
+    with (
+        RawClient(port).open(1) as other,
+        RawClient(port).open(1, heartbeat=10) as heartbeat_client,
+    ):
         target.server.call_in_loop(lambda server: send_heartbeats(server, 0.001))
         received = b""
         while len(received) < 3 * len(HEARTBEAT):
@@ -55,8 +49,8 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
     assert port is not None
     checks = []
 
-    class Opening(HeartbeatClient):
-        def send(self, channel: int, method: MethodRecord) -> None:
+    class Opening(RawClient):
+        def send_method(self, channel: int, method: MethodRecord) -> None:
             if isinstance(method, spec.ConnectionOpen):
                 target.barrier()  # the broker has now read the heartbeat interval
                 target.server.call_in_loop(lambda server: send_heartbeats(server, 3600))
@@ -66,18 +60,18 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
                     self.socket.recv(1)
                 self.socket.settimeout(20)
                 checks.append(method)
-            super().send(channel, method)
+            super().send_method(channel, method)
 
-    with Opening(port):
+    with Opening(port).open(1, heartbeat=10):
         assert checks
 
 
 def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Target) -> None:
     port = urlsplit(target.server.url).port
     assert port is not None
-    with HeartbeatClient(port) as held:
+    with RawClient(port).open(1, heartbeat=10) as held:
         target.broker.model.flow_control.block("disk", lambda: "an example")
-        held.send(1, spec.BasicPublish("", "q"))
+        held.send_method(1, spec.BasicPublish("", "q"))
         held.socket.sendall(HEADER_AND_BODY)
         target.barrier()
         with heartbeat_checks_suspended(target.server):

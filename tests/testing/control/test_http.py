@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import re
 import socket
 import struct
 import threading
@@ -15,7 +14,7 @@ import pytest
 from minibroker.testing.control import Endpoint, HttpError
 
 from ...support.platforms import address_in_use
-from .http_client import Caller
+from .http_client import ControlClient
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -39,12 +38,12 @@ def endpoint() -> Iterator[Endpoint]:
 
 
 @pytest.fixture
-def caller(endpoint: Endpoint) -> Iterator[Caller]:
-    with Caller(endpoint.url) as caller:
+def caller(endpoint: Endpoint) -> Iterator[ControlClient]:
+    with ControlClient(endpoint.url) as caller:
         yield caller
 
 
-def test_query_and_body_fields_reach_the_handler(caller: Caller) -> None:
+def test_query_and_body_fields_reach_the_handler(caller: ControlClient) -> None:
     assert caller.get("/a/b%2Fc", x="1 2") == {
         "method": "GET",
         "path": "/a/b%2Fc",
@@ -54,13 +53,13 @@ def test_query_and_body_fields_reach_the_handler(caller: Caller) -> None:
     assert caller.raw("POST", "/a?v=w", b'{"x": 1}', JSON)[1]["fields"] == {"v": "w", "x": 1}
     assert caller.raw("POST", "/a", None, JSON)[1]["fields"] == {}
     assert caller.raw("POST", "/a", b"null", JSON)[1]["fields"] == {}
-    assert caller.done("DELETE", "/a", x="")["fields"] == {"x": ""}
+    assert caller.expect_ok("DELETE", "/a", x="")["fields"] == {"x": ""}
 
 
-def test_error_response_has_a_reason_and_keeps_the_connection_open(caller: Caller) -> None:
+def test_error_response_has_a_reason_and_keeps_the_connection_open(caller: ControlClient) -> None:
     assert caller.call("GET", "/wrong") == (409, {"error": "it is so", "holds": ["a"]})
     sock = caller.connection.sock
-    assert caller.refused("GET", "/broken", 500).endswith("RuntimeError('an example')")
+    assert caller.expect_error("GET", "/broken", 500).endswith("RuntimeError('an example')")
     assert caller.get("/a")["path"] == "/a"
     assert caller.connection.sock is sock
 
@@ -80,14 +79,14 @@ def test_request_from_a_browser_is_rejected(endpoint: Endpoint, headers: dict[st
     port = str(urlsplit(endpoint.url).port)
     sent = {name: value.replace("{port}", port) for name, value in headers.items()}
     for method in ("GET", "POST", "DELETE"):
-        with Caller(endpoint.url) as caller:
+        with ControlClient(endpoint.url) as caller:
             assert caller.raw(method, "/a", None, {**JSON, **sent})[0] == 403
 
 
 def test_every_loopback_host_name_is_accepted(endpoint: Endpoint) -> None:
     port = urlsplit(endpoint.url).port
     for name in ("localhost", "LOCALHOST", "127.0.0.1", "[::1]"):
-        with Caller(endpoint.url) as caller:
+        with ControlClient(endpoint.url) as caller:
             assert caller.raw("GET", "/a", None, {"Host": f"{name}:{port}"})[0] == 200
 
 
@@ -116,7 +115,7 @@ def test_malformed_request_reports_the_reason(
     status: int,
     expected: str,
 ) -> None:
-    with Caller(endpoint.url) as caller:
+    with ControlClient(endpoint.url) as caller:
         got, answer = caller.raw(method, path, body, headers)
         assert got == status
         assert expected in answer["error"]
@@ -151,7 +150,7 @@ def test_invalid_http_closes_the_connection(endpoint: Endpoint, sent: bytes, sta
     assert b'{"error": ' in (body or head)
 
 
-def test_unused_body_is_not_parsed_as_the_next_request(caller: Caller) -> None:
+def test_unused_body_is_not_parsed_as_the_next_request(caller: ControlClient) -> None:
     for path in ("/a?x=1&x=2", "/wrong"):
         assert caller.raw("POST", path, b'{"y": 1}', JSON)[0] in {400, 409}
         assert caller.raw("POST", path, b"{", JSON)[0] == 400
@@ -169,7 +168,7 @@ def test_waiting_request_does_not_block_other_requests() -> None:
 
     endpoint = Endpoint(answer)
     got: list[object] = []
-    with Caller(endpoint.url) as first, Caller(endpoint.url) as other:
+    with ControlClient(endpoint.url) as first, ControlClient(endpoint.url) as other:
         waiting = threading.Thread(target=lambda: got.append(first.get("/wait")))
         waiting.start()
         assert other.get("/go") is None
@@ -206,7 +205,7 @@ def test_client_disconnecting_before_the_response_is_not_an_error(
 def test_endpoint_listens_on_ipv6_and_stops_after_close() -> None:
     endpoint = Endpoint(echo, "::1")
     assert endpoint.url.startswith("http://[::1]:")
-    with Caller(endpoint.url) as caller:
+    with ControlClient(endpoint.url) as caller:
         assert caller.get("/a")["path"] == "/a"
     endpoint.close()
     endpoint.close()
@@ -218,7 +217,7 @@ def test_endpoint_listens_on_ipv6_and_stops_after_close() -> None:
 def test_a_port_in_use_is_an_error(endpoint: Endpoint) -> None:
     port = urlsplit(endpoint.url).port
     assert port is not None
-    with pytest.raises(OSError, match=re.escape(address_in_use())):
+    with pytest.raises(OSError, match=address_in_use()):
         Endpoint(echo, port=port)
 
 
@@ -233,7 +232,7 @@ def test_request_is_answered_once_a_file_descriptor_is_available(
         return accept(sock)
 
     monkeypatch.setattr(socket.socket, "accept", scarce)
-    with Caller(endpoint.url) as caller:
+    with ControlClient(endpoint.url) as caller:
         assert caller.get("/a")["path"] == "/a"
     [line] = caplog.records
     assert line.getMessage().startswith("accepting a request failed: [Errno 24] none")
@@ -251,7 +250,7 @@ def test_endpoint_keeps_running_after_an_error_in_its_thread(
 
     monkeypatch.setattr(Endpoint, "handle_timeout", fail)
     assert failed.wait(10)
-    with Caller(endpoint.url) as caller:
+    with ControlClient(endpoint.url) as caller:
         assert caller.get("/a")["path"] == "/a"
     [line] = caplog.records
     assert line.getMessage() == "the control API failed: ZeroDivisionError: on purpose"

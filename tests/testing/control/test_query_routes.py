@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from minibroker.broker.local import LocalConnection
     from minibroker.testing import TestBroker
 
-    from .http_client import Caller
+    from .http_client import ControlClient
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def publish(connection: LocalConnection, body: bytes, **properties: object) -> N
 
 
 def test_published_messages_are_filtered_by_their_fields(
-    api: Caller, connection: LocalConnection
+    api: ControlClient, connection: LocalConnection
 ) -> None:
     publish(connection, b"plain", message_id="1", headers={"a": 1})
     publish(connection, b'{"n": 2}', message_id="2", content_type="application/json", priority=5)
@@ -48,35 +48,39 @@ def test_published_messages_are_filtered_by_their_fields(
     assert api.get("/published", exchange="other")["published"] == []
     assert len(api.get("/published", exchange="")["published"]) == 2
     assert len(api.get("/published", mandatory="false")["published"]) == 2
-    assert "virtual host 'v' does not exist" in api.refused("GET", "/published", 404, vhost="v")
-    assert "unknown field 'colour'" in api.refused("GET", "/published", 400, colour="red")
-    assert "'headers'" in api.refused("GET", "/published", 400, headers="a")
+    assert "virtual host 'v' does not exist" in api.expect_error(
+        "GET", "/published", 404, vhost="v"
+    )
+    assert "unknown field 'colour'" in api.expect_error("GET", "/published", 400, colour="red")
+    assert "'headers'" in api.expect_error("GET", "/published", 400, headers="a")
 
 
-def test_published_messages_are_asserted(api: Caller, connection: LocalConnection) -> None:
+def test_published_messages_are_asserted(api: ControlClient, connection: LocalConnection) -> None:
     publish(connection, b'{"n": 2}', content_type="application/json", headers={"a": 1, "b": 2})
     one = api.post("/assert/published", body_json={"n": 2}, headers={"a": 1}, times=1)
     assert one["published"]["body"] == '{"n": 2}'
     api.post("/assert/published", body='{"n": 2}')
     api.post("/assert/not_published", body_json={"n": 3})
-    response = api.refused(
+    response = api.expect_error(
         "POST", "/assert/published", 409, body_json={"n": 3}, routing_key="orders"
     )
     assert response.startswith("no message was published")
     assert "{'n': 2}" in response
-    assert "1 message was published" in api.refused(
+    assert "1 message was published" in api.expect_error(
         "POST", "/assert/published", 409, routing_key="orders", times=2
     )
-    assert "a message was unexpectedly published" in api.refused(
+    assert "a message was unexpectedly published" in api.expect_error(
         "POST", "/assert/not_published", 409, headers={"b": 2}
     )
-    assert "a message was unexpectedly published" in api.refused(
+    assert "a message was unexpectedly published" in api.expect_error(
         "POST", "/assert/published", 409, routing_key="orders", times=0
     )
     assert api.post("/assert/published", routing_key="invoices", times=0) == {"published": None}
 
 
-def test_dead_letters_are_listed_and_asserted(api: Caller, connection: LocalConnection) -> None:
+def test_dead_letters_are_listed_and_asserted(
+    api: ControlClient, connection: LocalConnection
+) -> None:
     publish(connection, b"bad")
     channel = connection.channels[0]
     got = channel.get("orders")
@@ -86,35 +90,37 @@ def test_dead_letters_are_listed_and_asserted(api: Caller, connection: LocalConn
     assert (dead["body"], dead["to"]) == ("bad", ["dead"])
     assert api.get("/dead_letters", reason="expired")["dead_letters"] == []
     for method, path in (("GET", "/dead_letters"), ("POST", "/assert/dead_lettered")):
-        assert "unknown dead-letter reason 'expird'" in api.refused(
+        assert "unknown dead-letter reason 'expird'" in api.expect_error(
             method, path, 400, reason="expird"
         )
     found = api.post("/assert/dead_lettered", reason="rejected", body="bad", times=1)
     assert found["dead_lettered"]["queue"] == "orders"
     assert api.post("/assert/dead_lettered", reason="expired", times=0) == {"dead_lettered": None}
-    response = api.refused("POST", "/assert/dead_lettered", 409, reason="expired")
+    response = api.expect_error("POST", "/assert/dead_lettered", 409, reason="expired")
     assert response.startswith("no message was dead-lettered")
     assert "queue 'orders' (rejected" in response
 
 
-def test_a_queue_is_asserted(api: Caller, connection: LocalConnection) -> None:
+def test_a_queue_is_asserted(api: ControlClient, connection: LocalConnection) -> None:
     publish(connection, b"one")
     api.post("/assert/queue", name="orders", ready=1, unacked=0, consumers=0, bodies=["one"])
-    response = api.refused("POST", "/assert/queue", 409, name="orders", ready=0, bodies=["two"])
+    response = api.expect_error(
+        "POST", "/assert/queue", 409, name="orders", ready=0, bodies=["two"]
+    )
     assert "ready: 1, expected 0" in response
     assert "'one'" in response
-    assert "did you mean 'orders'?" in api.refused("POST", "/assert/queue", 409, name="order")
-    assert "'name' is required" in api.refused("POST", "/assert/queue", 400)
-    assert "'bodies' must be a list, got 'x'" in api.refused(
+    assert "did you mean 'orders'?" in api.expect_error("POST", "/assert/queue", 409, name="order")
+    assert "'name' is required" in api.expect_error("POST", "/assert/queue", 400)
+    assert "'bodies' must be a list, got 'x'" in api.expect_error(
         "POST", "/assert/queue", 400, name="orders", bodies="x"
     )
-    assert "'ready' must be a number, got 'x'" in api.refused(
+    assert "'ready' must be a number, got 'x'" in api.expect_error(
         "POST", "/assert/queue", 400, name="orders", ready="x"
     )
 
 
 def test_settle_names_the_holder_of_unacked_messages(
-    api: Caller, broker: TestBroker, connection: LocalConnection
+    api: ControlClient, broker: TestBroker, connection: LocalConnection
 ) -> None:
     publish(connection, b"held")
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as client:
@@ -125,16 +131,18 @@ def test_settle_names_the_holder_of_unacked_messages(
         assert status == 409
         assert answer["error"].startswith("not settled within 0 seconds:")
         assert "holds 1 unacked from queue 'orders': b'held'" in answer["holds"][0]
-        assert "virtual host 'v' does not exist" in api.refused("POST", "/settle", 404, vhost="v")
+        assert "virtual host 'v' does not exist" in api.expect_error(
+            "POST", "/settle", 404, vhost="v"
+        )
         channel.basic_ack(got.delivery_tag)
         assert api.post("/settle")["settled"]
-        response = api.refused("POST", "/settle", 409, consumed="orders,dead", timeout=0)
+        response = api.expect_error("POST", "/settle", 409, consumed="orders,dead", timeout=0)
         assert "queue 'orders' has no consumer" in response
         assert api.post("/settle", vhost="/", timeout=0)["settled"]
 
 
 def test_empty_clears_the_broker_while_clients_stay_connected(
-    api: Caller, connection: LocalConnection
+    api: ControlClient, connection: LocalConnection
 ) -> None:
     publish(connection, b"old")
     api.post("/faults", at="publish", queue="ordres", do="nack")
@@ -145,10 +153,10 @@ def test_empty_clears_the_broker_while_clients_stay_connected(
     fetched = connection.channel()
     publish(connection, b"held")
     assert fetched.get("orders")
-    assert "b'held'" in api.refused("POST", "/empty", 409, timeout=0)
+    assert "b'held'" in api.expect_error("POST", "/empty", 409, timeout=0)
 
 
-def test_errors_sent_to_clients_are_listed(api: Caller, broker: TestBroker) -> None:
+def test_errors_sent_to_clients_are_listed(api: ControlClient, broker: TestBroker) -> None:
     with pika.BlockingConnection(pika.URLParameters(broker.url)) as client:
         with pytest.raises(pika.exceptions.ChannelClosedByBroker):
             client.channel().queue_declare("none", passive=True)
@@ -158,7 +166,7 @@ def test_errors_sent_to_clients_are_listed(api: Caller, broker: TestBroker) -> N
 
 
 def test_explain_reports_how_a_message_would_be_routed(
-    api: Caller, connection: LocalConnection
+    api: ControlClient, connection: LocalConnection
 ) -> None:
     response = api.post("/explain", routing_key="orders")
     assert response["text"].endswith("goes to queue 'orders'")
@@ -166,7 +174,9 @@ def test_explain_reports_how_a_message_would_be_routed(
     assert api.post("/explain", exchange="none")["explanation"]["refused"] is not None
 
 
-def test_journey_lists_the_steps_of_a_message(api: Caller, connection: LocalConnection) -> None:
+def test_journey_lists_the_steps_of_a_message(
+    api: ControlClient, connection: LocalConnection
+) -> None:
     publish(connection, b"x", message_id="7", expiration="60000", correlation_id="c")
     api.post("/clock/advance", by="1m")
     response = api.get("/journey", message_id="7")
@@ -176,22 +186,22 @@ def test_journey_lists_the_steps_of_a_message(api: Caller, connection: LocalConn
     assert response["steps"][2]["queue"] == "orders"
     assert "expired in queue 'orders'" in response["text"]
     assert api.get("/journey", correlation_id="c") == response
-    assert "known message IDs: '7'" in api.refused("GET", "/journey", 404, message_id="8")
-    assert "'message_id' is required" in api.refused("GET", "/journey", 400)
+    assert "known message IDs: '7'" in api.expect_error("GET", "/journey", 404, message_id="8")
+    assert "'message_id' is required" in api.expect_error("GET", "/journey", 400)
 
 
-def test_lint_reports_topology_findings(api: Caller, connection: LocalConnection) -> None:
+def test_lint_reports_topology_findings(api: ControlClient, connection: LocalConnection) -> None:
     publish(connection, b"x")
     codes = [each["code"] for each in api.get("/lint")["findings"]]
     assert "unread-queue" in codes
     left = api.get("/lint", ignore=",".join(codes))["findings"]
     assert left == []
-    assert "unknown lint rule 'x'" in api.refused("GET", "/lint", 400, ignore="x")
+    assert "unknown lint rule 'x'" in api.expect_error("GET", "/lint", 400, ignore="x")
 
 
 @pytest.mark.parametrize("form", ["{},{}", " {}, {} ", "{},,{},"])
 def test_a_list_may_have_blanks_and_empty_entries(
-    api: Caller, connection: LocalConnection, form: str
+    api: ControlClient, connection: LocalConnection, form: str
 ) -> None:
     publish(connection, b"1")
     ignore = form.format("unread-queue", "leaked-connection")
@@ -205,12 +215,12 @@ def test_a_list_may_have_blanks_and_empty_entries(
 @pytest.mark.parametrize(
     "field", [{"mandatory": 1}, {"mandatory": "yes"}, {"message_id": 7}, {"routing_key": 7}]
 )
-def test_assert_not_published_rejects_a_field_of_the_wrong_type(api: Caller, field) -> None:
-    assert repr(*field) in api.refused("POST", "/assert/not_published", 400, **field)
+def test_assert_not_published_rejects_a_field_of_the_wrong_type(api: ControlClient, field) -> None:
+    assert repr(*field) in api.expect_error("POST", "/assert/not_published", 400, **field)
 
 
 def test_settle_reports_a_consumer_that_a_fault_disconnected(
-    api: Caller, connection: LocalConnection
+    api: ControlClient, connection: LocalConnection
 ) -> None:
     connection.channel().consume("orders")
     api.post("/faults/now", do="abort")
@@ -220,9 +230,9 @@ def test_settle_reports_a_consumer_that_a_fault_disconnected(
     assert "disconnected from queue 'orders'" in answer["warning"]
 
 
-def test_settle_skips_ignored_queues(api: Caller, connection: LocalConnection) -> None:
+def test_settle_skips_ignored_queues(api: ControlClient, connection: LocalConnection) -> None:
     publish(connection, b"held")
     connection.channel().get("orders")
-    assert "'queues'" in api.refused("POST", "/ignore_unacked", 400, queues="")
+    assert "'queues'" in api.expect_error("POST", "/ignore_unacked", 400, queues="")
     assert api.post("/ignore_unacked", queues="mail, ord*")["queues"] == ["mail", "ord*"]
     assert api.post("/settle", timeout=0)["settled"]

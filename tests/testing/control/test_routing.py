@@ -10,7 +10,7 @@ from minibroker.testing.control import HttpError, Target, routes, serve_control
 from minibroker.testing.control.routing import Request, Route, Router
 
 if TYPE_CHECKING:
-    from .http_client import Caller
+    from .http_client import ControlClient
 
 
 def echo(about: str, request: Request) -> object:
@@ -62,7 +62,7 @@ def test_unknown_path_method_or_field_is_named(
 # -- The route table
 
 
-def test_index_lists_all_routes(api: Caller) -> None:
+def test_index_lists_all_routes(api: ControlClient) -> None:
     response = api.get("/")
     assert response["minibroker"] == "test"
     listed = {(each["method"], each["path"]): each for each in response["routes"]}
@@ -83,7 +83,7 @@ def test_no_route_is_hidden_by_another_one() -> None:
         assert table._find(route.method, path)[0] is route
 
 
-def test_every_get_without_required_fields_succeeds(api: Caller) -> None:
+def test_every_get_without_required_fields_succeeds(api: ControlClient) -> None:
     for route in routes().routes:
         if route.method == "GET" and "{" not in route.path and route.path != "/journey":
             assert api.call("GET", route.path)[0] == 200

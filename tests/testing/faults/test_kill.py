@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import socket
 import threading
 from collections.abc import Callable
@@ -108,7 +107,7 @@ def test_confirmed_messages_survive_repeated_kills(tmp_path: Path) -> None:
 def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None:
     port = urlsplit(broker.url).port or 0
     broker.kill()
-    with socket.socket() as other, pytest.raises(OSError, match=re.escape(address_in_use())):
+    with socket.socket() as other, pytest.raises(OSError, match=address_in_use()):
         other.bind(("127.0.0.1", port))
     with socket.socket() as other, pytest.raises(ConnectionRefusedError):
         other.connect(("127.0.0.1", port))
@@ -118,7 +117,7 @@ def test_port_is_reserved_as_soon_as_the_server_stops_listening(broker):
     port = urlsplit(broker.url).port
     kill_nowait(broker, keep=True)  # as a fault does
     broker.hosted[0].call_in_loop(lambda _: None)
-    with socket.socket() as other, pytest.raises(OSError, match=re.escape(address_in_use())):
+    with socket.socket() as other, pytest.raises(OSError, match=address_in_use()):
         other.bind(("127.0.0.1", port))
 
 
@@ -129,7 +128,7 @@ def test_broker_stays_killed_if_its_port_is_taken(broker: TestBroker) -> None:
         other.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         other.bind(("127.0.0.1", port))
         other.listen()
-        with pytest.raises(OSError, match=re.escape(address_in_use())):
+        with pytest.raises(OSError, match=address_in_use()):
             broker.restart()
         assert broker.killed
     broker.restart()

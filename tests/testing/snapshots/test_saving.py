@@ -16,7 +16,7 @@ from minibroker.model.queues import Stream
 from minibroker.model.queues.paged import Page
 from minibroker.testing.snapshots import apply, take
 
-from ...broker.restarts import Restarts
+from ...broker.restarts import RestartableBroker
 from .contents import bodies, contents, entries
 
 
@@ -270,7 +270,7 @@ def test_snapshot_and_broker_do_not_affect_each_other(
 def test_snapshot_of_a_durable_broker_leaves_its_pages_on_disk(
     clock: ManualClock, make_broker: Callable[..., Broker]
 ) -> None:
-    world = Restarts(clock)
+    world = RestartableBroker(clock)
     channel = world.channel()
     count = 2000
     for name in ("q", "s"):

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
     from minibroker_client.transport.base import Address
 
-    from ..conftest import Side
+    from ..conftest import BrokerEnd
 
 
-class Roomy(MosquittoServer):
+class UnboundedMosquitto(MosquittoServer):
     """Mosquitto without its default limit of 1,000 queued messages, above which it drops them."""
 
     lines: Sequence[str] = ()
@@ -35,7 +35,7 @@ class Roomy(MosquittoServer):
         return command
 
 
-class Stranger:
+class MqttPeer:
     """A plain MQTT 5 client that records the messages it receives."""
 
     def __init__(
@@ -77,24 +77,24 @@ class Stranger:
 
 
 @pytest.fixture
-def mosquitto(other_programs: None, tmp_path: Path) -> Iterator[Roomy]:
+def mosquitto(third_party_server: None, tmp_path: Path) -> Iterator[UnboundedMosquitto]:
     """Yield a dedicated Mosquitto, which the test may reconfigure and restart."""
     directory = tmp_path / "mosquitto"
     directory.mkdir()
-    with Roomy(directory) as server:
+    with UnboundedMosquitto(directory) as server:
         yield server
 
 
 @pytest.fixture
-def mqtt_peer(mosquitto: Roomy) -> Iterator[Stranger]:
-    peer = Stranger(mosquitto)
+def mqtt_peer(mosquitto: UnboundedMosquitto) -> Iterator[MqttPeer]:
+    peer = MqttPeer(mosquitto)
     yield peer
     peer.close()
 
 
 @contextmanager
-def connect_peer(server: Roomy, **connect_options: Any) -> Iterator[Stranger]:
-    peer = Stranger(server, **connect_options)
+def connect_peer(server: UnboundedMosquitto, **connect_options: Any) -> Iterator[MqttPeer]:
+    peer = MqttPeer(server, **connect_options)
     try:
         yield peer
     finally:
@@ -102,7 +102,7 @@ def connect_peer(server: Roomy, **connect_options: Any) -> Iterator[Stranger]:
 
 
 @pytest.fixture
-def up(mosquitto: Roomy, near: Side) -> Callable[..., BridgeLink]:
+def up(mosquitto: UnboundedMosquitto, near: BrokerEnd) -> Callable[..., BridgeLink]:
     """Return a factory for links from `near` to Mosquitto."""
     return lambda **settings: BridgeLink(
         **{
@@ -113,7 +113,7 @@ def up(mosquitto: Roomy, near: Side) -> Callable[..., BridgeLink]:
 
 
 @pytest.fixture
-def down(mosquitto: Roomy, far: Side) -> Callable[..., BridgeLink]:
+def down(mosquitto: UnboundedMosquitto, far: BrokerEnd) -> Callable[..., BridgeLink]:
     """Return a factory for links from Mosquitto to `far`."""
     return lambda **settings: BridgeLink(
         **{

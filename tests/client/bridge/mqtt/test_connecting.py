@@ -24,11 +24,11 @@ from minibroker_client.transport.base import Listener
 
 from ....support.waiting import TIMEOUT
 from ..conftest import MakeLink
-from .conftest import Roomy, Stranger, address, address_of
+from .conftest import MqttPeer, UnboundedMosquitto, address, address_of
 
 
 @pytest.fixture
-def open_client(mosquitto: Roomy) -> Iterator[Callable[..., MqttClient]]:
+def open_client(mosquitto: UnboundedMosquitto) -> Iterator[Callable[..., MqttClient]]:
     wires: list[MqttClient] = []
 
     def open_client(side: str = "from", **settings: Any) -> MqttClient:
@@ -95,7 +95,7 @@ def test_another_client_with_the_same_id_takes_over_the_session(
 
 
 def test_an_oversized_packet_is_rejected_before_sending(
-    mosquitto: Roomy, open_client: Callable[..., MqttClient]
+    mosquitto: UnboundedMosquitto, open_client: Callable[..., MqttClient]
 ) -> None:
     mosquitto.lines = ["max_packet_size 1000"]
     mosquitto.restart()
@@ -106,7 +106,7 @@ def test_an_oversized_packet_is_rejected_before_sending(
     assert_confirmed(wire, 1)
 
 
-def test_a_wrong_password_is_refused(mosquitto: Roomy) -> None:
+def test_a_wrong_password_is_refused(mosquitto: UnboundedMosquitto) -> None:
     (mosquitto.directory / "passwords").write_text("")
     mosquitto.lines = ["allow_anonymous false", f"password_file {mosquitto.directory}/passwords"]
     mosquitto.restart()
@@ -117,7 +117,7 @@ def test_a_wrong_password_is_refused(mosquitto: Roomy) -> None:
         assert "secret" not in str(caught.value)
 
 
-def test_the_server_certificate_is_verified(mosquitto: Roomy, tmp_path: Path) -> None:
+def test_the_server_certificate_is_verified(mosquitto: UnboundedMosquitto, tmp_path: Path) -> None:
     authority = trustme.CA()
     certificate = authority.issue_cert("127.0.0.1")
     authority.cert_pem.write_to_path(str(tmp_path / "ca.pem"))
@@ -160,7 +160,7 @@ def test_a_connect_failure_names_the_url() -> None:
 NULL_LISTENER = Listener(lambda _: None, lambda _: None)
 
 
-def test_drain_times_out_when_no_messages_are_left(down: MakeLink, mqtt_peer: Stranger) -> None:
+def test_drain_times_out_when_no_messages_are_left(down: MakeLink, mqtt_peer: MqttPeer) -> None:
     connection = transport.connect(address_of(down(), "from"))
     inbox: list[Any] = []
     connection.channel(NULL_LISTENER).consume("s/#", inbox.append)
@@ -188,7 +188,7 @@ def test_a_target_has_a_channel_that_confirms(up: MakeLink) -> None:
     assert channel.closed
 
 
-def test_only_a_link_can_connect(mosquitto: Roomy) -> None:
+def test_only_a_link_can_connect(mosquitto: UnboundedMosquitto) -> None:
     for use in (transport.connect, transport.check):
         with pytest.raises(ValueError, match="can only be the source or target of a bridge"):
             use(address(mosquitto.url))

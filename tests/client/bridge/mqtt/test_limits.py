@@ -21,12 +21,12 @@ from minibroker_client.bridge.mqtt.settings import Settings
 from minibroker_client.transport.base import Listener
 
 from ....support.waiting import TIMEOUT, wait_until
-from ..conftest import Side
+from ..conftest import BrokerEnd
 from .conftest import QUICK_RETRIES, address, address_of
 from .server import MqttServer
 
 
-def up(near: Side, server: MqttServer, **settings: Any) -> BridgeLink:
+def up(near: BrokerEnd, server: MqttServer, **settings: Any) -> BridgeLink:
     defaults = {
         "name": "up",
         "source": near.where,
@@ -37,14 +37,14 @@ def up(near: Side, server: MqttServer, **settings: Any) -> BridgeLink:
     return BridgeLink(**{**defaults, **QUICK_RETRIES, **settings})
 
 
-def down(far: Side, server: MqttServer, **settings: Any) -> BridgeLink:
+def down(far: BrokerEnd, server: MqttServer, **settings: Any) -> BridgeLink:
     defaults = {"name": "down", "source": server.url, "queue": "s/#", "target": far.where}
     return BridgeLink(
         **{**defaults, "exchange": "", "routing_key": "q", **QUICK_RETRIES, **settings}
     )
 
 
-def publish_keys(near: Side, *keys: str, **values: Any) -> None:
+def publish_keys(near: BrokerEnd, *keys: str, **values: Any) -> None:
     """Publish one message per routing key to the queue `q`, with the key as its body."""
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     for key in keys:
@@ -53,7 +53,7 @@ def publish_keys(near: Side, *keys: str, **values: Any) -> None:
 
 @pytest.mark.parametrize("policy", ["drop", "retry"])
 def test_a_forbidden_topic_is_unfit_and_other_messages_are_forwarded(
-    near: Side, policy: str
+    near: BrokerEnd, policy: str
 ) -> None:
     publish_keys(near, "a", "no.way", "b")
     with (
@@ -69,7 +69,7 @@ def test_a_forbidden_topic_is_unfit_and_other_messages_are_forwarded(
     assert near.count() == 0 if policy == "drop" else near.count() >= 1
 
 
-def test_a_duplicate_puback_is_ignored(near: Side) -> None:
+def test_a_duplicate_puback_is_ignored(near: BrokerEnd) -> None:
     publish_keys(near, "a", "b")
     with MqttServer(acks=2) as server, Bridge(up(near, server)) as bridge:
         wait_until(lambda: bridge.health()["up"].forwarded == 2 or bridge.health()["up"].errors)
@@ -77,7 +77,7 @@ def test_a_duplicate_puback_is_ignored(near: Side) -> None:
     assert near.count() == 0
 
 
-def test_a_temporary_rejection_is_retried(near: Side) -> None:
+def test_a_temporary_rejection_is_retried(near: BrokerEnd) -> None:
     publish_keys(near, "a")
     with (
         MqttServer(puback_codes={"a": 0x97}) as server,
@@ -89,7 +89,7 @@ def test_a_temporary_rejection_is_retried(near: Side) -> None:
         assert bridge.health()["up"].dropped == 0
 
 
-def test_only_the_message_that_is_too_large_or_has_no_topic_is_unfit(near: Side) -> None:
+def test_only_the_message_that_is_too_large_or_has_no_topic_is_unfit(near: BrokerEnd) -> None:
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     for key, body in (("a", b"1"), ("a", b"x" * 300), ("a\nb", b"2"), ("a", b"3")):
         near.publish(body, key=key, exchange="amq.topic")
@@ -115,7 +115,7 @@ def test_a_packet_may_be_as_large_as_the_maximum_packet_size() -> None:
 
 
 def test_server_limits_below_the_requested_values_are_logged_once(
-    near: Side, far: Side, caplog: pytest.LogCaptureFixture
+    near: BrokerEnd, far: BrokerEnd, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING)
     publish_keys(near, "a")
@@ -138,7 +138,7 @@ def test_server_limits_below_the_requested_values_are_logged_once(
         assert sum(text in each for each in logged) == 1
 
 
-def test_a_lost_session_is_logged(far: Side, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_lost_session_is_logged(far: BrokerEnd, caplog: pytest.LogCaptureFixture) -> None:
     with MqttServer() as server, Bridge(down(far, server)):
         wait_until(lambda: len(server.filters) == 1)
         assert "lost the session" not in caplog.text
@@ -180,7 +180,7 @@ def test_a_rejected_subscription_reports_the_reason() -> None:
 
 @pytest.mark.parametrize("answers", [True, False])
 def test_the_client_falls_back_to_mqtt_3_1_1(
-    near: Side, caplog: pytest.LogCaptureFixture, answers: bool
+    near: BrokerEnd, caplog: pytest.LogCaptureFixture, answers: bool
 ) -> None:
     publish_keys(near, "a")
     with MqttServer(versions=(4,), answers_unknown=answers) as server:
@@ -190,7 +190,7 @@ def test_the_client_falls_back_to_mqtt_3_1_1(
     assert caplog.text.count("the server supports only MQTT 3.1.1") == 1
 
 
-def test_there_is_no_fallback_if_mqtt_5_is_requested_or_required(near: Side) -> None:
+def test_there_is_no_fallback_if_mqtt_5_is_requested_or_required(near: BrokerEnd) -> None:
     with MqttServer(versions=(4,)) as server:
         for settings in ({"target": f"{server.url}?protocol=5"}, {"opposite": ["down"]}):
             with Bridge(up(near, server, **settings)) as bridge:
@@ -251,7 +251,7 @@ def test_a_connection_can_be_ended_from_another_thread(how: str, silent: bool) -
         wire.close()
 
 
-def test_messages_received_during_a_queue_declare_are_dispatched(far: Side) -> None:
+def test_messages_received_during_a_queue_declare_are_dispatched(far: BrokerEnd) -> None:
     with MqttServer() as server:
         connection = transport.connect(address_of(down(far, server), "from"))
         channel = connection.channel(Listener(print, print))
@@ -268,7 +268,7 @@ def test_messages_received_during_a_queue_declare_are_dispatched(far: Side) -> N
         connection.close()
 
 
-def test_no_subscription_begins_with_a_dollar(far: Side) -> None:
+def test_no_subscription_begins_with_a_dollar(far: BrokerEnd) -> None:
     """AWS IoT closes the connection of a client that makes such a subscription."""
     for protocol in ("5", "3.1.1"):
         with MqttServer() as server:

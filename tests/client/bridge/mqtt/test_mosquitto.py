@@ -14,17 +14,17 @@ from minibroker.wire.amqp.spec import ConfirmSelect, QueueBind, QueueDeclare
 from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink
 
-from ....cli.served import environment
+from ....support.servers.serve import environment
 from ....support.waiting import TIMEOUT, wait_until
-from ..conftest import MakeLink, Side
+from ..conftest import BrokerEnd, MakeLink
 from ..test_kill import count
-from .conftest import QUICK_RETRIES, Roomy, Stranger, connect_peer
+from .conftest import QUICK_RETRIES, MqttPeer, UnboundedMosquitto, connect_peer
 
 BODIES = [b"%d" % number for number in range(600)]
 
 
 def test_topics_become_routing_keys_and_wildcards_filter_them(
-    down: MakeLink, far: Side, mqtt_peer: Stranger
+    down: MakeLink, far: BrokerEnd, mqtt_peer: MqttPeer
 ) -> None:
     far.raw.call(QueueBind("q", "amq.topic", "#"))
     link = down(queue="sensors/+/temp", exchange="amq.topic", routing_key=None)
@@ -38,7 +38,7 @@ def test_topics_become_routing_keys_and_wildcards_filter_them(
 
 
 def test_keys_become_topics_with_properties_in_order(
-    up: MakeLink, near: Side, mqtt_peer: Stranger
+    up: MakeLink, near: BrokerEnd, mqtt_peer: MqttPeer
 ) -> None:
     mqtt_peer.subscribe("site/#")
     near.raw.call(QueueBind("q", "amq.topic", "#"))
@@ -62,7 +62,7 @@ def test_keys_become_topics_with_properties_in_order(
 
 
 def test_retained_messages_are_stored_by_the_server_and_delivered_once(
-    up: MakeLink, down: MakeLink, near: Side, far: Side
+    up: MakeLink, down: MakeLink, near: BrokerEnd, far: BrokerEnd
 ) -> None:
     near.raw.call(QueueBind("q", "amq.topic", "#"))
     near.publish(b"1", key="s.1", exchange="amq.topic")
@@ -79,7 +79,7 @@ def test_retained_messages_are_stored_by_the_server_and_delivered_once(
 
 
 def test_protocol_3_1_1_carries_body_and_topic(
-    up: MakeLink, down: MakeLink, near: Side, far: Side
+    up: MakeLink, down: MakeLink, near: BrokerEnd, far: BrokerEnd
 ) -> None:
     older = {"protocol": "3.1.1"}
     near.raw.call(QueueBind("q", "amq.topic", "#"))
@@ -97,7 +97,9 @@ def test_protocol_3_1_1_carries_body_and_topic(
     assert len({each.properties.message_id for each in taken}) == 200
 
 
-def test_bidirectional_links_do_not_loop(mosquitto: Roomy, near: Side, mqtt_peer: Stranger) -> None:
+def test_bidirectional_links_do_not_loop(
+    mosquitto: UnboundedMosquitto, near: BrokerEnd, mqtt_peer: MqttPeer
+) -> None:
     for queue in ("out", "in"):
         near.raw.call(QueueDeclare(queue, durable=True))
         near.raw.call(QueueBind(queue, "amq.topic", "s.#"))
@@ -118,7 +120,7 @@ def test_bidirectional_links_do_not_loop(mosquitto: Roomy, near: Side, mqtt_peer
 
 
 def test_identical_messages_get_different_ids_and_a_redelivery_keeps_its_id(
-    down: MakeLink, far: Side, mqtt_peer: Stranger, caplog: pytest.LogCaptureFixture
+    down: MakeLink, far: BrokerEnd, mqtt_peer: MqttPeer, caplog: pytest.LogCaptureFixture
 ) -> None:
     link = down(unroutable="retry", exchange="", routing_key="not-there-yet")
     with Bridge(link) as bridge:
@@ -135,7 +137,7 @@ def test_identical_messages_get_different_ids_and_a_redelivery_keeps_its_id(
 
 
 def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
-    mosquitto: Roomy, up: MakeLink, near: Side, mqtt_peer: Stranger
+    mosquitto: UnboundedMosquitto, up: MakeLink, near: BrokerEnd, mqtt_peer: MqttPeer
 ) -> None:
     rules = mosquitto.directory / "acl"
     rules.write_text("topic readwrite open/#\n")
@@ -159,7 +161,7 @@ def test_one_message_that_mosquitto_rejects_does_not_block_the_link(
 
 
 def test_the_order_of_a_topic_is_preserved_for_each_qos(
-    down: MakeLink, far: Side, mqtt_peer: Stranger
+    down: MakeLink, far: BrokerEnd, mqtt_peer: MqttPeer
 ) -> None:
     """The order across QoS levels is not checked: Mosquitto forwards QoS 2 only after PUBREL."""
     with Bridge(down()) as bridge:
@@ -218,7 +220,7 @@ def kill_bridge_when(condition: Callable[[], object], *arguments: str) -> None:
 
 
 def test_killed_bridges_resume_where_they_stopped(
-    mosquitto: Roomy, down: MakeLink, far: Side, tmp_path: Path
+    mosquitto: UnboundedMosquitto, down: MakeLink, far: BrokerEnd, tmp_path: Path
 ) -> None:
     source_url = f"file://{tmp_path}/away"
     fill(source_url)
@@ -254,7 +256,7 @@ def test_killed_bridges_resume_where_they_stopped(
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
 def test_a_restarted_source_delivers_all_messages(
-    end: str, mosquitto: Roomy, down: MakeLink, far: Side
+    end: str, mosquitto: UnboundedMosquitto, down: MakeLink, far: BrokerEnd
 ) -> None:
     link = down(rate=1000)
     create_subscription(link)
@@ -274,7 +276,7 @@ def test_a_restarted_source_delivers_all_messages(
 
 
 def test_a_killed_target_receives_all_unconfirmed_messages_again(
-    mosquitto: Roomy, up: MakeLink, down: MakeLink, near: Side, far: Side
+    mosquitto: UnboundedMosquitto, up: MakeLink, down: MakeLink, near: BrokerEnd, far: BrokerEnd
 ) -> None:
     create_subscription(down())
     near.publish(*BODIES)
@@ -294,7 +296,7 @@ def test_a_killed_target_receives_all_unconfirmed_messages_again(
 
 
 def test_a_restarted_target_receives_all_messages(
-    mosquitto: Roomy, up: MakeLink, down: MakeLink, near: Side, far: Side
+    mosquitto: UnboundedMosquitto, up: MakeLink, down: MakeLink, near: BrokerEnd, far: BrokerEnd
 ) -> None:
     create_subscription(down())
     near.publish(*BODIES)
@@ -311,14 +313,14 @@ def test_a_restarted_target_receives_all_messages(
     assert_all_forwarded(far.take())
 
 
-def all_received(taken: list[Any], side: Side, first: int = 0) -> bool:
+def all_received(taken: list[Any], side: BrokerEnd, first: int = 0) -> bool:
     """Move ready messages to `taken`, and return whether it includes all of `BODIES[first:]`."""
     taken += side.take()
     return {bytes(each.body) for each in taken} >= set(BODIES[first:])
 
 
 def test_the_link_retries_while_the_server_is_down(
-    mosquitto: Roomy, up: MakeLink, near: Side
+    mosquitto: UnboundedMosquitto, up: MakeLink, near: BrokerEnd
 ) -> None:
     mosquitto.kill()
     near.publish(b"1")

@@ -42,7 +42,7 @@ def test_credit_is_granted_as_deliveries_are_taken(broker: Broker) -> None:
     channel.consume("q", pair.deliveries.append, no_ack=True)
     bodies = [bytes(100)] * 50
     pair.publish(channel, *bodies)
-    pair.talk()
+    pair.run_until_idle()
     assert len(pair.client.inbox) <= 11
     assert pair.drain() == bodies
 
@@ -133,11 +133,11 @@ def test_a_concurrent_publish_does_not_change_the_route(broker: Broker) -> None:
         def __enter__(self):
             pair.client.guard = nullcontext()
             channel.publish("", "b", b"2", Properties())
-            pair.talk()
+            pair.run_until_idle()
 
     pair.client.guard = Meanwhile()
     channel.publish("", "a", b"1", Properties())
-    pair.talk()
+    pair.run_until_idle()
     queues = broker.vhosts["/"].queues
     assert [len(queues[name].ready) for name in ("a", "b")] == [1, 1]
 

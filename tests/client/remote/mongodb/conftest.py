@@ -11,7 +11,7 @@ from minibroker_client.remote.mongodb import MongoDriver
 
 from ....support.servers.shared import shared_server
 from ..drivers import declare, driver_factory
-from ..places import address_of, url_of
+from ..namespaces import address_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def address(other_programs: None) -> Address:
+def address(third_party_server: None) -> Address:
     return address_of(url_of(shared_server("mongodb")), {})
 
 

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-def client_arguments(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+def client_arguments(third_party_server: None, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Record the URL and options passed to pymongo, and connect to the shared server instead."""
     recorded: list[Any] = []
     shared_url = shared_server("mongodb").url

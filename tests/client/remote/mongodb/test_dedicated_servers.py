@@ -18,7 +18,7 @@ from minibroker_client.remote.mongodb import MongoDriver
 from ....support.servers.backends import MongoServer
 from ....support.waiting import TIMEOUT
 from ..drivers import bodies, declare, lease, put
-from ..places import address_of
+from ..namespaces import address_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

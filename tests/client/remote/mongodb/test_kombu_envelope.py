@@ -37,7 +37,7 @@ def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.fixture
-def peers(other_programs: None, kombu_clients: None) -> Iterator[Peers]:
+def peers(third_party_server: None, kombu_clients: None) -> Iterator[Peers]:
     server = shared_server("mongodb")
     url = f"mongodb://{server.host}:{server.port}/t{secrets.token_hex(6)}"
     created = Peers(url, url, {}, {"polling_interval": 0.02})

@@ -18,7 +18,7 @@ from minibroker_client.settings.parameters import Parameters
 from ....support.servers.backends import NatsServer
 from ....support.servers.shared import shared_server
 from ..drivers import declare, driver_factory
-from ..places import address_of, url_of
+from ..namespaces import address_of, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -64,7 +64,7 @@ class ConfiguredServer(NatsServer):
 
 
 @pytest.fixture
-def server(other_programs: None, tmp_path: Path) -> Iterator[ConfiguredServer]:
+def server(third_party_server: None, tmp_path: Path) -> Iterator[ConfiguredServer]:
     """Yield a dedicated server for the test to configure and start."""
     server = ConfiguredServer(tmp_path)
     if server.service:
@@ -78,7 +78,7 @@ def address_at(port: int, user: str = "", query: str = "", **options: Any) -> Ad
 
 
 @pytest.fixture
-def address(other_programs: None) -> Address:
+def address(third_party_server: None) -> Address:
     return address_of(url_of(shared_server("nats")), {"lease": 5})
 
 
@@ -97,7 +97,7 @@ def driver(open_driver: OpenDriver) -> NatsDriver:
 
 
 @pytest.fixture
-def plain_client(other_programs: None) -> Iterator[PlainClient]:
+def plain_client(third_party_server: None) -> Iterator[PlainClient]:
     plain_client = PlainClient(shared_server("nats").url)
     yield plain_client
     plain_client.close()

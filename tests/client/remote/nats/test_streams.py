@@ -112,7 +112,7 @@ class LimitedServer(NatsServer):
 
 
 @pytest.fixture
-def limited(other_programs: None, tmp_path: Path) -> Iterator[LimitedServer]:
+def limited(third_party_server: None, tmp_path: Path) -> Iterator[LimitedServer]:
     with LimitedServer(tmp_path) as server:
         if server.service:
             pytest.skip("a real service has its own accounts")

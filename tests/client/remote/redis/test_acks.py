@@ -12,7 +12,7 @@ import redis
 from minibroker_client.remote.driver import DriverError, Leased
 from minibroker_client.remote.redis.acks import AckConnection, AckTarget
 
-from ....support.forking import FORKS, in_a_child
+from ....support.forking import FORK_MARKS, run_in_fork
 from ....support.waiting import wait_until
 from ..drivers import bodies, declare, outgoing, put
 from .conftest import delete_keys, expire_leases, key, lease, limited_user
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from .conftest import OpenDriver
 
 Pair = tuple["RedisDriver", "RedisDriver"]
-pytestmark = FORKS
+pytestmark = FORK_MARKS
 TARGET = AckTarget(SimpleNamespace(sha="sha", script=""), ["k"])
 INTERVAL = "minibroker_client.remote.redis.acks.REPORT_INTERVAL"
 LEASE = Leased("q", (), outgoing().message)
@@ -201,7 +201,7 @@ def test_pipelined_acks_survive_the_process_exit(open_driver: OpenDriver) -> Non
         return {each["id"] for each in driver.client.client_list()}
 
     before = clients()
-    assert in_a_child(ack) == ""
+    assert run_in_fork(ack) == ""
     wait_until(lambda: clients() <= before, "the server to read all of the child's acks")
     expire_leases(driver)
     assert len(lease(driver, 300)) == 50

@@ -36,7 +36,9 @@ class Node(RedisServer):
 
 
 @pytest.fixture(scope="module")
-def cluster(other_programs: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
+def cluster(
+    third_party_server: None, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[list[Node]]:
     redis = pytest.importorskip("redis")
     nodes = [Node(tmp_path_factory.mktemp("node")) for _ in range(2)]
     if nodes[0].service:

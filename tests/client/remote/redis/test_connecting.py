@@ -73,7 +73,7 @@ class Sentinel(RedisServer):
 
 
 @pytest.fixture
-def server(other_programs: None, tmp_path: Path) -> Iterator[SocketRedis]:
+def server(third_party_server: None, tmp_path: Path) -> Iterator[SocketRedis]:
     with SocketRedis(tmp_path) as server:
         if server.service:
             pytest.skip("a real service has its own addresses")

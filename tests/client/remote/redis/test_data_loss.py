@@ -16,7 +16,7 @@ from minibroker_client.remote.topology import entity_key
 from ....support.servers.backends import RedisServer
 from ....support.servers.shared import shared_server
 from ..drivers import bodies, declare, driver_factory, outgoing, put
-from ..places import address_of
+from ..namespaces import address_of
 from .admin import delete_queue, erase
 from .conftest import lease, limited_user
 
@@ -132,7 +132,9 @@ class SnapshotRedis(RedisServer):
 
 
 @pytest.fixture(scope="module")
-def server(other_programs: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def server(
+    third_party_server: None, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[RedisServer]:
     with SnapshotRedis(tmp_path_factory.mktemp("snapshots")) as server:
         yield server
 

@@ -31,7 +31,9 @@ KINDS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
 
 
 @pytest.fixture(scope="module")
-def server(other_programs: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RedisServer]:
+def server(
+    third_party_server: None, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[RedisServer]:
     with RedisServer(tmp_path_factory.mktemp("full")) as server:
         if server.service:
             pytest.skip("a real service is not filled")

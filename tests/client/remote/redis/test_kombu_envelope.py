@@ -25,7 +25,7 @@ celery = require_module("celery")
 
 
 @pytest.fixture
-def peers(other_programs: None) -> Iterator[Peers]:
+def peers(third_party_server: None) -> Iterator[Peers]:
     url = shared_server("redis").url
     prefix = {"global_keyprefix": f"t{secrets.token_hex(4)}:"}
     created = Peers(url, url, prefix, prefix)
@@ -34,7 +34,7 @@ def peers(other_programs: None) -> Iterator[Peers]:
 
 
 @pytest.fixture
-def redis_client(other_programs: None) -> Iterator[Any]:
+def redis_client(third_party_server: None) -> Iterator[Any]:
     with redis.Redis.from_url(shared_server("redis").url) as created:
         yield created
 

@@ -28,7 +28,7 @@ Q = "q"
 
 
 @pytest.fixture
-def open_driver(other_programs: None) -> Iterator[OpenDriver]:
+def open_driver(third_party_server: None) -> Iterator[OpenDriver]:
     url, prefix = shared_server("redis").url, f"t{secrets.token_hex(4)}:"
     drivers: list[RedisDriver] = []
 

@@ -35,7 +35,7 @@ class SecureRedis(RedisServer):
 
 
 @pytest.fixture
-def server(other_programs: None, tmp_path: Path) -> Iterator[SecureRedis]:
+def server(third_party_server: None, tmp_path: Path) -> Iterator[SecureRedis]:
     with SecureRedis(tmp_path) as server:
         if server.service:
             pytest.skip("a real service has its own certificate")

@@ -8,7 +8,7 @@ from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from minibroker_client.remote.topology import entity_key
 
 from ..drivers import declare, outgoing
-from ..places import clients_in_namespace
+from ..namespaces import clients_in_namespace
 from ..topology_contract import TopologyContract
 from .conftest import limited_user
 
@@ -90,7 +90,7 @@ def test_a_user_without_access_to_the_change_stream_still_works(
         assert topology.load() == one.topology.load() == {"b": "", "c": ""}
 
 
-@pytest.mark.usefixtures("other_programs")
+@pytest.mark.usefixtures("third_party_server")
 @pytest.mark.parametrize("before", [{}, {"x-max-priority": 2}])
 @pytest.mark.parametrize("after", [{"x-message-ttl": 600_000}, {"x-max-priority": 5}])
 def test_a_queue_recreated_by_another_client_gets_a_message_once_in_any_layout(
@@ -106,7 +106,7 @@ def test_a_queue_recreated_by_another_client_gets_a_message_once_in_any_layout(
 
 
 def test_messages_put_into_a_queue_deleted_by_another_client_are_removed(
-    tmp_path: Path, layout: str, other_programs: None
+    tmp_path: Path, layout: str, third_party_server: None
 ) -> None:
     method = QueueDeclare("q", arguments={"x-redis-layout": layout})
     with clients_in_namespace("redis", tmp_path) as open_driver:

@@ -83,7 +83,7 @@ class Sandbox:
 
 @pytest.fixture(scope="session")
 def emulator(
-    other_programs: None, tmp_path_factory: pytest.TempPathFactory
+    third_party_server: None, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[ServiceBusServer]:
     pytest.importorskip("azure.servicebus")
     with ServiceBusServer(tmp_path_factory.mktemp("servicebus"), lock=LOCK) as server:
@@ -103,7 +103,7 @@ def driver(sandbox: Sandbox) -> ServiceBusDriver:
 
 
 @pytest.fixture
-def dedicated_sandbox(other_programs: None, tmp_path: Path) -> Iterator[Callable[..., Sandbox]]:
+def dedicated_sandbox(third_party_server: None, tmp_path: Path) -> Iterator[Callable[..., Sandbox]]:
     """Yield a function that creates a sandbox on a dedicated server, which the test may kill."""
     pytest.importorskip("azure.servicebus")
 

@@ -21,7 +21,7 @@ from minibroker_client.remote.servicebus.messages import (
 from ....support.installed import require_module
 from ....support.servers.shared import shared_server
 from ..kombu_peers import KombuContract, Peers
-from ..places import url_of
+from ..namespaces import url_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -68,7 +68,7 @@ class Management:
 
 
 @pytest.fixture
-def peers(other_programs: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Peers]:
+def peers(third_party_server: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Peers]:
     server = shared_server("azureservicebus")
     url, channel = url_of(server), kombu_transport.Channel
 

@@ -20,7 +20,7 @@ from minibroker_client.remote.sqs.messages import KombuFormat, decode_message, p
 
 from ....support.servers.shared import shared_server
 from ..kombu_peers import KombuContract, Peers, next_delivery
-from ..places import url_of
+from ..namespaces import url_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -30,7 +30,7 @@ FORM = KombuFormat()
 
 
 @pytest.fixture
-def peers(other_programs: None) -> Iterator[Peers]:
+def peers(third_party_server: None) -> Iterator[Peers]:
     url = url_of(shared_server("moto"))
     prefix = {"queue_name_prefix": f"t{secrets.token_hex(4)}.", "region": "us-east-1"}
     # Kombu polls without pauses. No test waits for its visibility timeout.

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import Any
+
+from minibroker.common.unix_time import utc_datetime
 
 from ....support.installed import require_module
 from .aiormq_plain import AsyncioChannel, AsyncioConnection
@@ -41,7 +42,7 @@ def _build_message(body: bytes, properties: dict[str, Any] | None) -> Any:
     if "expiration" in values:
         values["expiration"] = int(values["expiration"]) / 1000
     if "timestamp" in values:
-        values["timestamp"] = datetime.fromtimestamp(values["timestamp"], UTC)
+        values["timestamp"] = utc_datetime(values["timestamp"])
     if "headers" in values:
         values["headers"] = {
             key: bytearray(value) if isinstance(value, bytes) else value

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Coroutine
-from datetime import UTC, datetime
 from typing import Any
+
+from minibroker.common.unix_time import utc_datetime
 
 from .base import TIMEOUT
 
@@ -66,7 +67,7 @@ def to_pamqp(properties: dict[str, Any] | None) -> dict[str, Any]:
     if "type" in sent:
         sent["message_type"] = sent.pop("type")
     if "timestamp" in sent:
-        sent["timestamp"] = datetime.fromtimestamp(sent["timestamp"], UTC)
+        sent["timestamp"] = utc_datetime(sent["timestamp"])
     if "headers" in sent:
         headers = sent["headers"].items()
         sent["headers"] = {

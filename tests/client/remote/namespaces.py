@@ -34,9 +34,8 @@ __all__ = [
     "SHORT",
     "address_of",
     "clients_in_namespace",
+    "empty_redis_database",
     "howto_driver",
-    "own_database",
-    "place_of",
 ]  # fmt: skip
 
 HOWTO = Path(__file__).resolve().parents[3] / "docs" / "howto-transport.md"
@@ -63,12 +62,6 @@ def howto_driver() -> str:
     return "sqlite"
 
 
-@contextmanager
-def place_of(kind: str) -> Iterator[str]:
-    """Yield the client URL of the shared server of this kind."""
-    yield url_of(shared_server(kind))
-
-
 def url_of(server: BackendServer) -> str:
     """Return a server's URL in the client's format, which may differ from `server.url`."""
     if server.service:
@@ -81,7 +74,7 @@ def url_of(server: BackendServer) -> str:
     return server.url
 
 
-def own_database() -> str:
+def empty_redis_database() -> str:
     """Flush a database of the shared Redis that holds no test's namespace, and return its URL."""
     import redis  # noqa: PLC0415 -- an optional dependency
 
