@@ -6,7 +6,7 @@ PY := $(VENV)/bin/python
 PYTHON ?=
 # Interpreters that test the built wheel: make wheel-test WHEEL_PYTHON="python3.12 python3.13"
 WHEEL_PYTHON ?= $(PY)
-PIP := $(PY) -m pip --disable-pip-version-check --quiet
+INSTALL := .ci/uv pip install --python $(PY) --editable
 PYTEST := $(PY) -m pytest -q
 CODE := minibroker client examples tests bench .ci docs/site
 FORMATTED := $(CODE) docs/examples
@@ -128,23 +128,23 @@ clean:  ## Remove .venv, build output and caches
 
 $(VENV)/run.stamp: pyproject.toml .ci/make-venv
 	@.ci/make-venv $(VENV) $(PYTHON)
-	$(PIP) install --editable '.[management]'
+	$(PY) -m pip --disable-pip-version-check --quiet install --editable '.[management]'
 	@touch $@
 
 $(VENV)/test.stamp: $(VENV)/run.stamp
-	$(PIP) install --editable '.[test]'
+	$(INSTALL) '.[test]'
 	@touch $@
 
 $(VENV)/interop.stamp: $(VENV)/test.stamp
-	$(PIP) install --editable '.[interop]'
+	$(INSTALL) '.[interop]'
 	@touch $@
 
 $(VENV)/bench.stamp: $(VENV)/test.stamp
-	$(PIP) install --editable '.[bench]'
+	$(INSTALL) '.[bench]'
 	@touch $@
 
 $(VENV)/docs.stamp: $(VENV)/run.stamp
-	$(PIP) install --editable '.[docs]'
+	$(INSTALL) '.[docs]'
 	@touch $@
 
 # The site includes Mermaid, so that its diagrams work offline.
@@ -160,10 +160,10 @@ $(VENV)/actionlint.stamp: $(VENV)/run.stamp
 
 # Resolves and installs the dependencies of all targets in one step.
 $(VENV)/all.stamp: $(VENV)/run.stamp
-	$(PIP) install --editable '.[bench,dev,docs]'
+	$(INSTALL) '.[bench,dev,docs]'
 	@touch $(VENV)/test.stamp $(VENV)/docs.stamp
 	@touch $(VENV)/interop.stamp $(VENV)/bench.stamp $(VENV)/dev.stamp $@
 
 $(VENV)/dev.stamp: $(VENV)/test.stamp
-	$(PIP) install --editable '.[dev]'
+	$(INSTALL) '.[dev]'
 	@touch $@

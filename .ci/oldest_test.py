@@ -1,5 +1,7 @@
 """Test the code that uses third-party libraries with the oldest versions that we support.
 
+Usage: .ci/oldest_test.py [PYTEST_ARGUMENT...]
+
 The old versions are installed into a directory that precedes the virtual environment on `sys.path`.
 """
 
@@ -40,9 +42,9 @@ def oldest() -> list[str]:
 def main() -> int:
     """Install the oldest versions, run the tests and return pytest's exit status."""
     with TemporaryDirectory() as libraries:
-        install = "pip", "install", "--quiet", "--no-warn-conflicts", "--target", libraries
-        subprocess.run([sys.executable, "-m", *install, *oldest()], check=True)
-        tests = [sys.executable, "-m", "pytest", "-q", "-n", "auto", *TESTS]
+        install = ROOT / ".ci" / "uv", "pip", "install", "--python", sys.executable
+        subprocess.run([*install, "--target", libraries, *oldest()], check=True)
+        tests = [sys.executable, "-m", "pytest", "-q", *TESTS, *sys.argv[1:]]
         environment = {**os.environ, "PYTHONPATH": libraries}
         return subprocess.run(tests, cwd=ROOT, env=environment, check=False).returncode
 

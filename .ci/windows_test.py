@@ -15,7 +15,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import tomllib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,14 +25,6 @@ HOME = ROOT / ".venv" / "windows"
 PYTHON = HOME / "python"
 PACKAGES = PYTHON / "Lib" / "site-packages"
 PYTHON_VERSION = "3.12"
-TEST_LIBRARIES = {
-    "aio-pika", "celery", "dirty-equals", "freezegun", "hypothesis", "kombu", "paho-mqtt", "pamqp",
-    "pika", "pytest", "pytest-asyncio", "pytest-benchmark", "pytest-xdist", "time-machine",
-    "trustme",
-}  # fmt: skip
-"""The part of the `test` extra that these tests import."""
-WINDOWS_LIBRARIES = "colorama", "tzdata"
-"""Indirect dependencies that pip omits, because it evaluates markers for the host platform."""
 WINE_CONSTRAINTS = ("cryptography<42",)
 """Later versions require a system library that Wine 8 lacks. Tests use it to make certificates."""
 PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider"
@@ -82,22 +73,8 @@ def wine_session() -> Iterator[None]:
             subprocess.call(["wineserver", option], env=ENVIRONMENT)
 
 
-def requirements() -> list[str]:
-    """Return the requirements to install, with the version bounds from pyproject.toml."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    extras = project["optional-dependencies"]
-    tests = [each for each in extras["test"] if each.partition(">=")[0] in TEST_LIBRARIES]
-    return [
-        *project["dependencies"],
-        *extras["management"],
-        *tests,
-        *WINDOWS_LIBRARIES,
-        *WINE_CONSTRAINTS,
-    ]
-
-
-def install_python(libraries: Sequence[str]) -> None:
-    """Install a Windows Python with these libraries and an editable MiniBroker."""
+def install_python() -> None:
+    """Install a Windows Python with an editable MiniBroker and its `test` extra."""
     channel = "--override-channels", "--channel", "conda-forge"
     create = "micromamba", "create", "--quiet", "--yes", "--platform", "win-64", *channel
     run(*create, "--prefix", PYTHON, f"python={PYTHON_VERSION}")
@@ -106,24 +83,23 @@ def install_python(libraries: Sequence[str]) -> None:
     (PACKAGES / "wine.pth").write_text("import _winapi; del _winapi.CopyFile2", encoding="utf-8")
     # micromamba puts pip where a Linux Python expects it. Windows cannot tell `lib` from `Lib`.
     shutil.rmtree(PYTHON / "lib", ignore_errors=True)
-    pip = sys.executable, "-m", "pip", "install", "--quiet", "--no-compile", "--no-warn-conflicts"
-    target = "--target", PACKAGES
-    wheels = "--platform=win_amd64", f"--python-version={PYTHON_VERSION}", "--only-binary=:all:"
-    run(*pip, *target, *wheels, *libraries)
-    run(*pip, *target, "--no-deps", "--editable", ROOT)
+    install = ROOT / ".ci" / "uv", "pip", "install", "--python", sys.executable
+    platform = "--python-platform=windows", f"--python-version={PYTHON_VERSION}"
+    requirements = "--editable", f"{ROOT}[test]", *WINE_CONSTRAINTS
+    run(*install, *platform, "--target", PACKAGES, *requirements)
 
 
 def set_up() -> None:
     """Create the Windows Python and the Wine prefix, unless they are up to date."""
     require("wine", "On Debian and Ubuntu: apt-get install wine wine64")
-    libraries = requirements()
-    stamp, contents = HOME / "stamp", repr([libraries, Path(__file__).read_bytes()])
+    inputs = Path(__file__), ROOT / "pyproject.toml"
+    stamp, contents = HOME / "stamp", repr([each.read_bytes() for each in inputs])
     if stamp.exists() and stamp.read_text(encoding="utf-8") == contents:
         return
     require("micromamba", "It installs the Windows Python from conda-forge.")
     print(f"creating {HOME.relative_to(ROOT)} with Python {PYTHON_VERSION}", flush=True)
     shutil.rmtree(HOME, ignore_errors=True)
-    install_python(libraries)
+    install_python()
     with wine_session():
         run("wine", "wineboot", "--init")
         run("wine", "winecfg", "-v", "win10")
