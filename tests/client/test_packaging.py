@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import tomllib
+from importlib.metadata import packages_distributions
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,17 @@ from minibroker_client import transport
 from ..support.hanging import disable_watchdog
 
 PROJECT = Path(__file__).parents[2]
+BUNDLED = {
+    "PyInstaller",
+    "lz4",
+    "minibroker",
+    "minibroker_client",
+    "msgpack",
+    "redis",
+    "regex",
+    "sortedcontainers",
+}
+"""The required packages and one driver. Analysing all installed packages would take minutes."""
 PROGRAM = """
 from minibroker import Broker
 from minibroker_client import Connection, aio
@@ -66,8 +78,10 @@ def test_a_frozen_program_reaches_every_broker(tmp_path: Path) -> None:
     program = tmp_path / "program.py"
     program.write_text(PROGRAM)
     environment = {**os.environ, "PYTHONPATH": f"{PROJECT}:{PROJECT}/client"}
+    omitted = packages_distributions().keys() - BUNDLED - sys.stdlib_module_names
     subprocess.run(
         [sys.executable, "-m", "PyInstaller", "--noconfirm", "--log-level=ERROR",
+         *(f"--exclude-module={name}" for name in omitted if name.isidentifier()),
          f"--additional-hooks-dir={hooks.hook_directories()[0]}", program],
         check=True, cwd=tmp_path, env=environment, timeout=900,
     )  # fmt: skip
