@@ -1,12 +1,8 @@
-"""Shared test configuration: Hypothesis profiles, the `integration` mark and server fixtures.
+"""Shared test configuration: Hypothesis profiles, plugins and server fixtures.
 
 By default Hypothesis draws the same examples on every run and stores no files. `pytest
 --hypothesis-profile=thorough` draws more examples, and new ones each time. The `brief` profile is
 for a repeat run on the installed wheel or on another interpreter.
-
-`make test` skips tests marked `integration`; `make test-all` includes them. This module adds the
-mark based on a test's folder, its server parameter, or the `third_party_server` fixture. Tests
-that kill processes set the mark themselves.
 
 The `amqp_server` fixture runs a test against both MiniBroker and RabbitMQ.
 """
@@ -22,7 +18,6 @@ import sys
 import tempfile
 import uuid
 import warnings
-from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 from zlib import crc32
@@ -31,9 +26,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from .support import load_balancing
+from minibroker.common.descriptors import raise_open_file_limit
+
+from .support import load_balancing, quiet_reports, tiers
 from .support.hanging import Watchdog
-from .support.servers.backends import SERVERS
 from .support.servers.base import AmqpServer
 from .support.servers.kinds import create_server
 from .support.servers.shared import POOL, shared_server
@@ -43,18 +39,8 @@ if TYPE_CHECKING:
 
 KINDS = ("minibroker", "rabbitmq")
 
-TESTS = Path(__file__).parent
-INTEGRATION = {
-    TESTS / "external",
-    TESTS / "interop",
-    TESTS / "management" / "page",
-    TESTS.parent / "bench",
-}
-"""Folders whose tests need other servers, a browser, or third-party clients."""
 FULL = os.environ.get("MINIBROKER_FULL") == "1"
 """Whether to run the exhaustive variants, which take hours, as before a release."""
-OTHERS = {"rabbitmq", *(server.kind for server in SERVERS)}
-"""The parameter values that select a third-party server."""
 
 # No deadline and no complaint about slow examples: a busy machine must not fail a test.
 _ANY_MACHINE = settings(
@@ -77,37 +63,21 @@ def pytest_configure(config: pytest.Config) -> None:
         # Hypothesis also draws constants from the modules imported so far, which would make its
         # examples depend on the tests that ran earlier in this process.
         providers._get_local_constants = lambda: providers._local_constants
+    raise_open_file_limit()  # some tests open more than macOS's default of 256
     config.pluginmanager.register(POOL)
+    config.pluginmanager.register(tiers)
     if hasattr(config, "workerinput"):  # a pytest-xdist worker
         config.pluginmanager.register(load_balancing)
+        config.pluginmanager.register(quiet_reports)
         if sys.platform != "win32":  # the watchdog requires signals and `select` on a pipe
             Watchdog.current = Watchdog()
             config.pluginmanager.register(Watchdog.current)
 
 
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip the integration folders in `make test`, because importing them takes seconds."""
-    is_left_out = collection_path in INTEGRATION and config.option.markexpr == "not integration"
-    return is_left_out or None
-
-
-@cache
-def _is_below_integration(path: Path) -> bool:
-    return not INTEGRATION.isdisjoint(path.parents)
-
-
-@pytest.hookimpl(tryfirst=True)  # before -m selects tests
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     part, parts = map(int, config.option.part.split("/"))
     # Partition by name, so that a test stays in its part when other tests are added.
     items[:] = [item for item in items if crc32(item.nodeid.encode()) % parts == part - 1]
-    for item in items:
-        if (
-            _is_below_integration(item.path)
-            or not OTHERS.isdisjoint(_words(item))
-            or "third_party_server" in getattr(item, "fixturenames", ())
-        ):
-            item.add_marker(pytest.mark.integration)
 
 
 @pytest.fixture(scope="session")
@@ -128,12 +98,6 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
-
-
-def _words(item: pytest.Item) -> set[str]:
-    """Return the strings that a test is parametrized with."""
-    call = getattr(item, "callspec", None)
-    return set() if call is None else {v for v in call.params.values() if isinstance(v, str)}
 
 
 @pytest.fixture(

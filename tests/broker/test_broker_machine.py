@@ -381,11 +381,11 @@ settings.register_profile(
 )
 
 
-@pytest.mark.parametrize("examples", [50, pytest.param(400, marks=pytest.mark.integration)])
-def test_a_broker_and_its_model_never_differ(examples: int) -> None:
+@pytest.mark.integration
+def test_a_broker_and_its_model_never_differ() -> None:
     disable_watchdog()  # shrinking a failure takes minutes
     deep = os.environ.get("MINIBROKER_HYPOTHESIS") == "deep"
     profile = settings.get_profile("machine-deep" if deep else "machine")
     if not deep:
-        profile = settings(profile, max_examples=examples)
+        profile = settings(profile, max_examples=400)
     run_state_machine_as_test(BrokerMachine, settings=profile)

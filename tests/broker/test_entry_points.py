@@ -40,6 +40,7 @@ def test_unknown_arguments_exit_with_status_2(capsys: pytest.CaptureFixture[str]
     assert "--fast" in capsys.readouterr().err
 
 
+@pytest.mark.integration
 def test_package_runs_as_a_module_and_tolerates_a_closed_pipe() -> None:
     path = os.pathsep.join([*map(str, PACKAGES), os.environ.get("PYTHONPATH", "")])
     process = subprocess.Popen(

@@ -198,6 +198,7 @@ with Broker(data=sys.argv[1]) as own:
 """
 
 
+@pytest.mark.integration
 def test_daemonizing_program_can_reopen_its_directory(tmp_path: Path) -> None:
     command: list[Any] = [sys.executable, "-W", "ignore", "-c", DAEMON, str(tmp_path)]
     assert subprocess.run(
@@ -227,6 +228,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.integration
 def test_multiprocessing_child_persists_its_messages_on_exit(tmp_path: Path) -> None:
     command: list[Any] = [sys.executable, "-W", "ignore", "-c", WORKER, str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, check=True, timeout=TIMEOUT)

@@ -38,6 +38,7 @@ def overhead(
         tracemalloc.stop()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("durable", "arguments"),
     [

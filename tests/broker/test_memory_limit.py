@@ -66,6 +66,7 @@ def retained_bytes(action):
         tracemalloc.stop()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("dead_lettered", [False, True], ids=["published", "dead-lettered"])
 @pytest.mark.parametrize("name", PROPERTIES)
 def test_properties_count_at_their_decoded_size(make_broker, name, dead_lettered):

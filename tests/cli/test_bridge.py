@@ -214,6 +214,7 @@ def received(url: str, number: int) -> list[Any]:
     return got
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_it_forwards_from_a_directory_until_a_signal(
     tmp_path: Path, server_url: str, bridge: Any, number: signal.Signals
@@ -240,6 +241,7 @@ def exchange_exists(connection: Connection, exchange: str) -> bool:
     return True
 
 
+@pytest.mark.integration
 def test_one_command_sets_up_a_new_data_directory(
     tmp_path: Path, server_url: str, bridge: Any
 ) -> None:
@@ -260,6 +262,7 @@ def test_one_command_sets_up_a_new_data_directory(
         assert raw.call(QueueDeclare("out", durable=True)).message_count == 2
 
 
+@pytest.mark.integration
 def test_a_file_has_several_links(tmp_path: Path, server_url: str, bridge: Any) -> None:
     urls = [store_messages(tmp_path / name, name.encode()) for name in ("one", "two")]
     path = tmp_path / "bridge.toml"
@@ -278,6 +281,7 @@ def test_a_file_has_several_links(tmp_path: Path, server_url: str, bridge: Any) 
     assert [line.partition(":")[0] for line in log.splitlines()[-2:]] == ["0", "1"]
 
 
+@pytest.mark.integration
 def test_a_second_signal_exits_immediately(tmp_path: Path, bridge: Any) -> None:
     # The target never replies, so the bridge blocks while connecting.
     import socket  # noqa: PLC0415 -- for this test alone

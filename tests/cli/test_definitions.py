@@ -89,6 +89,7 @@ def test_a_directory_is_imported_file_by_file(broker: Broker, tmp_path: Path) ->
         import_files(broker, str(tmp_path))
 
 
+@pytest.mark.integration
 def test_serve_imports_definitions_at_startup(tmp_path: Path) -> None:
     file = tmp_path / "definitions.json"
     file.write_text(

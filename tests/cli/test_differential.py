@@ -44,6 +44,7 @@ def program(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.integration
 def test_no_difference_exits_with_0(like_3_10: str, capsys: Capture) -> None:
     assert main(["differential", "--against", like_3_10, "--programs", "5", "--seed", "3"]) == 0
     captured = capsys.readouterr()

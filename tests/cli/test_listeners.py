@@ -66,6 +66,7 @@ def test_an_invalid_listen_table_is_rejected(table: dict[str, Any], expected: st
         addresses(listen=[table])
 
 
+@pytest.mark.integration
 def test_an_unusable_address_is_a_one_line_error(short_tmp_path: Path) -> None:
     assert "a..b:0: invalid host name" in startup_error("--port", "0", "--host", "a..b")
     missing = str(short_tmp_path / "nowhere" / "s")
@@ -92,6 +93,7 @@ def client_context(authority: trustme.CA, name: str | None = None) -> ssl.SSLCon
     return context
 
 
+@pytest.mark.integration
 @requires("SIGHUP")
 def test_a_certificate_enables_tls_and_is_reloaded_on_sighup(
     authority: trustme.CA, tmp_path: Path
@@ -158,6 +160,7 @@ def test_a_missing_or_wrong_key_password_is_an_error(authority, tmp_path, passwo
     assert "hunter2" not in message
 
 
+@pytest.mark.integration
 @requires("SIGHUP")
 def test_a_rabbitmq_configuration_opens_and_reloads_each_listener(authority, tmp_path):
     pytest.importorskip("uvicorn")
@@ -188,6 +191,7 @@ def serial_of(client: RawClient) -> str:
     return str(certificate["serialNumber"])
 
 
+@pytest.mark.integration
 def test_a_client_logs_in_with_its_certificate(authority: trustme.CA, tmp_path: Path) -> None:
     pem, ca = tmp_path / "server.pem", tmp_path / "ca.pem"
     authority.issue_cert("localhost").private_key_and_cert_chain_pem.write_to_path(pem)
@@ -213,6 +217,7 @@ def test_a_client_logs_in_with_its_certificate(authority: trustme.CA, tmp_path: 
         assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
 
 
+@pytest.mark.integration
 def test_plaintext_on_a_tls_port_does_not_affect_the_server(
     authority: trustme.CA, tmp_path: Path
 ) -> None:
@@ -230,6 +235,7 @@ def test_plaintext_on_a_tls_port_does_not_affect_the_server(
         assert "Traceback" not in log
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 @requires("SIGHUP")
 def test_a_removed_ca_is_no_longer_trusted_after_a_reload(

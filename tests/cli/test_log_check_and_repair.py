@@ -178,6 +178,7 @@ def test_a_repair_that_cannot_write_exits_with_1(
     assert contents.items() <= contents_of(path).items()
 
 
+@pytest.mark.integration
 def test_it_runs_as_a_process(closed_log: Contents, make_log: MakeLog) -> None:
     path = os.pathsep.join([*map(str, PACKAGES), os.environ.get("PYTHONPATH", "")])
     done = subprocess.run(

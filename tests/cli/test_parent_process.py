@@ -52,6 +52,7 @@ def python_process(*command: str) -> Iterator[subprocess.Popen[str]]:
                 process.kill()
 
 
+@pytest.mark.integration
 def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None:
     ready, data = str(tmp_path / "ready.json"), str(tmp_path / "data")
     options = ("--ready-file", ready, "--data", data)
@@ -69,6 +70,7 @@ def test_a_broker_ends_cleanly_when_its_parent_is_killed(tmp_path: Path) -> None
         assert served.shut_down()[0] == 0
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("loop", ["auto", "asyncio"])
 def test_any_process_can_be_watched(loop: str) -> None:
     with (
@@ -80,6 +82,7 @@ def test_any_process_can_be_watched(loop: str) -> None:
         assert served.process.returncode == 0
 
 
+@pytest.mark.integration
 def test_an_exited_process_is_rejected() -> None:
     with python_process() as other:
         pass
@@ -114,6 +117,7 @@ def assert_exit_is_detected(make: Callable[[], Parent], end: Callable[[], object
     asyncio.run(run())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("polled", [False, True])
 def test_a_process_exit_is_reported_once(monkeypatch: pytest.MonkeyPatch, *, polled: bool) -> None:
     if polled:
@@ -127,6 +131,7 @@ def test_a_process_exit_is_reported_once(monkeypatch: pytest.MonkeyPatch, *, pol
         assert_exit_is_detected(lambda: Parent(other.pid), end)
 
 
+@pytest.mark.integration
 @requires("zombie processes")
 @pytest.mark.parametrize("polled", [False, True])
 def test_the_exit_of_an_unreaped_parent_is_detected(*, polled: bool) -> None:

@@ -24,6 +24,7 @@ from .failed_start import startup_error
 PAGE = Path(__file__).parents[2] / "docs" / "serve.md"
 
 
+@pytest.mark.integration
 def test_the_file_has_the_servers_addresses_once_it_is_ready(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     with ServeProcess("--ready-file", str(path)) as served:
@@ -45,6 +46,7 @@ def test_the_file_has_the_servers_addresses_once_it_is_ready(tmp_path: Path) -> 
     assert not path.exists()
 
 
+@pytest.mark.integration
 def test_the_file_reports_why_publishers_are_blocked(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
 
@@ -76,6 +78,7 @@ def test_a_stale_file_is_removed_before_startup(tmp_path: Path) -> None:
     assert not path.exists()
 
 
+@pytest.mark.integration
 def test_the_file_may_be_named_in_the_environment(tmp_path: Path) -> None:
     path = tmp_path / "ready.json"
     with ServeProcess(MINIBROKER_READY_FILE=str(path)) as served:

@@ -70,6 +70,7 @@ def test_it_records_until_a_signal_comes(upstream: str, out: Path, number: signa
         assert stat.S_IMODE(out.stat().st_mode) == 0o600
 
 
+@pytest.mark.integration
 def test_credentials_for_a_real_broker_are_not_recorded(
     amqp_server: AmqpServer, out: Path, name
 ) -> None:
@@ -92,6 +93,7 @@ def test_credentials_for_a_real_broker_are_not_recorded(
     assert [each.code for each in ends] == [403, 200]
 
 
+@pytest.mark.integration
 def test_the_trace_is_readable_during_recording_and_after_a_kill(upstream: str, out: Path) -> None:
     with RecordProcess(upstream, out) as record:
         connection = connected(record.guest_url)
@@ -107,6 +109,7 @@ def test_the_trace_is_readable_during_recording_and_after_a_kill(upstream: str, 
     assert len(published(out)) == 10
 
 
+@pytest.mark.integration
 def test_bodies_and_headers_can_be_left_out(upstream: str, out: Path) -> None:
     options = ("--no-bodies", "--redact", "token", "--redact", "Key")
     with RecordProcess(upstream, out, *options) as record:
@@ -121,6 +124,7 @@ def test_bodies_and_headers_can_be_left_out(upstream: str, out: Path) -> None:
     assert message.properties.headers == {"Token": "<redacted>", "KEY": "<redacted>", "n": 1}
 
 
+@pytest.mark.integration
 def test_open_connections_are_closed_at_shutdown_and_the_trace_records_it(
     upstream: str, out: Path
 ) -> None:
@@ -135,6 +139,7 @@ def test_open_connections_are_closed_at_shutdown_and_the_trace_records_it(
     assert events[-1].text == "the proxy was closed"
 
 
+@pytest.mark.integration
 def test_a_second_signal_exits_immediately(upstream: str, out: Path) -> None:
     with RecordProcess(upstream, out, prelude=PAUSE_AT_SHUTDOWN) as record:
         record.send_signal(signal.SIGTERM)
@@ -142,6 +147,7 @@ def test_a_second_signal_exits_immediately(upstream: str, out: Path) -> None:
         assert record.shut_down()[0] == 1
 
 
+@pytest.mark.integration
 @requires("resource limits")
 def test_a_full_disk_ends_the_recording_and_not_the_proxy(upstream: str, out: Path) -> None:
     limit = "import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (3000, 3000))"
@@ -167,6 +173,7 @@ def test_a_full_disk_ends_the_recording_and_not_the_proxy(upstream: str, out: Pa
     assert trace.torn is not None
 
 
+@pytest.mark.integration
 def test_clients_are_disconnected_while_the_broker_is_unreachable(out: Path) -> None:
     with Broker() as broker:
         server = broker.listen(port=0)
@@ -226,6 +233,7 @@ def test_a_port_in_use_leaves_no_file(upstream: str, out: Path, capsys: Capture)
     assert not out.exists()
 
 
+@pytest.mark.integration
 def test_an_existing_trace_is_replaced_only_with_overwrite(upstream: str, out: Path) -> None:
     out.write_text("old")
     with RecordProcess(upstream, out, "--overwrite", "--listen", "[::1]:0") as record:

@@ -268,6 +268,7 @@ def test_an_out_of_range_timestamp_fails_only_its_own_message(
     assert captured.out == f"3 published, {len(left)} confirmed, 0 returned, {refused} rejected\n"
 
 
+@pytest.mark.integration
 def test_a_signal_ends_it_between_two_messages(tmp_path: Path, url: str) -> None:
     trace = write(
         tmp_path / "trace", queue("q"), published("", "q", mandatory=True),
@@ -322,6 +323,7 @@ def fill(url: str) -> None:
         channel.tx_rollback()
 
 
+@pytest.mark.integration
 def test_a_recorded_and_replayed_session_gives_the_same_messages(
     tmp_path: Path, target: Broker, url: str
 ) -> None:
@@ -340,6 +342,7 @@ def test_a_recorded_and_replayed_session_gives_the_same_messages(
     )
 
 
+@pytest.mark.integration
 def test_a_trace_from_another_broker_gives_the_same_result(
     amqp_server: AmqpServer, tmp_path: Path, target: Broker, url: str
 ) -> None:

@@ -76,6 +76,7 @@ def test_it_prints_the_ready_line_serves_and_exits_with_0_on_a_signal() -> None:
             assert "connected user='guest' vhost='/'" in log
 
 
+@pytest.mark.integration
 def test_stdout_has_the_ready_line_and_one_per_requested_address() -> None:
     with ServeProcess() as served:
         assert "management http://127.0.0.1:" in served.wait_for_log("management")
@@ -86,6 +87,7 @@ def test_stdout_has_the_ready_line_and_one_per_requested_address() -> None:
         assert lines == ["mqtt mqtt", "management http"]
 
 
+@pytest.mark.integration
 def test_each_event_loop_serves_and_a_second_signal_exits_immediately(loop: str) -> None:
     with ServeProcess("--loop", loop) as served, RawClient.login(served.port) as client:
         assert isinstance(client.handshake_reply, spec.ConnectionOpenOk)
@@ -95,6 +97,7 @@ def test_each_event_loop_serves_and_a_second_signal_exits_immediately(loop: str)
         assert status == 1
 
 
+@pytest.mark.integration
 def test_a_second_signal_exits_even_during_the_final_flush(loop: str) -> None:
     with ServeProcess("--loop", loop, prelude=PAUSE_AT_SHUTDOWN) as served:
         served.send_signal(signal.SIGTERM)
@@ -102,6 +105,7 @@ def test_a_second_signal_exits_even_during_the_final_flush(loop: str) -> None:
         assert served.shut_down() == (1, "")
 
 
+@pytest.mark.integration
 def test_unresponsive_clients_do_not_block_shutdown() -> None:
     impatient = "import minibroker.cli.serve; minibroker.cli.serve.CLOSE_TIMEOUT = 0.05"
     with (
@@ -112,6 +116,7 @@ def test_unresponsive_clients_do_not_block_shutdown() -> None:
         assert served.shut_down()[0] == 0
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_during_startup_exits(number: signal.Signals) -> None:
     with ServeProcess(prelude=PAUSE_AT_STARTUP) as served:
@@ -119,6 +124,7 @@ def test_a_signal_during_startup_exits(number: signal.Signals) -> None:
         assert served.shut_down(number) == (0, "")
 
 
+@pytest.mark.integration
 @requires("SIGHUP")
 def test_a_reload_requested_during_startup_runs_once_ready(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"
@@ -132,6 +138,7 @@ def test_a_reload_requested_during_startup_runs_once_ready(tmp_path: Path) -> No
             assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
 
 
+@pytest.mark.integration
 def test_a_failed_final_flush_is_logged_and_exits_with_1() -> None:
     with ServeProcess(prelude=FAIL_AT_SHUTDOWN) as served:
         status, log = served.shut_down()
@@ -140,6 +147,7 @@ def test_a_failed_final_flush_is_logged_and_exits_with_1() -> None:
     assert "Traceback" not in log
 
 
+@pytest.mark.integration
 def test_durable_data_survives_a_shutdown(tmp_path: Path) -> None:
     data = str(tmp_path / "data")
     with ServeProcess("--data", data, "--fsync", "never") as served:
@@ -150,6 +158,7 @@ def test_durable_data_survives_a_shutdown(tmp_path: Path) -> None:
         assert "jobs" in broker.vhosts["/"].queues
 
 
+@pytest.mark.integration
 def test_options_come_from_the_environment_and_a_file(short_tmp_path: Path) -> None:
     config = short_tmp_path / "broker.toml"
     path = str(short_tmp_path / "broker.sock")
@@ -186,6 +195,7 @@ def test_options_come_from_the_environment_and_a_file(short_tmp_path: Path) -> N
     assert not Path(path).exists()
 
 
+@pytest.mark.integration
 def test_command_line_users_have_full_access() -> None:
     with ServeProcess("--user", "ann:a", "--user", "bob:b", "--vhost", "mine") as served:
         for name in ("ann", "bob"):
@@ -195,6 +205,7 @@ def test_command_line_users_have_full_access() -> None:
             assert close_code(guest.handshake_reply) == 403
 
 
+@pytest.mark.integration
 def test_the_log_format_can_be_json() -> None:
     with ServeProcess("--log-format", "json") as served:
         with RawClient.login(served.port, user="nobody"):
@@ -206,6 +217,7 @@ def test_the_log_format_can_be_json() -> None:
         assert "guest" not in event["message"]
 
 
+@pytest.mark.integration
 def test_limits_are_enforced() -> None:
     with (
         ServeProcess("--max-connections", "1", "--max-queues", "1") as served,
@@ -217,6 +229,7 @@ def test_limits_are_enforced() -> None:
         assert isinstance(client.call(spec.QueueDeclare("b")), spec.ChannelClose)
 
 
+@pytest.mark.integration
 def test_limits_of_the_previous_run_are_cleared(tmp_path: Path) -> None:
     data = str(tmp_path)
     for limit, answer in (["--max-queues", "1"], spec.ChannelClose), ([], spec.QueueDeclareOk):
@@ -227,6 +240,7 @@ def test_limits_of_the_previous_run_are_cleared(tmp_path: Path) -> None:
             assert served.shut_down()[0] == 0
 
 
+@pytest.mark.integration
 def test_users_of_the_previous_run_are_logged(tmp_path: Path) -> None:
     data = str(tmp_path)
     with ServeProcess("--data", data, "--user", "ann:a") as served:
@@ -240,6 +254,7 @@ def test_users_of_the_previous_run_are_logged(tmp_path: Path) -> None:
             served.shut_down()
 
 
+@pytest.mark.integration
 @requires("SIGHUP")
 def test_a_reload_changes_all_users_or_none(tmp_path: Path) -> None:
     config = tmp_path / "users.toml"

@@ -74,6 +74,7 @@ def test_another_process_can_advance_the_clock_for_a_client(tmp_path: Path) -> N
         assert served.control.post("/settle")["settled"]
 
 
+@pytest.mark.integration
 def test_a_client_that_misses_its_heartbeats_is_disconnected(tmp_path: Path) -> None:
     with ControlledServer(tmp_path) as served:
         parameters = pika.URLParameters(f"{served.url}?heartbeat=30")
@@ -90,6 +91,7 @@ def test_a_client_that_misses_its_heartbeats_is_disconnected(tmp_path: Path) -> 
             client.process_data_events(20)
 
 
+@pytest.mark.integration
 def test_shutdown_is_clean_and_quick_and_closes_the_control_endpoint(tmp_path: Path) -> None:
     with ControlledServer(tmp_path) as served:
         parts = urlsplit(served.ready_file["control"])
@@ -104,6 +106,7 @@ def test_shutdown_is_clean_and_quick_and_closes_the_control_endpoint(tmp_path: P
         socket.create_connection((str(parts.hostname), parts.port), timeout=TIMEOUT)
 
 
+@pytest.mark.integration
 def test_shutdown_does_not_wait_for_pending_control_requests(tmp_path: Path) -> None:
     with ControlledServer(tmp_path) as served, served.client() as client:
         channel = client.channel()
@@ -122,12 +125,14 @@ def test_shutdown_does_not_wait_for_pending_control_requests(tmp_path: Path) -> 
             client.process_data_events(20)
 
 
+@pytest.mark.integration
 def test_a_configured_virtual_host_survives_a_reset(tmp_path: Path) -> None:
     with ControlledServer(tmp_path, "--vhost", "shop") as served:
         names = [each["name"] for each in served.control.post("/reset")["vhosts"]]
         assert names == ["/", "shop"]
 
 
+@pytest.mark.integration
 def test_a_configured_user_can_use_every_virtual_host_that_a_test_creates(tmp_path: Path) -> None:
     with ControlledServer(tmp_path, "--user", "ann:secret", "--vhost", "shop") as served:
         served.control.post("/reset")
@@ -138,6 +143,7 @@ def test_a_configured_user_can_use_every_virtual_host_that_a_test_creates(tmp_pa
             assert response["queues"] == ["q"]
 
 
+@pytest.mark.integration
 def test_durable_data_and_the_clock_survive_a_restart(tmp_path: Path) -> None:
     data = ["--data", str(tmp_path / "data")]
     with ControlledServer(tmp_path, *data) as served, served.client() as client:
@@ -158,6 +164,7 @@ def test_durable_data_and_the_clock_survive_a_restart(tmp_path: Path) -> None:
         assert served.control.get("/queues/dead")["ready"] == 1
 
 
+@pytest.mark.integration
 def test_a_data_directory_created_without_test_mode_is_rejected(tmp_path: Path) -> None:
     with ServeProcess("--data", str(tmp_path)) as served:
         served.shut_down()
@@ -167,6 +174,7 @@ def test_a_data_directory_created_without_test_mode_is_rejected(tmp_path: Path) 
     )
 
 
+@pytest.mark.integration
 def test_the_system_clock_can_be_selected(tmp_path: Path) -> None:
     with ControlledServer(tmp_path, "--clock", "system") as served:
         assert served.control.get("/clock")["now"] > 1_767_225_600_000
@@ -175,6 +183,7 @@ def test_the_system_clock_can_be_selected(tmp_path: Path) -> None:
         )
 
 
+@pytest.mark.integration
 def test_the_endpoint_may_have_a_port_and_an_address(tmp_path: Path) -> None:
     with ControlledServer(tmp_path, "--control", "[::1]:0") as served:
         assert served.ready_file["control"].startswith("http://[::1]:")
@@ -206,6 +215,7 @@ def test_a_control_port_in_use_is_a_one_line_error() -> None:
     )
 
 
+@pytest.mark.integration
 def test_a_normal_server_does_not_import_the_test_kit() -> None:
     program = (
         "import sys, minibroker.cli.serve\n"

@@ -240,6 +240,7 @@ def test_errors_in_a_toml_file_show_no_password(start, tmp_path, text):
     assert "hunter" not in str(caught.value)
 
 
+@pytest.mark.integration
 @pytest.mark.skipif(not hasattr(signal, "SIGHUP"), reason="requires SIGHUP")
 def test_a_reload_keeps_the_default_user_and_names_changes_that_need_a_restart(tmp_path):
     file = tmp_path / "rabbitmq.conf"

@@ -93,6 +93,7 @@ def test_the_help_lists_each_command_once_under_a_heading(capsys, monkeypatch):
     assert sorted(chain(*listed.values())) == sorted([*COMMANDS, *REMOTE])
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("words", "choices"),
     [

@@ -41,6 +41,7 @@ def data(tmp_path: Path) -> str:
     return str(tmp_path)
 
 
+@pytest.mark.integration
 def test_serve_lists_users_without_a_password_and_how_to_set_one(
     data: str,
 ) -> None:

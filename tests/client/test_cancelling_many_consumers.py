@@ -42,6 +42,7 @@ class Consumers:
             self.channel.basic_cancel(name)
 
 
+@pytest.mark.integration
 def test_cancelling_all_consumers_is_linear(connection):
     steps = []
     for count in (100, 400):
@@ -75,6 +76,7 @@ def test_confirms_arrive_while_other_consumers_have_a_backlog(connection):
     assert len(returned) == 3
 
 
+@pytest.mark.integration
 def test_closing_the_channel_discards_the_remaining_backlog(connection, broker):
     consumers = Consumers(connection, 100)
     consumers.cancel(consumers.names[:1])

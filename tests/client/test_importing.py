@@ -12,6 +12,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.integration
+
 ENTRIES = [
     "minibroker", "minibroker.broker", "minibroker.errors", "minibroker_client",
     "minibroker_client.aio", "minibroker_client.bridge", "minibroker_client.remote.redis",

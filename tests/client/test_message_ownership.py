@@ -444,6 +444,7 @@ def test_cancelling_fetches_no_message_that_would_exceed_its_delivery_limit(
     assert take_remaining(url) == ALL[2:]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seen", [0, QUORUM_PREFETCH + 1])
 def test_workers_that_stop_do_not_use_up_the_deliveries_of_the_next_message(
     url: str, connection: Connection, seen: int

@@ -109,6 +109,7 @@ PROGRAMS = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_errors_work_however_a_program_imports_py_amqp(name: str) -> None:
     subprocess.run([sys.executable, "-c", PROGRAMS[name]], check=True, timeout=60)

@@ -52,6 +52,7 @@ def break_asyncio_loops(url: str) -> list[int]:
     return asyncio.run(main())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("protocol", ["amqp", "minibroker"])
 @pytest.mark.parametrize("left", [break_blocking_loops, break_asyncio_loops])
 def test_abandoned_loops_do_not_exhaust_unseen_messages_delivery_limit(

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from minibroker.model.passwords import SALT_SIZE, hash_password
 from minibroker.model.users import DUMMY_HASH, GUEST
 
@@ -22,6 +24,7 @@ def modules_after(program: str, *arguments: str) -> set[str]:
     return set(subprocess.check_output(command, text=True, timeout=120).split())
 
 
+@pytest.mark.integration
 def test_put_to_a_data_directory_imports_no_network_or_crypto_module(tmp_path: Path) -> None:
     program = """
 from minibroker_client import Connection
@@ -32,12 +35,14 @@ with Connection(sys.argv[1]) as connection:
     assert modules_after(program, tmp_path.as_uri()) & (NEVER_NEEDED | unused) == set()
 
 
+@pytest.mark.integration
 def test_native_protocol_client_does_not_import_the_broker() -> None:
     program = "import minibroker_client.connection, minibroker_client.transport.native"
     unused = {"asyncio", "minibroker.broker", "minibroker.model", "minibroker.storage.journal"}
     assert modules_after(program) & (NEVER_NEEDED | unused) == set()
 
 
+@pytest.mark.integration
 def test_shared_broker_process_imports_neither_amqp_1_nor_mqtt() -> None:
     program = "import minibroker.broker.on_demand"
     unused = {"minibroker.server.amqp1", "minibroker.server.mqtt"}

@@ -7,6 +7,8 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
+import pytest
+
 from minibroker import Broker
 from minibroker_client import Connection, Exchange, Message, Producer, Queue
 
@@ -73,6 +75,7 @@ def test_nothing_is_lost_or_duplicated_with_many_publishers_and_consumers() -> N
     assert set(load.received.values()) == {1}
 
 
+@pytest.mark.integration
 def test_many_threads_can_connect_to_one_named_broker() -> None:
     done: list[int] = []
     start = threading.Barrier(8)

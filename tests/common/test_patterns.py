@@ -43,6 +43,7 @@ PIECES = r"""a b K ß é ² . ^ $ * + ? *? ++ {2} {,2} {1,} {,} {} {e} { } ( ) (
 NAMES = [*"abAk\u212aßéÉ²1\n-][&|_\x1c\v\\# ~", "ab", "aa", "ss", "a\n", "a\nb", "a{e}", "e\u0301"]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("flags", ["", "(?i)", "(?x)", "(?a)", "(?u)", "(?ai)", "(?ms)"])
 def test_a_pattern_that_python_accepts_keeps_its_meaning(flags):
     random = Random(flags)
@@ -102,6 +103,7 @@ def test_nesting_is_limited():
         compile_pattern("(" * 1000 + ")" * 1000)
 
 
+@pytest.mark.integration
 def test_a_pattern_can_list_thousands_of_names():
     matches = compile_pattern(f"^({'|'.join(f'orders-{number}' for number in range(2500))})$")
     assert matches("orders-2499")
@@ -178,6 +180,7 @@ def test_a_compiled_pattern_can_be_pickled(pattern):
     assert pickle.loads(pickle.dumps(compile_pattern(pattern)))("a")
 
 
+@pytest.mark.integration
 def test_only_a_pattern_that_can_backtrack_loads_the_engine():
     program = r"""
 import sys

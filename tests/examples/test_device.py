@@ -22,6 +22,8 @@ from ..support.waiting import TIMEOUT, wait_until
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+pytestmark = pytest.mark.integration
+
 DEVICE = Path(__file__).resolve().parents[2] / "examples" / "device"
 UNITS = ["minibroker.service", "minibroker-bridge.service"]
 PROGRAM = "/usr/local/lib/minibroker/bin/minibroker"
@@ -101,7 +103,6 @@ def exchange_exists(connection: Connection, exchange: str) -> bool:
     return True
 
 
-@pytest.mark.integration
 def test_the_units_are_valid(tmp_path: Path) -> None:
     analyze = require_command("systemd-analyze")
     for unit in UNITS:

@@ -127,6 +127,7 @@ def without_names(text):
     return re.sub(r"a connection of guest|connection \d+", "", text)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(30))
 def test_buffered_history_equals_that_of_a_test_broker(seed):
     with Broker(clock=ManualClock(), history=10_000) as late, TestBroker() as immediate:
@@ -136,6 +137,7 @@ def test_buffered_history_equals_that_of_a_test_broker(seed):
         assert journeys(late) == journeys(immediate)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(12))
 def test_discarding_events_keeps_the_same_messages_as_evicting_trails(seed, monkeypatch):
     monkeypatch.setattr(observers, "CHUNK_EVENTS", 7)

@@ -63,6 +63,7 @@ def test_only_the_most_recent_messages_are_stored(broker, channel):
     assert trails(broker)[0].steps[0].number > 4900
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("reads", [False, True])
 @pytest.mark.parametrize("kind", ["small", "large", "headers"])
 def test_memory_use_stays_near_the_size_limit(kind, reads, traced):

@@ -105,6 +105,7 @@ def test_nothing_is_reported_under_pytest(caplog: pytest.LogCaptureFixture) -> N
     assert misuse.detector._timer is None
 
 
+@pytest.mark.integration
 def test_script_is_warned_at_exit_and_still_succeeds_with_warnings_as_errors() -> None:
     pytest.importorskip("celery")
     done = subprocess.run(

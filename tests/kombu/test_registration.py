@@ -36,6 +36,7 @@ def run(code: str) -> str:
     return done.stdout.strip()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "code",
     [
@@ -54,6 +55,7 @@ for url in "minibroker://", "minibroker+memory://":
     assert run(code + use).split() == ["rabbitmq-4.2"] * 2
 
 
+@pytest.mark.integration
 def test_celery_needs_no_import_of_ours() -> None:
     code = """
 from celery import Celery
@@ -65,6 +67,7 @@ with app.connection() as connection:
     assert run(code) == "minibroker"
 
 
+@pytest.mark.integration
 def test_the_class_can_be_named_where_nothing_else_of_kombu_is_imported() -> None:
     code = """
 from kombu import Connection
@@ -74,6 +77,7 @@ with Connection(transport="minibroker.kombu:Transport") as connection:
     assert run(code) == "False"
 
 
+@pytest.mark.integration
 def test_importing_it_imports_neither_kombu_nor_a_broker() -> None:
     code = """
 import minibroker.kombu
@@ -82,6 +86,7 @@ print([name for name in ("kombu", "amqp", "minibroker.broker") if name in sys.mo
     assert run(code) == "[]"
 
 
+@pytest.mark.integration
 def test_kombu_imports_no_broker_because_the_transport_is_installed() -> None:
     code = """
 import kombu.serialization
@@ -90,6 +95,7 @@ print("minibroker.kombu" in sys.modules, "minibroker.broker" in sys.modules)
     assert run(code) == "True False"
 
 
+@pytest.mark.integration
 def test_import_hook_removes_itself_once_kombu_is_imported() -> None:
     code = """
 before = list(sys.meta_path)
@@ -118,6 +124,7 @@ if not PTH_FILE.exists():  # installed from a wheel
     PTH_FILE = PTH_FILE.parents[2] / PTH_FILE.name
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("first", ["", "import minibroker.kombu\n", "import kombu.serialization\n"])
 def test_program_that_imports_only_connection_finds_the_transport(first: str) -> None:
     code = f"""
@@ -133,6 +140,7 @@ with Connection("minibroker://") as connection:
     assert run(code) == "1"
 
 
+@pytest.mark.integration
 def test_kombu_works_if_the_package_cannot_be_imported() -> None:
     code = f"""
 exec(open({str(PTH_FILE)!r}).read())

@@ -47,6 +47,7 @@ def node():
         yield node
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "DELETE"])
 def test_bad_path_parameters_are_no_internal_errors(node, method):
     for path in [path for each, path in OPERATIONS if each == method]:
@@ -56,6 +57,7 @@ def test_bad_path_parameters_are_no_internal_errors(node, method):
     assert_readable(node)
 
 
+@pytest.mark.integration
 def test_bad_queries_are_no_internal_errors(node):
     for path in [path for method, path in OPERATIONS if method == "GET"]:
         for text in BAD_TEXTS[0:3:2]:
@@ -84,6 +86,7 @@ def variants(body, names):
             yield from ({**body, name: inner} for inner in variants(body[name], ()))
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("method", "path"), WRITES)
 def test_bad_fields_are_no_internal_errors(method, path, monkeypatch):
     names, read = set(), JsonObject._value

@@ -251,6 +251,7 @@ def test_a_request_head_is_limited(port):
     assert status_of(port.connect(head("GET /", f"Cookie: {'a' * 200_000}\r\n"))) == 400
 
 
+@pytest.mark.integration
 def test_pipelined_requests_are_answered(port):
     request = head("POST /api/login", "Content-Length: 3\r\n") + b"a=b"
     last = head("GET /api/version", "Connection: close\r\n")

@@ -44,6 +44,7 @@ class CountedName(str):
         return str.__ne__(self, other)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("make", [policies, topic_permissions, bindings])
 @pytest.mark.parametrize("stored", [False, True])
 def test_an_import_is_linear(make, stored, tmp_path):

@@ -38,6 +38,7 @@ def with_each_value_replaced(original, value):
             yield changed
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "value", [7, 10**30, "\x1b[2J", "\ud800", URI, [[URI]], {"password": "s3cret"}], ids=ascii
 )
@@ -75,6 +76,7 @@ def test_deep_nesting_is_rejected(depth):
         read_definitions(f'{{"a": {"[" * depth}{"]" * depth}}}')
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("piece", ["/* ", '"\\', '\\"', ", ", " ", "#", "/*/ /"])
 def test_unclosed_comments_and_strings_are_scanned_once(piece):
     with pytest.raises(DefinitionsError, match="line 1, column"):

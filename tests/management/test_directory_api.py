@@ -131,6 +131,7 @@ def test_closing_disconnects_an_idle_client(server, client):
     assert client.sock.recv(1) == b""
 
 
+@pytest.mark.integration
 def test_the_management_extra_is_not_imported():
     program = (
         "import sys; sys.modules.update(starlette=None, uvicorn=None, anyio=None); "

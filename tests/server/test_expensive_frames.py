@@ -37,6 +37,7 @@ AMQP_FRAMES = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", AMQP_FRAMES)
 def test_an_amqp_frame_with_too_many_values_is_rejected_undecoded(broker, name):
     client = Client(broker, ServerSettings(frame_max=0)).open(1, frame_max=0)
@@ -66,6 +67,7 @@ NATIVE_VALUES = {
 }
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("name", NATIVE_VALUES)
 @pytest.mark.parametrize("place", ["frame", "properties"])
 def test_a_native_frame_with_too_many_values_is_rejected(broker, name, place):
@@ -94,6 +96,7 @@ def test_nested_arrays_are_not_allocated_from_their_declared_lengths(broker, siz
     assert client.read()[0][2].reply_code == 502
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("headers", [None, {"text": "x" * 100_000}], ids=["plain", "headers"])
 @pytest.mark.parametrize("frames", [1, 10])
 def test_a_large_batch_is_published_in_steps_and_in_order(broker, headers, frames):

@@ -84,7 +84,7 @@ def test_an_anonymous_login_requires_the_configured_password(broker, name, passw
     client = Client(broker, settings=ServerSettings(**settings))
     client.greet()
     answer = spec.ConnectionTune if accepted else spec.ConnectionClose
-    client.send_records(0, client.start_ok()._replace(mechanism="ANONYMOUS", response=b""), answer)
+    client.ask(0, client.start_ok()._replace(mechanism="ANONYMOUS", response=b""), answer)
     assert mqtt_user(broker, settings) == (name if accepted else None)
 
 

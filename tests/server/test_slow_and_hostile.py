@@ -33,6 +33,7 @@ MIB = 1 << 20
 # -- Clients that do not read
 
 
+@pytest.mark.integration
 def test_a_slow_reader_of_a_large_backlog_holds_a_window_and_no_more(
     realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
@@ -72,6 +73,7 @@ def buffered_bytes(server: Server) -> int:
     return total
 
 
+@pytest.mark.integration
 def test_a_client_that_does_not_read_its_replies_is_not_read_either(
     realtime_broker: Broker, serve: Callable[..., HostedServer]
 ) -> None:
@@ -94,6 +96,7 @@ def test_a_client_that_does_not_read_its_replies_is_not_read_either(
         assert [len(each.body) for each in slow.read(count)] == [MIB] * count
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("waited", [False, True], ids=["at once", "after the gate"])
 def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
     realtime_broker: Broker, serve: Callable[..., HostedServer], waited: bool

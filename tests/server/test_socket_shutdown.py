@@ -100,6 +100,7 @@ def contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return server, client
 
 
+@pytest.mark.integration
 def test_a_tls_socket_is_closed_one_heartbeat_interval_after_close_ok(
     frozen_broker, serve, contexts
 ):

@@ -59,6 +59,7 @@ class TestHeadersLargerThanAFrame:
         headers = fetch(broker, method)[0].headers
         assert 100 < len(headers) == 3001 - headers[OMITTED_HEADERS]
 
+    @pytest.mark.integration
     @pytest.mark.parametrize("body", [b"", bytes(5000)], ids=["empty", "large"])
     def test_every_size_near_the_limit_fits(self, broker, local, fetch, method, body):
         for size in (*range(7140, 7165), *range(8150, 8175)):

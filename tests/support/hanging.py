@@ -27,12 +27,13 @@ TIMEOUT = 300
 
 # Count one-second waits instead of elapsed time: a virtual machine may be paused for minutes.
 WATCHDOG_PROGRAM = """
-import os, select, signal, sys
+import os, select, signal, sys, time
 watched, timeout = map(int, sys.argv[1:])
 runs, seconds = False, 0
 while os.getppid() == watched and seconds < timeout:
-    if select.select([0], [], [], 1)[0]:
-        commands = os.read(0, 1000)
+    time.sleep(1)  # waking up for each command would slow down short tests
+    if select.select([0], [], [], 0)[0]:
+        commands = os.read(0, 65536)
         if not commands:
             sys.exit()
         runs, seconds = commands.endswith(b"+"), 0

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.integration
+
 ROOT = Path(__file__).parents[2]
 PROGRAM = """
 import faulthandler, threading
@@ -41,4 +43,4 @@ def test_a_hung_worker_is_killed_and_prints_its_stacks() -> None:
 
 
 def test_may_take_long_disables_the_timeout() -> None:
-    assert run("disable_watchdog()", 1.5).returncode == 0
+    assert run("disable_watchdog()", 2.5).returncode == 0

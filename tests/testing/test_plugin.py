@@ -296,6 +296,7 @@ def test_broker_localhost_redirects_localhost(project: Project) -> None:
     result.assert_outcomes(passed=2)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("option", ["minibroker_timeout", "minibroker_patience"])
 def test_ini_option_sets_the_default_timeout(project: Project, option: str) -> None:
     tests = """
@@ -460,6 +461,7 @@ def test_unused_fault_fails_the_test_in_strict_mode(project: Project) -> None:
     result.stdout.fnmatch_lines(["*test_unused_fault*.py:4: *'ordres' (did you mean 'orders'?)"])
 
 
+@pytest.mark.integration
 def test_plugin_works_with_pytest_asyncio(project: Project) -> None:
     result = project.run_in_subprocess(
         """
@@ -513,6 +515,7 @@ def test_options_and_fixtures_appear_in_help(project: Project) -> None:
         result.stdout.fnmatch_lines([f"{name}*-- *"])
 
 
+@pytest.mark.integration
 def test_collection_does_not_import_the_broker(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(
         "import sys\n"

@@ -66,6 +66,7 @@ def pytest_6():
     return require_external("pytest-6", "bin/python")
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "python",
     [
@@ -94,6 +95,7 @@ def test_pytest_6_explains_itself_only_when_a_fixture_is_requested(tmp_path):
     assert output.count("\nMiniBroker's fixtures require pytest 7.0 or later, but this is 6.2") == 2
 
 
+@pytest.mark.integration
 def test_packages_that_were_imported_before_pytest_cause_no_warning(tmp_path):
     (tmp_path / "conftest.py").write_text(
         "import pytest\n"

@@ -21,6 +21,7 @@ def peek_bodies(broker: Broker, queue: str) -> list[str]:
     return [each.body.decode() for each in broker.contents.peek(queue, count=10_000).messages]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("arguments", [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}])
 def test_removing_any_messages_keeps_the_rest_in_order(

@@ -171,6 +171,7 @@ def run_move(files: FaultyFiles, arguments: Table, power_for: int | None = None)
     return len(files.history) - before
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("arguments", [{}, {"x-queue-type": "quorum"}])
 def test_crash_during_a_move_leaves_each_message_in_exactly_one_queue(
     monkeypatch: pytest.MonkeyPatch, arguments: Table

@@ -16,6 +16,7 @@ from ...support.servers.serve import ServeProcess
 from ..failed_start import startup_error
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("service", ["http", "broker"])
 @pytest.mark.parametrize("folder", ["ctl", "long" * 25], ids=["unix socket", "tcp"])
 def test_a_client_without_the_proof_of_access_is_rejected(request, folder, service):
@@ -34,6 +35,7 @@ def test_a_client_without_the_proof_of_access_is_rejected(request, folder, servi
     tools.ok("list_users")
 
 
+@pytest.mark.integration
 @requires("POSIX permissions")
 def test_the_directory_of_a_node_is_private(tools):
     (tools.directory / "node-rabbit").mkdir(0o755, parents=True)
@@ -41,6 +43,7 @@ def test_the_directory_of_a_node_is_private(tools):
     assert stat.S_IMODE((tools.directory / "node-rabbit").stat().st_mode) == 0o700
 
 
+@pytest.mark.integration
 def test_the_http_api_still_requires_a_login(tools):
     served = tools.serve("--management", "0")
     tools.ok("list_users")
@@ -49,6 +52,7 @@ def test_the_http_api_still_requires_a_login(tools):
     caught.value.close()
 
 
+@pytest.mark.integration
 def test_two_nodes_need_different_names(tools):
     tools.serve()
     assert "RABBITMQ_NODENAME" in startup_error("--ctl-dir", str(tools.directory))
@@ -62,6 +66,7 @@ def test_an_unusable_directory_stops_the_start(tmp_path):
     assert "--ctl-dir" in startup_error("--ctl-dir", str(tmp_path / "file" / "ctl"))
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("options", "is_shown"),
     [((), True), (("--user", "app:x"), False), (("--user", "guest:x"), False)],

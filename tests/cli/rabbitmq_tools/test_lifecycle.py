@@ -14,6 +14,8 @@ from minibroker.server.port_reservations import CAN_LISTEN_ON_RESERVED_PORT
 from ...support.ports import reserving
 from ...support.raw_client import RawClient, close_code
 
+pytestmark = pytest.mark.integration
+
 STORAGE = {"memory": [], "data": ["--data"], "test": ["--test"], "test data": ["--test", "--data"]}
 
 

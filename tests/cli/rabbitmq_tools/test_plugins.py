@@ -16,6 +16,7 @@ def accepts_mqtt(port):
         return sock.recv(4) == MQTT_ACCEPTED
 
 
+@pytest.mark.integration
 def test_the_mqtt_plugin_opens_a_port_that_closes_after_it_is_disabled(tools):
     tools.serve()
     assert tools.run("plugins is_enabled rabbitmq_mqtt").status == 69
@@ -32,6 +33,7 @@ def test_the_mqtt_plugin_opens_a_port_that_closes_after_it_is_disabled(tools):
     assert tools.ports() == before
 
 
+@pytest.mark.integration
 def test_a_plugin_that_is_enabled_offline_runs_at_the_next_start(tools):
     assert "Offline change" in tools.ok("plugins enable --offline rabbitmq_mqtt")
     tools.ok("plugins is_enabled --offline rabbitmq_mqtt rabbitmq_management")
@@ -56,6 +58,7 @@ def test_a_plugin_that_minibroker_lacks_fails_by_name_and_changes_nothing(tools)
     assert "rabbitmq_mqtt" not in tools.rows("plugins list -e -m")
 
 
+@pytest.mark.integration
 def test_the_management_plugin_opens_a_port_that_the_configuration_left_closed(tools, tmp_path):
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc" / "enabled_plugins").write_text("[].")
@@ -66,6 +69,7 @@ def test_the_management_plugin_opens_a_port_that_the_configuration_left_closed(t
     assert (tmp_path / "etc" / "enabled_plugins").read_text() == "[]."
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("setting", "plugin", "reason"),
     [

@@ -69,6 +69,7 @@ def test_a_line_is_split_as_a_shell_does(line: str, words: list[str]) -> None:
     assert split_line(line) == words
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("typed", "names", "found"),
     [

@@ -324,6 +324,7 @@ def test_connections_are_closed_by_any_of_their_names(cli: Command, broker: Brok
     assert "no connection nobody" in cli.errors
 
 
+@pytest.mark.integration
 def test_binary_bodies_round_trip_through_standard_input_and_output(
     cli: Command, tmp_path: Path
 ) -> None:

@@ -185,6 +185,7 @@ def tail_process(url):
             process.kill()
 
 
+@pytest.mark.integration
 def test_ctrl_c_ends_the_command_silently(cli, channel):
     channel.publish("", "jobs", b"x")
     with tail_process(cli.url) as process:
@@ -192,6 +193,7 @@ def test_ctrl_c_ends_the_command_silently(cli, channel):
         assert (process.wait(60), process.stderr.read()) == (0, b"")
 
 
+@pytest.mark.integration
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, the next write notices")
 def test_a_closed_pipe_ends_the_command_without_waiting_for_a_message(cli, channel):
     channel.publish("", "jobs", b"x")

@@ -142,6 +142,7 @@ async def large_message_queue(connection: Connection, count: int) -> Queue:
     return queue
 
 
+@pytest.mark.integration
 @BROKERS
 @pytest.mark.usefixtures("small_buffer")
 def test_a_full_consumer_is_paused_while_another_needs_messages(run: Run) -> None:
@@ -258,6 +259,7 @@ def test_a_full_consumer_does_not_stall_another(run: Run) -> None:
     run(test)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("broker_url", ["memory", "amqp", "minibroker"], indirect=True)
 @pytest.mark.parametrize("by", ["loop", "callback"])
 def test_a_backlog_does_not_starve_the_event_loop(broker_url: Any, by: str) -> None:

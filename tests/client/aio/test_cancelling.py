@@ -96,6 +96,7 @@ BACKENDS = [
 """These cases are slow, because every poll of a backend runs on another thread."""
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "broker_url", ["memory", "file", "amqp", "minibroker", *BACKENDS], indirect=True
 )
@@ -164,6 +165,7 @@ def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
     return counted
 
 
+@pytest.mark.integration
 @BROKERS
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("recover", [False, True])

@@ -58,6 +58,7 @@ def test_a_publish_and_an_iterator_continue_through_each_loss(
     run_async(test)
 
 
+@pytest.mark.integration
 def test_publishes_in_flight_are_published_again_with_the_same_id(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:

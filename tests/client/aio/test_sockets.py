@@ -33,6 +33,7 @@ from ..transport.test_aborting import StallingProxy
 from .running import run_async
 
 
+@pytest.mark.integration
 def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         connection = await aio.connect(proxy.url(scheme), heartbeat=1)
@@ -45,6 +46,7 @@ def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> 
     run_async(test)
 
 
+@pytest.mark.integration
 def test_heartbeats_keep_an_idle_connection(proxy: Proxy, scheme: str) -> None:
     async def test() -> None:
         async with aio.connect(proxy.url(scheme), heartbeat=1) as connection:
@@ -125,9 +127,9 @@ def test_tls_is_checked(real_broker: Broker, tmp_path: Path, scheme: str) -> Non
     run_async(test)
 
 
-def test_a_unix_socket(real_broker: Broker, tmp_path: Path, scheme: str) -> None:
+def test_a_unix_socket(real_broker: Broker, short_tmp_path: Path, scheme: str) -> None:
     async def test() -> None:
-        with real_broker.listen(unix=str(tmp_path / "s")) as server:
+        with real_broker.listen(unix=str(short_tmp_path / "s")) as server:
             url = server.url if scheme == "amqp" else server.native_url
             async with aio.connect(url) as connection:
                 await connection.channel()
@@ -137,10 +139,10 @@ def test_a_unix_socket(real_broker: Broker, tmp_path: Path, scheme: str) -> None
 
 @pytest.mark.parametrize("first_call", ["read", "write"])
 def test_a_return_that_precedes_the_end_of_the_connection_is_raised(
-    real_broker: Broker, tmp_path: Path, scheme: str, first_call: str
+    real_broker: Broker, short_tmp_path: Path, scheme: str, first_call: str
 ) -> None:
     async def test() -> None:
-        path = str(tmp_path / "s")
+        path = str(short_tmp_path / "s")
         with real_broker.listen(unix=path) as server:
             connection = await aio.connect(f"{scheme}+unix://{path}")
             channel = await connection.channel()
@@ -193,6 +195,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
     run_async(test)
 
 
+@pytest.mark.integration
 def test_closing_does_not_wait_for_a_silent_broker(
     proxy: Proxy, scheme: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -88,6 +88,7 @@ def test_stopping_before_a_confirm_leaves_the_message_at_the_source(
     assert near.bodies() == [b"1"]
 
 
+@pytest.mark.integration
 def test_repeated_target_disconnects_preserve_all_messages_and_their_order(
     near: BrokerEnd, far: BrokerEnd, link: MakeLink, proxy: Proxy, scheme: str
 ) -> None:

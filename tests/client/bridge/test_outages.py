@@ -157,6 +157,7 @@ def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
     assert taken == set(NUMBERS[:10])
 
 
+@pytest.mark.integration
 def test_a_dead_network_is_reported_as_no_answer(link: MakeLink, proxy: Proxy) -> None:
     """Heartbeats detect the failure even when there is nothing to publish."""
     with running(link(target=f"{proxy.url()}?heartbeat=1")) as forwarder:

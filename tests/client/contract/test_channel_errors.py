@@ -141,6 +141,7 @@ def test_a_failed_channel_that_the_application_closes_stays_closed(reopening, ch
         reopening.settle(channel.real.ack, 1)
 
 
+@pytest.mark.integration
 def test_abandoned_channels_that_failed_do_not_accumulate(connection):
     for _ in range(3):
         cause_error(connection.channel())

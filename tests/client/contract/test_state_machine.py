@@ -548,6 +548,7 @@ class ClientMachine(Harness):
         assert unacked == Counter(each.body for each in owned)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     ("client", "scheme"),
     [(BlockingClient, "memory"), *((AsyncioClient, each) for each in ("memory", *WIRES))],

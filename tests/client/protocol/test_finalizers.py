@@ -63,6 +63,7 @@ class Session:
         self.sender.push()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("confirms", [False, True])
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_each_publish_and_ack_is_sent_once(connect, confirms, size):

@@ -167,6 +167,7 @@ def test_a_signal_handlers_close_runs_after_the_interrupted_call(
     assert backend.bodies("q") == [b"2"]
 
 
+@pytest.mark.integration
 def test_a_process_that_exits_without_closing_requeues_its_messages(tmp_path: Path) -> None:
     program = """
 import sys

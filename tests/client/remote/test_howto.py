@@ -51,6 +51,7 @@ def test_the_wrapping_transport_logs_declarations(
     assert "QueueDeclareOk(queue='jobs', message_count=0, consumer_count=0)" in caplog.text
 
 
+@pytest.mark.integration
 def test_the_contract_suite_runs_on_a_transport_that_the_environment_names(module: Path) -> None:
     path = os.pathsep.join([str(module), os.environ.get("PYTHONPATH", "")])
     named = {

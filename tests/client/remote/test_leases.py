@@ -59,6 +59,7 @@ def deaths(delivery: Any) -> list[tuple[str, str]]:
     return [(death["queue"], death["reason"]) for death in headers["x-death"]]
 
 
+@pytest.mark.integration
 def test_a_dead_consumers_messages_are_redelivered_when_their_leases_expire(
     open_client: OpenClient,
 ) -> None:
@@ -80,6 +81,7 @@ def test_a_dead_consumers_messages_are_redelivered_when_their_leases_expire(
     assert open_client().channel.call(QueueDeclare("q", passive=True)).message_count == 0
 
 
+@pytest.mark.integration
 def test_a_late_ack_does_not_settle_another_consumers_delivery(open_client: OpenClient) -> None:
     late, other = open_client(), open_client()
     late.channel.call(QueueDeclare("q"))
@@ -96,6 +98,7 @@ def test_a_late_ack_does_not_settle_another_consumers_delivery(open_client: Open
     assert next_delivery(other).message.body == b"work"
 
 
+@pytest.mark.integration
 def test_a_lease_is_renewed_as_long_as_the_work_takes(open_client: OpenClient) -> None:
     worker, other = open_client(), open_client()
     worker.channel.call(QueueDeclare("q"))

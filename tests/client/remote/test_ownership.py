@@ -117,6 +117,7 @@ def test_a_completed_publish_survives_the_process(
     assert consume_remaining(open_client, 6) == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
 
+@pytest.mark.integration
 def test_a_completed_ack_survives_the_process(open_client: OpenClient) -> None:
     fill(open_client(SHORT))
 

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
 SECRET = "s3cret"
 
 
+@pytest.mark.integration
 def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> None:
     with Connection(f"{proxy.url(scheme)}?heartbeat=1") as connection:
         channel = connection.default_channel
@@ -47,6 +48,7 @@ def test_missed_heartbeats_reveal_a_silent_broker(proxy: Proxy, scheme: str) -> 
         assert not connection.connected
 
 
+@pytest.mark.integration
 def test_heartbeats_are_sent_while_the_application_is_busy(proxy: Proxy, scheme: str) -> None:
     with Connection(f"{proxy.url(scheme)}?heartbeat=1") as connection:
         queue = Queue("q", durable=False)
@@ -214,6 +216,7 @@ def _unblock(gate: Any, guard: Any) -> None:
         gate.unblock(MEMORY)
 
 
+@pytest.mark.integration
 def test_a_retried_publish_survives_two_losses_at_any_byte_of_connecting(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
@@ -232,6 +235,7 @@ def test_a_retried_publish_survives_two_losses_at_any_byte_of_connecting(
     assert real_broker.vhosts["/"].queues["q"].message_count >= len(cuts)
 
 
+@pytest.mark.integration
 def test_threads_share_pools(proxy: Proxy, scheme: str, real_broker: Broker) -> None:
     connection = Connection(proxy.url(scheme), transport_options={"confirm_publish": True})
     real_broker.connect().channel().declare_queue("q", durable=True)

@@ -372,6 +372,7 @@ def test_only_messages_for_a_missing_exchange_stay_in_the_outbox(
     assert bodies(real_broker) == [b"%d" % number for number in range(1, 20, 2)]
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("is_offline", [False, True])
 def test_one_more_message_that_closes_the_channel_does_not_send_the_earlier_ones_again(
     device: Device, real_broker: Broker, monkeypatch: pytest.MonkeyPatch, is_offline: bool
@@ -483,6 +484,7 @@ except BufferFull as error:
 """
 
 
+@pytest.mark.integration
 @ONE_PROTOCOL
 def test_a_full_disk_is_raised_and_nothing_is_lost(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
@@ -525,6 +527,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.integration
 def test_a_killed_program_loses_no_published_message(device: Device, real_broker: Broker) -> None:
     declare(real_broker)
     program = [sys.executable, "-c", KILLED, device.proxy.url(device.scheme), str(device.directory)]
@@ -549,6 +552,7 @@ Connection(sys.argv[1], transport_options=options).Producer().publish("x", routi
 """
 
 
+@pytest.mark.integration
 @ONE_PROTOCOL
 def test_another_process_gets_a_clear_error_that_the_outbox_is_in_use(device: Device) -> None:
     with device.start() as connection:

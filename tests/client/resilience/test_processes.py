@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from ...support.proxy import Proxy
     from ...support.servers.base import AmqpServer
 
+pytestmark = pytest.mark.integration
+
 
 def start_program(text: str, *arguments: str) -> subprocess.Popen[str]:
     """Start a Python program from its source text, with `arguments` as `sys.argv[1:]`."""
@@ -149,7 +151,6 @@ def publish_through_restarts(
     return accepted
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize("spooled", [False, True])
 def test_killing_the_broker_mid_traffic_loses_no_accepted_message(
     fresh_amqp_server: AmqpServer, scheme: str, tmp_path: Path, spooled: bool
@@ -166,7 +167,6 @@ def test_killing_the_broker_mid_traffic_loses_no_accepted_message(
     assert_nothing_lost(url, accepted)
 
 
-@pytest.mark.integration
 def test_restarting_rabbitmq_loses_no_accepted_message(
     dedicated_rabbitmq: AmqpServer,
 ) -> None:

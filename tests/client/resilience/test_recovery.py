@@ -100,6 +100,7 @@ def test_drain_events_times_out_while_the_broker_is_unreachable(proxy: Proxy, sc
             connection.drain_events(timeout=0.2)
 
 
+@pytest.mark.integration
 def test_a_consumer_mixin_survives_connection_losses(proxy: Proxy, scheme: str) -> None:
     class Program(ConsumerMixin):
         def __init__(self, connection: Connection) -> None:

@@ -51,6 +51,7 @@ def in_threads(function: Callable[[int], Any]) -> list[Any]:
         return list(pool.map(run, range(THREADS), timeout=TIMEOUT))
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("confirm", [False, True])
 def test_threads_publish_on_one_connection(connection: Connection, confirm: bool) -> None:
     channel = connection.default_channel
@@ -202,6 +203,7 @@ def test_concurrent_calls_each_get_their_own_reply(connection: Connection) -> No
     assert in_threads(ask) == [[thread] * 20 for thread in range(THREADS)]
 
 
+@pytest.mark.integration
 def test_workers_ack_while_another_thread_drains(connection: Connection) -> None:
     total = THREADS * PER_THREAD
     queue = Queue("q", durable=False)

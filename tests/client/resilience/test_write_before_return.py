@@ -73,6 +73,7 @@ def url_of(server: HostedServer, scheme: str) -> str:
     return server.url if scheme == "amqp" else server.native_url
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("end", EXITS)
 def test_publishes_and_acks_survive_the_end_of_the_process(
     server: HostedServer, real_broker: Broker, scheme: str, end: str
@@ -238,6 +239,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("size", [10, 300_000], ids=["small", "more than the socket takes"])
 def test_awaited_publishes_without_confirms_survive_the_end_of_the_process(
     server: HostedServer, real_broker: Broker, scheme: str, size: int

@@ -64,6 +64,7 @@ def proxied(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[St
             proxy.stopped = False
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(
     "wait",
     [

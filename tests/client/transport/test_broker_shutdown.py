@@ -29,10 +29,10 @@ CALLS = {
 
 
 @pytest.fixture(params=["tcp", "unix"])
-def server(request: Any, tmp_path: Any) -> Iterator[HostedServer]:
+def server(request: Any: Any) -> Iterator[HostedServer]:
     if request.param == "unix" and not hasattr(socket, "AF_UNIX"):
         pytest.skip("no Unix sockets on this system")
-    path = str(tmp_path.parent / f"{id(request):x}") if request.param == "unix" else None
+    path = str(request.getfixturevalue("short_tmp_path") / "s") if request.param == "unix" else None
     with Broker() as broker:
         yield broker.listen(unix=path)
 

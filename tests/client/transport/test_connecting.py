@@ -34,14 +34,14 @@ def test_an_address_is_shown_without_its_password(address: Address, url: str) ->
     assert masked_url(address) == url
 
 
-def test_a_unix_socket_is_dialled_by_its_path(tmp_path: Path) -> None:
-    path = str(tmp_path / "s.sock")
+def test_a_unix_socket_is_dialled_by_its_path(short_tmp_path: Path) -> None:
+    path = str(short_tmp_path / "s.sock")
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(path)
         listener.listen()
         dial(Address("amqp", path), 5672, tls=False).close()
     with pytest.raises(OSError, match="cannot connect to amqp://"):
-        dial(Address("amqp", str(tmp_path / "nobody.sock")), 5672, tls=False)
+        dial(Address("amqp", str(short_tmp_path / "nobody.sock")), 5672, tls=False)
 
 
 def test_an_unknown_login_method_leaves_no_socket_behind() -> None:

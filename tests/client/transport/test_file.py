@@ -46,6 +46,7 @@ def test_published_messages_survive_reopening_the_directory(tmp_path: Path) -> N
         )
 
 
+@pytest.mark.integration
 def test_a_publish_with_confirms_returns_when_the_message_is_on_the_disk(tmp_path: Path) -> None:
     script = f"""
 import os

@@ -44,6 +44,7 @@ def refused(error: Exception) -> str:
     return "refused"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("call", ["publish", "retry", "get", "drain", "declare", "channel"])
 def test_an_inherited_connection_reports_that_its_broker_is_in_the_parent(
     connection: Connection, call: str
@@ -175,6 +176,7 @@ print([queue.get(timeout=5).payload for _ in range(2)])
 """
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("which", ["new", "inherited"])
 def test_a_program_that_daemonizes_keeps_using_its_directory(tmp_path: Path, which: str) -> None:
     command = [sys.executable, "-W", "ignore", "-c", DAEMON, f"file://{tmp_path}", which]

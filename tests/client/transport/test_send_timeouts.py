@@ -118,6 +118,7 @@ def test_a_publish_that_times_out_is_finished_later_and_the_next_is_not_queued(
     assert link.bodies() == [b"before", LARGE, b"after"]
 
 
+@pytest.mark.integration
 @plain
 @pytest.mark.parametrize("options", [{}, WINDOW], ids=["no confirms", "confirm_window"])
 @pytest.mark.parametrize("size", [10_000, 100_000])
@@ -192,6 +193,7 @@ def test_confirm_timeout_does_not_limit_the_wait_for_flow_control(link):
     assert waits == [None]
 
 
+@pytest.mark.integration
 def test_a_slow_link_may_take_longer_than_the_timeout(link):
     link.delay = 0.008
     with link.connect() as connection:
@@ -269,6 +271,7 @@ def test_asyncio_close_returns_while_the_broker_is_still_frozen(link, monkeypatc
     assert not link.flowing.is_set()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("link", ["amqp", "minibrokers"], indirect=True)
 @pytest.mark.parametrize("confirm", [False, True])
 def test_asyncio_slow_link_may_take_longer_than_the_timeout(link, confirm):

@@ -45,6 +45,7 @@ def test_headers_reach_the_handler(serve, rpc):
     assert rpc.call("jobs", 1, headers={"tenant": "a"}, timeout=None) == "a"
 
 
+@pytest.mark.integration
 def test_threads_share_a_client_which_leaves_nothing_behind(broker, serve, rpc, pool):
     worker = serve(lambda number: -number, concurrency=4)
     assert list(pool.map(lambda n: -rpc.call("jobs", n), range(100))) == list(range(100))
@@ -54,6 +55,7 @@ def test_threads_share_a_client_which_leaves_nothing_behind(broker, serve, rpc, 
     assert broker.lint() == []
 
 
+@pytest.mark.integration
 def test_tasks_share_a_client_in_one_event_loop_after_another(broker, serve):
     serve(echo, concurrency=4)
     rpc = aio.RpcClient(broker.url)

@@ -26,7 +26,7 @@ pools: Any = require_module("kombu.pools")
 
 @pytest.mark.parametrize("slash", ["", "/"])
 def test_flower_shows_the_queues_of_an_application(
-    ours: ManagedServer, tmp_path: Path, slash: str
+    ours: ManagedServer, short_tmp_path: Path, slash: str
 ) -> None:
     url = f"{ours.server.url}//"
     app = celery.Celery(broker=url)
@@ -34,14 +34,14 @@ def test_flower_shows_the_queues_of_an_application(
         app.send_task("work", queue="celery")
     pools.reset()  # other tests count this server's connections
     wait_for_api(lambda: ours.api.get("/queues/%2F/celery")["messages"] >= 3)
-    socket = tmp_path / "flower.sock"
+    socket = short_tmp_path / "flower.sock"
     api = f"http://guest:guest@{ours.url.removeprefix('http://')}/api{slash}"
     words = ["-b", url, "flower", f"--unix_socket={socket}", f"--broker_api={api}"]
-    with (tmp_path / "log").open("w") as log:
+    with (short_tmp_path / "log").open("w") as log:
         process = subprocess.Popen(
             [sys.executable, "-m", "celery", *words],
             env={**os.environ, "FLOWER_UNAUTHENTICATED_API": "true"},
-            cwd=tmp_path,
+            cwd=short_tmp_path,
             stdout=log,
             stderr=subprocess.STDOUT,
         )

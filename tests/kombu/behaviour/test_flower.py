@@ -17,24 +17,24 @@ if TYPE_CHECKING:
 
     from .conftest import Application
 
-pytestmark = pytest.mark.integration
 pytest.importorskip("flower")
 httpx: Any = pytest.importorskip("httpx")
 
 
-pytestmark = pytest.mark.filterwarnings("default")  # third-party warnings
+# Warnings from Flower are not errors.
+pytestmark = [pytest.mark.integration, pytest.mark.filterwarnings("default")]
 
 
 @pytest.fixture
-def flower(application: Application, tmp_path: Path) -> Iterator[Any]:
+def flower(application: Application, short_tmp_path: Path) -> Iterator[Any]:
     """Start Flower and yield a client for its HTTP API."""
-    socket = tmp_path / "flower.sock"
+    socket = short_tmp_path / "flower.sock"
     celery = [sys.executable, "-m", "celery", "-b", application.broker.url]
     program = [*celery, "flower", f"--unix_socket={socket}"]
     environment = {**os.environ, "FLOWER_UNAUTHENTICATED_API": "true"}
-    with (tmp_path / "log").open("w+") as log:
+    with (short_tmp_path / "log").open("w+") as log:
         process = subprocess.Popen(
-            program, env=environment, cwd=tmp_path, stdout=log, stderr=subprocess.STDOUT
+            program, env=environment, cwd=short_tmp_path, stdout=log, stderr=subprocess.STDOUT
         )
         transport = httpx.HTTPTransport(uds=str(socket))
         try:

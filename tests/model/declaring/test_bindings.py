@@ -234,6 +234,7 @@ def count_in_memory(name: str) -> int:
     return sum(isinstance(each, Exchange) and each.name == name for each in gc.get_objects())
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", ["direct", "x-delayed-message"])
 @pytest.mark.parametrize("end", ["unbind", "delete"])
 def test_a_deleted_exchange_is_not_kept_alive_by_its_destinations(

@@ -130,6 +130,7 @@ def test_also_after_a_restart_a_message_behind_a_live_one_expires_at_the_head_on
 # -- 109: nothing is lost between a queue and its dead letters
 
 
+@pytest.mark.integration
 @KINDS
 @pytest.mark.semantics(109)
 def test_after_a_crash_a_message_is_in_its_queue_or_in_the_dead_letter_queue(

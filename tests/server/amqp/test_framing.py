@@ -54,6 +54,7 @@ def run(broker: Broker, *pieces: bytes) -> list[Received]:
     return [*received, *client.read()]
 
 
+@pytest.mark.integration
 def test_a_session_split_at_any_byte_gives_the_same_result(broker: Broker) -> None:
     whole = run(broker, SESSION)
     assert [type(each.method).__name__ for each in whole] == [

@@ -121,6 +121,7 @@ def receive_1_0(broker, queue, outcome):
     client.server.lost()
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("publish", [publish_0_9_1, publish_mqtt, publish_1_0])
 @pytest.mark.parametrize("logged", [False, True], ids=["memory", "data directory"])
 def test_every_accepted_message_reaches_every_protocol(tmp_path, publish, logged):

@@ -97,6 +97,7 @@ def test_a_publish_before_connect_is_rejected_while_publishers_are_blocked(make_
 # -- Topic filters
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("kind", [mqtt.SUBSCRIBE, mqtt.UNSUBSCRIBE])
 @pytest.mark.parametrize("per_packet", [1, 600])
 def test_many_filters_are_handled_over_several_iterations(make_broker, kind, per_packet):
@@ -183,6 +184,7 @@ def test_retained_messages_are_sent_as_the_client_reads(make_broker, qos):
     ]  # fmt: skip
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize(("wanted", "step"), [("a/#", 1), ("a/+/0", 2)])
 def test_a_long_search_finds_each_retained_message_once(make_broker, wanted, step):
     broker, topics = make_broker(), [f"a/{number}/{number % 2}" for number in range(3000)]

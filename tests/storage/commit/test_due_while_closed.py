@@ -116,6 +116,7 @@ def test_unacked_message_over_the_delivery_limit_is_dead_lettered_after_a_crash(
     assert ready(world) == {"dead": 1}
 
 
+@pytest.mark.integration
 def test_expired_backlog_is_committed_incrementally(
     world: RestartableBroker, channel: Channel, clock: ManualClock
 ) -> None:
@@ -131,6 +132,7 @@ def test_expired_backlog_is_committed_incrementally(
     assert ready(world) == {"dead": count}
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("fsync", ["always", "never"])
 @pytest.mark.parametrize(
     "arguments", [{"x-message-ttl": 1_000}, {"x-queue-type": "stream", "x-max-age": "1s"}]

@@ -242,6 +242,7 @@ def test_sync_raises_on_write_failure(world: RestartableBroker, channel: Channel
     world.broker.sync()
 
 
+@pytest.mark.integration
 def test_a_program_that_ends_without_closing_its_broker_loses_nothing(tmp_path: Path) -> None:
     script = f"""
 from minibroker import Broker, Properties
@@ -312,6 +313,7 @@ os.wait()
 """
 
 
+@pytest.mark.integration
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="there is no fork here")
 def test_a_forked_child_writes_nothing_and_keeps_no_lock(tmp_path: Path) -> None:
     command = [sys.executable, "-W", "ignore", "-c", FORK, str(tmp_path)]

@@ -177,6 +177,7 @@ def test_write_out_recovers_from_a_failed_write_before_it_returns(world, channel
     assert recovered(world, world.files.after_kill()) == ["a"]
 
 
+@pytest.mark.integration
 def test_writes_continue_through_new_segments_checkpoints_and_rewrites(world, channel, caplog):
     """At each wait for the disk, a kill loses nothing and a power failure leaves a valid log."""
     numbers, queued, seeds = count(), [], count()
@@ -295,6 +296,7 @@ def test_waiting_with_a_timeout_leaves_the_fsync_to_the_commit_thread(world, cha
     assert (world.files.count, world.committer.worker.requested) == (before, True)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("change", ["publish", "ack", "both"])
 def test_interrupt_at_any_call_of_write_out_loses_and_duplicates_nothing(world, channel, change):
     queued = ["first"] * 100

@@ -36,6 +36,7 @@ def test_empty_directory_is_an_intact_empty_log() -> None:
     assert list(report.summary())[-1] == "newest checkpoint: none"
 
 
+@pytest.mark.integration
 def test_check_finds_every_flipped_bit_that_a_broker_finds(
     killed_log: Contents, every: int
 ) -> None:
@@ -52,6 +53,7 @@ def test_check_finds_every_flipped_bit_that_a_broker_finds(
                 assert not problems, f"{name}, offset {offset}: a broker opens it: {problems}"
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("log", ["closed_log", "killed_log"])
 def test_check_agrees_with_opening_for_any_missing_files(
     log: str, request: pytest.FixtureRequest

@@ -303,6 +303,7 @@ def test_repaired_log_accepts_new_messages(closed_log: Contents) -> None:
     assert check(files).problems == []
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("how", [None, "all"])
 def test_repair_can_be_repeated_after_a_power_cut_at_any_point(
     closed_log: Contents, how: str | None

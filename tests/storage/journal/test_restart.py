@@ -106,6 +106,7 @@ def test_effects_of_the_restart_are_recorded(world: RestartableBroker) -> None:
     assert entry.deliveries == 1
 
 
+@pytest.mark.integration
 @KINDS
 def test_segments_count_their_live_entries_after_a_restart(
     world: RestartableBroker, restart: Callable[[], Broker], kind: str

@@ -71,6 +71,7 @@ def test_clock_may_be_earlier_than_system_boot(
         assert [label for label, _ in application.done] == ["late"]
 
 
+@pytest.mark.integration
 def test_retries_run_on_time_during_one_long_advance(
     application: Application, clock: ManualClock
 ) -> None:

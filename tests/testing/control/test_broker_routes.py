@@ -218,6 +218,7 @@ def test_invalid_virtual_host_creation_or_deletion_reports_the_reason(api: Contr
     assert "use POST /reset to empty it" in api.expect_error("DELETE", "/vhosts/%2F", 409)
 
 
+@pytest.mark.integration
 def test_concurrent_requests_are_handled(
     api: ControlClient, broker: TestBroker, channel: Any
 ) -> None:

@@ -49,6 +49,7 @@ def compare_profiles(serve: Callable[[str], Address]) -> Iterator[Callable[..., 
         yield start
 
 
+@pytest.mark.integration
 def test_a_broker_is_equal_to_itself(compare_profiles: Callable[..., Comparison]) -> None:
     for outcome in map(compare_profiles().compare, map(generate, range(12))):
         assert (outcome.kind, outcome.difference) == (EQUAL, None)

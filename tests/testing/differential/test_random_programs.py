@@ -98,6 +98,7 @@ def test_server_named_queue_is_exclusive_so_that_it_is_cleaned_up() -> None:
     assert all(each["exclusive"] and not each.get("nowait") for each in generated)
 
 
+@pytest.mark.integration
 def test_all_topology_operations_are_generated(builder: ProgramBuilder) -> None:
     builder._unbind()
     assert builder.operations == [], "there is no binding to remove"
@@ -138,6 +139,7 @@ def test_unbind_mostly_matches_an_earlier_bind(builder: ProgramBuilder) -> None:
 # -- Messages and channels
 
 
+@pytest.mark.integration
 def test_all_message_operations_are_generated(builder: ProgramBuilder) -> None:
     builder._cancel()
     assert builder.operations == [], "there is no consumer to cancel"

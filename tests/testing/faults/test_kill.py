@@ -47,10 +47,8 @@ def test_clients_are_dropped_and_refused_until_the_restart_on_the_same_port(
 @pytest.mark.parametrize(
     "where", [pytest.param("unix", marks=requires("Unix sockets")), "localhost", "native"]
 )
-def test_restart_listens_on_every_address_again(
-    broker: TestBroker, where: str, tmp_path: Path
-) -> None:
-    unix = str(tmp_path / "socket") if where == "unix" else None
+def test_restart_listens_on_every_address_again(broker: TestBroker, where: str, request) -> None:
+    unix = str(request.getfixturevalue("short_tmp_path") / "socket") if where == "unix" else None
     server = broker.listen("localhost", unix=unix)
     for url in server.native_urls if where == "native" else server.urls:
         for _ in range(2):
@@ -63,6 +61,7 @@ def test_restart_listens_on_every_address_again(
     assert len(bodies(broker)) == 2 * len(server.urls)
 
 
+@pytest.mark.integration
 def test_confirmed_messages_survive_repeated_kills(tmp_path: Path) -> None:
     """The kills are not synchronized with the publishers or with the storage thread."""
     with TestBroker(data=tmp_path, clock=SystemClock()) as broker:

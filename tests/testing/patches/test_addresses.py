@@ -184,6 +184,7 @@ with socket.create_server(free) as other, socket.create_server(free) as ours:
 """
 
 
+@pytest.mark.integration
 def test_redirect_works_if_another_library_wraps_thread_start() -> None:
     subprocess.run([sys.executable, "-c", WRAPPED], check=True)
 

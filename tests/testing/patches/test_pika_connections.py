@@ -84,6 +84,7 @@ def test_no_sockets_are_left_to_the_garbage_collector(closed_by: str) -> None:
     assert [str(each.message) for each in caught if "family=1" in str(each.message)] == []
 
 
+@pytest.mark.integration
 def test_a_test_without_pika_does_not_import_it() -> None:
     code = (
         "import sys\nfrom minibroker.testing import TestBroker\n"

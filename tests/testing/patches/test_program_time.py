@@ -63,6 +63,7 @@ def test_the_real_time_is_back():
 """
 
 
+@pytest.mark.integration
 def test_program_sees_the_broker_time_with_either_library(project) -> None:
     project.run_in_subprocess(PROGRAM).assert_outcomes(passed=4)
 

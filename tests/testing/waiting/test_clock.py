@@ -285,6 +285,7 @@ channel.start_consuming()
 """
 
 
+@pytest.mark.integration
 def test_consumer_in_another_process_gets_a_grace_period(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -68,6 +68,7 @@ def test_the_body_and_the_footer_are_not_decoded(code):
     assert data.endswith(read(data).body)
 
 
+@pytest.mark.integration
 @pytest.mark.parametrize("part", [section(APPLICATION, {}), section(DATA, b"")])
 def test_the_number_of_sections_is_limited(part):
     data = part * (MAX_ITEMS + 1) + section(DATA, b"body")
