@@ -12,22 +12,27 @@ CODE := minibroker client examples tests bench .ci docs/site
 FORMATTED := $(CODE) docs/examples
 MERMAID := 12.4.0
 ACTIONLINT := $(VENV)/external/actionlint
-SERVE_TESTS := listeners log_check_and_repair logging memory parent_process ready_file serve \
-	serve_test_mode signals startup storage_failure
-# The tests that run under Wine: make windows-test WINDOWS_TESTS="tests/shared -k kill"
-WINDOWS_TESTS ?= tests/storage tests/scenarios tests/shared tests/server/test_loops.py \
-	$(SERVE_TESTS:%=tests/cli/test_%.py) tests/testing --ignore=tests/testing/differential
-WINDOWS_SMOKE_TESTS := tests/storage/commit tests/storage/segments tests/shared \
-	tests/server/test_loops.py tests/cli/test_serve.py tests/testing/assertions/test_queries.py \
-	tests/testing/patches/test_addresses.py tests/testing/test_other_protocols.py \
-	--ignore=tests/shared/test_random_kills.py --ignore=tests/shared/test_reconnecting.py
-WINDOWS_PYTEST := $(PY) .ci/windows_test.py -n auto --dist worksteal --hypothesis-profile=brief
+CORES = $$($(PY) -c "import os; print(os.cpu_count())")
+# More workers than cores, because tests also wait for sockets, disks and servers.
+PARALLEL = --dist worksteal -n $$(($(CORES) + 1))
+PARALLEL_WITH_SERVERS = --dist worksteal -n $$(($(CORES) + 3))
+# Unused plugins and the faulthandler timer slow down every test. The watchdog reports hung tests.
+QUICK := -m "not integration" -p no:anyio -p no:rerunfailures -o faulthandler_timeout=0
+# The tests that CI repeats against the wheel and under Wine.
+SMOKE_TESTS := tests/platforms tests/server/test_loops.py tests/shared/test_share.py \
+	tests/storage/commit/test_opening_and_closing.py tests/storage/segments/test_disk_files.py \
+	tests/testing/test_other_protocols.py tests/docs/test_pytest_blocks.py
+WINDOWS_PYTEST := $(PY) .ci/windows_test.py --hypothesis-profile=brief
+# The integration tests that also run under Wine.
+WINDOWS_INTEGRATION := tests/platforms tests/storage tests/scenarios tests/shared tests/testing \
+	--ignore=tests/testing/differential $(patsubst %,tests/cli/test_%.py,listeners logging memory \
+	log_check_and_repair parent_process ready_file serve serve_test_mode signals startup storage_failure)
 
 # Many containers set this. Every process that a test starts would then recompile the broker.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test integration test-all differential check lint types imports rules docs workflows hooks dist wheel-test oldest-test windows-test windows-smoke bench bench-smoke coverage references semantics names screenshots format clean
+.PHONY: help run test integration full-tests test-all differential check lint types imports rules docs workflows hooks dist wheel-test wheel-smoke oldest-test oldest-smoke windows-test windows-smoke bench bench-smoke coverage references semantics names screenshots format clean
 
 help:  ## List the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 15
@@ -35,21 +40,21 @@ help:  ## List the targets
 run: $(VENV)/run.stamp  ## Start a broker on port 5672, with the web UI on port 15672
 	@$(PY) -m minibroker serve
 
-# Unused plugins and the faulthandler timer slow down every test. The watchdog reports hung tests.
 test: $(VENV)/test.stamp  ## Run the quick tests, which need only Python packages
-	$(PYTEST) -n $$($(PY) -c "import os; print(os.cpu_count() + 3)") --dist worksteal \
-		-m "not integration" -p no:anyio -p no:rerunfailures -o faulthandler_timeout=0
+	$(PYTEST) $(PARALLEL) $(QUICK)
 
-integration: $(VENV)/bench.stamp  ## Run the tests that use real clients, real servers or killed processes, and smoke-test the benchmarks
-	$(PYTEST) -n $$($(PY) -c "import os; print(2 * os.cpu_count())") --dist worksteal \
-		-m integration --benchmark-disable tests bench
+integration: $(VENV)/bench.stamp  ## Run the tests that use other servers, processes, fuzzing or simulation, and each benchmark once
+	$(PYTEST) $(PARALLEL_WITH_SERVERS) -m "integration and not full" --benchmark-disable tests bench
+
+full-tests: $(VENV)/interop.stamp  ## Run the tests that CI omits: third-party clients on RabbitMQ, and Celery's suite
+	$(PYTEST) $(PARALLEL_WITH_SERVERS) -m full
 
 test-all: test integration  ## Run the quick tests and the integration tests
 
 differential: $(VENV)/interop.stamp  ## Compare MiniBroker with three RabbitMQ versions on 5,000 random programs
 	MINIBROKER_DIFFERENTIAL=5000 MINIBROKER_REQUIRE_SERVERS=1 $(PY) -m pytest -q tests/interop/differential
 
-check: lint types imports rules docs wheel-test  ## Run the linters, type checkers and project checks, build the site, and test a built wheel
+check: lint types imports rules docs wheel-smoke  ## Run the linters, type checkers and project checks, build the site, and test a built wheel
 
 lint: $(VENV)/dev.stamp
 	$(PY) -m ruff format --check $(FORMATTED)
@@ -83,17 +88,30 @@ dist: $(VENV)/dev.stamp  ## Build the wheel and the source distribution in dist
 	rm -rf dist
 	$(PY) -m build --no-isolation
 
-wheel-test: $(VENV)/dev.stamp
-	$(PY) .ci/wheel_test.py $(WHEEL_PYTHON)
+wheel-test: $(VENV)/dev.stamp  ## Run the quick tests against a built wheel, with each WHEEL_PYTHON
+	$(PY) .ci/wheel_test.py $(WHEEL_PYTHON) -- $(PARALLEL) $(QUICK)
+
+wheel-smoke: $(VENV)/dev.stamp
+	$(PY) .ci/wheel_test.py $(lastword $(WHEEL_PYTHON)) -- $(SMOKE_TESTS)
 
 oldest-test: $(VENV)/dev.stamp  ## Test with the oldest library versions that pyproject.toml allows
-	$(PY) .ci/oldest_test.py
+	$(PY) .ci/oldest_test.py $(PARALLEL)
 
-windows-test: $(VENV)/run.stamp  ## Test storage, shared directories, the server and the test kit with a Windows Python under Wine
+oldest-smoke: $(VENV)/dev.stamp
+	$(PY) .ci/oldest_test.py --part 1/10
+
+windows-test: $(VENV)/run.stamp  ## Run the quick tests and some integration tests with a Windows Python under Wine
+ifdef WINDOWS_TESTS
 	$(WINDOWS_PYTEST) $(WINDOWS_TESTS)
+else
+	$(WINDOWS_PYTEST) $(PARALLEL) -m "not integration"
+	$(WINDOWS_PYTEST) $(PARALLEL) -m "integration and not full" $(WINDOWS_INTEGRATION)
+endif
 
-windows-smoke: $(VENV)/run.stamp  ## Run the part of the Windows tests that CI runs
-	$(WINDOWS_PYTEST) $(WINDOWS_SMOKE_TESTS)
+# Collecting imports every quick test, which finds the modules that Windows cannot load.
+windows-smoke: $(VENV)/run.stamp
+	$(WINDOWS_PYTEST) -m "not integration" --collect-only --assert=plain -qq
+	$(WINDOWS_PYTEST) $(SMOKE_TESTS)
 
 bench: $(VENV)/bench.stamp  ## Run the benchmarks and print their tables
 	$(PY) -m pytest bench --benchmark-only -q -o faulthandler_timeout=300
@@ -101,9 +119,8 @@ bench: $(VENV)/bench.stamp  ## Run the benchmarks and print their tables
 bench-smoke: $(VENV)/bench.stamp  ## Run each benchmark once, without measuring it
 	$(PY) -m pytest bench --benchmark-disable -q
 
-coverage: $(VENV)/dev.stamp $(VENV)/interop.stamp  ## Run all tests and report line and branch coverage
-	$(PY) -m coverage run -m pytest -q
-	$(PY) -m coverage report
+coverage: $(VENV)/dev.stamp $(VENV)/bench.stamp  ## Run the quick and integration tests, and report line and branch coverage
+	$(PYTEST) $(PARALLEL_WITH_SERVERS) --cov --benchmark-disable tests bench
 
 references: $(VENV)/dev.stamp  ## Regenerate the settings, arguments and options pages
 	$(PY) tests/checks/references.py --write

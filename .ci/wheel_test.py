@@ -1,14 +1,14 @@
 """Build the wheel, install it into fresh environments and run tests against it.
 
-Usage: .ci/wheel_test.py [PYTHON...]
+Usage: .ci/wheel_test.py PYTHON... -- [PYTEST_ARGUMENT...]
 
-The script requires `build` and `hatchling`. It creates one environment per PYTHON (default: the
-current interpreter). The tests run from a copy without the package sources, so they can import only
-the wheel. The copy omits tests/checks and tests/bench, which read the source tree, and most of
-tests/interop, whose clients are not installed with the wheel.
+The script requires `build` and `hatchling`. It creates one environment per PYTHON. The tests run
+from a copy without the package sources, so they can import only the wheel. The copy omits
+tests/checks and tests/bench, which read the source tree, and tests/interop, whose clients are not
+installed with the wheel.
 
-Each environment runs a different part of the tests with fewer Hypothesis examples, because
-`make test` has already run them all. The first one lacks the `speed` extra, like most users.
+Property tests draw fewer examples, because `make test` has already run them. The first environment
+lacks the `speed` extra, like most users.
 """
 
 from __future__ import annotations
@@ -19,8 +19,6 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -43,11 +41,8 @@ assert version("minibroker") == minibroker.__version__
 print("testing", Path(minibroker.__file__).parent, "on Python", sys.version.split()[0])
 """
 
-PARTS = 3
-"""The number of parts that the tests are split into. Each interpreter runs one part."""
 SPEED = ("msgspec", "uvloop")
-STARTS_SERVERS = ("needed.py", "processes.py", "servers.py")
-"""The modules of tests/interop that other tests import."""
+UV = ROOT / ".ci" / "uv"
 
 
 def run(*command: str | Path, cwd: Path = ROOT) -> None:
@@ -69,9 +64,6 @@ def copy_tests(into: Path) -> None:
     """Copy the tests and the documentation that they run, but not the package sources."""
     skipped = shutil.ignore_patterns("__pycache__", "checks", "bench", "interop")
     shutil.copytree(ROOT / "tests", into / "tests", ignore=skipped)
-    (into / "tests" / "interop").mkdir()
-    for name in STARTS_SERVERS:
-        shutil.copy(ROOT / "tests" / "interop" / name, into / "tests" / "interop" / name)
     for folder in ("docs", "examples"):
         shutil.copytree(ROOT / folder, into / folder)
     for name in ("pyproject.toml", "README.md"):
@@ -94,13 +86,13 @@ def missing_from(wheel: Path) -> list[str]:
 
 def install(wheel: Path, python: str, into: Path) -> Path:
     """Install the wheel and its test dependencies into a new environment; return its Python."""
-    run(python, "-m", "venv", into)
+    run(python, "-m", "venv", "--without-pip", into)
     installed = into / "bin" / "python"
-    run(installed, "-m", "pip", "-q", "--disable-pip-version-check", "install", f"{wheel}[test]")
+    run(UV, "pip", "install", "--python", installed, f"{wheel}[test]")
     return installed
 
 
-def main(pythons: Sequence[str]) -> None:
+def main(pythons: Sequence[str], arguments: Sequence[str]) -> None:
     """Build the wheel, then install, verify and test it with each interpreter."""
     with tempfile.TemporaryDirectory(prefix="minibroker-wheel-") as name:
         work = Path(name)
@@ -110,16 +102,15 @@ def main(pythons: Sequence[str]) -> None:
         copy = work / "copy"
         copy.mkdir()
         copy_tests(copy)
-        places = [work / f"venv-{number}" for number in range(len(pythons))]
-        with ThreadPoolExecutor() as threads:
-            installed = list(threads.map(partial(install, wheel), pythons, places))
-        run(installed[0], "-m", "pip", "-q", "uninstall", "--yes", *SPEED)
-        for number, python in enumerate(installed):
+        for number, interpreter in enumerate(pythons):
+            python = install(wheel, interpreter, work / f"venv-{number}")
+            if number == 0:
+                run(UV, "pip", "uninstall", "--python", python, *SPEED)
             run(python, "-c", PROOF, cwd=copy)
-            chosen = ("-m", "not integration", f"--part={number % PARTS + 1}/{PARTS}")
-            how = ("-q", "-n", "logical", "-p", "no:cacheprovider", "--hypothesis-profile=brief")
-            run(python, "-m", "pytest", *how, *chosen, cwd=copy)
+            options = "-q", "-p", "no:cacheprovider", "--hypothesis-profile=brief"
+            run(python, "-m", "pytest", *options, *arguments, cwd=copy)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:] or [sys.executable])
+    separator = sys.argv.index("--")
+    main(sys.argv[1:separator], sys.argv[separator + 1 :])

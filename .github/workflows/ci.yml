@@ -49,4 +49,4 @@ jobs:
         with:
           python-version: "3.12"
       - run: python -m pip install --editable ".[test]"
-      - run: python -m pytest -q -n auto -m "not integration"
+      - run: python -m pytest -q -n auto --dist worksteal -m "not integration"

@@ -9,7 +9,11 @@ permissions:
   contents: read
 
 jobs:
+  full:
+    uses: ./.github/workflows/full.yml
+
   build:
+    needs: full
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:

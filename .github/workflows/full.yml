@@ -1,0 +1,30 @@
+name: Full run
+
+on:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    # .ci/run installs Debian 12 packages, as root.
+    container:
+      image: python:3.11-bookworm
+      options: --init # reaps the orphans of the processes that tests kill
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Install the other Python versions
+        run: pip install uv && uv python install 3.12 3.13 3.14
+      - run: PYTHON=python3.11 .ci/run --full
