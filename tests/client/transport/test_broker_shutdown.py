@@ -29,7 +29,7 @@ CALLS = {
 
 
 @pytest.fixture(params=["tcp", "unix"])
-def server(request: Any: Any) -> Iterator[HostedServer]:
+def server(request: Any) -> Iterator[HostedServer]:
     if request.param == "unix" and not hasattr(socket, "AF_UNIX"):
         pytest.skip("no Unix sockets on this system")
     path = str(request.getfixturevalue("short_tmp_path") / "s") if request.param == "unix" else None
