@@ -140,10 +140,10 @@ class MotoServer(BackendServer):
     ready = r"Running on http://127\.0\.0\.1:{port}"
 
     def _command(self) -> Sequence[str | Path]:
-        return [require_external("moto", "bin/moto_server"), "-H", self.host, "-p", str(self.port)]
+        return [require_external("moto", "bin/python"), "-m", "external.moto_sqs", str(self.port)]
 
     def _environment(self) -> Mapping[str, str]:
-        return {"PYTHONUNBUFFERED": "1"}
+        return {"PYTHONPATH": str(TESTS), "PYTHONUNBUFFERED": "1", "MOTO_DISABLE_GLOBAL_CORS": "1"}
 
     def _url(self) -> str:
         return f"http://{self.host}:{self.port}"
