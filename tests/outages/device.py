@@ -1,9 +1,9 @@
 """A simulated device that publishes numbered readings to a data directory and runs a bridge.
 
 Its one argument is a JSON object with `link` (the `BridgeLink` settings), `first` (the first
-number) and `rate` (readings per second). The first line on standard input stops the readings, and
-the second stops the bridge. It prints JSON lines with the readings that are safely stored, the
-bridge's health and the shutdown time.
+number), `rate` (readings per second) and `max_backlog` (see `Plan`). The first line on standard
+input stops the readings, and the second stops the bridge. It prints JSON lines with the readings
+that are safely stored, the bridge's health and the shutdown time.
 """
 
 from __future__ import annotations
@@ -60,13 +60,14 @@ def main() -> None:
         Queue(link.queue, durable=True)(own.channel()).declare()  # may precede the bridge's declare
         publish = own.Producer().publish
         while not ended.wait(STEP):
-            if not (is_quiet := quiet.is_set()):
+            health = bridge.health()[link.name]
+            backlog = number - first - health.forwarded
+            if not (is_quiet := quiet.is_set()) and backlog < settings["max_backlog"]:
                 for _ in range(max(1, int(settings["rate"] * STEP))):
                     publish(body_of(number), routing_key=link.queue, delivery_mode=2)
                     number += 1
                 own.wait_for_confirms()
-            health = bridge.health()[link.name].as_dict()
-            report({"from": first, "to": number, "health": health, "quiet": is_quiet})
+            report({"from": first, "to": number, "health": health.as_dict(), "quiet": is_quiet})
         began = time.monotonic()
         bridge.stop()
         report({"stopping": time.monotonic() - began})

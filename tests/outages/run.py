@@ -10,6 +10,7 @@ import time
 from collections import Counter
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any
@@ -50,6 +51,8 @@ class Plan:
     idle: float = 0
     """Seconds to measure idle traffic at the end."""
     only: Sequence[str] = OUTAGES
+    max_backlog: float = inf
+    """The device pauses while it has published this many more readings than it has forwarded."""
 
 
 @dataclass
@@ -102,8 +105,12 @@ class Counts:
 class Device:
     """The process that publishes and runs the bridge. It can be killed and restarted."""
 
-    def __init__(self, directory: Path, link: dict[str, Any], rate: float) -> None:
-        self.settings = {"link": {**link, "source": f"file://{directory}/spool"}, "rate": rate}
+    def __init__(self, directory: Path, link: dict[str, Any], plan: Plan) -> None:
+        self.settings = {
+            "link": {**link, "source": f"file://{directory}/spool"},
+            "rate": plan.rate,
+            "max_backlog": plan.max_backlog,
+        }
         self.directory = directory
         self.confirmed: set[int] = set()
         self.health: dict[str, Any] = {}
@@ -249,7 +256,7 @@ def run(kind: str, seed: int, directory: Path, plan: Plan, server: Any = None) -
             "name": "up", "queue": "out", "queue_arguments": {}, "exchange": "",
             "target": target.url(network.port), "routing_key": target.queue, "interval_max": 5,
         }  # fmt: skip
-        device = Device(directory, link, plan.rate)
+        device = Device(directory, link, plan)
         stack.callback(device.kill)
         random = Random(f"{seed} {kind}")
         outages = Outages(random, network, device, plan)

@@ -24,7 +24,9 @@ def test_every_message_arrives_after_the_outages(kind, tmp_path):
     disable_watchdog()  # each wait has its own timeout
     # RabbitMQ is slow to start.
     shared = shared_server(kind) if kind == "rabbitmq" else None
-    counts = run(kind, 1, tmp_path, Plan(longest=1, rate=20, only=SHORT), shared)
+    # Without a backlog limit, the device outruns a slow emulator on a busy machine.
+    plan = Plan(longest=1, rate=20, only=SHORT, max_backlog=100)
+    counts = run(kind, 1, tmp_path, plan, shared)
     assert counts.sent
     assert (counts.lost, counts.stuck, counts.changed_ids, counts.reordered) == (0, 0, 0, 0), counts
 
