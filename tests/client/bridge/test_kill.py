@@ -80,7 +80,7 @@ def declare_and_persist(server: AmqpServer, queue: str) -> None:
     """
     with Connection(server.url) as connection:
         connection.channel().declare_queue(queue, durable=True)
-    if isinstance(server, RabbitMQServer):
+    if isinstance(server, RabbitMQServer) and server.version.startswith("3."):
         server.stop()
         server.start()
 

@@ -14,7 +14,7 @@ import pytest
 
 from minibroker_client import Connection, Queue, aio
 
-from ...support.servers.kinds import create_server
+from ...support.servers.shared import shared_server
 from .namespaces import KINDS, url_of
 
 pytestmark = pytest.mark.integration
@@ -32,7 +32,7 @@ CONFIRM = {"confirm_publish": True}
 
 
 class Backend:
-    """A server that only these tests use, with the transport options of one storage layout."""
+    """A server, with the transport options of one storage layout."""
 
     def __init__(self, server, options):
         self.server = server
@@ -57,11 +57,11 @@ class Backend:
         assert found in (["before", "timed out", "after"], ["before", "after"])
 
 
-@pytest.fixture(scope="module", params=LAYOUTS)
-def backend(request, third_party_server, tmp_path_factory):
+@pytest.fixture(params=LAYOUTS)
+def backend(request):
     kind, options = request.param
-    with create_server(kind, tmp_path_factory.mktemp(kind)) as server:
-        yield Backend(server, options)
+    # Each xdist worker has its own backend servers, so freezing one affects no other test.
+    return Backend(shared_server(kind), options)
 
 
 @pytest.fixture

@@ -14,14 +14,14 @@ from minibroker_client.exceptions import BufferFull, MessageNacked, MessageRetur
 from minibroker_client.resilience.buffering.buffer import BLOCKED_TIMEOUT
 
 from ...support.proxy import Proxy
+from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
     from minibroker import Broker
-
-    from ...support.servers.base import AmqpServer
 
 NO_DELAYS = {"interval_start": 0, "interval_step": 0, "interval_max": 0}
 
@@ -434,19 +434,19 @@ def test_too_long_headers_for_an_exchange_that_was_missing_hold_up_no_other_mess
 
 @pytest.mark.integration
 def test_a_header_that_would_end_the_connection_to_a_rabbitmq_holds_up_no_other_message(
-    dedicated_rabbitmq: AmqpServer, tmp_path: Path
+    name: Callable[[str], str], tmp_path: Path
 ) -> None:
     kept = options(directory=str(tmp_path / "outbox"))
     with (
-        Proxy(dedicated_rabbitmq.port) as proxy,
+        Proxy(shared_server("rabbitmq").port) as proxy,
         Connection(proxy.url(), transport_options=kept) as own,
     ):
         proxy.refusing = True
         for value in (math.nan, math.inf, 1.0):
-            own.SimpleQueue("q").put(value, headers={"celsius": value})
+            own.SimpleQueue(name("q")).put(value, headers={"celsius": value})
         proxy.refusing = False
         with pytest.raises(ValueError, match="celsius"):
             own.wait_for_confirms(timeout=TIMEOUT)
         assert own.buffer is not None
         assert len(own.buffer.refused) == 2
-        assert own.SimpleQueue("q").get(timeout=TIMEOUT).payload == 1.0
+        assert own.SimpleQueue(name("q")).get(timeout=TIMEOUT).payload == 1.0

@@ -174,8 +174,9 @@ def test_restarting_rabbitmq_loses_no_accepted_message(
     # just after the declaration. A graceful stop writes the queue to disk.
     with Connection(dedicated_rabbitmq.url) as connection:
         connection.default_channel.declare_queue("kept", durable=True)
-    dedicated_rabbitmq.stop()
-    dedicated_rabbitmq.start()
+    if dedicated_rabbitmq.version.startswith("3."):
+        dedicated_rabbitmq.stop()
+        dedicated_rabbitmq.start()
     accepted = publish_through_restarts(dedicated_rabbitmq.url, dedicated_rabbitmq.restart, None, 1)
     assert_nothing_lost(dedicated_rabbitmq.url, accepted)
 

@@ -17,6 +17,7 @@ from minibroker_client import Connection, DoNotRetry, RemoteError, RpcClient
 from ...support.servers.kinds import create_server
 from ...support.servers.process import ServerProcess
 from ...support.servers.serve import environment
+from ...support.servers.shared import rabbitmq_vhost
 from ...support.waiting import TIMEOUT, wait_until
 from ..remote.namespaces import KINDS, url_of
 from .flavours import Flavour, Gate, publish, take_all
@@ -39,8 +40,19 @@ class Target(NamedTuple):
 
 
 @pytest.fixture
-def target(request, tmp_path):
-    kind, data = request.param, tmp_path / "data"
+def url(request, kind):
+    """Yield the URL of an empty broker or backend. RabbitMQ is shared, as it is slow to start."""
+    if kind == "rabbitmq":
+        with rabbitmq_vhost() as url:
+            yield url
+    else:
+        yield request.getfixturevalue("target").url
+
+
+@pytest.fixture
+def target(kind, tmp_path):
+    """Yield a dedicated broker or backend."""
+    data = tmp_path / "data"
     with ExitStack() as stack:
         if kind in {"memory", "file"}:
             url = f"memory://{tmp_path.name}" if kind == "memory" else data.as_uri()
@@ -136,7 +148,7 @@ def check_restart(services, restart, pool):
         assert take_all(service.url, f"{service.queue}.dead") == []
 
 
-@pytest.mark.parametrize("target", ["memory", "file", *SERVER_KINDS], indirect=True)
+@pytest.mark.parametrize("kind", ["memory", "file", *SERVER_KINDS])
 def test_every_message_is_answered_or_dead_lettered(target, pool):
     with ExitStack() as stack:
         services = [Service(stack, target.url, name) for name in ("blocking", "asyncio")]
@@ -153,16 +165,16 @@ def start_example(stack, directory, name, url):
     return process
 
 
-@pytest.mark.parametrize("target", SERVER_KINDS, indirect=True)
-def test_examples_answer_calls_and_exit_on_sigterm(target, tmp_path):
+@pytest.mark.parametrize("kind", SERVER_KINDS)
+def test_examples_answer_calls_and_exit_on_sigterm(url, tmp_path):
     with ExitStack() as stack:
         names = "order_service.py", "rpc.py"
-        servers = [start_example(stack, tmp_path, name, target.url) for name in names]
+        servers = [start_example(stack, tmp_path, name, url) for name in names]
         for server in servers:
             server.wait_for("consuming from", TIMEOUT)
-        with RpcClient(target.url) as rpc:
+        with RpcClient(url) as rpc:
             assert rpc.call("orders", {"id": 7, "amount": 5}, timeout=TIMEOUT) == {"charged": 5}
-        command = [sys.executable, EXAMPLES / "rpc.py", target.url, "10"]
+        command = [sys.executable, EXAMPLES / "rpc.py", url, "10"]
         output = subprocess.check_output(command, text=True, timeout=TIMEOUT, env=environment())
         assert "fibonacci(10) = 55\n" in output
         for server in servers:
@@ -178,7 +190,7 @@ def test_client_guide_starts_with_the_order_service():
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("target", ["profile-4.3", "redis"], indirect=True)
+@pytest.mark.parametrize("kind", ["profile-4.3", "redis"])
 def test_handler_may_outlast_the_heartbeat_timeout_and_the_lease(target):
     attempts = []
     with Flavour("blocking") as flavour:
