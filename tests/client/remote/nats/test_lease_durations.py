@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -100,12 +101,12 @@ def test_no_lease_starts_with_a_nak_in_the_quiet_period(
     millisecond: int,
     pauses: list[float],
 ) -> None:
-    holder, sleep, slept = open_driver(lease=600), asyncio.sleep, []
+    holder, spy = open_driver(lease=600), Mock(wraps=asyncio)
     put(driver, b"job")
     monkeypatch.setattr(leases, "wall_clock", lambda: 5000 + millisecond)
-    monkeypatch.setattr(asyncio, "sleep", lambda seconds: slept.append(seconds) or sleep(0))
+    monkeypatch.setattr(leases, "asyncio", spy)  # the ping loop of nats-py also sleeps
     lease(holder)
-    assert [each for each in slept if each] == pauses
+    assert [call.args[0] for call in spy.sleep.call_args_list] == pauses
 
 
 def test_a_message_whose_lease_expired_before_it_was_read_is_not_returned(
