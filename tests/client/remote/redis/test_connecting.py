@@ -73,8 +73,8 @@ class Sentinel(RedisServer):
 
 
 @pytest.fixture
-def server(third_party_server: None, tmp_path: Path) -> Iterator[SocketRedis]:
-    with SocketRedis(tmp_path) as server:
+def server(third_party_server: None, short_tmp_path: Path) -> Iterator[SocketRedis]:
+    with SocketRedis(short_tmp_path) as server:
         if server.service:
             pytest.skip("a real service has its own addresses")
         yield server
