@@ -80,7 +80,7 @@ def test_a_real_service_is_used_as_it_is(tmp_path: Path, monkeypatch: pytest.Mon
     server.start()
     assert (server.url, server.port) == ("redis://127.0.0.1:7/3", 7)
     for method in (server.kill, server.pause):
-        with pytest.raises(pytest.skip.Exception, match="a real service is not"):
+        with pytest.raises(pytest.skip.Exception, match="a real service cannot be"):
             method()
     server.close()
 

@@ -39,7 +39,7 @@ def test_a_delayed_message_is_not_leased_early(driver: SQSDriver) -> None:
 def test_more_than_ten_are_leased_by_several_requests(driver: SQSDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(25)])
     asked = requests(driver, "ReceiveMessage")
-    assert len(lease(driver, most=23)) == 23
+    assert len(lease(driver, limit=23)) == 23
     assert [each["MaxNumberOfMessages"] for each in asked] == [10, 10, 3]
 
 

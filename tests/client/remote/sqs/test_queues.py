@@ -49,7 +49,7 @@ def test_an_invalid_name_is_sanitized(open_driver: OpenDriver) -> None:
 
 def test_size_and_purge_exclude_leased_messages(driver: SQSDriver) -> None:
     driver.put([outgoing(b"%d" % number) for number in range(25)])
-    held = lease(driver, most=2)
+    held = lease(driver, limit=2)
     assert driver.size("q") == driver.purge("q") == 23
     assert driver.size("q") == 0
     driver.nack(held)
