@@ -20,7 +20,11 @@ LONG = {
     TESTS / "outages" / "test_outages.py",
     TESTS / "client" / "remote" / "test_kills.py",
     TESTS / "client" / "bridge" / "test_kill.py",
-    TESTS / "interop" / "test_rabbitmq_tools.py",
+    TESTS / "client" / "test_packaging.py",
+    TESTS / "interop" / "differential" / "test_differential.py",
+    TESTS / "interop" / "moved" / "test_suite.py",
+    TESTS / "interop" / "suites" / "test_suites.py",
+    TESTS / "interop" / "test_real_broker.py",
 }
 
 

@@ -49,6 +49,8 @@ class Suite:
     """Test dependencies other than the package itself."""
     files: dict[str, str] = field(default_factory=dict)
     """Files that are missing from the source, or that replace its container setup."""
+    appended: dict[str, str] = field(default_factory=dict)
+    """Text to append to files in the source."""
     expected_failures: dict[str, str] = field(default_factory=dict)
     """The reason for each expected failure, by test ID."""
     slow: bool = False
@@ -134,6 +136,10 @@ class DockerClient:
     def kill(self, container_id): pass
     def remove(self, container_id): pass
 """
+
+# The original fixture runs each test under tracemalloc, which is slow. It only reports leaks in
+# the clients' `__init__.py` files, so it checks nothing about the broker.
+NO_MEMORY_TRACER = {"tests/conftest.py": "\ndel memory_tracer\n"}
 
 AMQPSTORM_CONFTEST = """
 import os
@@ -272,6 +278,7 @@ SUITES = (
         ),
         requirements=("aiomisc-pytest>=2,<3", "pytest>=8.4,<10", "pytest-rerunfailures"),
         files={"conftest.py": AIORMQ_CONFTEST},
+        appended=NO_MEMORY_TRACER,
         expected_failures=dict.fromkeys(
             (
                 f"tests.{test}[{url}{rest}]"
@@ -304,6 +311,7 @@ SUITES = (
             "pytest-rerunfailures",
         ),
         files={"tests/docker_client.py": NO_CONTAINER},
+        appended=NO_MEMORY_TRACER,
         expected_failures=AIO_PIKA_TOO_BIG,
     ),
 )

@@ -5,30 +5,30 @@ Sources and environments are cached in the user's cache directory, keyed by cont
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import subprocess
 import sys
 import tarfile
-import tempfile
-from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from types import MappingProxyType
 from typing import TYPE_CHECKING
 from xml.etree import ElementTree as ET
 
+from ..downloads import cached_directory
 from .importing import CHANGES, change_imports
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Iterable, Mapping
 
     from .catalogue import Suite
 
-__all__ = ["Outcome", "clean_environment", "prepared", "run", "run_tests", "source_of"]
+__all__ = ["Outcome", "clean_environment", "prepared", "run_tests", "source_of"]
 
-CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "minibroker-interop"
+UV = Path(__file__).parents[3] / ".ci" / "uv"
+BUILD_BACKENDS = ("hatchling", "pbr", "setuptools", "uv_build")
+"""The backends of all source distributions. `pip download` runs them to read the metadata."""
 TIMEOUT = 1200
 
 
@@ -42,55 +42,26 @@ class Outcome:
     output: str = ""
 
 
-def run(
-    suite: Suite,
-    host: str,
-    port: int,
-    directory: Path,
-    on_start: Callable[[subprocess.Popen[str]], object] = lambda _: None,
-    extra_variables: Mapping[str, str] = MappingProxyType({}),
-) -> Outcome:
-    """Run a suite against a server, and write its report to `directory`.
-
-    `on_start` receives the process, so that the caller can kill it. `extra_variables` are added to
-    the suite's environment.
-    """
-    source, python = prepared(suite)
-    arguments = [*suite.options, *suite.paths]
-    return run_tests(
-        python,
-        source,
-        arguments,
-        {**suite.environment(host, port), **extra_variables},
-        directory,
-        on_start,
-    )
-
-
 def run_tests(
     python: str,
     source: Path,
     arguments: Iterable[str],
     environment: Mapping[str, str],
     directory: Path,
-    on_start: Callable[[subprocess.Popen[str]], object] = lambda _: None,
 ) -> Outcome:
-    """Run pytest in a source tree and return the results. See `run` for the other arguments."""
+    """Run pytest in a source tree and return the results. The report is stored in `directory`."""
     report = directory / "report.xml"
     command = [python, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--junitxml={report}"]
-    with subprocess.Popen(
+    output = subprocess.run(
         [*command, *arguments],
         cwd=source,
         env=clean_environment() | environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-    ) as process:
-        on_start(process)
-        try:
-            output, _ = process.communicate(timeout=TIMEOUT)
-        finally:
-            process.kill()
+        timeout=TIMEOUT,
+        check=False,
+    ).stdout
     if not report.exists():
         raise RuntimeError(f"{source} wrote no report:\n{output[-4000:]}")
     outcome = _read(report)
@@ -123,64 +94,71 @@ def prepared(suite: Suite) -> tuple[Path, str]:
     """Install a suite unless it is cached. Return its patched source tree and its interpreter."""
     inputs = (
         suite.files,
+        suite.appended,
         suite.requirements,
         CHANGES if suite.replaces_kombu else (),
         sys.version_info[:2],
     )
-    key = hashlib.sha256(repr(inputs).encode()).hexdigest()[:12]
-    target = CACHE / f"{suite.name}-{suite.version}-{key}"
-    python = target / "venv" / "bin" / "python"
-    if not (target / "done").exists():
-        shutil.rmtree(target, ignore_errors=True)
-        target.mkdir(parents=True)
-        _unpack(suite, target)
-        # Installing pip into each environment would take seconds, so ours manages all of them.
-        _call(sys.executable, "-m", "venv", "--without-pip", target / "venv")
-        pip = [sys.executable, "-m", "pip", "--python", python, "--disable-pip-version-check"]
-        _call(*pip, "install", "--quiet", "pytest", target / "source", *suite.requirements)
-        if suite.replaces_kombu:  # any remaining Kombu import must fail
-            _call(*pip, "uninstall", "--quiet", "--yes", "kombu", "amqp")
-        (target / "done").touch()
-    return target / "source", str(python)
+    target = cached_directory(f"{suite.name}-{suite.version}", inputs, partial(_install, suite))
+    return target / "source", str(target / "venv" / "bin" / "python")
 
 
 def source_of(name: str, version: str) -> Path:
     """Return a package's unpacked source distribution. Safe to call from several processes."""
-    target = CACHE / f"{name}-{version}-source"
-    if not target.exists():
-        CACHE.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=CACHE) as directory, suppress(OSError):
-            _fetch(name, version, Path(directory)).rename(target)  # another process may be first
-    return target
-
-
-def _fetch(name: str, version: str, target: Path) -> Path:
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "download", "--quiet"]
-    _call(*pip, "--no-deps", "--no-binary", name, "--dest", target, f"{name}=={version}")
-    (archive,) = target.glob("*.tar.gz")
-    with tarfile.open(archive) as packed:
-        packed.extractall(target / "unpacked", filter="data")
+    target = cached_directory(f"{name}-source", version, partial(_download, name, version))
     (source,) = (target / "unpacked").iterdir()
     return source
 
 
-def _unpack(suite: Suite, target: Path) -> None:
-    _fetch(suite.name, suite.version, target).rename(target / "source")
+def _download(name: str, version: str, target: Path) -> None:
+    # uv has no download command. Build isolation would make pip install a backend per package.
+    tools = cached_directory(
+        "build-backends",
+        (BUILD_BACKENDS, sys.version_info[:2]),
+        lambda directory: _create_venv(directory, "pip", *BUILD_BACKENDS),
+    )
+    scripts = tools / "venv" / "bin"
+    _call(
+        *(scripts / "python", "-m", "pip", "--disable-pip-version-check", "download", "--quiet"),
+        *("--no-build-isolation", "--no-deps", "--no-binary", name),
+        *("--dest", target, f"{name}=={version}"),
+        PATH=f"{scripts}{os.pathsep}{os.environ['PATH']}",  # uv_build is an executable
+    )
+    (archive,) = target.glob("*.tar.gz")
+    with tarfile.open(archive) as packed:
+        packed.extractall(target / "unpacked", filter="data")
+
+
+def _install(suite: Suite, target: Path) -> None:
+    source = shutil.copytree(source_of(suite.name, suite.version), target / "source")
     if suite.replaces_kombu:
-        change_imports(target / "source")
+        change_imports(source)
+        _create_venv(target, "pytest", source, *suite.requirements)
+        # Any remaining Kombu import must fail.
+        _call(UV, "pip", "uninstall", "--python", target / "venv", "kombu", "amqp")
+    else:
+        _create_venv(target, "pytest", f"{suite.name}=={suite.version}", *suite.requirements)
     for name, content in suite.files.items():
-        path = target / "source" / name
+        path = source / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(content, encoding="utf-8")
+    for name, content in suite.appended.items():
+        with (source / name).open("a", encoding="utf-8") as file:
+            file.write(content)
 
 
-def _call(*command: str | Path) -> None:
+def _create_venv(parent: Path, *requirements: str | Path) -> None:
+    _call(UV, "venv", "--python", sys.executable, parent / "venv")
+    _call(UV, "pip", "install", "--python", parent / "venv", *requirements)
+
+
+def _call(*command: str | Path, **environment: str) -> None:
     done = subprocess.run(
         [str(part) for part in command],
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        env=clean_environment(),
+        env=clean_environment() | environment,
         timeout=TIMEOUT,
         check=False,
     )

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from pathlib import Path
 
 import pytest
 
 from ...support.hanging import disable_watchdog
+from ...support.servers.serve import MiniBrokerServer
 from .catalogue import SUITES, Suite
 from .packages import PACKAGES
-
-if TYPE_CHECKING:
-    from .background import BackgroundRunner
+from .runner import prepared, run_tests
 
 
 def as_param(suite: Suite):
@@ -19,11 +18,15 @@ def as_param(suite: Suite):
 
 
 @pytest.mark.parametrize("suite", [as_param(suite) for suite in SUITES])
-def test_the_clients_own_tests_pass_as_on_rabbitmq(
-    suite: Suite, background: BackgroundRunner
-) -> None:
+def test_the_clients_own_tests_pass_as_on_rabbitmq(suite: Suite, tmp_path: Path) -> None:
     disable_watchdog()
-    outcome = background.outcome(suite)
+    source, python = prepared(suite)
+    with MiniBrokerServer(tmp_path, "--log-level", "warning", "--management", "0") as server:
+        environment = suite.environment(server.host, server.port)
+        if suite.management is not None:
+            environment[suite.management] = server.management_url
+        outcome = run_tests(python, source, [*suite.options, *suite.paths], environment, tmp_path)
+    assert "Traceback" not in server.log()
     unexpected = set(outcome.failed) - set(suite.expected_failures)
     assert not unexpected, outcome.output
     assert outcome.passed >= suite.passes, outcome.output
@@ -31,6 +34,6 @@ def test_the_clients_own_tests_pass_as_on_rabbitmq(
 
 @pytest.mark.parametrize("suite", [as_param(suite) for suite in PACKAGES])
 def test_packages_that_build_on_kombu_pass_with_their_import_changed(
-    suite: Suite, background: BackgroundRunner
+    suite: Suite, tmp_path: Path
 ) -> None:
-    test_the_clients_own_tests_pass_as_on_rabbitmq(suite, background)
+    test_the_clients_own_tests_pass_as_on_rabbitmq(suite, tmp_path)
