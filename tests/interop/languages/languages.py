@@ -15,10 +15,13 @@ from typing import NamedTuple
 
 from ...support.installed import missing, require_command
 from ...support.waiting import TIMEOUT
+from ..downloads import cached_directory
 
-__all__ = ["LANGUAGES", "Language", "run"]
+__all__ = ["LANGUAGES", "Language", "install_node_packages", "run"]
 
 HERE = Path(__file__).parent
+JVM_OPTION = "-XX:TieredStopAtLevel=1"
+"""Disables the optimizing compiler, which costs short programs more time than it saves."""
 
 
 class Language(NamedTuple):
@@ -51,14 +54,23 @@ def run(command: Sequence[str | Path], directory: Path, **environment: str) -> s
     return done.stdout
 
 
-def _node(directory: Path) -> Sequence[str | Path]:
-    """Install the dependencies in package.json from the configured npm registry."""
+def install_node_packages() -> Path:
+    """Install the dependencies in package.json once, and return the parent of `node_modules`."""
     require_command("node")
+    manifest = HERE / "node" / "package.json"
+
+    def install(directory: Path) -> None:
+        shutil.copy(manifest, directory)
+        options = "--no-audit", "--no-fund", "--no-package-lock"
+        run([require_command("npm"), "install", *options], directory)
+
+    return cached_directory("node", manifest.read_bytes(), install)
+
+
+def _node(directory: Path) -> Sequence[str | Path]:
+    """Copy the programs, and link their dependencies next to them."""
     shutil.copytree(HERE / "node", directory, dirs_exist_ok=True)
-    run(
-        [require_command("npm"), "install", "--no-audit", "--no-fund", "--no-package-lock"],
-        directory,
-    )
+    (directory / "node_modules").symlink_to(install_node_packages() / "node_modules")
     return ["node", directory / "contract.js"]
 
 
@@ -73,7 +85,6 @@ def _go(directory: Path) -> Sequence[str | Path]:
         directory,
         GO111MODULE="off",
         GOPATH=str(sources),
-        GOCACHE=str(directory / "cache"),
         GOFLAGS="",
     )
     return [program]
@@ -102,11 +113,9 @@ def _java(directory: Path) -> Sequence[str | Path]:
         missing("Debian's package librabbitmq-client-java")
     path = ":".join(str(jars / f"{name}.jar") for name in ("amqp-client", "slf4j-api", "slf4j-nop"))
     sources = sorted((HERE / "java").glob("*.java"))
-    run(
-        [require_command("javac"), "-encoding", "utf-8", "-cp", path, "-d", directory, *sources],
-        directory,
-    )
-    return [require_command("java"), "-cp", f"{directory}:{path}", "Contract"]
+    options = f"-J{JVM_OPTION}", "-encoding", "utf-8", "-cp", path, "-d", directory
+    run([require_command("javac"), *options, *sources], directory)
+    return [require_command("java"), JVM_OPTION, "-cp", f"{directory}:{path}", "Contract"]
 
 
 def _works(command: Sequence[str]) -> bool:
