@@ -21,8 +21,9 @@ from ..support.installed import require_command, require_module
 from ..support.servers.backends import MosquittoServer
 from ..support.servers.rabbitmq import RabbitMQServer
 from ..support.servers.serve import MiniBrokerServer
+from ..support.servers.shared import reserved_server
 from ..support.waiting import TIMEOUT, wait_until
-from .languages.languages import HERE, run
+from .languages.languages import HERE, install_node_packages, run
 from .mqtt_scenarios import SCENARIOS, ClientFactory
 
 if TYPE_CHECKING:
@@ -107,15 +108,14 @@ def minibroker_port() -> Iterator[int]:
         yield port_of(server.mqtt_url)
 
 
-@pytest.fixture(scope="module")
-def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RabbitMQServer]:
-    """Yield a dedicated node, because the tests use fixed client IDs and wildcard topics."""
-    directory = tmp_path_factory.mktemp("rabbitmq")
-    with RabbitMQServer(directory, "rabbitmq_mqtt", version="4.2") as server:
+@pytest.fixture
+def rabbitmq() -> Iterator[RabbitMQServer]:
+    """Reserve a node, because the tests use fixed client IDs and wildcard topics."""
+    with reserved_server("rabbitmq-protocols") as server:
         yield server
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def rabbitmq_port(rabbitmq: RabbitMQServer) -> int:
     """Return the port of RabbitMQ's MQTT plugin."""
     return rabbitmq.mqtt_port
@@ -193,13 +193,9 @@ def test_aiomqtt_receives_its_own_messages(port_and_version: tuple[str, str]) ->
 
 
 @pytest.fixture(scope="module")
-def mqtt_js(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Install MQTT.js and return its directory."""
-    where = tmp_path_factory.mktemp("mqtt-js")
-    quietly = ["--no-audit", "--no-fund", "--no-package-lock"]
-    require_command("node")
-    run([require_command("npm"), "install", "--prefix", where, *quietly, "mqtt@5"], where)
-    return where
+def mqtt_js() -> Path:
+    """Return a directory in which Node finds MQTT.js."""
+    return install_node_packages()
 
 
 def test_mqtt_js_receives_its_own_messages(

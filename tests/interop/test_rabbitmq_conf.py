@@ -95,7 +95,7 @@ def client_context(root, issuer=None, name="ann, é"):
     return context
 
 
-@pytest.mark.parametrize("kind", ["minibroker", "rabbitmq"])
+@pytest.mark.parametrize("kind", ["minibroker", pytest.param("rabbitmq", marks=pytest.mark.full)])
 def test_the_same_configuration_admits_the_same_clients(kind, tmp_path):
     root = trustme.CA(path_length=5)
     root.cert_pem.write_to_path(tmp_path / "ca.pem")

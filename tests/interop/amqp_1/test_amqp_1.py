@@ -9,6 +9,7 @@ import pytest
 from minibroker import Broker
 
 from ...support.servers.rabbitmq import RabbitMQServer
+from ...support.servers.shared import reserved_server
 from .clients import CLIENTS
 from .programs import PROGRAMS, Peer
 
@@ -31,10 +32,25 @@ def url():
         broker._check()
 
 
+@pytest.fixture
+def rabbitmq():
+    with reserved_server("rabbitmq-protocols") as server:
+        yield server
+
+
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_client_works(client, url, tmp_path):
     with setup_channel(url):
         client(url, tmp_path)
+
+
+@pytest.mark.full
+def test_the_clients_work_on_rabbitmq(tmp_path, subtests):
+    """Use a dedicated node, because the clients leave queues with common names behind."""
+    with RabbitMQServer(tmp_path, version="4.2") as server, setup_channel(server.url):
+        for client in CLIENTS:
+            with subtests.test(client.__name__):
+                client(server.url, tmp_path)
 
 
 def observe(url, channel, number, program, arguments):
@@ -42,14 +58,9 @@ def observe(url, channel, number, program, arguments):
         return repr(program(peer, *arguments))  # `repr` distinguishes True from 1
 
 
-def test_rabbitmq_does_the_same(url, tmp_path, subtests):
-    """Run all cases in one test, so that only one pytest-xdist worker starts RabbitMQ 4.2."""
-    with RabbitMQServer(tmp_path, version="4.2") as real:
-        with setup_channel(url) as ours, setup_channel(real.url) as theirs:
-            for number, (program, arguments) in enumerate(PROGRAMS):
-                with subtests.test(f"{program.__name__}{arguments!r:.200}"):
-                    case = number, program, arguments
-                    assert observe(url, ours, *case) == observe(real.url, theirs, *case)
-        for client in CLIENTS:
-            with subtests.test(client.__name__):
-                client(real.url, tmp_path)
+def test_rabbitmq_does_the_same(url, rabbitmq, subtests):
+    with setup_channel(url) as ours, setup_channel(rabbitmq.url) as theirs:
+        for number, (program, arguments) in enumerate(PROGRAMS):
+            with subtests.test(f"{program.__name__}{arguments!r:.200}"):
+                case = number, program, arguments
+                assert observe(url, ours, *case) == observe(rabbitmq.url, theirs, *case)

@@ -9,9 +9,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from ...management.api_client import ApiClient
+from ...management.page.browser import (  # noqa: F401 -- fixtures and their hook
+    chromium,
+    open_page,
+    pytest_runtest_teardown,
+)
 from ...support.servers.base import AmqpServer
-from ...support.servers.rabbitmq import RabbitMQServer
 from ...support.servers.serve import MiniBrokerServer
+from ...support.servers.shared import reserved_server
 from ...support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -34,11 +39,10 @@ class ManagedServer:
         return ApiClient(self.url)
 
 
-@pytest.fixture(scope="session")
-def real(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ManagedServer]:
-    """Yield a dedicated node, because the tests list and change node-wide state."""
-    plugins = "rabbitmq_management", "rabbitmq_prometheus"
-    with RabbitMQServer(tmp_path_factory.mktemp("rabbitmq"), *plugins) as server:
+@pytest.fixture(scope="module")
+def real() -> Iterator[ManagedServer]:
+    """Reserve a node, because the tests list and change node-wide state."""
+    with reserved_server("rabbitmq-management") as server:
         ports = server.api_port, server.metrics_port
         found = ManagedServer(server, *(f"http://127.0.0.1:{port}" for port in ports))
         wait_for_api(lambda: found.api("GET", "/whoami"))

@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
-from ...management.page.conftest import chromium, opened  # noqa: F401 -- fixtures
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -30,7 +28,7 @@ def check_connection_views(page: Any, real: ManagedServer) -> None:
 
 
 def test_web_ui_works_with_rabbitmq(
-    opened: Callable[..., Any],  # noqa: F811 -- the fixture
+    open_page: Callable[..., Any],
     real: ManagedServer,
 ) -> None:
     real.api("PUT", "/queues/%2F/jobs", {"durable": True})
@@ -43,7 +41,7 @@ def test_web_ui_works_with_rabbitmq(
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
         try:
-            page = opened(process.stdout.readline().split()[1])
+            page = open_page(process.stdout.readline().split()[1])
             expect(page.get_by_role("link", name="queue jobs, 1 message")).to_be_visible()
             page.get_by_role("link", name="queue jobs").click()
             page.get_by_role("button", name="Get the first messages").click()

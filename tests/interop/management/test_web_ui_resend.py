@@ -8,8 +8,6 @@ import sys
 import pika
 import pytest
 
-from ...management.page.conftest import chromium, opened  # noqa: F401 -- fixtures
-
 expect = pytest.importorskip("playwright.sync_api").expect
 BIG = 1541815603606036481
 
@@ -34,7 +32,7 @@ def channel(real):
         channel.queue_delete("resent")
 
 
-def test_a_message_is_resent_whole_or_not_at_all(opened, ui_url, channel):  # noqa: F811 -- the fixture
+def test_a_message_is_resent_whole_or_not_at_all(open_page, ui_url, channel):
     whole = b"\xff\r\n".ljust(500_000, b"x")
     cases = [
         (b"x" * (2 << 20), {}, "only the beginning of its body"),
@@ -44,7 +42,7 @@ def test_a_message_is_resent_whole_or_not_at_all(opened, ui_url, channel):  # no
     ]
     for body, headers, _ in cases:
         channel.basic_publish("", "resent", body, pika.BasicProperties(headers=headers))
-    page = opened(f"{ui_url}#/messages")
+    page = open_page(f"{ui_url}#/messages")
     expect(page.get_by_text("This broker has no message history.")).to_be_visible()
     page.goto(f"{ui_url}#/queues/%2F/resent")
     page.get_by_role("button", name="Get the first messages").click()

@@ -19,6 +19,11 @@ INSTALLED = {"3.10": Path("/usr"), **{v: EXTERNAL / f"rabbitmq-{v}" for v in ("3
 VERSION = os.environ.get("MINIBROKER_TEST_RABBITMQ") or (
     "4.2" if (INSTALLED["4.2"] / "stamp").exists() else "3.10"
 )
+FAST_CTL_ENVIRONMENT = {
+    "RABBITMQ_CTL_ERL_ARGS": "+S 1:1 +SDcpu 1:1 +SDio 1 +sbwt none +sbwtdcpu none +sbwtdio none",
+    "LANG": "C.UTF-8",
+}
+"""Variables that stop RabbitMQ's CLI tools from busy-waiting, which is slow on a loaded machine."""
 
 
 def rabbitmq_command(name: str = "rabbitmq-server", version: str = VERSION) -> Path:
@@ -31,16 +36,20 @@ class RabbitMQServer(AmqpServer):
 
     The management, Prometheus and MQTT plugins listen on `api_port`, `metrics_port` and
     `mqtt_port`. A `rabbitmq.conf` that is already in the directory replaces these settings.
+    The HTTP API's statistics are updated every `statistics_interval` milliseconds.
     """
 
     kind = "rabbitmq"
 
-    def __init__(self, directory: Path, *plugins: str, version: str = VERSION) -> None:
+    def __init__(
+        self, directory: Path, *plugins: str, version: str = VERSION, statistics_interval: int = 100
+    ) -> None:
         super().__init__(directory, version)
         self.program = rabbitmq_command(version=version)
         if not self.program.exists():
             not_installed(INSTALLED[version], f"RabbitMQ {version} ({self.program})")
         self.plugins = plugins
+        self._statistics_interval = statistics_interval
         self.port, self.api_port, self.metrics_port, self.mqtt_port = free_ports(4)
         self._node_port, self._mapper_port = free_ports(2)
         self._mapper: ServerProcess | None = None
@@ -84,7 +93,7 @@ class RabbitMQServer(AmqpServer):
         by_plugin = {
             "rabbitmq_management": (
                 f"management.tcp.ip = {self.host}\nmanagement.tcp.port = {self.api_port}\n"
-                "collect_statistics_interval = 100\n"  # milliseconds
+                f"collect_statistics_interval = {self._statistics_interval}\n"
             ),
             "rabbitmq_prometheus": (
                 f"prometheus.tcp.ip = {self.host}\nprometheus.tcp.port = {self.metrics_port}\n"

@@ -27,13 +27,21 @@ from .kinds import THIRD_PARTY
 from .rabbitmq import RabbitMQServer
 from .serve import MiniBrokerServer
 
-PLUGINS = "rabbitmq_management", "rabbitmq_mqtt", "rabbitmq_prometheus", "rabbitmq_shovel"
-FACTORIES = {
-    **THIRD_PARTY,
-    "minibroker": MiniBrokerServer,
-    "rabbitmq-with-plugins": lambda directory: RabbitMQServer(directory, *PLUGINS),
+RABBITMQ_NODES = {
+    "rabbitmq": RabbitMQServer,
+    "rabbitmq-with-plugins": lambda directory: RabbitMQServer(
+        directory, "rabbitmq_management", "rabbitmq_shovel", statistics_interval=500
+    ),
+    # Tests use the following nodes through `reserved_server`.
+    "rabbitmq-management": lambda directory: RabbitMQServer(
+        directory, "rabbitmq_management", "rabbitmq_prometheus"
+    ),
+    "rabbitmq-protocols": lambda directory: RabbitMQServer(
+        directory, "rabbitmq_mqtt", version="4.2"
+    ),
 }
-ONE_PER_RUN = {"rabbitmq", "rabbitmq-with-plugins"}
+FACTORIES = {**THIRD_PARTY, **RABBITMQ_NODES, "minibroker": MiniBrokerServer}
+ONE_PER_RUN = set(RABBITMQ_NODES)
 
 
 class ServerPool:
@@ -115,6 +123,16 @@ def shared_server(name: str) -> Server:
     A test must use unique queue and exchange names, and must not stop or reconfigure the server.
     """
     return POOL.get(name)
+
+
+@contextmanager
+def reserved_server(name: str) -> Iterator[Server]:
+    """Yield a shared server for exclusive use. Other workers' reservations block meanwhile."""
+    fcntl = pytest.importorskip("fcntl", reason="Windows has no flock")
+    server = shared_server(name)
+    with (server.directory / "reservation.lock").open("wb") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield server
 
 
 @contextmanager
