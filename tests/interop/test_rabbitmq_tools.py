@@ -1,20 +1,28 @@
-"""Runs one script with RabbitMQ's tools and with the stand-ins, and compares output and status."""
+"""The stand-ins have the same output and exit statuses as RabbitMQ's tools.
+
+Each real command starts an Erlang VM, so the stand-ins are compared with a recording, and a `full`
+test compares that recording with the real tools. After changing `SCRIPT`, run that test and copy
+the file that its failure message names.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
 import pika
 import pytest
 from pika.exceptions import AMQPError
 
 from ..cli.rabbitmq_tools.conftest import TOOLS, Tools
-from ..support.servers.rabbitmq import RabbitMQServer, rabbitmq_command
+from ..support.hanging import disable_watchdog
+from ..support.servers.rabbitmq import FAST_CTL_ENVIRONMENT, RabbitMQServer, rabbitmq_command
 
 pytestmark = pytest.mark.integration
 VERSION = "4.2"
@@ -72,10 +80,8 @@ start_app
 shutdown
 """
 """Steps, separated by empty lines. The commands of a step are independent, and run concurrently."""
-QUICK_ERLANG = {
-    "RABBITMQ_CTL_ERL_ARGS": "+S 1:1 +SDcpu 1:1 +SDio 1 +sbwt none +sbwtdcpu none +sbwtdio none",
-    "LANG": "C.UTF-8",
-}
+STEPS = [step.splitlines() for step in SCRIPT.strip().split("\n\n")]
+RECORDING = Path(__file__).with_name("rabbitmq_tools_output.json")
 
 
 def populate(stack: ExitStack, port: int) -> None:
@@ -93,47 +99,58 @@ def populate(stack: ExitStack, port: int) -> None:
     channel.basic_consume("audit", print, consumer_tag="tag")
 
 
-def comparable(status: int, output: str, port: int, pid: int) -> tuple[int, list[str]]:
+def expand(line: str, values: dict[str, object]) -> str:
+    return re.sub(r"{(\w+)}", lambda found: str(values[found[1]]), line)
+
+
+def comparable(line: str, status: int, output: str, values: dict[str, object]) -> dict[str, object]:
     """Remove the differences that are expected. RabbitMQ lists rows in no particular order."""
-    output = re.sub(rf"\b({port}|{pid})\b|(?<=\s)4\.2\.\d+", "N", output)
-    lines = output.replace("\n,{", "\n{").splitlines()
-    return status, sorted(line for line in lines if not line.startswith("amq.rabbitmq.log"))
+    output = output.replace(str(values["directory"]), "{directory}")
+    output = re.sub(rf"\b({values['port']}|{values['pid']})\b|(?<=\s)4\.2\.\d+", "N", output)
+    rows = output.replace("\n,{", "\n{").splitlines()
+    rows = sorted(row for row in rows if not row.startswith("amq.rabbitmq.log"))
+    return {"command": line, "status": status, "output": rows}
 
 
-def test_output_and_exit_statuses_are_those_of_rabbitmq(tmp_path, monkeypatch):
+@pytest.fixture
+def directory(tmp_path):
     (tmp_path / "definitions.json").write_text('{"vhosts": [{"name": "shop"}]}')
-    rabbitmq = RabbitMQServer(tmp_path, version=VERSION)
-    differences = {}
-    with closing(rabbitmq), ExitStack() as stack, ThreadPoolExecutor(4) as pool:
-        rabbitmq.launch()
-        environment = {**os.environ, **rabbitmq._environment(), **QUICK_ERLANG}
-        monkeypatch.setenv("RABBITMQ_NODENAME", environment["RABBITMQ_NODENAME"])
-        tools = Tools(tmp_path / "ctl", stack)
+    return tmp_path
+
+
+def test_the_stand_ins_match_the_recording(directory, monkeypatch):
+    monkeypatch.setenv("RABBITMQ_NODENAME", "interop@localhost")
+    lines = [line for step in STEPS for line in step]
+    with ExitStack() as stack:
+        tools = Tools(directory / "ctl", stack)
         served = tools.serve("--no-management", "--profile", f"rabbitmq-{VERSION}")
-        rabbitmq.wait_ready()
-        ours = {"port": served.port, "pid": served.process.pid}
-        (pid_file,) = (tmp_path / "mnesia").glob("*.pid")
-        theirs = {"port": rabbitmq.port, "pid": int(pid_file.read_text())}
+        values = {"port": served.port, "pid": served.process.pid, "directory": directory}
         populate(stack, served.port)
+        for line, expected in zip(lines, json.loads(RECORDING.read_bytes()), strict=True):
+            status, output, _ = tools.run(expand(line, values))
+            assert comparable(line, status, output, values) == expected
+
+
+@pytest.mark.full
+def test_the_real_tools_match_the_recording(directory):
+    disable_watchdog()
+    with RabbitMQServer(directory, version=VERSION) as rabbitmq, ExitStack() as stack:
+        environment = {**os.environ, **rabbitmq._environment(), **FAST_CTL_ENVIRONMENT}
+        (pid_file,) = (directory / "mnesia").glob("*.pid")
+        values = {"port": rabbitmq.port, "pid": int(pid_file.read_text()), "directory": directory}
         populate(stack, rabbitmq.port)
 
-        def filled(line, values):
-            values = {**values, "directory": tmp_path}
-            return re.sub(r"{(\w+)}", lambda found: str(values[found[1]]), line)
-
-        def real(line):
-            words = shlex.split(filled(line, theirs))
+        def run(line):
+            words = shlex.split(expand(line, values))
             tool = TOOLS[words.pop(0)] if words[0] in TOOLS else "rabbitmqctl"
             result = subprocess.run(
                 [rabbitmq_command(tool, VERSION), *words], env=environment, check=False,
                 stdin=subprocess.DEVNULL, capture_output=True, encoding="utf-8", timeout=100,
             )  # fmt: skip
-            return comparable(result.returncode, result.stdout, **theirs)
+            return comparable(line, result.returncode, result.stdout, values)
 
-        for step in SCRIPT.strip().split("\n\n"):
-            lines = step.splitlines()
-            for line, expected in zip(lines, pool.map(real, lines), strict=True):
-                status, output, _ = tools.run(filled(line, ours))
-                if (found := comparable(status, output, **ours)) != expected:
-                    differences[line] = {"RabbitMQ": expected, "MiniBroker": found}
-    assert differences == {}
+        with ThreadPoolExecutor(4) as pool:
+            results = [result for step in STEPS for result in pool.map(run, step)]
+    actual = directory / RECORDING.name
+    actual.write_text(json.dumps(results, indent=2) + "\n", encoding="utf-8")
+    assert results == json.loads(RECORDING.read_bytes()), f"the new recording is {actual}"
