@@ -64,6 +64,12 @@ class OpenClient(Protocol):
     ) -> Client: ...
 
 
+@pytest.fixture(scope="session")
+def smoke(pytestconfig: pytest.Config) -> bool:
+    """Return whether the benchmarks run without being measured."""
+    return bool(pytestconfig.option.benchmark_disable and not pytestconfig.option.benchmark_enable)
+
+
 @pytest.fixture
 def sized(benchmark: BenchmarkFixture) -> Sized:
     """Return a function that keeps a size as given, or reduces it for a smoke run."""
@@ -114,11 +120,11 @@ def directory() -> Iterator[Path]:
 
 
 @pytest.fixture(scope="module")
-def brokers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Brokers]:
+def brokers(tmp_path_factory: pytest.TempPathFactory, smoke: bool) -> Iterator[Brokers]:
     """Yield the servers shared by one module's benchmarks, with data on the repository's disk."""
     DISK.mkdir(exist_ok=True)
     disk = Path(tempfile.mkdtemp(prefix="brokers-", dir=DISK))
-    made = Brokers(tmp_path_factory.mktemp("brokers"), disk)
+    made = Brokers(tmp_path_factory.mktemp("brokers"), disk, smoke=smoke)
     yield made
     made.close()
     shutil.rmtree(disk)

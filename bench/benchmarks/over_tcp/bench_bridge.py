@@ -35,11 +35,13 @@ _numbers = count(1)
 
 
 @pytest.fixture(scope="module")
-def target(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def target(tmp_path_factory: pytest.TempPathFactory, smoke: bool) -> Iterator[str]:
     """Start RabbitMQ and yield its URL."""
     DISK.mkdir(exist_ok=True)
-    made = Brokers(tmp_path_factory.mktemp("bridge-brokers"), tmp_path_factory.mktemp("bridge"))
-    yield made.rabbitmq().url
+    made = Brokers(
+        tmp_path_factory.mktemp("bridge-brokers"), tmp_path_factory.mktemp("bridge"), smoke=smoke
+    )
+    yield made.rabbitmq_url()
     made.close()
 
 

@@ -118,7 +118,7 @@ def bench_end_to_end(
         url = closing.enter_context(OtherServer(way.theirs, tmp_path)).url
         number = sized(OURS)
     else:
-        url, number = brokers.rabbitmq().url, sized(THEIRS)
+        url, number = brokers.rabbitmq_url(), sized(THEIRS)
     own = native(brokers) if way.scheme == "minibroker" else brokers.minibroker().url
     ours = pipeline_contender(closing, way.case, way.ours, own, sized(OURS))
     theirs = pipeline_contender(closing, way.name, way.theirs, url, number)
@@ -149,7 +149,7 @@ def bench_end_to_end_asyncio(
 ) -> None:
     ours = pipeline_contender(closing, "native", "aio", native(brokers), sized(OURS // 3))
     theirs = pipeline_contender(
-        closing, "aio-pika", "aio-pika", brokers.rabbitmq().url, sized(THEIRS // 3)
+        closing, "aio-pika", "aio-pika", brokers.rabbitmq_url(), sized(THEIRS // 3)
     )
     run_race(Race("asyncio native, confirms and acks", ours, (theirs, at_least(5))), ROUNDS)
 
@@ -171,12 +171,12 @@ def bench_large_bodies(
 
 
 def bench_publish(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
-    number, url = sized(10_000), brokers.rabbitmq().url
+    number, url = sized(10_000), brokers.rabbitmq_url()
     _race_filling(closing, run_race, number, Ours(url), Pika(url), "publish", at_least(1.5))
 
 
 def bench_confirms(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
-    number, url = sized(10_000), brokers.rabbitmq().url
+    number, url = sized(10_000), brokers.rabbitmq_url()
     ours, theirs = Ours(url, window=100), WindowedPika(url)
     case = "confirms, 100 outstanding"
     _race_filling(closing, run_race, number, ours, theirs, case, at_least(1.2))
@@ -197,7 +197,7 @@ def _race_filling(  # noqa: PLR0913 -- shared by several races
 
 
 def bench_consume(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
-    number, url = sized(10_000), brokers.rabbitmq().url
+    number, url = sized(10_000), brokers.rabbitmq_url()
     contenders = []
     for name, each in (("amqp://", Ours(url)), ("pika", Pika(url))):
         closing.callback(each.close)
@@ -223,8 +223,8 @@ def bench_round_trip(
     number = sized(TRIPS)
     sides = {
         "native": RoundTrips("ours", native(brokers)),
-        "amqp:// on RabbitMQ": RoundTrips("ours", brokers.rabbitmq().url),
-        "pika": RoundTrips("pika", brokers.rabbitmq().url),
+        "amqp:// on RabbitMQ": RoundTrips("ours", brokers.rabbitmq_url()),
+        "pika": RoundTrips("pika", brokers.rabbitmq_url()),
     }
     for side in sides.values():
         closing.callback(side.close)

@@ -60,14 +60,18 @@ def minibroker(closing: ExitStack, directory: Path) -> tuple[Any, int]:
 
 
 @pytest.fixture(scope="module")
-def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, int]]:
+def ports(tmp_path_factory: pytest.TempPathFactory, smoke: bool) -> Iterator[dict[str, int]]:
     """Start the three servers, and yield their MQTT ports by name."""
     require_rabbitmq()
     directory = tmp_path_factory.mktemp("mqtt")
     with ExitStack() as stack:
         _, port = minibroker(stack, directory / "ours")
         mosquitto = started(stack, Mosquitto(directory / "mosquitto"))
-        rabbitmq = started(stack, launchers.RabbitMQServer(directory / "rabbitmq", "rabbitmq_mqtt"))
+        if smoke:
+            rabbitmq = stack.enter_context(launchers.reserved_server("rabbitmq-protocols"))
+        else:
+            rabbitmq = launchers.RabbitMQServer(directory / "rabbitmq", "rabbitmq_mqtt")
+            started(stack, rabbitmq)
         yield {
             "MiniBroker": port,
             "Mosquitto": mosquitto.port,

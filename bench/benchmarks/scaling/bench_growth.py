@@ -329,7 +329,7 @@ def bench_growth(
     number = max(sized(NUMBER), 100)
 
     def grow() -> tuple[float, float]:
-        small = seconds(prepare, number, on_disk, ROUNDS)
+        small = seconds(prepare, number, on_disk, ROUNDS if benchmark.enabled else 1)
         return small, seconds(prepare, 10 * number, on_disk)
 
     small, large = benchmark.pedantic(grow, rounds=1)

@@ -178,17 +178,24 @@ def disk() -> Iterator[Path]:
 
 
 @pytest.fixture(scope="module")
-def rabbitmq(disk: Path) -> Iterator[ManagedRabbitMQ]:
+def rabbitmq(disk: Path, smoke: bool) -> Iterator[ManagedRabbitMQ]:
     directory = disk / "managed"
     directory.mkdir()
     made = ManagedRabbitMQ(directory)
+    if smoke:
+        made.environment |= launchers.FAST_CTL_ENVIRONMENT
     yield made
     made.close()
 
 
 @pytest.mark.parametrize("client", TESTS)
 def bench_isolated_tests(
-    rabbitmq: ManagedRabbitMQ, run_race: RunRace, sized: Sized, tmp_path: Path, client: str
+    rabbitmq: ManagedRabbitMQ,
+    run_race: RunRace,
+    sized: Sized,
+    tmp_path: Path,
+    client: str,
+    smoke: bool,
 ) -> None:
     """Run tests that each publish and consume one message in their own virtual host."""
 
@@ -206,7 +213,10 @@ def bench_isolated_tests(
     slow = contender("RabbitMQ, rabbitmqctl", ctl_fixture, sized(RABBITMQCTL_TESTS))
     target = at_least(20)
     case = f"one of {OUR_TESTS:,} isolated tests, {client}"
-    run_race(Race(case, ours, (peer, target), (slow, target)), rounds=3)
+    peers = [(peer, target), (slow, target)]
+    if smoke and client != next(iter(TESTS)):
+        peers.pop()  # the slow fixture is the same for every client
+    run_race(Race(case, ours, *peers), rounds=3)
 
 
 def bench_setting_up_and_tearing_down(

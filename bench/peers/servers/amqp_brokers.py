@@ -6,6 +6,7 @@ Each runs in its own process. Comparisons with RabbitMQ are skipped if it is not
 from __future__ import annotations
 
 import os
+from contextlib import ExitStack
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -36,10 +37,15 @@ def cpu_time(pid: int) -> dict[str, float]:
 class Brokers:
     """A set of broker processes, each started on first use."""
 
-    def __init__(self, directory: Path, disk: Path) -> None:
-        """Store the brokers' data under `disk` and their other files under `directory`."""
+    def __init__(self, directory: Path, disk: Path, *, smoke: bool = False) -> None:
+        """Store the brokers' data under `disk` and their other files under `directory`.
+
+        With `smoke`, use the test suite's shared RabbitMQ nodes instead of starting one.
+        """
         self._directory = directory
         self._disk = disk
+        self._smoke = smoke
+        self._vhosts = ExitStack()
         self._running: dict[str, Any] = {}
 
     def minibroker(
@@ -70,7 +76,15 @@ class Brokers:
     def rabbitmq(self) -> Any:
         """Return a server of the RabbitMQ version that the tests use."""
         require_rabbitmq()
+        if self._smoke:
+            return launchers.shared_server("rabbitmq")
         return self._started("rabbitmq", launchers.RabbitMQServer)
+
+    def rabbitmq_url(self) -> str:
+        """Return the URL of a RabbitMQ virtual host that no other pytest-xdist worker uses."""
+        if self._smoke:
+            return str(self._vhosts.enter_context(launchers.rabbitmq_vhost()))
+        return str(self.rabbitmq().url)
 
     def _started(self, name: str, make: Any, *options: str) -> Any:
         if name not in self._running:
@@ -85,6 +99,7 @@ class Brokers:
         """Stop all brokers."""
         for server in self._running.values():
             server.close()
+        self._vhosts.close()
 
 
 def require_rabbitmq() -> None:
