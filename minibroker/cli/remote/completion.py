@@ -20,10 +20,11 @@ WORD_BREAKS = ":="
 SHELLS = {
     "bash": """\
 _minibroker() {
-    local found word
+    local word
     COMPREPLY=()
-    mapfile -t found < <(minibroker complete --line "${COMP_LINE:0:COMP_POINT}" 2>/dev/null)
-    for word in "${found[@]}"; do COMPREPLY+=("$(printf %q "$word")"); done
+    while IFS= read -r word; do
+        COMPREPLY+=("$(printf %q "$word")")
+    done < <(minibroker complete --line "${COMP_LINE:0:COMP_POINT}" 2>/dev/null)
 }
 complete -o default -F _minibroker minibroker
 """,
