@@ -16,19 +16,21 @@ from typing import Any
 
 from ..common.unix_sockets import AF_UNIX
 
+CAN_RESERVE_PORTS = sys.platform != "darwin"
+"""On macOS, a connection to a reserved port would time out instead of being refused."""
 CAN_LISTEN_ON_RESERVED_PORT = sys.platform == "linux"
 """Other systems reject a listener until the reservation of its port is closed."""
 
 
 class PortReservations:
-    """A set of reserved ports. Not thread-safe."""
+    """A set of reserved ports, which stays empty on macOS. Not thread-safe."""
 
     def __init__(self) -> None:
         self.sockets: list[socket.socket] = []
 
     def add(self, address: Any, family: int) -> None:
         """Reserve an address from `getsockname`, unless it is a Unix socket or is not available."""
-        if family != AF_UNIX:
+        if CAN_RESERVE_PORTS and family != AF_UNIX:
             with suppress(OSError):
                 self.sockets.append(sock := socket.socket(family, socket.SOCK_STREAM))
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

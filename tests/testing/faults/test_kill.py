@@ -16,6 +16,7 @@ import pytest
 from minibroker import Properties, SystemClock
 from minibroker.errors import ConnectionForced
 from minibroker.model.channel import Channel
+from minibroker.server.port_reservations import CAN_RESERVE_PORTS
 from minibroker.testing import TestBroker
 from minibroker.testing.faults import Faults
 from minibroker.testing.faults.faulty_channel import FaultyChannel, FaultyDeliveryQueue
@@ -23,6 +24,7 @@ from minibroker.testing.faults.kill import kill_nowait
 from minibroker_client import Connection as Client
 
 from ...support.platforms import address_in_use, requires
+from ...support.ports import free_ports
 from .outboxes import bodies
 
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
@@ -103,6 +105,7 @@ def test_confirmed_messages_survive_repeated_kills(tmp_path: Path) -> None:
         assert set(confirmed) <= set(bodies(broker))
 
 
+@pytest.mark.skipif(not CAN_RESERVE_PORTS, reason="macOS does not reserve ports")
 def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None:
     port = urlsplit(broker.url).port or 0
     broker.kill()
@@ -112,12 +115,24 @@ def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None
         other.connect(("127.0.0.1", port))
 
 
+@pytest.mark.skipif(not CAN_RESERVE_PORTS, reason="macOS does not reserve ports")
 def test_port_is_reserved_as_soon_as_the_server_stops_listening(broker):
     port = urlsplit(broker.url).port
     kill_nowait(broker, keep=True)  # as a fault does
     broker.hosted[0].call_in_loop(lambda _: None)
     with socket.socket() as other, pytest.raises(OSError, match=address_in_use()):
         other.bind(("127.0.0.1", port))
+
+
+def test_kill_and_restart_work_without_a_reservation_as_on_macos(broker, monkeypatch):
+    monkeypatch.setattr("minibroker.server.port_reservations.CAN_RESERVE_PORTS", False)
+    (port,) = free_ports(1)
+    broker.listen("127.0.0.1", port)
+    broker.kill()
+    with socket.socket() as other:
+        other.bind(("127.0.0.1", port))
+    broker.restart()
+    socket.create_connection(("127.0.0.1", port)).close()
 
 
 def test_broker_stays_killed_if_its_port_is_taken(broker: TestBroker) -> None:
