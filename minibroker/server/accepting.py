@@ -58,6 +58,10 @@ class PendingLogins:
         """Unregister a client that has logged in or disconnected, if it is registered."""
         self._clients.pop(client, None)
 
+    def make_room(self) -> bool:
+        """Drop overdue clients if the limit is reached; return whether another client fits."""
+        return len(self) < MAX_PENDING_LOGINS or self.drop_oldest()
+
     def drop_oldest(self) -> bool:
         """Drop a batch of the clients whose grace period is over; return whether there were any."""
         latest = self._time() - LOGIN_GRACE
@@ -143,7 +147,7 @@ class Acceptor:
 
     def _accept(self) -> None:
         for _ in range(ACCEPT_BATCH):
-            if len(self._pending) >= MAX_PENDING_LOGINS and not self._pending.drop_oldest():
+            if not self._pending.make_room():
                 self._pause(ROOM_DELAY)
                 return
             try:

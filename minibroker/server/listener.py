@@ -235,8 +235,13 @@ class Server:
                 sock, connect, self._accept_outage, tls, timeout, failed, self._pending_logins
             )
         except NotImplementedError:  # pragma: no cover -- Windows
+
+            def admit() -> _Socket:
+                self._pending_logins.make_room()  # asyncio's server cannot pause if there is none
+                return connect()
+
             server = await self.loop.create_server(
-                connect, sock=sock, ssl=tls, ssl_handshake_timeout=timeout
+                admit, sock=sock, ssl=tls, ssl_handshake_timeout=timeout
             )
         self._servers.append(server)
 

@@ -22,6 +22,7 @@ from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp1.frames import SASL_HEADER
 
 from ..fuzz.cost import cost_of
+from ..support.platforms import requires
 from ..support.raw_client import RawClient
 from ..support.waiting import wait_until
 from .fuzz import native_sessions, sessions
@@ -149,6 +150,17 @@ def test_choosing_a_protocol_does_not_restart_the_handshake_timeout(frozen_broke
         )
 
 
+def test_an_overdue_client_is_dropped_when_the_limit_is_reached(frozen_broker, serve, monkeypatch):
+    server = serve(frozen_broker)
+    with RawClient(server.url) as silent:
+        wait_for_clients(server, 1)
+        call_in_server(server, lambda _: monkeypatch.setattr(accepting, "LOGIN_GRACE", 0))
+        monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 1)
+        with RawClient(server.url):
+            assert silent.receive() == b""
+
+
+@requires("`add_reader`, which `Acceptor` uses")
 def test_silent_clients_are_dropped_to_make_room_for_new_ones(frozen_broker, serve, monkeypatch):
     monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 3)
     server = serve(frozen_broker)
@@ -167,6 +179,7 @@ def test_silent_clients_are_dropped_to_make_room_for_new_ones(frozen_broker, ser
         established.ask(1, spec.BasicQos(), spec.BasicQosOk)
 
 
+@requires("descriptor limit")
 def test_silent_clients_are_dropped_when_descriptors_run_out(frozen_broker, serve, monkeypatch):
     def check_descriptors(_):
         if server._server.connections:
@@ -211,6 +224,7 @@ def tls_server(request, frozen_broker):
     server.close(timeout=0.2)
 
 
+@requires("`add_reader`, which `Acceptor` uses")
 def test_clients_in_the_tls_handshake_are_dropped_to_make_room(tls_server, monkeypatch):
     server, _ = tls_server
     monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 1)
