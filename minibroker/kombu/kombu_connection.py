@@ -6,7 +6,8 @@ under the broker's lock.
 
 from __future__ import annotations
 
-import os
+import socket
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -202,30 +203,38 @@ class Connection:
 
 
 class WakeupPipe:
-    """A pipe that wakes an event loop and holds at most one byte. Callers must hold a lock."""
+    """A pipe that wakes an event loop and holds at most one byte. Callers must hold a lock.
+
+    It is a socket pair, because `select` on Windows accepts only sockets.
+    """
 
     def __init__(self) -> None:
-        self._reader, self._writer = os.pipe()
-        os.set_blocking(self._reader, False)
+        self._reader, self._writer = pair = socket.socketpair()
+        self._reader.setblocking(False)
+        with suppress(OSError):  # only Windows, where the pair uses TCP, has the option
+            self._writer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._ready = False
+        for each in pair:  # Kombu's `collect` discards a connection without closing it
+            weakref.finalize(self, each.close).atexit = False
 
     def fileno(self) -> int:
         """Return the file descriptor for the event loop to watch."""
-        return self._reader
+        return self._reader.fileno()
 
     def write(self) -> None:
         """Make the pipe readable, unless it already is."""
         if not self._ready:
             self._ready = True
-            os.write(self._writer, b"\0")
+            self._writer.send(b"\0")
 
     def clear(self) -> None:
         """Drain the pipe so that it is no longer readable."""
         if self._ready:
-            self._ready = False
-            os.read(self._reader, 1)
+            with suppress(BlockingIOError):  # over TCP, the byte may still be in transit
+                self._reader.recv(1)
+                self._ready = False
 
     def close(self) -> None:
         """Close both file descriptors."""
-        os.close(self._reader)
-        os.close(self._writer)
+        self._reader.close()
+        self._writer.close()

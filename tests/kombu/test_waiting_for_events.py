@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import select
 import threading
 from collections.abc import Iterator
@@ -243,7 +242,5 @@ def test_pipe_never_fills(pipe: WakeupPipe) -> None:
 
 def test_pipe_closes_its_descriptors() -> None:
     instance = WakeupPipe()
-    descriptor = instance.fileno()
     instance.close()
-    with pytest.raises(OSError, match="Bad file descriptor"):
-        os.fstat(descriptor)
+    assert instance.fileno() == instance._writer.fileno() == -1
