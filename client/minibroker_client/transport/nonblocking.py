@@ -9,6 +9,7 @@ import _socket
 import select
 import socket
 import ssl
+import sys
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -144,7 +145,9 @@ class _TLSCalls:
 class NonBlockingSocket:
     """A connected socket with non-blocking reads and writes, and explicit waits."""
 
-    __slots__ = ("_closing", "_read_waiter", "_recv", "_recv_into", "_socket", "_waiting", "write")
+    __slots__ = (
+        "_closing", "_ended", "_read_waiter", "_recv", "_recv_into", "_socket", "_waiting", "write",
+    )  # fmt: skip
 
     def __init__(self, connected: socket.socket) -> None:
         connected.setblocking(False)
@@ -160,6 +163,8 @@ class NonBlockingSocket:
         self._waiting: list[None] = []
         """One item for each waiting thread."""
         self._closing = False
+        self._ended = False
+        """Whether `interrupt` was called on Windows, where a shutdown does not end a wait."""
 
     def read(self, into: list[bytes]) -> None:
         """Append any available data to `into`, or `b""` if the peer has closed the connection.
@@ -190,10 +195,11 @@ class NonBlockingSocket:
         """
         self._waiting.append(None)
         try:
-            if self._closing:
+            if self._closing or self._ended:
                 return True
             ready = _waiter(self._socket, writing=writing)
-            return ready.wait(MAX_WAIT if seconds is None or seconds > MAX_WAIT else seconds)
+            timeout = MAX_WAIT if seconds is None or seconds > MAX_WAIT else seconds
+            return ready.wait(timeout) or self._ended
         finally:
             self._waiting.pop()
             if self._closing and not self._waiting:
@@ -206,7 +212,7 @@ class NonBlockingSocket:
         """
         self._waiting.append(None)
         try:
-            if not self._closing:
+            if not (self._closing or self._ended):
                 _wait_for_any(self._socket.fileno(), interrupt)
         finally:
             self._waiting.pop()
@@ -232,7 +238,12 @@ class NonBlockingSocket:
         return False
 
     def interrupt(self) -> None:
-        """Shut down the socket from any thread. Waiting and reading threads see end of file."""
+        """Shut down the socket from any thread. Waiting and reading threads see end of file.
+
+        On Windows, a thread that is already in `wait` may take up to `MAX_WAIT` to return.
+        """
+        if sys.platform == "win32":  # pragma: no cover -- Windows
+            self._recv, self._recv_into, self._ended = lambda _: b"", lambda _: 0, True
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 

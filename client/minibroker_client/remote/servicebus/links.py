@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import selectors
 import socket
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -319,3 +320,5 @@ def _shutdown_socket(endpoint: Any) -> None:
     if sock is not None:
         with suppress(OSError):
             sock.shutdown(socket.SHUT_RDWR)
+            if sys.platform == "win32":  # pragma: no cover -- there, only closing ends a `recv`
+                sock.close()
