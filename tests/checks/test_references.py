@@ -23,7 +23,7 @@ def test_the_pages_have_every_option_and_argument() -> None:
 def test_a_page_that_is_missing_or_stale_is_a_problem(tmp_path: Path) -> None:
     for name, text in pages().items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
+        (tmp_path / name).write_text(text, encoding="utf-8")
     assert problems(tmp_path) == []
     (tmp_path / "docs/settings.md").write_text("old")
     (tmp_path / "docs/transport-options.md").unlink()

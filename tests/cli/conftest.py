@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import socket
-
 import pytest
 
 from ..storage.inspection.conftest import closed_log, killed_log, make_log
+from ..support.ports import refusing_port
 
 __all__ = ["closed_log", "killed_log", "make_log"]
 
 
 @pytest.fixture
 def unused_address():
-    """Yield a `host:port` that refuses connections. It stays bound, so no server can use it."""
-    with socket.socket() as bound:
-        bound.bind(("127.0.0.1", 0))
-        yield f"127.0.0.1:{bound.getsockname()[1]}"
+    """Yield a `host:port` that refuses connections."""
+    with refusing_port() as port:
+        yield f"127.0.0.1:{port}"

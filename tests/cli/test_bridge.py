@@ -58,7 +58,7 @@ BASE_ARGUMENTS = [
             [*BASE_ARGUMENTS[:-4], "--to", "x://y", "--exchange", "e"],
             "to: no transport for URL scheme 'x'",
         ),
-        (["bridge", "--config", "/none.toml"], "/none.toml"),
+        (["bridge", "--config", "/none.toml"], "none.toml"),
         ([*BASE_ARGUMENTS, "--bind", "readings"], "--bind 'readings': expected EXCHANGE=KEY"),
     ],
 )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,6 +11,8 @@ import pytest
 from minibroker import Broker
 from minibroker.cli import main
 from minibroker.testing.differential.comparison import nearest_profile
+
+from ..support.ports import refusing_port
 
 Capture = pytest.CaptureFixture[str]
 DIFFERS = {
@@ -117,9 +118,8 @@ def test_the_run_stops_after_too_many_differences(
 
 
 def test_an_unreachable_broker_exits_with_2(capsys: Capture, program: Path) -> None:
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        url = f"amqp://127.0.0.1:{nobody.getsockname()[1]}/"
+    with refusing_port() as port:
+        url = f"amqp://127.0.0.1:{port}/"
         assert main(["differential", "--against", url, "--programs", "1"]) == 2
     assert capsys.readouterr().err.startswith("minibroker: cannot connect: 127.0.0.1:")
     assert main(["differential", "--against", "http://there", "--programs", "1"]) == 2

@@ -9,6 +9,8 @@ import pytest
 
 from minibroker.cli.options import OPTIONS, OptionError, collect, unknown_variable_warnings
 
+from ..support.platforms import set_home
+
 
 def collected(
     given: dict[str, Any] | None = None,
@@ -224,7 +226,7 @@ def test_a_file_saved_on_windows_is_read(tmp_path: Path, encoding: str) -> None:
 
 
 def test_paths_may_start_with_a_tilde(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HOME", str(tmp_path))
+    set_home(monkeypatch, tmp_path)
     (tmp_path / "broker.toml").write_text("data = '~/queues'")
     values = collected({"config": "~/broker.toml"}, {"MINIBROKER_TLS_CERT": "~/cert.pem"})
     assert values["data"] == f"{tmp_path}/queues"

@@ -10,6 +10,8 @@ import pytest
 from minibroker.cli.accounts import DefaultUser
 from minibroker.cli.options import OptionError, collect
 
+from ..support.platforms import set_home
+
 LOCAL = """\
 ## as the documentation has it
 listeners.tcp.default = 5673
@@ -35,7 +37,7 @@ log.console.level = notice
 
 
 def read(tmp_path: Path, text: str, environment: dict[str, str] | None = None) -> dict[str, Any]:
-    (tmp_path / "rabbitmq.conf").write_text(text)
+    (tmp_path / "rabbitmq.conf").write_text(text, encoding="utf-8")
     return collect({"config": str(tmp_path / "rabbitmq.conf")}, environment or {})
 
 
@@ -80,7 +82,7 @@ def test_each_mqtt_listener_has_its_address(tmp_path, lines, addresses):
 def test_unsupported_keys_are_reported_with_their_line(tmp_path: Path) -> None:
     values = read(tmp_path, "\n\ncluster_formation.peer_discovery_backend = dns\n")
     assert values["notes"] == [
-        f"{tmp_path}/rabbitmq.conf, line 3: cluster_formation.peer_discovery_backend is not "
+        f"{tmp_path / 'rabbitmq.conf'}, line 3: cluster_formation.peer_discovery_backend is not "
         "supported and has no effect",
     ]
 
@@ -163,7 +165,7 @@ def test_a_directory_is_read_in_rabbitmqs_order_and_the_last_value_wins(tmp_path
 def test_a_directory_may_start_with_a_tilde(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("HOME", str(tmp_path))
+    set_home(monkeypatch, tmp_path)
     (tmp_path / "etc").mkdir()
     (tmp_path / "etc" / "rabbitmq.conf").write_text("heartbeat = 1")
     assert collect({"config": "~/etc"}, {})["heartbeat"] == 1

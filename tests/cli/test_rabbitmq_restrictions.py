@@ -11,6 +11,8 @@ from minibroker.cli.rabbitmq_conf.unsupported import FIXED_LIMITS
 from minibroker.server.amqp1.amqp1_connection import MAX_SESSIONS
 from minibroker.server.amqp1.session import MAX_LINKS
 
+from ..support.platforms import requires
+
 TLS = "listeners.tcp = none\nlisteners.ssl.default = 5671\nssl_options.certfile = server.pem\n"
 VERIFIED = TLS + "ssl_options.verify = verify_peer\nssl_options.cacertfile = ca.pem\n"
 MODERN = ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"]
@@ -309,6 +311,7 @@ def test_variables_can_move_the_files(read, tmp_path):
         read(environment={"RABBITMQ_CONFIG_FILE": str(tmp_path / "missing.conf")})
 
 
+@requires("symbolic links for unprivileged users")
 def test_a_broken_link_is_not_an_empty_configuration(tmp_path):
     (tmp_path / "rabbitmq.conf").symlink_to(tmp_path / "missing")
     with pytest.raises(OptionError, match=r"rabbitmq\.conf cannot be read"):

@@ -13,6 +13,8 @@ from minibroker_client.bridge import BridgeLink
 from minibroker_client.settings.parameters import Parameters
 from minibroker_client.transport.dialling import tls_context
 
+from ..support.platforms import requires
+
 
 class Embedded:
     def connect(self, vhost: str = "/", user: str = "guest") -> None:
@@ -156,15 +158,40 @@ def test_reprs_and_errors_never_show_the_password() -> None:
     assert "s3cret" not in "".join(traceback.format_exception(refused.value))
 
 
+UNIX_SOCKETS = requires("Unix sockets")
+
+
 @pytest.mark.parametrize(
     ("url", "parts"),
     [
-        ("redis+socket:///run/r.sock", ("redis", "/run/r.sock", "/", None, None)),
-        ("redis+socket:///run/r.sock?virtual_host=3", ("redis", "/run/r.sock", "3", None, None)),
-        ("redis+socket://:pw@/run/r.sock", ("redis", "/run/r.sock", "/", None, "pw")),
-        ("unix:///run/r.sock?db=3&password=p%26w", ("redis", "/run/r.sock", "3", None, "p&w")),
-        ("unix://ann@/run/r.sock", ("redis", "/run/r.sock", "/", "ann", None)),
-        ("amqp+unix:///run/b.sock?virtual_host=v", ("amqp", "/run/b.sock", "v", None, None)),
+        pytest.param(
+            "redis+socket:///run/r.sock",
+            ("redis", "/run/r.sock", "/", None, None),
+            marks=UNIX_SOCKETS,
+        ),
+        pytest.param(
+            "redis+socket:///run/r.sock?virtual_host=3",
+            ("redis", "/run/r.sock", "3", None, None),
+            marks=UNIX_SOCKETS,
+        ),
+        pytest.param(
+            "redis+socket://:pw@/run/r.sock",
+            ("redis", "/run/r.sock", "/", None, "pw"),
+            marks=UNIX_SOCKETS,
+        ),
+        pytest.param(
+            "unix:///run/r.sock?db=3&password=p%26w",
+            ("redis", "/run/r.sock", "3", None, "p&w"),
+            marks=UNIX_SOCKETS,
+        ),
+        pytest.param(
+            "unix://ann@/run/r.sock", ("redis", "/run/r.sock", "/", "ann", None), marks=UNIX_SOCKETS
+        ),
+        pytest.param(
+            "amqp+unix:///run/b.sock?virtual_host=v",
+            ("amqp", "/run/b.sock", "v", None, None),
+            marks=UNIX_SOCKETS,
+        ),
         ("sentinel://:pw@h:26379/2", ("sentinel", "h", "2", None, "pw")),
         ("librabbitmq://h//", ("amqp", "h", "/", None, None)),
         ("SQS://KEY:a%2Fb+c@", ("sqs", "", "/", "KEY", "a/b+c")),

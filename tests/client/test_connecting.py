@@ -11,6 +11,8 @@ from minibroker_client import Channel, Connection, Queue, pools
 from minibroker_client.connection_pool import ConnectionPool
 from minibroker_client.exceptions import OperationalError
 
+from ..support.platforms import requires
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -223,7 +225,10 @@ def _reset_pools() -> Iterator[None]:
     pools.reset()
 
 
-@pytest.mark.parametrize("url", ["file:///var/a;b", "amqp+unix:///run/a%3Bb"])
+@pytest.mark.parametrize(
+    "url",
+    ["file:///var/a;b", pytest.param("amqp+unix:///run/a%3Bb", marks=requires("Unix sockets"))],
+)
 def test_a_copy_of_a_connection_keeps_a_path_with_a_semicolon(url: str) -> None:
     connection = Connection(url)
     assert (connection.clone().hostname, connection.clone().alt) == (connection.hostname, [])

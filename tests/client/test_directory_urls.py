@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from pathlib import Path
 
 import pytest
 
-from minibroker_client import Connection, aio, parse_url
+from minibroker_client import Connection, aio
 from minibroker_client.exceptions import OperationalError
 from minibroker_client.settings.paths import parse_file_url
+
+from ..support.platforms import WINDOWS, requires, set_home
 
 
 @pytest.fixture(autouse=True)
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("HOME", "/homes/ann")
+    set_home(monkeypatch, "/homes/ann")
     return tmp_path
 
 
@@ -34,15 +37,16 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("file:///client#1", "/client#1"),
         ("file:///what?/a b/100%/ä@c:d;e", "/what?/a b/100%/ä@c:d;e"),
         ("file:///a%23b?heartbeat=5", "/a#b"),
-        ("file:///C:/data", "/C:/data"),
+        ("file:///C:/data", "C:/data" if WINDOWS else "/C:/data"),
         ("file:///", ""),
         ("file://", ""),
         ("file:", ""),
     ],
 )
 def test_a_directory_is_found_however_it_is_written(url: str, path: str, home: Path) -> None:
-    assert Connection(url).parameters.hostname == path.format(here=home)
-    assert Connection(Connection(url).as_uri()).parameters.hostname == path.format(here=home)
+    expected = home.drive + path if path.startswith("/") else path.format(here=home.as_posix())
+    for spelling in (url, Connection(url).as_uri()):
+        assert Connection(spelling).parameters.hostname.replace(os.sep, "/") == expected
 
 
 @pytest.mark.parametrize(
@@ -57,7 +61,7 @@ def test_an_ambiguous_url_is_rejected_with_both_alternatives() -> None:
     with pytest.raises(ValueError, match=r"file:///var/lib .* file:var/lib"):
         Connection("file://var/lib")
     with pytest.raises(ValueError, match="supported only on Windows"):
-        parse_url("file:C:/data")
+        parse_file_url("file:C:/data", windows=False)
 
 
 def test_the_root_is_rejected_as_a_data_directory() -> None:
@@ -82,7 +86,14 @@ def test_paths_that_differ_after_a_hash_are_separate_directories() -> None:
         assert asyncio.run(first("file:client#1")) == "for 1"
 
 
-@pytest.mark.parametrize("longer", ["file:client#1", "file:client?1", "file:client;1"])
+@pytest.mark.parametrize(
+    "longer",
+    [
+        "file:client#1",
+        pytest.param("file:client?1", marks=requires("? in file names")),
+        "file:client;1",
+    ],
+)
 def test_data_at_the_truncated_path_causes_a_warning(longer: str) -> None:
     with Connection("file:client") as connection:
         connection.SimpleQueue("q").put(1)

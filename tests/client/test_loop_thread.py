@@ -9,6 +9,8 @@ import pytest
 
 from minibroker_client.loop_thread import LoopEndedError, LoopThread
 
+from ..support.platforms import requires
+
 
 async def ident() -> int:
     return threading.get_ident()
@@ -61,6 +63,7 @@ def test_a_pending_call_raises_when_the_loop_is_closed() -> None:
     assert [str(error) for error in errors] == ["the connection was closed during the call"]
 
 
+@requires("pthread_kill")
 def test_an_interrupted_wait_cancels_its_coroutine() -> None:
     looping = LoopThread("test-loop")
     ended = threading.Event()

@@ -56,7 +56,9 @@ print("works")
 
 
 def test_the_package_registers_its_pyinstaller_hooks() -> None:
-    points = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]["entry-points"]
+    points = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"][
+        "entry-points"
+    ]
     module, _, function = points["pyinstaller40"]["hook-dirs"].partition(":")
     assert getattr(sys.modules[module], function)() == hooks.hook_directories()
     assert list(Path(hooks.hook_directories()[0]).glob("hook-minibroker_client.py"))

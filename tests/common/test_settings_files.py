@@ -10,6 +10,8 @@ import pytest
 from minibroker import Broker
 from minibroker.common.userfiles import decode_text, expand_home, parse_toml, read_text
 
+from ..support.platforms import set_home
+
 TEXT = 'name = "größe"\n'
 
 
@@ -30,9 +32,9 @@ def test_other_encoding_is_rejected_with_the_line_number() -> None:
 def test_tilde_is_expanded_unless_the_literal_path_exists(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    set_home(monkeypatch, tmp_path / "home")
     monkeypatch.chdir(tmp_path)
-    assert expand_home("~/a") == f"{tmp_path}/home/a"
+    assert expand_home("~/a") == f"{tmp_path / 'home'}/a"
     assert expand_home("a~b") == "a~b"
     with Broker(data="~/queues"):
         assert (tmp_path / "home" / "queues").is_dir()

@@ -24,7 +24,7 @@ PLUGINS = {"minibroker": "minibroker.testing.plugin", "pytest-asyncio": "pytest_
 
 def requirements(folder: Path) -> list[Requirement]:
     """Return a project's runtime and test requirements."""
-    settings = tomllib.loads((folder / "pyproject.toml").read_text())
+    settings = tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))
     texts = settings["project"]["dependencies"] + settings["dependency-groups"]["dev"]
     return [Requirement(text) for text in texts]
 
@@ -63,7 +63,7 @@ def test_example_project_tests_pass(name: str) -> None:
     )
     assert done.returncode == 0, f"{done.stdout[-5000:]}\n{done.stderr[-3000:]}"
     written = sum(
-        len(re.findall(r"^ *(?:async )?def test_", path.read_text(), re.MULTILINE))
+        len(re.findall(r"^ *(?:async )?def test_", path.read_text(encoding="utf-8"), re.MULTILINE))
         for path in folder.rglob("test_*.py")
     )
     passed = re.search(r"^(\d+) passed in", done.stdout, re.MULTILINE)
@@ -72,7 +72,7 @@ def test_example_project_tests_pass(name: str) -> None:
 
 
 def test_index_lists_exactly_the_existing_projects() -> None:
-    index = (EXAMPLES / "README.md").read_text()
+    index = (EXAMPLES / "README.md").read_text(encoding="utf-8")
     assert re.findall(r"^\| \[(\S+)\]\(\1/README\.md\) \|", index, re.MULTILINE) == PROJECTS
     folders = sorted(path.name for path in EXAMPLES.glob("[a-z]*/"))
     assert folders == PROJECTS

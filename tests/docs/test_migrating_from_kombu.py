@@ -13,7 +13,9 @@ from ..support.installed import require_module
 from ..support.servers.shared import shared_server
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "migrating-from-kombu.md"
-(PROGRAM,) = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+(PROGRAM,) = re.findall(
+    r"^```python\n(.*?)^```$", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE
+)
 URL = 'URL = "redis://localhost/0"'
 OPTIONS = 'OPTIONS = {"envelope": "kombu"}'
 

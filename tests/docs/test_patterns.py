@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "patterns.md"
 PROGRAMS = dict(
     re.findall(
-        r"^## ([^\n]+)\n.*?^```python\n(.*?)^```$", PAGE.read_text(), re.DOTALL | re.MULTILINE
+        r"^## ([^\n]+)\n.*?^```python\n(.*?)^```$",
+        PAGE.read_text(encoding="utf-8"),
+        re.DOTALL | re.MULTILINE,
     )
 )
 URL_LINE = 'URL = "memory://"'

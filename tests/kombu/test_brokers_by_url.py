@@ -14,6 +14,8 @@ from minibroker.errors import NotAllowed
 from minibroker.kombu.brokers import Address, BrokerRegistry, address_of, normalize_name
 from minibroker.kombu.shared_names import SharedNames
 
+from ..support.platforms import skip_under_wine
+
 kombu: Any = import_module("kombu")
 pools: Any = import_module("kombu.pools")
 exceptions: Any = import_module("amqp.exceptions")
@@ -120,6 +122,7 @@ def forked(brokers: BrokerRegistry, names: SharedNames) -> BrokerRegistry:
     return brokers
 
 
+@skip_under_wine("Wine 8 crashes in os.getppid")
 def test_forked_child_does_not_use_its_copy_of_the_broker() -> None:
     names = SharedNames()
     brokers = BrokerRegistry(names)
@@ -132,6 +135,7 @@ def test_forked_child_does_not_use_its_copy_of_the_broker() -> None:
     parents.close()
 
 
+@skip_under_wine("Wine 8 crashes in os.getppid")
 def test_forked_child_gets_a_new_broker_after_reset() -> None:
     names = SharedNames()
     brokers = BrokerRegistry(names)

@@ -102,7 +102,7 @@ def test_idle_loop_wakes_regularly_to_check_for_shutdown(connection: Any) -> Non
     connection.register_with_event_loop(loop)
     loop.timer.call_after(600, lambda: None)
     connection.register_with_event_loop(loop)
-    assert next(loop.timer.__iter__())[0] <= 0.1
+    assert round(next(loop.timer.__iter__())[0], 6) <= 0.1
     connection.transport.unregister_from_event_loop(connection.connection, loop)
     assert next(each for each in loop.timer.queue if not each.entry.canceled).eta > 300
     loop.close()

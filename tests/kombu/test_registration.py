@@ -153,7 +153,9 @@ print("amqp" in kombu.transport.TRANSPORT_ALIASES)
 
 def test_wheel_installs_the_pth_file() -> None:
     project = Path(__file__).parents[2] / "pyproject.toml"
-    wheel = tomllib.loads(project.read_text())["tool"]["hatch"]["build"]["targets"]["wheel"]
+    wheel = tomllib.loads(project.read_text(encoding="utf-8"))["tool"]["hatch"]["build"]["targets"][
+        "wheel"
+    ]
     assert wheel["force-include"] == {f"minibroker/kombu/{PTH_FILE.name}": PTH_FILE.name}
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from minibroker import Broker, ManualClock
 
-RABBITMQ_METRICS = (Path(__file__).parent / "rabbitmq-4.2-metrics.txt").read_text()
+RABBITMQ_METRICS = (Path(__file__).parent / "rabbitmq-4.2-metrics.txt").read_text(encoding="utf-8")
 """One sample of each metric that RabbitMQ 4.2.5 serves at `/metrics`, except the Erlang metrics."""
 DASHBOARD = """
     queue_messages_ready queue_messages_unacked connections channels queues process_open_fds

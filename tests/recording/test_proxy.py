@@ -291,6 +291,7 @@ def test_client_is_disconnected_while_the_broker_is_unreachable(
 
 def test_connecting_to_an_unresponsive_broker_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(proxy, "CONNECT_TIMEOUT", 0.0)
+    monkeypatch.setattr(asyncio, "open_connection", lambda *_, **__: asyncio.Future())
 
     async def main() -> None:
         with pytest.raises(OSError, match="did not respond within 0 s"):

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import os
-import resource
-import signal
+import re
 import stat
 from io import FileIO
 from pathlib import Path
@@ -14,6 +13,7 @@ import pytest
 from minibroker.recording import Header, Trace, TraceError, TraceWriter, read_trace
 from minibroker.wire.properties import Properties
 
+from ..support.platforms import requires, resource_limit
 from .samples import SAMPLES, published
 
 HEADER = Header("amqp://host:5672/", "2026-01-01T00:00:00+00:00")
@@ -50,6 +50,7 @@ def test_events_are_in_the_file_when_they_were_flushed(path: Path) -> None:
     writer.close()
 
 
+@requires("POSIX permissions")
 def test_trace_is_readable_only_by_its_owner(path: Path) -> None:
     written(path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -103,14 +104,14 @@ def test_corrupt_line_before_the_end_is_an_error_that_names_it(path: Path) -> No
     path.write_bytes(b"".join(lines))
     events = iter(read_trace(path))
     assert [next(events) for _ in range(2)] == SAMPLES[:2]
-    with pytest.raises(TraceError, match=rf"{path}, line 4: "):
+    with pytest.raises(TraceError, match=rf"{re.escape(str(path))}, line 4: "):
         list(events)
 
 
 @pytest.mark.parametrize("content", [b"", b'{"format":"mini', b"hello\n", b"[" * 100_000 + b"\n"])
 def test_file_that_is_not_a_trace_is_an_error_that_names_it(path: Path, content: bytes) -> None:
     path.write_bytes(content)
-    with pytest.raises(TraceError, match=str(path)):
+    with pytest.raises(TraceError, match=re.escape(str(path))):
         read_trace(path)
 
 
@@ -119,20 +120,15 @@ def test_missing_file_raises_os_error(path: Path) -> None:
         read_trace(path)
 
 
+@requires("resource limits")
 def test_full_disk_raises_and_the_written_part_stays_readable(path: Path) -> None:
     writer = TraceWriter(path, HEADER)
     writer.write(SAMPLES[0])
     writer.flush()
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    before = signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (path.stat().st_size + 20, hard))
-    try:
+    with resource_limit("RLIMIT_FSIZE", path.stat().st_size + 20):
         writer.write(published(body=bytes(1000)))
         with pytest.raises(OSError, match="File too large"):
             writer.flush()
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
-        signal.signal(signal.SIGXFSZ, before)
     writer.write(SAMPLES[1])
     writer.close()  # disk space is available again, but the previous line is incomplete
     trace = read_trace(path)
@@ -162,6 +158,7 @@ def test_trace_in_another_encoding_is_rejected_with_a_hint(path: Path, encoding:
         read_trace(path)
 
 
+@requires("/dev/fd")
 def test_pipe_is_rejected_instead_of_read_as_an_empty_trace() -> None:
     reader, writer = os.pipe()
     with FileIO(reader), FileIO(writer, "w") as pipe:

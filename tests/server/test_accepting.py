@@ -14,16 +14,10 @@ from minibroker.common.descriptors import TooManyFiles, ensure_spare_descriptors
 from minibroker.server import accepting
 from minibroker.server.accepting import Acceptor, new_accept_outage
 
-from ..support.platforms import requires
+from ..support.platforms import requires, run_on_selector_loop
 from ..support.waiting import async_wait_until
 
 ATTEMPTS = 20
-
-
-def run_on_selector_loop(coroutine) -> None:
-    """Run a coroutine on a loop with `add_reader`, which the default loop on Windows lacks."""
-    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
-        runner.run(coroutine)
 
 
 class ExhaustedSocket(socket.socket):

@@ -15,6 +15,8 @@ from minibroker.server import HostedServer
 from minibroker.server.accepting import Acceptor
 from minibroker.server.tls import ServerContext
 
+from ..support.platforms import run_on_selector_loop
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -58,7 +60,7 @@ def test_closing_drops_clients_that_are_still_being_set_up(
     realtime_broker: Broker, has_tls: bool
 ) -> None:
     context = ServerContext(ssl.PROTOCOL_TLS_SERVER) if has_tls else None
-    asyncio.run(during_accept(realtime_broker, context, lambda server: server.close()))
+    run_on_selector_loop(during_accept(realtime_broker, context, lambda server: server.close()))
 
 
 @pytest.mark.parametrize("loops", ["asyncio", "uvloop"])
@@ -70,7 +72,7 @@ def test_closing_completes_while_a_client_is_being_set_up(
         async with asyncio.timeout(10):
             await server.close(0.01)
 
-    run = pytest.importorskip(loops).run
+    run = run_on_selector_loop if loops == "asyncio" else pytest.importorskip(loops).run
     run(during_accept(realtime_broker, None, close, turns))
 
 
@@ -81,7 +83,7 @@ def test_abort_all_drops_clients_that_are_still_being_set_up(realtime_broker: Br
             await asyncio.sleep(0)
         assert not server.connections
 
-    asyncio.run(during_accept(realtime_broker, None, hang_up))
+    run_on_selector_loop(during_accept(realtime_broker, None, hang_up))
 
 
 @pytest.mark.parametrize("threaded", [False, True])

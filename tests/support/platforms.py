@@ -2,20 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
+import ctypes
 import re
 import socket
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
 WINDOWS = sys.platform == "win32"
+WINE = WINDOWS and hasattr(ctypes.CDLL("ntdll"), "wine_get_version")
 
 
 def requires(feature: str) -> pytest.MarkDecorator:
     """Return a mark that skips a test on Windows, which lacks `feature`."""
     return pytest.mark.skipif(WINDOWS, reason=f"Windows has no {feature}")
+
+
+def skip_under_wine(defect: str) -> pytest.MarkDecorator:
+    """Return a mark that skips a test under Wine, but not on Windows itself."""
+    return pytest.mark.skipif(WINE, reason=defect)
+
+
+def set_home(monkeypatch: pytest.MonkeyPatch, directory: str | Path) -> None:
+    """Make `~` expand to `directory`."""
+    monkeypatch.setenv("USERPROFILE" if WINDOWS else "HOME", str(directory))
 
 
 @contextmanager
@@ -29,6 +43,12 @@ def resource_limit(name: str, maximum: int) -> Iterator[None]:
         yield
     finally:
         resource.setrlimit(limit, before)
+
+
+def run_on_selector_loop(coroutine) -> None:
+    """Run a coroutine on a loop with `add_reader`, which the default loop on Windows lacks."""
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(coroutine)
 
 
 def address_in_use() -> str:

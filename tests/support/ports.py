@@ -5,7 +5,11 @@ import socket
 from contextlib import closing, contextmanager
 from itertools import count, islice
 
-from minibroker.server.port_reservations import CAN_LISTEN_ON_RESERVED_PORT, PortReservations
+from minibroker.server.port_reservations import (
+    CAN_LISTEN_ON_RESERVED_PORT,
+    CAN_RESERVE_PORTS,
+    PortReservations,
+)
 
 FIRST_PORT, PORTS = 20_000, 12_000
 """A range below the ephemeral ports, so that the system does not assign one during a restart."""
@@ -27,6 +31,14 @@ def _is_free(port):
         except OSError:
             return False
     return True
+
+
+@contextmanager
+def refusing_port():
+    """Yield a loopback port that refuses connections."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))  # keeps the servers of parallel tests from getting the port
+        yield bound.getsockname()[1] if CAN_RESERVE_PORTS else free_ports(1)[0]
 
 
 @contextmanager

@@ -122,7 +122,7 @@ def test_a_mistyped_path_is_reported_and_creates_nothing(words, name, reason, tm
     (tmp_path / "notes").touch()
     run = Command((tmp_path / name).as_uri(), capsys)
     run(*words.split(), status=2)
-    assert f"{tmp_path / name}: {reason}" in run.errors
+    assert f"{(tmp_path / name).as_posix()}: {reason}" in run.errors
     assert [each.name for each in tmp_path.iterdir()] == ["notes"]
 
 

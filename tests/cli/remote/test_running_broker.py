@@ -15,6 +15,8 @@ from minibroker.cli import main
 from minibroker.cli.remote import rabbitmq
 from minibroker.cli.remote.api import Api
 
+from ...support.platforms import requires
+
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
@@ -252,6 +254,7 @@ def test_a_string_property_is_sent_as_typed(cli: Command, text: str) -> None:
     assert cli.json("get", "q")[0]["properties"]["message_id"] == text
 
 
+@requires("byte strings on the command line")
 def test_a_body_has_the_bytes_of_the_command_line(cli: Command) -> None:
     cli("declare", "queue", "q")
     cli("publish", "q", b"caf\xe9".decode(errors="surrogateescape"))

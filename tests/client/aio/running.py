@@ -8,6 +8,7 @@ from typing import Any
 
 from minibroker_client.aio import Connection
 
+from ...support.platforms import WINE
 from ...support.waiting import TIMEOUT
 
 Run = Callable[[Callable[[Connection], Awaitable[Any]]], Any]
@@ -21,4 +22,5 @@ def run_async(test: Callable[[], Awaitable[Any]]) -> Any:
         async with asyncio.timeout(TIMEOUT):
             return await test()
 
-    return asyncio.run(main(), debug=True)
+    # Debug mode calls `stat` for every callback, which Wine makes very slow.
+    return asyncio.run(main(), debug=not WINE)

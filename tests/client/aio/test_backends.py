@@ -47,14 +47,17 @@ def test_many_publishes_are_sent_together_and_each_is_confirmed(url: str) -> Non
             queue = await channel.declare_queue("q")
             driver = connection.shell._inner.remote.driver
             batches: list[int] = []
-            put = driver.put
+            put, all_started = driver.put, threading.Event()
 
             def counted(batch: Any) -> Any:
+                assert all_started.wait(TIMEOUT)  # or the thread could keep up with the publishes
                 batches.append(len(batch))
                 return put(batch)
 
             driver.put = counted
-            await asyncio.gather(*(channel.publish("", "q", b"x") for _ in range(50)))
+            publishes = asyncio.gather(*(channel.publish("", "q", b"x") for _ in range(50)))
+            asyncio.get_running_loop().call_soon(all_started.set)
+            await publishes
             assert sum(batches) == 50
             assert len(batches) < 50
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 50

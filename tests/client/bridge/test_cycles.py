@@ -13,6 +13,7 @@ from minibroker_client import Connection
 from minibroker_client.bridge import Bridge, BridgeLink, LinkError
 from minibroker_client.bridge.locations import EndConnection, locations_of
 
+from ...support.platforms import requires
 from ...support.waiting import wait_until
 
 
@@ -51,6 +52,7 @@ def test_urls_of_different_brokers_have_different_locations(one: str, other: str
     assert not same_location(one, other)
 
 
+@requires("symbolic links for unprivileged users")
 def test_all_paths_of_a_data_directory_have_the_same_location(tmp_path: Path) -> None:
     (tmp_path / "spool").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "spool")

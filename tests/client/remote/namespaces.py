@@ -53,7 +53,9 @@ SHORT = 2
 def howto_driver() -> str:
     """Register the documentation's example driver, and return its URL scheme."""
     if "howto_sqlite" not in sys.modules:
-        code = re.search(r"^```python\n(.*?)^```$", HOWTO.read_text(), re.DOTALL | re.MULTILINE)
+        code = re.search(
+            r"^```python\n(.*?)^```$", HOWTO.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE
+        )
         assert code is not None
         module = ModuleType("howto_sqlite")
         exec(compile(code[1], str(HOWTO), "exec"), module.__dict__)

@@ -17,7 +17,9 @@ from minibroker_client.transport import register
 from .namespaces import HOWTO
 
 ROOT = HOWTO.parents[1]
-BLOCKS = re.findall(r"^```python\n(.*?)^```$", HOWTO.read_text(), re.DOTALL | re.MULTILINE)
+BLOCKS = re.findall(
+    r"^```python\n(.*?)^```$", HOWTO.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE
+)
 
 
 @pytest.fixture
@@ -33,7 +35,7 @@ def test_the_driver_is_short() -> None:
 
 def test_the_usage_example_works(module: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(module)
-    code = BLOCKS[1].replace("/tmp/queues.db", f"{module}/queues.db")
+    code = BLOCKS[1].replace("/tmp/queues.db", f"{module.as_posix()}/queues.db")
     exec(compile(code, str(HOWTO), "exec"), {"__name__": "__main__"})
 
 

@@ -111,6 +111,11 @@ def restarting(real_broker: Broker, scheme: str) -> Iterator[RestartableServer]:
         yield restartable
 
 
+def wait_for_messages(broker: Broker, queue: str, number: int) -> None:
+    """Wait for unconfirmed publishes, which a restart discards if the server has not read them."""
+    wait_until(lambda: broker.vhosts["/"].queues[queue].message_count == number)
+
+
 class RestartableServer:
     """A server that can be restarted on the same port."""
 
@@ -160,6 +165,7 @@ def test_a_pooled_connection_lost_while_idle_reconnects(
     for number in range(3):
         with pools.producers[connection].acquire(block=True) as producer:
             producer.publish(number, routing_key="q", declare=[Queue("q")])
+        wait_for_messages(real_broker, "q", number + 1)
         restarting.restart()
     with Connection(real_broker) as own:
         assert take_payloads(own, "q", 3) == [0, 1, 2]
@@ -174,6 +180,7 @@ def test_a_retried_publish_declares_and_publishes_once_in_order(
         producer = connection.Producer(exchange=exchange)
         producer.publish(0, routing_key="k", declare=queues)
         for name in "ab":
+            wait_for_messages(real_broker, name, 1)
             real_broker.connect().channel().delete_queue(name)
         restarting.restart()
         for number in range(1, 4):
@@ -188,6 +195,7 @@ def test_without_retry_the_first_publish_after_a_restart_raises(
     with Connection(restarting.url) as connection:
         producer = connection.Producer()
         producer.publish("before", routing_key="q", declare=[Queue("q")])
+        wait_for_messages(real_broker, "q", 1)
         restarting.restart()
         with pytest.raises(connection.recoverable_connection_errors):
             producer.publish("lost", routing_key="q")

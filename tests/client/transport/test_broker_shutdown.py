@@ -71,7 +71,7 @@ def test_the_reason_is_reported_after_a_heartbeat_went_to_the_closed_socket(
 
 @pytest.mark.parametrize("call", CALLS)
 def test_an_idle_tls_client_does_not_delay_the_close(tmp_path: Any, call: str) -> None:
-    trustme = pytest.importorskip("trustme", exc_type=ImportError)  # it cannot load under Wine
+    trustme = pytest.importorskip("trustme")
     authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(context)
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")

@@ -20,6 +20,8 @@ from minibroker_client.transport.dialling import (
     with_context,
 )
 
+from ...support.platforms import set_home
+
 
 @pytest.mark.parametrize(
     ("address", "url"),
@@ -110,6 +112,6 @@ def test_an_invalid_certificate_file_is_named_with_its_option(tmp_path: Path) ->
 def test_tls_file_paths_may_start_with_a_tilde(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("HOME", str(tmp_path))
+    set_home(monkeypatch, tmp_path)
     (tmp_path / "ca.pem").write_text("")
     assert tls_files({"ca_certs": "~/ca.pem"}) == {"ca_certs": f"{tmp_path}/ca.pem"}

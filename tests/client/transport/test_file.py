@@ -16,6 +16,8 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection, Consumer, Exchange, Producer, Queue, exceptions
 from minibroker_client.transport.file import directories
 
+from ...support.platforms import WINDOWS, requires
+
 if TYPE_CHECKING:
     from pathlib import Path
 
@@ -62,6 +64,7 @@ os._exit(9)
         assert broker.vhosts["/"].queues["q"].message_count == 3
 
 
+@requires("symbolic links for unprivileged users")
 def test_connections_of_one_process_share_the_broker_of_a_directory(tmp_path: Path) -> None:
     link = tmp_path / "link"
     directory = tmp_path / "data"
@@ -105,7 +108,8 @@ def test_a_url_without_a_directory_or_with_a_host_is_rejected() -> None:
 
 
 def test_a_file_url_round_trips() -> None:
-    assert Connection("file:///a%20b/c").as_uri() == "file:///a%20b/c"
+    url = "file:///C:/a%20b/c" if WINDOWS else "file:///a%20b/c"
+    assert Connection(url).as_uri() == url
 
 
 @pytest.mark.parametrize("window", [0, 10], ids=["confirm_timeout", "wait_for_confirms"])
@@ -121,7 +125,8 @@ def test_waiting_for_a_confirm_times_out_while_fsync_stalls(tmp_path, monkeypatc
             producer.publish("body", confirm_timeout=None if window else timeout)
             connection.wait_for_confirms(timeout=timeout)
 
-        monkeypatch.setattr(filesystem, "_sync_data", lambda _: disk_responds.wait(10))
+        sync = (os, "fsync") if WINDOWS else (filesystem, "_sync_data")
+        monkeypatch.setattr(*sync, lambda _: disk_responds.wait(10))
         try:
             for _ in range(2):  # the second time, the commit thread is already stalled
                 with pytest.raises(TimeoutError):

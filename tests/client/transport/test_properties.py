@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum, IntEnum
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 from uuid import UUID
 
@@ -86,7 +86,7 @@ def urls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[str]]:
 
 def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[str]) -> None:
     headers = {
-        "id": IDENTIFIER, "in": {"list": [Colour.RED, (Path("a/b"),)]}, "n": np.int64(3),
+        "id": IDENTIFIER, "in": {"list": [Colour.RED, (PurePosixPath("a/b"),)]}, "n": np.int64(3),
         "f": np.float64(0.5), "d": Decimal("1.5"),
     }  # fmt: skip
     for url in urls:
@@ -94,7 +94,7 @@ def test_values_with_an_obvious_amqp_form_are_converted_on_every_url(urls: list[
             queue = Queue("obvious", channel=connection.channel())
             connection.Producer().publish(
                 b"", routing_key="obvious", declare=[queue], headers=headers, priority=Level.HIGH,
-                message_id=IDENTIFIER, correlation_id=Colour.RED, type=Path("a/b"),
+                message_id=IDENTIFIER, correlation_id=Colour.RED, type=PurePosixPath("a/b"),
             )  # fmt: skip
             message = queue.get(no_ack=True)
         got = message.properties

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 import threading
 from contextlib import suppress
 from urllib.parse import urlsplit
@@ -23,6 +24,7 @@ from minibroker_client.bridge import Bridge, BridgeLink
 from minibroker_client.exceptions import PublisherBlocked
 from minibroker_client.transport import socket_connection
 
+from ...support.platforms import requires
 from ...support.proxy import Proxy
 from ...support.waiting import wait_until
 from ..bridge.conftest import BrokerEnd
@@ -239,7 +241,15 @@ def test_the_outbox_sends_a_message_once_although_waiting_for_it_timed_out(link)
     assert link.accepted == 1
 
 
+@pytest.fixture
+def _visible_send_progress(link):
+    if link.ssl and sys.platform != "linux":
+        pytest.skip("only Linux reports the progress of an asyncio write with TLS")
+
+
 @pytest.mark.parametrize("confirm", [False, True])
+@pytest.mark.usefixtures("_visible_send_progress")
+@requires("progress count for an asyncio write")
 def test_asyncio_publish_times_out_and_the_next_is_not_queued(link, confirm):
     async def publish():
         async with aio.connect(link.address, ssl=link.ssl) as connection:
@@ -258,6 +268,8 @@ def test_asyncio_publish_times_out_and_the_next_is_not_queued(link, confirm):
     assert link.bodies() == [LARGE, b"after"]
 
 
+@pytest.mark.usefixtures("_visible_send_progress")
+@requires("progress count for an asyncio write")
 def test_asyncio_close_returns_while_the_broker_is_still_frozen(link, monkeypatch):
     async def publish():
         async with aio.connect(link.address, ssl=link.ssl) as connection:

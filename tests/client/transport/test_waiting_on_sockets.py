@@ -11,6 +11,7 @@ import pytest
 
 from minibroker_client.transport.nonblocking import WOULD_BLOCK, NonBlockingSocket, _Poll, _Select
 
+from ...support.platforms import requires
 from ...support.waiting import wait_until
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ def test_interrupt_gives_readers_end_of_file(
     wire.interrupt()
 
 
-@pytest.mark.parametrize("waits", [_Poll, _Select])
+@pytest.mark.parametrize("waits", [pytest.param(_Poll, marks=requires("poll")), _Select])
 def test_poll_and_select_give_the_same_results(waits: type[_Poll | _Select]) -> None:
     mine, other = socket.socketpair()
     with mine, other:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -13,13 +14,13 @@ import pytest
 from minibroker.errors import LogLocked
 from minibroker.storage.segments.lock import LOCK_FILE, DirectoryLock
 
-from ...support.platforms import resource_limit
+from ...support.platforms import WINDOWS, resource_limit
 
 HOLDER = """
-import sys
+import os, sys
 from minibroker.storage.segments.lock import DirectoryLock
 lock = DirectoryLock(sys.argv[1])
-print("taken", flush=True)
+print(os.getpid(), flush=True)
 sys.stdin.read()
 """
 TAKER = """
@@ -71,10 +72,11 @@ def test_another_process_is_rejected_with_the_owners_process_id(tmp_path: Path) 
 def test_the_lock_of_a_process_that_was_killed_can_be_taken(tmp_path: Path) -> None:
     with start(HOLDER, tmp_path) as holder:
         assert holder.stdout is not None
-        assert holder.stdout.readline() == "taken\n"
-        with pytest.raises(LogLocked, match=f"is open in process {holder.pid}$"):
+        # In a virtual environment on Windows, `holder` is a launcher with a different process ID.
+        pid = int(holder.stdout.readline())
+        with pytest.raises(LogLocked, match=f"is open in process {pid}$"):
             DirectoryLock(tmp_path)
-        holder.kill()
+        os.kill(pid, signal.SIGTERM if WINDOWS else signal.SIGKILL)
         holder.wait()
         with DirectoryLock(tmp_path):
             assert (tmp_path / LOCK_FILE).read_text() == f"{os.getpid()}\n"

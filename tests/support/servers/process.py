@@ -88,6 +88,8 @@ class ServerProcess:
                 errors="replace",
                 start_new_session=True,
             )
+        self.pid = self.process.pid
+        """The process ID, which is also the ID of the process group."""
         self._guard = None
         if sys.platform != "win32":
             self._guard = subprocess.Popen(
@@ -103,11 +105,6 @@ class ServerProcess:
 
     def __exit__(self, *_: object) -> None:
         self.kill()
-
-    @property
-    def pid(self) -> int:
-        """The process ID, which is also the ID of the process group."""
-        return self.process.pid
 
     def wait_for(self, pattern: str, timeout: float) -> re.Match[str]:
         """Read standard output until a line matches `pattern`, and return the match.

@@ -28,6 +28,7 @@ SIGNAL_RELAY = """
 import os, signal, socket, threading
 def relay(test):
     try:
+        test.sendall(os.getpid().to_bytes(4))
         while number := test.recv(1):
             signal.raise_signal(number[0])
     finally:
@@ -71,6 +72,8 @@ class CliProcess(ServerProcess):
             super().__init__(_command(arguments, prelude), errors, env, stdin=subprocess.PIPE)
             listener.settimeout(START_TIMEOUT)
             self._relay = listener.accept()[0]
+        # In a virtual environment, `sys.executable` is a launcher that starts another process.
+        self.pid = int.from_bytes(self._relay.recv(4))
 
     def read_ready_line(self) -> None:
         """Store the first output line in `ready`, and any address in it in `url` and `port`."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 
@@ -26,6 +25,8 @@ from minibroker.testing.differential.observer import Observer
 from minibroker.testing.differential.program import Operation, Program
 from minibroker.testing.differential.raw_connection import Address, CannotConnect
 from minibroker.wire.as_json import Json
+
+from ...support.ports import refusing_port
 
 PROGRAM = Program(
     [
@@ -71,10 +72,8 @@ def test_a_difference_is_found_and_shrunk(compare_profiles: Callable[..., Compar
 
 
 def test_no_socket_is_leaked_when_the_second_broker_is_unreachable(address: Address) -> None:
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        with pytest.raises(CannotConnect):
-            Comparison(address, address._replace(port=nobody.getsockname()[1]))
+    with refusing_port() as port, pytest.raises(CannotConnect):
+        Comparison(address, address._replace(port=port))
     gc.collect()  # an open socket warns, which is an error
 
 

@@ -24,6 +24,8 @@ from minibroker.wire.amqp.reading import Command
 from minibroker.wire.as_json import Json, table_from_json
 from minibroker.wire.properties import Properties
 
+from ...support.ports import refusing_port
+
 
 def short_deadline() -> float:
     return monotonic() + 10
@@ -68,10 +70,8 @@ def test_receive_returns_nothing_after_the_deadline(link: RawConnection) -> None
 
 
 def test_closed_port_and_rejected_login_raise_cannot_connect(address: Address) -> None:
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        with pytest.raises(CannotConnect, match="refused"):
-            RawConnection(address._replace(port=nobody.getsockname()[1]))
+    with refusing_port() as port, pytest.raises(CannotConnect, match="refused"):
+        RawConnection(address._replace(port=port))
     with pytest.raises(CannotConnect, match="Login was refused"):
         RawConnection(address._replace(password="wrong"))
     with pytest.raises(CannotConnect, match="vhost none not found"):

@@ -83,7 +83,7 @@ def test_no_wait_uses_a_clock_that_a_test_can_freeze() -> None:
     kit = Path(deadline_module.__file__).parents[1]
     forbidden = re.compile(r"time\.monotonic|from time import .*monotonic")
     files = [*kit.rglob("*.py"), *(kit.parent / "common").glob("t*.py")]
-    assert [file for file in files if forbidden.search(file.read_text())] == []
+    assert [file for file in files if forbidden.search(file.read_text(encoding="utf-8"))] == []
 
 
 @pytest.mark.parametrize("text", ["2s", "2"])

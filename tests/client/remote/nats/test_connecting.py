@@ -11,6 +11,7 @@ from minibroker_client.remote.driver import DriverError
 from minibroker_client.remote.nats import NatsDriver
 from minibroker_client.remote.nats.connection import APIError
 
+from ....support.ports import refusing_port
 from ....support.servers.backends import NatsServer
 from ..drivers import declare, outgoing
 from .conftest import address_at
@@ -26,11 +27,11 @@ else:
 
 
 def test_a_closed_port_raises_driver_error_immediately() -> None:
-    with socket.socket() as bound:
-        bound.bind(("127.0.0.1", 0))
-        port = bound.getsockname()[1]
-        with pytest.raises(DriverError, match=rf"nats://127.0.0.1:{port}.*refused|failed"):
-            NatsDriver(address_at(port))
+    with (
+        refusing_port() as port,
+        pytest.raises(DriverError, match=rf"nats://127.0.0.1:{port}.*refused|failed"),
+    ):
+        NatsDriver(address_at(port))
 
 
 def test_a_silent_server_hits_the_connect_timeout() -> None:
