@@ -96,14 +96,14 @@ def readable(file: int) -> bool:
     return _waiter(file).is_readable()
 
 
-def _wait_for_any(*files: int) -> None:
+def _wait_for_any(*files: int) -> bool:
     if not hasattr(select, "poll"):
-        select.select(files, [], [])
-        return
+        # On Windows, shutting down a socket does not end the wait.
+        return any(select.select(files, [], [], MAX_WAIT if sys.platform == "win32" else None))
     poll = select.poll()
     for file in files:
         poll.register(file, select.POLLIN)
-    poll.poll()
+    return bool(poll.poll())
 
 
 class _TLSCalls:
@@ -212,8 +212,9 @@ class NonBlockingSocket:
         """
         self._waiting.append(None)
         try:
-            if not (self._closing or self._ended):
-                _wait_for_any(self._socket.fileno(), interrupt)
+            while not (self._closing or self._ended):
+                if _wait_for_any(self._socket.fileno(), interrupt):
+                    break
         finally:
             self._waiting.pop()
             if self._closing and not self._waiting:
@@ -240,7 +241,7 @@ class NonBlockingSocket:
     def interrupt(self) -> None:
         """Shut down the socket from any thread. Waiting and reading threads see end of file.
 
-        On Windows, a thread that is already in `wait` may take up to `MAX_WAIT` to return.
+        On Windows, a thread that is already waiting may take up to `MAX_WAIT` to return.
         """
         if sys.platform == "win32":  # pragma: no cover -- Windows
             self._recv, self._recv_into, self._ended = lambda _: b"", lambda _: 0, True

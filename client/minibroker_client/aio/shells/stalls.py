@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 from collections.abc import Awaitable
 from contextlib import suppress
@@ -15,6 +16,8 @@ if sys.platform == "linux":
     import termios
 
 T = TypeVar("T")
+_UNKNOWN = object()
+logger = logging.getLogger(__name__)
 
 
 async def unless_stalled(
@@ -22,7 +25,8 @@ async def unless_stalled(
 ) -> T:
     """Await an operation, unless buffered output makes no progress for `seconds`.
 
-    Raises `stall_error(seconds, number)` in that case.
+    Raises `stall_error(seconds, number)` in that case. If the system does not report progress, it
+    logs a warning instead and continues to wait, because the link may only be slow.
     """
     loop, interval = asyncio.get_running_loop(), seconds / PROGRESS_CHECKS
     scope = asyncio.timeout(None)
@@ -33,7 +37,14 @@ async def unless_stalled(
         buffered, queued = transport.get_write_buffer_size(), _kernel_queue(transport)
         stalled = 0 < buffered_before <= buffered and queued == queued_before
         misses = misses + 1 if stalled else 0
-        if misses == PROGRESS_CHECKS:
+        if misses == PROGRESS_CHECKS and queued is _UNKNOWN:
+            logger.warning(
+                "a write has not completed for %g s, but the publish timeout is not enforced, "
+                "because this system does not report a write's progress; use asyncio.timeout() "
+                "to limit the wait",
+                seconds,
+            )
+        elif misses == PROGRESS_CHECKS:
             scope.reschedule(loop.time())
         elif buffered:
             timer = loop.call_later(interval, check, buffered, queued, misses)
@@ -53,10 +64,10 @@ def _kernel_queue(transport: asyncio.Transport) -> object:
     """Return a value that changes when the peer accepts data, in finer steps than asyncio's buffer.
 
     With TLS, and on Windows, asyncio's buffer size does not change until a whole write is done. If
-    the kernel's count is not available either, the value always changes, so no publish times out.
+    the kernel's count is not available either, the value is `_UNKNOWN`.
     """
     if sys.platform == "linux" and (connected := transport.get_extra_info("socket")) is not None:
         with suppress(OSError, ValueError):  # the socket is closed
             return fcntl.ioctl(connected.fileno(), termios.TIOCOUTQ, bytes(4))
     opaque = sys.platform == "win32" or transport.get_extra_info("sslcontext") is not None
-    return object() if opaque else None
+    return _UNKNOWN if opaque else None
