@@ -49,7 +49,7 @@ def test_leasing_does_not_scan_delayed_leased_or_waiting_messages(
     driver.ack([*leased[3:], held[-1]])
     driver.abandon()
     database.command("profile", 0)
-    asked = list(database.backend.profile.find({"keysExamined": {"$exists": True}}))
+    asked = list(database.system.profile.find({"keysExamined": {"$exists": True}}))
     assert len(asked) > 7
     assert [each for each in asked if each["keysExamined"] + each["docsExamined"] > 30] == []
 
@@ -69,7 +69,7 @@ def test_bulk_changes_are_split_into_bounded_batches(
     driver.delete("q")
     database.command("profile", 0)
     assert bodies(lease(driver)) == []
-    asked = database.backend.profile.find()
+    asked = database.system.profile.find()
     changed = [each.get("ndeleted") or each.get("nModified") for each in asked]
     assert list(filter(None, changed)) == [2, 2, 1] * 3
 
@@ -86,7 +86,7 @@ def test_a_batch_longer_than_the_query_planners_trial_does_not_scan_the_backlog(
     for _ in range(3):
         driver.ack(lease(driver, 110))
     database.command("profile", 0)
-    assert list(database.backend.profile.find({"keysExamined": {"$gt": 3 * 110}})) == []
+    assert list(database.system.profile.find({"keysExamined": {"$gt": 3 * 110}})) == []
 
 
 def test_counting_takes_one_call_and_includes_expired_leases(driver: MongoDriver) -> None:
@@ -98,5 +98,5 @@ def test_counting_takes_one_call_and_includes_expired_leases(driver: MongoDriver
     database.command("profile", 2)
     assert driver.size("q") == 2
     database.command("profile", 0)
-    (asked,) = database.backend.profile.find({"keysExamined": {"$exists": True}})
+    (asked,) = database.system.profile.find({"keysExamined": {"$exists": True}})
     assert asked["keysExamined"] < 30
