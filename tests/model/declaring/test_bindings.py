@@ -231,7 +231,8 @@ DELAYED = {"x-delayed-type": "fanout"}
 def count_in_memory(name: str) -> int:
     """Count the exchange objects with this name that remain after garbage collection."""
     gc.collect()
-    return sum(isinstance(each, Exchange) and each.name == name for each in gc.get_objects())
+    # `isinstance` raises ReferenceError for a dead weak proxy, which other tests may leave behind.
+    return sum(issubclass(type(each), Exchange) and each.name == name for each in gc.get_objects())
 
 
 @pytest.mark.integration
