@@ -40,8 +40,6 @@ jobs:
       matrix:
         os: [macos-latest, windows-latest]
     steps:
-      - name: Keep line endings unchanged
-        run: git config --global core.autocrlf false
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
