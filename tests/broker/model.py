@@ -39,19 +39,19 @@ class Model(SettlingModel):
     # -- confirm and transaction modes
 
     def confirm_select(self, channel: ChannelModel) -> None:
-        """Apply `confirm.select` (61)."""
+        """Apply `confirm.select` (rule 61)."""
         if channel.tx is not None:
             raise ModelError(406)
         channel.published = channel.published or 0
 
     def tx_select(self, channel: ChannelModel) -> None:
-        """Apply `tx.select` (61, 66)."""
+        """Apply `tx.select` (rules 61, 66)."""
         if channel.published is not None:
             raise ModelError(406)
         channel.tx = channel.tx or []
 
     def tx_commit(self, channel: ChannelModel) -> None:
-        """Apply the transaction's publishes, and then its settlements (66)."""
+        """Apply the transaction's publishes, and then its settlements (rule 66)."""
         if channel.tx is None:
             raise ModelError(406)
         published, channel.tx = channel.tx, []
@@ -67,7 +67,7 @@ class Model(SettlingModel):
             raise ModelError(406)
 
     def tx_rollback(self, channel: ChannelModel) -> None:
-        """Discard the publishes, and make the settled deliveries unacked again (66)."""
+        """Discard the publishes, and make the settled deliveries unacked again (rule 66)."""
         if channel.tx is None:
             raise ModelError(406)
         channel.tx = []
@@ -101,7 +101,7 @@ class Model(SettlingModel):
         channel.connection.channels.remove(channel)
 
     def close_connection(self, connection: ConnectionModel) -> None:
-        """Close all channels before requeuing, and delete exclusive queues last (15)."""
+        """Close a connection: stop its channels, requeue, delete exclusive queues (rule 15)."""
         for channel in connection.channels:
             channel.closed = True
         left = [self._stop(channel) for channel in connection.channels]

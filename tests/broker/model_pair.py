@@ -66,7 +66,7 @@ def event_fields(item: Entry | Event) -> tuple[object, ...]:
 
 
 class Pair:
-    """A broker and a model, with two connections."""
+    """Compares a broker with the reference model, using two connections to each."""
 
     def __init__(self, profile: str) -> None:
         self.clock = ManualClock()

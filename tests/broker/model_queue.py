@@ -20,7 +20,7 @@ class Msg:
     deaths: tuple[tuple[str, str, int], ...] = ()
 
     def dead_lettered(self, queue: QueueModel, reason: str) -> Msg:
-        """Return the copy that is published to the dead-letter exchange (103, 104, 105)."""
+        """Return the copy that is published to the dead-letter exchange (rules 103 to 105)."""
         count = 1
         rest = []
         for death in self.deaths:
@@ -102,7 +102,7 @@ class ConsumerModel:
     number: int = field(default_factory=count().__next__)
 
     def eligible(self) -> bool:
-        """Return whether the consumer may receive another delivery (77, 78)."""
+        """Return whether the consumer may receive another delivery (rules 77, 78)."""
         if self.channel.closed or not self.active or self.yields:
             return False
         limit = self.channel.limit
@@ -204,12 +204,12 @@ class QueueModel:
         return len({*held, *active})
 
     def exceeds(self, more: int) -> bool:
-        """Return whether `more` additional entries would exceed the length limit (96)."""
+        """Return whether `more` additional entries would exceed the length limit (rule 96)."""
         limit = self.arguments.get("x-max-length")
         return isinstance(limit, int) and len(self.ready) + more > limit
 
     def enter(self, msg: Msg, now: int) -> EntryModel:
-        """Create an entry that expires after the shorter of the two TTLs (88)."""
+        """Create an entry that expires after the shorter of the two TTLs (rule 88)."""
         self.seq += 1
         ttls = [msg.ttl, self.arguments.get("x-message-ttl")]
         ttl = min((each for each in ttls if isinstance(each, int)), default=None)

@@ -22,7 +22,7 @@ __all__ = ["bound", "exchange", "published", "queue", "write"]
 
 
 def origin(at: float = 0.0, vhost: str = "/") -> Origin:
-    """Return an origin on channel 1 of connection 1."""
+    """Return the common fields of a trace event on channel 1 of connection 1."""
     return 1, 1, "client", at, vhost
 
 

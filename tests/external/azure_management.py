@@ -60,7 +60,7 @@ def outgoing(entry: Entry) -> bytes:
 
 
 def _header(message: Any, deliveries: int) -> bytes:
-    """Encode the header section (AMQP 3.2.1). Proton omits a count of 0, unlike the service."""
+    """Encode the AMQP 1.0 header. Service Bus sends a delivery count of 0, which Proton omits."""
     lifetime = round(message.ttl * 1000)
     fields = bytes([0x41, 0x50, message.priority])  # durable, and the priority
     fields += b"\x70" + lifetime.to_bytes(4, "big") if lifetime else b"\x40"

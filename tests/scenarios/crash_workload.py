@@ -121,7 +121,7 @@ def number_of(entry: Entry) -> int:
 
 
 class Workload:
-    """Performs the workload's steps and records their guarantees."""
+    """Performs the workload's steps and records the state that must survive a crash."""
 
     def __init__(self, files: FaultyFiles, guarantees: Guarantees) -> None:
         self.guarantees = guarantees

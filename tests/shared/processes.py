@@ -1,4 +1,4 @@
-"""Helpers for the processes around a shared data directory."""
+"""Helpers for the broker process and the client processes of a shared data directory."""
 
 import os
 import signal

@@ -130,7 +130,7 @@ class ConnectionAdapter:
         self.wait_for_recovery()
 
     def wait_for_recovery(self) -> None:
-        """Wait until a connection with `recover`, which has noticed a loss, is restored."""
+        """Wait for automatic recovery. The client must already have detected the disconnect."""
         self.run_until(lambda: self.connected and self.lifecycle.state is ConnectionState.OPEN)
 
     def reconnect(self) -> None:

@@ -34,7 +34,7 @@ UNTIL_DRAWN = """async (main) => {
 
 
 def views(url):
-    """Return the URL fragment of each view of a running shop, by name."""
+    """Return the URL fragment of each web UI view of the demo application, by name."""
 
     def message(query):
         # The Celery worker may still be busy with its first tasks.
