@@ -10,10 +10,10 @@ from minibroker.testcontainers import RabbitMqContainer
 
 from ..support.waiting import TIMEOUT
 
-pytestmark = pytest.mark.integration
 PATTERNS = {"configure": "^$", "write": "^(orders|mail)$", "read": 'a&b<"%PATH%'}
 
 
+@pytest.mark.integration
 def test_container_exec_passes_patterns_unchanged():
     with RabbitMqContainer() as container:
         result = container.exec(["rabbitmqctl", "set_permissions", "guest", *PATTERNS.values()])
