@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import re
 from pathlib import Path
@@ -13,6 +14,7 @@ _QUERY = re.compile(r"\?(?=$|[A-Za-z_][\w.-]*=)")
 """The start of a query string. Any other `?` is part of the path."""
 _DRIVE = re.compile(r"/?([A-Za-z])[:|](?=[/\\]|$)")
 _WINDOWS = os.name == "nt"
+logger = logging.getLogger(__name__)
 
 
 def absolute_path(name: str) -> str:
@@ -38,7 +40,7 @@ def parse_file_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[
     query = parse_qsl("".join(rest))
     if path.startswith("//"):
         path = _without_host(path[2:])
-    path = unquote(path)
+    path = _decode_path(path)
     if path == "/~" or path.startswith("/~/"):
         path = path[1:]
     drive = _DRIVE.match(path)
@@ -49,6 +51,21 @@ def parse_file_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[
             f"the file: URL names drive {drive[1]}, but drive letters are supported only on Windows"
         )
     return absolute_path(path) if path.strip("/") else "", query
+
+
+def _decode_path(path: str) -> str:
+    try:
+        return unquote(path, errors="strict")
+    except UnicodeDecodeError:
+        # Existing data is stored under the name with replacement characters, so it must not change.
+        replaced = unquote(path)
+        logger.warning(
+            "the path %r in a file: URL is not UTF-8, so the directory %a is used instead, which "
+            "other such URLs may share; choose a directory with a UTF-8 name",
+            path,
+            replaced,
+        )
+        return replaced
 
 
 def _without_host(path: str) -> str:

@@ -110,3 +110,12 @@ def test_a_directory_that_cannot_be_created_is_named_in_the_error(home: Path) ->
     (home / "taken").write_text("a file")
     with Connection("file:taken") as connection, pytest.raises(OperationalError, match="taken"):
         connection.connect()
+
+
+@pytest.mark.parametrize(
+    ("name", "directory", "warns"),
+    [("caf%E9", "caf\ufffd", True), ("caf%C3%A9", "café", False), ("%EF%BF%BD", "\ufffd", False)],
+)
+def test_escapes_that_are_not_utf_8_are_replaced_with_a_warning(name, directory, warns, caplog):
+    assert Path(parse_file_url(f"file:{name}")[0]).name == directory
+    assert ("not UTF-8" in caplog.text) == warns
