@@ -56,7 +56,10 @@ class _Select:
         """Return whether data can be read now."""
         [connected] = self._read
         file = connected if isinstance(connected, int) else connected.fileno()
-        plain = _socket.socket(fileno=file)  # not eventlet's socket, which would block
+        try:
+            plain = _socket.socket(fileno=file)  # not eventlet's socket, which would block
+        except (OSError, ValueError):  # another thread closed it, which `poll` reports as ready
+            return True
         try:
             plain.recv(1, _socket.MSG_PEEK)
         except BlockingIOError:

@@ -136,3 +136,10 @@ def test_peek_sees_end_of_file_when_another_thread_has_closed(
     wire._read_waiter = InUse()
     wire.close()
     assert wire.peek()
+
+
+@pytest.mark.parametrize("by_descriptor", [False, True])
+def test_a_closed_socket_counts_as_readable_without_poll(by_descriptor: bool) -> None:
+    with socket.socket() as sock:
+        waiter = _Select(2**30 if by_descriptor else sock)  # a descriptor that is not open
+    assert waiter.is_readable()
