@@ -107,7 +107,11 @@ EXPRESSIONS = {
         for line in lines.strip().splitlines()
     ],
 )
-def test_an_expression_has_the_value_that_it_has_with_kombu(module: str, expression: str) -> None:
+def test_an_expression_has_the_value_that_it_has_with_kombu(
+    module: str, expression: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Celery's logging setup, in an earlier test, sets this to standard error.
+    monkeypatch.setattr("kombu.utils.encoding.default_encoding_file", None)
     ours, kombus = (
         eval(expression, dict(vars(import_module(f"{package}.{module}"))))
         for package in ("minibroker_client", "kombu")

@@ -294,7 +294,7 @@ def test_only_one_connection_uses_the_reserved_descriptors(port, monkeypatch):
 
 
 def test_the_port_works_in_an_application_that_uses_uvloop(broker, stack, monkeypatch):
-    monkeypatch.setattr(asyncio, "new_event_loop", require_module("uvloop").new_event_loop)
+    monkeypatch.setattr(asyncio, "new_event_loop", pytest.importorskip("uvloop").new_event_loop)
     port = Port(serve(broker, "127.0.0.1", 0, settings=SETTINGS), stack)
     request = head("POST /api/definitions", f"{LOGIN}Content-Length: 999999\r\n")
     assert status_of(port.connect(request + b"{}".ljust(999_999))) == 204
