@@ -82,9 +82,12 @@ class DirectoryLock:
             locked = LogLocked(f"{directory} is open in {holder}")
             locked.process = int(process) if process.isdigit() else None
             raise locked
-        os.ftruncate(descriptor, 0)
         os.lseek(descriptor, 0, os.SEEK_SET)
-        os.write(descriptor, b"%d\n" % os.getpid())
+        size = 0
+        with suppress(OSError):  # A full disk must not keep the directory from being drained.
+            size = os.write(descriptor, b"%d\n" % os.getpid())
+        with suppress(OSError):  # Truncating first would give up the file's disk block.
+            os.ftruncate(descriptor, size)
 
     def release(self) -> None:
         """Release the lock. Releasing it again has no effect."""

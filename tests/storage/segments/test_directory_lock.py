@@ -119,7 +119,10 @@ def test_missing_directory_raises_os_error(tmp_path: Path) -> None:
         DirectoryLock(tmp_path / "none")
 
 
-def test_a_full_disk_leaves_the_directory_unlocked(tmp_path: Path) -> None:
-    with resource_limit("RLIMIT_FSIZE", 0), pytest.raises(OSError, match="File too large"):
+def test_directory_can_be_locked_on_a_full_disk(tmp_path: Path) -> None:
+    with (
+        resource_limit("RLIMIT_FSIZE", 0),
+        DirectoryLock(tmp_path),
+        pytest.raises(LogLocked, match="another process"),
+    ):
         DirectoryLock(tmp_path)
-    DirectoryLock(tmp_path).release()
