@@ -24,6 +24,7 @@ from functools import partial
 from typing import Any
 
 from ..common import forks
+from ..wire.amqp.constants import NO_DEFAULT_CONSUMER_TIMEOUT
 from .conversions import already_closed, amqp, exceptions, pyamqp
 from .kombu_connection import WakeupPipe
 
@@ -130,6 +131,8 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
 
     def __init__(self, dial: Callable[[], socket.socket], **options: Any) -> None:
         super().__init__(frame_writer=self._locked_frame_writer, **options)
+        given = self.client_properties.get("capabilities", {})
+        self.client_properties["capabilities"] = {NO_DEFAULT_CONSUMER_TIMEOUT: True, **given}
         self._dial = dial
         self.waits = 0
         """The number of operations that are waiting for a reply. Deliveries are deferred if any."""

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
+from ..clock import ManualClock
 from ..common.advice import closest_match, warn_user
 from ..errors import AMQPError
 from ..version import __version__
@@ -123,6 +124,8 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
             inner = broker.connect(address.vhost, address.user)
         except AMQPError as error:
             raise as_amqp_error(error, spec.ConnectionOpen) from error
+        # A test that advances the clock must fail where the application would on RabbitMQ.
+        inner.waives_default_timeout = not isinstance(broker.clock, ManualClock)
         detector.check_celery_command(address.name)
         connection = Connection(self.client, inner, broker, address.name)
         brokers.track(connection)

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from .profile import DefaultTimeout
 from .queues import BaseQueue, Consumer, Entry
 from .timers import Timer, Timers
 
@@ -29,6 +30,15 @@ def ack_timeout_for(queue: BaseQueue, consumer: Consumer | None) -> int | None:
         return consumer.settings.timeout
     queue_timeout = queue.settings.consumer_timeout
     return profile.consumer_timeout if queue_timeout is None else queue_timeout
+
+
+def _is_waived(timeout: int, consumer: Consumer | None) -> bool:
+    """Return whether to ignore a timeout. Checks still run, because a policy may set one later."""
+    return (
+        isinstance(timeout, DefaultTimeout)
+        and consumer is not None
+        and consumer.channel.connection.waives_default_timeout
+    )
 
 
 class AckTimeouts:
@@ -80,7 +90,9 @@ class AckTimeouts:
             if sample is None:
                 return None
             timeout = get_timeout(entry)
-            if timeout is not None and now - sample[0] >= timeout:
+            if timeout is None or now - sample[0] < timeout:
+                continue
+            if not _is_waived(timeout, entry.consumer):
                 return entry, timeout
         return None
 

@@ -83,6 +83,8 @@ class Connection:
         """The server's state for this client, or None for an in-process connection."""
         self.may_impersonate = False
         """Whether the user may publish with another user's `user_id`."""
+        self.waives_default_timeout = False
+        """Whether consumers time out only if a consumer timeout is configured explicitly."""
         self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
         self.delivery_index = DeliveryIndex(_index_key, enabled=False)

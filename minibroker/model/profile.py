@@ -18,6 +18,12 @@ ErrorT = TypeVar("ErrorT", bound=AMQPError)
 MIB = 1 << 20
 
 
+class DefaultTimeout(int):
+    """A built-in profile's timeout, as opposed to an equal value that the user has configured."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
     """The behaviour of one RabbitMQ version, as seen by its clients.
@@ -203,7 +209,7 @@ _V3_10 = Profile(
     direct_reply_bindings_refused=False,
     global_qos=True,
     recover_without_requeue=False,
-    consumer_timeout=1_800_000,
+    consumer_timeout=DefaultTimeout(1_800_000),
     consumer_timeout_cancels=False,
     quorum_delivery_limit=None,
     delivery_limit_checked=False,

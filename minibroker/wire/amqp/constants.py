@@ -13,3 +13,6 @@ LAST_CHANNEL = 0xFFFF
 PROTOCOL_HEADER = b"AMQP\x00\x00\x09\x01"
 """The first bytes that an AMQP 0-9-1 client sends."""
 HEARTBEAT_FRAME = b"\x08\x00\x00\x00\x00\x00\x00\xce"
+
+NO_DEFAULT_CONSUMER_TIMEOUT = "minibroker.no_default_consumer_timeout"
+"""The capability of a client that keeps deliveries unacked on purpose, as Celery does for ETAs."""
