@@ -14,7 +14,8 @@ from ..common.descriptors import raise_open_file_limit
 from ..server.hosting import HostedServer
 from ..server.listener import Server
 from ..server.settings import ServerSettings
-from ..shared.files import LOCK_FILE, LOG_FILE, ServingLock, create_file
+from ..shared.files import LOG_FILE, ServingLock, create_file
+from ..shared.isolation import remaining_limits
 from ..storage.segments.ownership import no_follow_flag
 from .broker import Broker
 from .sharing import new_listener
@@ -31,23 +32,30 @@ class OnDemandBroker:
 
     def __init__(self, directory: Path, lock: ServingLock, options: dict[str, Any]) -> None:
         """Open the directory and accept clients. `options` are arguments for `Broker`."""
-        self._lock_file = directory / LOCK_FILE
-        self._identity = self._lock_file.stat()
         self._stop_requests: SimpleQueue[None] = SimpleQueue()
         """A queue, because unlike an event it can be used from a signal handler."""
         self._accepted = -1
         """The number of accepted clients at the last check, or -1 if any was connected."""
+        log_file = _LogFile(directory / LOG_FILE)
         logging.basicConfig(
-            handlers=[_LogFile(directory / LOG_FILE)],
+            handlers=[log_file],
             format="%(asctime)s %(process)d %(levelname)s %(name)s: %(message)s",
         )
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: self._request_stop())
         raise_open_file_limit()
+        for name, value in remaining_limits().items():
+            logger.warning("the broker process has inherited the hard limit %s=%d", name, value)
         self._broker = Broker(data=directory, **options)
         self._lock = lock
         self._listener = new_listener(self._broker, self._request_stop)
-        self._server = HostedServer(self._broker, self._listener, ServerSettings(heartbeat=0))
+        self._owns_directory = self._listener.address.owns_directory
+        log_file.addFilter(lambda _: self._owns_directory())
+        try:
+            self._server = HostedServer(self._broker, self._listener, ServerSettings(heartbeat=0))
+        except OSError:
+            self._broker.close()
+            raise
         self._broker.on_close(self._server.close)
 
     def _request_stop(self) -> None:
@@ -66,14 +74,6 @@ class OnDemandBroker:
             except Exception:
                 logger.exception("closing the broker failed")
             self._lock.release()
-
-    def _owns_directory(self) -> bool:
-        try:
-            return os.path.samestat(self._identity, self._lock_file.stat())
-        except FileNotFoundError:
-            return False
-        except OSError:
-            return True
 
     def _close_if_idle(self, _: Server) -> bool:
         """Stop accepting clients if there has been none since the previous check."""

@@ -15,10 +15,13 @@ from typing import Any, NoReturn
 from ..errors import LogLocked
 from ..shared import handshake
 from ..shared.files import ServingLock, remove_endpoints
+from ..shared.isolation import reset_inherited_state
+from ..storage.segments.lock import DirectoryLock
 
 
 def main(job: dict[str, Any]) -> NoReturn:
     """Serve the job's directory until no client has used it for a few seconds, then exit."""
+    reset_inherited_state()
     # The client must not see the broker as its child, for example in `os.wait`. A frozen
     # application cannot do this, because its files may be deleted when the first process exits.
     if hasattr(os, "fork") and not getattr(sys, "frozen", False) and os.fork():
@@ -29,6 +32,8 @@ def main(job: dict[str, Any]) -> NoReturn:
         if lock is None:
             _report({"started": False})
             os._exit(0)
+        # If the serving lock's file was deleted, the address may belong to a running broker.
+        DirectoryLock(directory).release()
         remove_endpoints(directory)
         from .on_demand import OnDemandBroker  # noqa: PLC0415 -- see the module docstring
 

@@ -13,9 +13,8 @@ from typing import Any, Literal
 from ..common.real_time import monotonic
 from ..common.unix_sockets import unix_socket
 from ..errors import LogError, LogLocked
-from ..storage.segments.windows import retry_on_windows
 from . import handshake
-from .files import LOCK_FILE, PORT_FILE, SOCKET_FILE, ServingLock, is_served, is_served_here
+from .files import LOCK_FILE, SOCKET_FILE, ServingLock, is_served, is_served_here, read_port
 from .launching import Launch
 
 POLL_INTERVAL = 0.01
@@ -26,6 +25,10 @@ STOP_TIMEOUT = 30.0
 """Seconds that a broker process has to write its final checkpoint and exit."""
 REQUEST_TIMEOUT = 5.0
 """Seconds that a broker has to answer a request to stop."""
+FOREIGN_FILES = (
+    "no broker is running, and its files belong to another user. Start it as that user, or give "
+    "the directory (mode 2770) and its files (mode 660) to a common group"
+)
 
 
 def connect(
@@ -60,6 +63,7 @@ def connect(
     path = Path(os.path.realpath(directory))
     start = monotonic()
     end = inf if timeout is None else start + timeout
+    exclusive_end = min(start + EXCLUSIVE_WAIT, (start + end) / 2)
     launch: Launch | None = None
     while True:
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
@@ -68,21 +72,26 @@ def connect(
             sock.settimeout(timeout)
             return sock
         if launch is None:
-            launch = _launch_unless_served(path, {"fsync": fsync or "always", "compress": compress})
+            options = {"fsync": fsync or "always", "compress": compress}
+            launch = _launch_unless_served(path, options, exclusive_end)
         if monotonic() >= end:
             raise TimeoutError(f"the broker for {path} did not start within {timeout:g} seconds")
         if launch is None:
             time.sleep(POLL_INTERVAL)
-        elif _has_ended(launch, min(start + EXCLUSIVE_WAIT, (start + end) / 2)):
+        elif _has_ended(launch, exclusive_end):
             launch = None
 
 
-def _launch_unless_served(directory: Path, options: dict[str, Any]) -> Launch | None:
+def _launch_unless_served(directory: Path, options: dict[str, Any], end: float) -> Launch | None:
     try:
         directory.mkdir(parents=True, exist_ok=True)
         return None if is_served(directory) else Launch(directory, options)
     except PermissionError as error:
-        raise PermissionError(error.errno, handshake.NO_ACCESS, error.filename) from None
+        if not os.access(directory, os.W_OK | os.X_OK):
+            raise PermissionError(error.errno, handshake.NO_ACCESS, error.filename) from None
+        if monotonic() < end:
+            return None  # the other user's broker may be starting, or restoring its address
+        raise PermissionError(error.errno, FOREIGN_FILES, error.filename) from None
 
 
 def _has_ended(launch: Launch, exclusive_end: float) -> bool:
@@ -183,13 +192,13 @@ def _dial(directory: Path, timeout: float | None) -> socket.socket | None:
     if (directory / SOCKET_FILE).is_socket():
         sock, address = unix_socket(), str(directory / SOCKET_FILE)
     else:
-        port = retry_on_windows((directory / PORT_FILE).read_bytes)  # it may be half deleted
-        if not port.isdigit() or int(port) > 0xFFFF:
+        port = read_port(directory)
+        if port is None:
             return None
         with suppress(PermissionError):  # the lock file may belong to another user
             if not is_served(directory):  # the port is stale, and may belong to another program
                 return None
-        sock, address = socket.socket(), ("127.0.0.1", int(port))
+        sock, address = socket.socket(), ("127.0.0.1", port)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     try:
         sock.settimeout(timeout)

@@ -15,6 +15,8 @@ LOCK_FILE = "shared.lock"
 SOCKET_FILE = "shared.sock"
 PORT_FILE = "shared.port"
 """Contains the loopback TCP port that is used where a Unix socket cannot be created."""
+PORT_PREFIX = "shared.port-"
+"""On a full disk, an empty file has the port in its name instead, after this prefix."""
 PROOF_PREFIX = "shared.proof-"
 """The prefix of the short-lived files with which clients prove their write access."""
 LOG_FILE = "shared.log"
@@ -37,6 +39,7 @@ class ServingLock(DirectoryLock):
 
     def __init__(self, directory: str | os.PathLike[str]) -> None:
         self._directory = os.path.realpath(directory)
+        self._renewed: DirectoryLock | None = None
         super().__init__(directory, LOCK_FILE)
         _held_here[self._directory] = self
 
@@ -44,10 +47,21 @@ class ServingLock(DirectoryLock):
         """Release the lock. Releasing it again has no effect."""
         if _held_here.get(self._directory) is self:
             del _held_here[self._directory]
+        if self._renewed is not None:
+            self._renewed.release()
         super().release()
 
 
 _held_here: dict[str, ServingLock] = {}
+
+
+def renew_serving_lock(directory: Path) -> None:
+    """Extend this process's serving lock to a new lock file. Raises `LogLocked` or `OSError`."""
+    lock = _held_here.get(os.path.realpath(directory))
+    if lock is not None:
+        previous, lock._renewed = lock._renewed, DirectoryLock(directory, LOCK_FILE)
+        if previous is not None:
+            previous.release()
 
 
 def is_served_here(directory: Path) -> bool:
@@ -64,20 +78,41 @@ def is_served(directory: Path) -> bool:
     return False
 
 
+def read_port(directory: Path) -> int | None:
+    """Return the TCP port that is published in a directory, if any."""
+    port = b""
+    with suppress(FileNotFoundError):
+        port = retry_on_windows((directory / PORT_FILE).read_bytes)  # it may be half deleted
+    for path in () if port else directory.glob(f"{PORT_PREFIX}*"):
+        port = os.fsencode(path.name.removeprefix(PORT_PREFIX))
+    return int(port) if port.isdigit() and int(port) <= 0xFFFF else None
+
+
 def create_file(path: Path, mode: int, content: bytes = b"") -> None:
-    """Create a new file in a data directory, without following a symbolic link."""
+    """Create a new file in a data directory, ignoring the umask and not following a link."""
     descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     try:
-        adopt_directory_owner(descriptor, path.parent)
-        if content:
-            os.write(descriptor, content)
-    finally:
-        os.close(descriptor)
+        try:
+            with suppress(AttributeError, OSError):  # on Windows, or on FAT
+                os.fchmod(descriptor, mode)
+            adopt_directory_owner(descriptor, path.parent)
+            if content:
+                os.write(descriptor, content)
+        finally:
+            os.close(descriptor)
+    except OSError:
+        remove_file(path)
+        raise
+
+
+def remove_file(path: Path) -> None:
+    """Delete a file if possible."""
+    with suppress(OSError):
+        retry_on_windows(path.unlink)  # waiting clients keep reading the port file
 
 
 def remove_endpoints(directory: Path) -> None:
     """Delete the socket, port and proof files. The caller must hold the serving lock."""
-    proofs = directory.glob(f"{PROOF_PREFIX}*")
-    for path in (directory / SOCKET_FILE, directory / PORT_FILE, *proofs):
-        with suppress(OSError):
-            retry_on_windows(path.unlink)  # waiting clients keep reading the port file
+    others = *directory.glob(f"{PORT_PREFIX}*"), *directory.glob(f"{PROOF_PREFIX}*")
+    for path in (directory / SOCKET_FILE, directory / PORT_FILE, *others):
+        remove_file(path)

@@ -8,7 +8,8 @@ Each message is one line of JSON:
 
 Creating the file shows that the client may write the directory, whichever mechanism grants that
 right. Deleting it shows the same about the server, which matters on a TCP port that any program may
-have bound after a crash.
+have bound after a crash. In a sticky directory, the server may not delete another user's file, so
+it creates a receipt file instead.
 """
 
 from __future__ import annotations
@@ -78,6 +79,11 @@ def proof_path(directory: Path, challenge: str, server_address: object) -> Path:
     return directory / f"{PROOF_PREFIX}{port}-{challenge}"
 
 
+def receipt_path(proof: Path) -> Path:
+    """Return the path of the file that a server creates if it may not delete a proof file."""
+    return proof.with_name(f"{proof.name}-receipt")
+
+
 def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> None:
     """Perform the client's side of the handshake on a blocking socket.
 
@@ -90,6 +96,9 @@ def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> No
     if not re.fullmatch("[0-9a-f]{32}", challenge):
         raise ConnectionError("the peer is not MiniBroker")
     proof = proof_path(directory, challenge, sock.getpeername())
+    receipt = receipt_path(proof)
+    if receipt.exists():
+        raise ConnectionError("the peer has repeated the challenge of an earlier broker")
     try:
         create_file(proof, 0o600)
     except PermissionError as error:
@@ -97,7 +106,7 @@ def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> No
     try:
         sock.sendall(encode(request))
         reply = _receive(sock)
-        if sock.family == socket.AF_INET and proof.exists():
+        if sock.family == socket.AF_INET and proof.exists() and not receipt.exists():
             raise ConnectionError("the peer does not serve this directory")
     finally:
         proof.unlink(missing_ok=True)

@@ -17,14 +17,17 @@ from typing import Any
 
 from ..errors import LogError
 from . import handshake
+from .isolation import broker_environment, library_path
 
 MAIN_MODULE = "minibroker.broker.shared_process"
 BROKER_ARGUMENT = "--minibroker-shared-broker"
 """The first argument of a broker process. The second one is its directory, for `ps`."""
 _BOOTSTRAP = (
-    "import sys, json; job = json.loads(sys.stdin.buffer.readline()); sys.path[:] = job['path']; "
+    "import sys, json; job = json.loads(sys.stdin.buffer.readline()); "
+    "sys.path.append(job['root']); import minibroker; sys.path[-1:] = job['path']; "
     f"from {MAIN_MODULE} import main; main(job)"
 )
+"""Imports the client's copy of MiniBroker. The standard library precedes all other entries."""
 _WINDOWS_FLAGS = 0x08000000 | 0x00000200
 """`CREATE_NO_WINDOW` and `CREATE_NEW_PROCESS_GROUP`: Ctrl+C must not reach the broker."""
 _BREAKAWAY_FROM_JOB = 0x01000000
@@ -53,8 +56,10 @@ class Launch:
         self.directory = directory
         self._output = b""
         # The package may have been found by an import hook, which the process does not load.
-        path = [*map(os.path.abspath, sys.path), str(Path(__file__).parents[2])]
-        job = {"directory": str(directory), "options": options, "path": path}
+        job = {
+            "directory": str(directory), "options": options,
+            "root": str(Path(__file__).parents[2]), "path": library_path(),
+        }  # fmt: skip
         try:
             self._process = _start([*_command(), BROKER_ARGUMENT, str(directory)])
         except OSError as error:
@@ -132,7 +137,7 @@ def _interpreter() -> str:
 def _start(command: list[str]) -> subprocess.Popen[bytes]:
     """Start a process that does not depend on this process's terminal, directory or lifetime."""
     # A one-file PyInstaller build then unpacks its own files, which outlast those of this process.
-    environment = {**os.environ, "PYINSTALLER_RESET_ENVIRONMENT": "1"}
+    environment = {**broker_environment(), "PYINSTALLER_RESET_ENVIRONMENT": "1"}
 
     def start(**platform_options: Any) -> subprocess.Popen[Any]:
         return subprocess.Popen(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import secrets
 import socket
@@ -12,18 +13,21 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from ..common.descriptors import ensure_spare_descriptors
-from ..errors import LogError
+from ..errors import LogError, LogLocked
 from ..server.accepting import RETRY_DELAY, new_accept_outage
 from ..server.listener import Accepting
 from ..server.settings import ServerSettings
-from ..server.sockets import listen_on_host, listen_on_unix_socket
 from . import handshake
-from .files import PORT_FILE, SOCKET_FILE, create_file, remove_endpoints
+from .address import PublishedAddress
+from .files import create_file, remove_file
 
 MAX_HANDSHAKES = 256
 """The maximum number of handshakes in progress. The oldest is dropped to make room."""
 DISCONNECT_WAIT = 0.2
 """Seconds that a request to stop waits for clients that may have just disconnected."""
+RESTORE_INTERVAL = 0.5
+"""Seconds between checks for deleted files. A file is restored at the second check."""
+logger = logging.getLogger("minibroker.server")
 
 
 class HttpApi(Protocol):
@@ -72,6 +76,10 @@ class DirectoryListener:
         """The tasks of the clients that have not proved their access yet, oldest first."""
         self._clients: set[socket.socket] = set()
         """The sockets that were passed on, some of which may have been closed since."""
+        self._undeleted_proofs: set[Path] = set()
+        """The proof files that have a receipt."""
+        self._restore_error = ""
+        self.address = PublishedAddress(directory)
         self.setup_tasks: set[asyncio.Task[None]] = set()
         self.sockets: tuple[socket.socket, ...] = ()
         self.accepted = 0
@@ -80,36 +88,33 @@ class DirectoryListener:
     async def listen(self, server: Host) -> None:
         """Publish the address in the directory, and accept clients for `server`."""
         self._server = server
-        self._identity = self._directory.stat()
-        remove_endpoints(self._directory)
-        sock = self._listen_on_unix_socket() or self._listen_on_port()
-        sock.setblocking(False)
+        self._accept_on(self.address.publish())
+        self._timer = server.loop.call_later(RESTORE_INTERVAL, self._check_files)
+        server.add_acceptor(self)
+
+    def _accept_on(self, sock: socket.socket) -> None:
         self.sockets = (sock,)
         self._accepting = self._start(self._accept(sock))
         self._accepting.add_done_callback(lambda _: sock.close())
-        server.add_acceptor(self)
 
-    def _listen_on_unix_socket(self) -> socket.socket | None:
-        """Return `None` on Windows, for a long path, or on a file system without sockets."""
-        path, sock = self._directory / SOCKET_FILE, None
+    def _check_files(self) -> None:
+        """Restore deleted files, and delete the receipts of completed handshakes."""
+        self._timer = self._server.loop.call_later(RESTORE_INTERVAL, self._check_files)
+        for proof in [each for each in self._undeleted_proofs if not os.path.lexists(each)]:
+            self._undeleted_proofs.remove(proof)
+            remove_file(handshake.receipt_path(proof))
         try:
-            sock = listen_on_unix_socket(str(path))
-            path.chmod(0o666, follow_symlinks=False)  # the handshake checks the access
-        except (OSError, NotImplementedError):
-            if sock is not None:
-                sock.close()
-                path.unlink()
-            return None
-        return sock
-
-    def _listen_on_port(self) -> socket.socket:
-        [sock] = listen_on_host("127.0.0.1", 0)
-        try:
-            create_file(self._directory / PORT_FILE, 0o644, b"%d" % sock.getsockname()[1])
-        except OSError:
-            sock.close()
-            raise
-        return sock
+            sock = self.address.restore()
+        except LogLocked:
+            return  # a client is testing the lock
+        except OSError as error:
+            if str(error) != self._restore_error:
+                self._restore_error = str(error)
+                logger.warning("cannot restore the address in %s: %s", self._directory, error)
+            return
+        if sock is not None:
+            self._accepting.cancel()
+            self._accept_on(sock)
 
     def _start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = self._server.loop.create_task(coroutine)
@@ -192,12 +197,25 @@ class DirectoryListener:
                     break
                 line += data
         finally:  # also if the client was killed after it had created the file
-            is_proved = _remove(
-                handshake.proof_path(self._directory, challenge, sock.getsockname())
-            )
+            is_proved = self._accept_proof(sock, challenge)
         if not is_proved:
             raise PermissionError(handshake.NO_ACCESS)
         return handshake.decode(line)
+
+    def _accept_proof(self, sock: socket.socket, challenge: str) -> bool:
+        """Return whether the proof file exists, and prove the server's own access in return."""
+        proof = handshake.proof_path(self._directory, challenge, sock.getsockname())
+        try:
+            proof.unlink()
+        except PermissionError:  # another user's file in a sticky directory
+            if not os.path.lexists(proof):
+                return False
+            if sock.family == socket.AF_INET and self.sockets and self.address.owns_directory():
+                create_file(handshake.receipt_path(proof), 0o600)
+                self._undeleted_proofs.add(proof)
+        except OSError:
+            return False
+        return True
 
     async def _admit(self, request: dict[str, Any], sock: socket.socket) -> str:
         """Prepare the requested service and return its name. Raises the reason to reject it."""
@@ -231,18 +249,9 @@ class DirectoryListener:
         if not self.sockets:
             return
         self.sockets = ()
+        self._timer.cancel()
         for task in (self._accepting, *self._handshakes):
             task.cancel()
         if self._http_api is not None:
             self._start(self._http_api.close())
-        with suppress(OSError):
-            if os.path.samestat(self._identity, self._directory.stat()):
-                remove_endpoints(self._directory)
-
-
-def _remove(path: Path) -> bool:
-    try:
-        path.unlink()
-    except OSError:
-        return False
-    return True
+        self.address.withdraw()

@@ -5,6 +5,7 @@ import shutil
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from subprocess import PIPE
 
 import pytest
@@ -99,6 +100,49 @@ def test_sigterm_closes_the_broker_cleanly(directory):
         os.kill(pid, signal.SIGTERM)
         wait_until(lambda: not is_running(pid))
     assert shared_files(directory) == ["shared.lock"]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_the_broker_does_not_inherit_the_settings_of_its_client(directory):
+    code = """import os, resource, signal, sys, minibroker.shared
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+signal.signal(signal.SIGHUP, signal.SIG_IGN)
+os.umask(0o077)
+for limit in (resource.RLIMIT_FSIZE, resource.RLIMIT_CPU):
+    resource.setrlimit(limit, (987654, resource.getrlimit(limit)[1]))
+resource.setrlimit(resource.RLIMIT_DATA, (1 << 40, 1 << 40))
+with minibroker.shared.connect(sys.argv[1], timeout=60):
+    print(flush=True); sys.stdin.read()"""
+    with start(code, directory, stdin=PIPE) as client:
+        client.stdout.readline()
+        process = Path(f"/proc/{broker_pid(directory)}")
+        status = dict(line.split(":", 1) for line in (process / "status").read_text().splitlines())
+        assert int(status["SigBlk"], 16) == 0
+        assert not int(status["SigIgn"], 16) & 1 << signal.SIGHUP - 1
+        assert int(status["Umask"], 8) == 0o022
+        assert "987654" not in (process / "limits").read_text()
+        assert "RLIMIT_DATA" in (directory / "shared.log").read_text()
+
+
+def test_modules_of_the_application_do_not_shadow_those_of_the_broker(
+    directory, tmp_path, monkeypatch
+):
+    for name in ("json", "queue", "secrets", "sortedcontainers", "uvloop", "minibroker"):
+        (tmp_path / f"{name}.py").write_text("raise SystemExit('shadowed')")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    connect(directory).close()
+
+
+@posix_only
+def test_a_client_waits_until_the_broker_has_restored_its_files(directory, monkeypatch):
+    monkeypatch.setattr(connecting, "EXCLUSIVE_WAIT", TIMEOUT)
+    with connect(directory):
+        pid = broker_pid(directory)
+        for name in shared_files(directory):
+            (directory / name).unlink()
+        connect(directory).close()
+        assert broker_pid(directory) == pid
 
 
 def test_an_exclusive_open_stops_an_idle_broker(directory, url):

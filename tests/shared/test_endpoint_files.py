@@ -1,6 +1,19 @@
 """The files that contain the address of a shared data directory's broker."""
 
-from minibroker.shared.files import PORT_FILE, remove_endpoints
+import errno
+import os
+import shutil
+
+import pytest
+
+from minibroker import Broker, shared
+from minibroker.shared import listener
+from minibroker.shared.address import PublishedAddress
+from minibroker.shared.files import PORT_FILE, is_served, read_port, remove_endpoints
+from minibroker.storage.segments.lock import DirectoryLock
+
+from ..support.waiting import TIMEOUT, wait_until
+from .processes import each_socket, posix_only, shared_files
 
 
 def test_the_port_file_is_removed_although_a_client_is_reading_it(tmp_path, monkeypatch):
@@ -11,3 +24,69 @@ def test_the_port_file_is_removed_although_a_client_is_reading_it(tmp_path, monk
         monkeypatch.setattr("time.sleep", lambda _: reader.close())
         remove_endpoints(tmp_path)
     assert not path.exists()
+
+
+@pytest.fixture
+def address(directory):
+    """Yield a published address whose periodic checks the test makes itself."""
+    directory.mkdir()
+    with shared.ServingLock(directory), DirectoryLock(directory):
+        address = PublishedAddress(directory)
+        with address.publish():
+            yield address
+
+
+@posix_only
+@each_socket
+@pytest.mark.parametrize("pattern", ["shared.[sp]*", "shared.lock", "shared.*"])
+def test_deleted_files_are_restored(directory, monkeypatch, pattern):
+    monkeypatch.setattr(listener, "RESTORE_INTERVAL", 0.002)
+    with Broker(data=directory, fsync="never") as broker:
+        broker.share()
+        before = shared_files(directory)
+        for path in list(directory.glob(pattern)):
+            path.unlink()
+        wait_until(lambda: shared_files(directory) == before and is_served(directory))
+        shared.connect(directory, timeout=TIMEOUT).close()
+    assert shared_files(directory) == ["shared.lock"]
+    assert not is_served(directory)
+
+
+@posix_only
+@each_socket
+def test_nothing_is_created_while_the_directory_is_being_deleted(address, directory):
+    (directory / "other").touch()
+    for path in sorted(directory.iterdir(), reverse=True):
+        path.unlink()
+        address.restore()
+    address.restore()
+    directory.rmdir()
+    address.restore()
+    assert not directory.exists()
+
+
+@posix_only
+@pytest.mark.parametrize("copy", [shutil.copy, os.link])
+def test_nothing_is_created_in_a_replaced_directory(address, directory, copy):
+    old = directory.rename(directory.with_name("old"))
+    shutil.copytree(old, directory, copy_function=copy, ignore=shutil.ignore_patterns("shared.*"))
+    for _ in range(3):
+        address.restore()
+    assert shared_files(directory) == []
+
+
+@pytest.mark.parametrize("directory", ["port"], indirect=True)
+def test_the_port_is_published_on_a_full_disk(address, directory, monkeypatch):
+    def write(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", write)
+        with address.publish() as sock:
+            port = sock.getsockname()[1]
+    assert read_port(directory) == port
+    for _ in range(2):
+        address.restore()
+    assert (directory / PORT_FILE).read_text() == str(port)
+    address.withdraw()
+    assert shared_files(directory) == ["shared.lock"]
