@@ -23,13 +23,13 @@ from ..journal.log_clock import LogClock
 from ..journal.opening import open_storage
 from ..journal.restore import inconsistency_as_corruption, restore
 from ..segments.filesystem import File, FileSystem, copy_file, sync_directory
-from ..segments.lock import DirectoryLock
+from ..segments.locked import DirectoryGone, lock_directory
 from ..segments.ownership import adopt_folder
 from ..segments.space import DiskReserve, Sizes, capacity_of
 from ..segments.windows import disk_file_system
 from .committer import Committer
 from .options import DurabilityOptions, SyncPolicy
-from .writer import NO_PROCESS
+from .writer import NO_PROCESS, logger
 
 
 class Durability:
@@ -52,12 +52,13 @@ class Durability:
             LogVersionUnknown: The log has a newer format.
             OSError: The directory cannot be read or written.
         """
-        self._directory: DirectoryLock | None = None
+        self._directory = ExitStack()
+        self._is_on_disk = isinstance(data, str | bytes | os.PathLike)
         files: FileSystem
         with ExitStack() as on_failure:
             if isinstance(data, str | bytes | os.PathLike):
-                files = disk = disk_file_system(data)
-                self._directory = on_failure.enter_context(DirectoryLock(disk.directory))
+                on_failure.push(self._directory)
+                files = lock_directory(data, self._directory)
             else:
                 files = data
             sizes = Sizes.for_capacity(capacity_of(files), options.segment_size)
@@ -188,7 +189,7 @@ class Durability:
         """
         _open_logs.discard(self)
         self.committer.forked()
-        if self._directory is not None:
+        if self._is_on_disk:
             self._writer.log.close()
 
     def close(self, *, at_exit: bool = False) -> None:
@@ -222,8 +223,7 @@ class Durability:
     def _release_files(self) -> None:
         _open_logs.discard(self)
         self._writer.log.close()
-        if self._directory is not None:
-            self._directory.release()
+        self._directory.close()
 
     def _write_final_state(self) -> None:
         writer, compactor = self._writer, self.compactor
@@ -237,7 +237,9 @@ class Durability:
         compactor.close()
         with suppress(OSError):
             writer.reserve.release()
-        if error is not None:
+        if isinstance(error, DirectoryGone):  # Tests often delete their directory before closing.
+            logger.warning("the data directory was closed without saving: %s", error)
+        elif error is not None:
             raise LogError(
                 f"the latest changes could not be written: {error}; confirmed messages are "
                 "not affected"

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from ...common.failures import Outage, describe_error
+from ...common.real_time import monotonic
 from ...common.signals import raised_by_signal_handler
 from ...common.time_slices import run_in_slices
 from ...model.channel import Channel
@@ -53,6 +54,11 @@ When a backlog is drained, the messages are much larger than the records that se
 """
 SIGNAL_POLL_INTERVAL = 0.01
 """Seconds between checks of whether a signal handler has returned to `write_direct`."""
+VERIFY_INTERVAL = 0.0005
+"""Seconds during which direct writes rely on the last check that the directory is in place.
+
+The check takes longer than a write.
+"""
 NO_PROCESS = -1
 """The `owner_pid` of a log that is closed or aborted: no process may write it."""
 logger = logging.getLogger("minibroker.log")
@@ -112,6 +118,7 @@ class LogWriter:
         """The log position up to which the running or latest commit covers the changes."""
         self._append_waiters = 0
         """The number of threads that are waiting until a commit has appended its batch."""
+        self._verify_at = 0.0
         self.progress = Progress()
         self.sync_requested = False
         """Whether a thread is waiting for an fsync, regardless of the sync policy."""
@@ -167,6 +174,9 @@ class LogWriter:
         if journal.writing:  # A signal handler has interrupted this method.
             return True
         try:
+            if monotonic() >= self._verify_at:
+                log.verify_directory()
+                self._verify_at = monotonic() + VERIFY_INTERVAL
             journal.write_pending()
         except Exception as error:
             if raised_by_signal_handler(error):
@@ -245,6 +255,7 @@ class LogWriter:
             sync, batch = found
             if batch is not None:
                 self._append(batch)
+            self.log.verify_directory()
             if sync or self._needs_sync():
                 self.log.sync(self.commit_end)
         except BaseException as error:
@@ -444,9 +455,12 @@ class LogWriter:
         self.progress.failures += 1
         if batch is not None:
             _send_confirms(batch.confirms, ok=False)
-        self.flow_control.block(
-            DISK, self.failure_reason, permanent=self.aborted or error.errno in PERMANENT_ERRNOS
-        )
+        permanent = self.aborted or error.errno in PERMANENT_ERRNOS
+        self.flow_control.block(DISK, self.failure_reason, permanent=permanent)
+        if permanent:  # Otherwise a later commit confirms them.
+            for each in self._unsynced:
+                _send_confirms(each.confirms, ok=False)
+            _send_confirms(self.journal.confirms, ok=False)
 
     def abort(self, error: BaseException) -> None:
         """Stop committing permanently, after an error that was not caused by the disk.
@@ -466,9 +480,6 @@ class LogWriter:
             taken = self.journal.current_batch
             self.journal.stop()
             self._on_failed(OSError(describe_error(error)), taken)
-            for batch in self._unsynced:
-                _send_confirms(batch.confirms, ok=False)
-            _send_confirms(self.journal.confirms, ok=False)
             self.changed.notify_all()
 
     def failure_reason(self) -> str:

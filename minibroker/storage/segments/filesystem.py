@@ -138,6 +138,8 @@ class DiskFileSystem:
 
     def __init__(self, directory: str | bytes | os.PathLike[str]) -> None:
         self.directory = absolute_path(directory)
+        self._descriptor: int | None = None
+        """The open directory, if file names are resolved in it instead of at its path."""
         made = [each for each in (self.directory, *self.directory.parents) if not each.exists()]
         self.directory.mkdir(parents=True, exist_ok=True)
         for each in made:
@@ -167,14 +169,15 @@ class DiskFileSystem:
     def open(self, name: str) -> DiskFile:
         """Open an existing file for reading and writing."""
         flags = OPEN_FLAGS | no_follow_flag(self.directory)
-        return DiskFile(os.open(self.directory / name, flags), name)
+        return DiskFile(os.open(self._path(name), flags, dir_fd=self._descriptor), name)
 
     def create(self, name: str) -> DiskFile:
         """Create and open an empty file, replacing any file with the same name."""
         # Delete instead of truncating: no part of a file may be reused after a failed fsync.
         with suppress(FileNotFoundError):
-            (self.directory / name).unlink()
-        descriptor = os.open(self.directory / name, OPEN_FLAGS | os.O_CREAT | os.O_EXCL, 0o600)
+            os.unlink(self._path(name), dir_fd=self._descriptor)
+        flags = OPEN_FLAGS | os.O_CREAT | os.O_EXCL
+        descriptor = os.open(self._path(name), flags, 0o600, dir_fd=self._descriptor)
         file = DiskFile(descriptor, name)
         try:
             adopt_directory_owner(descriptor, self.directory)
@@ -186,14 +189,18 @@ class DiskFileSystem:
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file atomically, replacing any file with the new name."""
-        (self.directory / old).replace(self.directory / new)
+        at = self._descriptor
+        os.replace(self._path(old), self._path(new), src_dir_fd=at, dst_dir_fd=at)
         sync_directory(self.directory)
 
     def delete(self, name: str) -> None:
         """Delete a file, if it exists."""
         with suppress(FileNotFoundError):
-            (self.directory / name).unlink()
+            os.unlink(self._path(name), dir_fd=self._descriptor)
             sync_directory(self.directory)
+
+    def _path(self, name: str) -> str:
+        return str(self.directory / name) if self._descriptor is None else name
 
 
 def copy_file(source: File, files: FileSystem, name: str, size: int) -> None:

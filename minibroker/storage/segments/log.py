@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext, suppress
 from operator import attrgetter
 
@@ -156,6 +156,7 @@ class Log:
         self._rolled = False
         """Whether the last segment is finished, so that the next frame starts a new one."""
         self._readers = OpenFileCache(files)
+        self._verify_directory: Callable[[], None] | None = getattr(files, "verify", None)
 
     # -- Writing
 
@@ -212,6 +213,15 @@ class Log:
             self._set_synced(end)
             if broken:  # Otherwise an append may have failed during the fsync.
                 self.broken = False
+
+    def verify_directory(self) -> None:
+        """Raise `OSError`, like a failed write, if the directory has been deleted or replaced."""
+        try:
+            if self._verify_directory is not None:
+                self._verify_directory()
+        except OSError:
+            self.broken = True
+            raise
 
     def _set_synced(self, position: int) -> None:
         frames = self._unsynced
@@ -356,6 +366,7 @@ class Log:
         After a failed fsync, the operating system may mark the unwritten pages as clean and never
         write them.
         """
+        self.verify_directory()
         self._close_active_file()
         if self.segments and self.segments[-1].base >= self.synced:
             self._readers.evict(self.segments.pop())  # None of its data is known to be on disk.

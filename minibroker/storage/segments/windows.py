@@ -202,9 +202,6 @@ class WindowsFileSystem(DiskFileSystem):
             finally:
                 _resume(readers, current_path)
 
-    def _path(self, name: str) -> str:
-        return str(self.directory / name)
-
     def _temporary_path(self, name: str) -> str:
         """Return a temporary path for a deleted file that is still open.
 
