@@ -40,6 +40,8 @@ RETURN = 8
 GOT = 9
 PART = 10
 CREDIT = 11
+BRIDGE_SOURCE = "bridge_source"
+"""The client property with which a bridge requests entry information with its deliveries."""
 FRAME_MAX = 1 << 20
 """Maximum payload size in bytes, unless a lower one is negotiated."""
 FRAME_MIN = 8192

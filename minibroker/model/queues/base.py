@@ -67,6 +67,8 @@ class BaseQueue(ABC):
     """The sequence number of the most recent entry."""
     initial_seq: int = 0
     """The value of `seq` when the queue was created or restored."""
+    epoch: str = ""
+    """See `EntryInfo.epoch`. Empty until a bridge requires it."""
     saturated_at_seq: int = 0
     """The value of `seq` when the last waiting consumer ran out of credit, or `BACKLOG_SEEN`."""
     # A minimal set of monotonic counters. All other statistics are derived from them.

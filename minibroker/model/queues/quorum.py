@@ -30,10 +30,12 @@ TOP_PRIORITY = 31
 class QuorumEntry(ExtendedEntry):
     """A quorum queue entry. `published` is its message without the delivery count headers."""
 
-    __slots__ = ("acquired", "published", "released")
+    __slots__ = ("acquired", "original_seq", "published", "released")
 
     published: Message
     acquired: int
+    original_seq: int
+    """The sequence number before the first requeue. Only set on requeued entries."""
     released: int
     """How many of `deliveries` were returned without counting as failed. Not persisted."""
 
@@ -197,6 +199,7 @@ class QuorumQueue(Queue):
                 entry.deliveries + counts,
                 entry.acquired + seen,
             )
+            updated.original_seq = getattr(entry, "original_seq", entry.seq)
             updated.released = updated.deliveries - entry.failed - (seen and cause != "nack")
             delay = self._retry_delay(updated, cause) if seen else 0
             due = self.vhost.now() + delay if delay else None

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
 from ...wire.amqp import encode_table
 from ...wire.fields import short
-from ...wire.native import FRAME_MIN, HELLO, MAGIC, OPEN, frame
+from ...wire.native import BRIDGE_SOURCE, FRAME_MIN, HELLO, MAGIC, OPEN, frame
 from ..amqp.handshake import server_properties
 from ..protocol import STARTING, State
+from .bridge_source import BridgeChannel, BridgeDeliveryEncoder
 from .deliveries import NativeDeliveryEncoder
 
 if TYPE_CHECKING:
@@ -68,7 +69,10 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
         raise NotAllowed(f"frame_max = {frame_max} is lower than the minimum ({FRAME_MIN})")
     connection.frame_max = connection.reader.limit = frame_max
     connection.channel_max = connection.settings.channel_max or 0xFFFF
-    connection.deliveries = NativeDeliveryEncoder(
+    encoder_type = NativeDeliveryEncoder
+    if connection.client_properties.get(BRIDGE_SOURCE) is True:
+        encoder_type, connection.channel_type = BridgeDeliveryEncoder, BridgeChannel
+    connection.deliveries = encoder_type(
         frame_max, connection.shorten_headers, fields["credit"], not fields["cluster_id"]
     )
     connection.heartbeats.start(connection.now(), fields["heartbeat"])

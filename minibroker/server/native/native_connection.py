@@ -48,6 +48,7 @@ class NativeConnection(MethodConnection):
     protocol: str = "MiniBroker"
     heartbeat_frame = HEARTBEAT_FRAME
     deliveries: NativeDeliveryEncoder
+    channel_type: type[NativeChannel] = NativeChannel
 
     def begin(self) -> None:
         """Create the reader and encoder, with the minimum `frame_max` until it is negotiated."""
@@ -121,7 +122,7 @@ class NativeConnection(MethodConnection):
 
     def new_channel(self, number: int, model: Channel) -> NativeChannel:
         """Create a channel that accepts batched publishes."""
-        return NativeChannel(self, number, model)
+        return self.channel_type(self, number, model)
 
     def direct_buffer(self) -> memoryview | None:
         """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
