@@ -17,11 +17,14 @@ from contextlib import suppress
 from typing import TypeVar
 
 from minibroker.wire.amqp.spec import BasicQos, ConfirmSelect, ExchangeDeclare, QueueDeclare
+from minibroker.wire.native import BRIDGE_SOURCE
 
 from ..connection import Connection
 from ..exceptions import MiniBrokerClientError, PublisherBlocked
 from ..lifecycle.publishes import PublishTracker
 from ..lifecycle.steps import as_socket_channel
+from ..settings.options import family_of
+from ..settings.parameters import Parameters
 from ..transport import is_end
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Delivery, Listener, PropertyValues, Returned, TransportChannel
@@ -29,6 +32,7 @@ from ..transport.property_records import to_field_table
 from .declaring import declare
 from .extensions import Abortable, NackReasons, SendBudget, extension_of
 from .link import BridgeLink
+from .locations import parameters_of
 from .loops import reject_self_loop
 from .transforms import OutgoingMessage
 
@@ -243,6 +247,10 @@ class End(ABC):
         return self.raw
 
 
+def _uses_native_protocol(where: Parameters) -> bool:
+    return where.is_shared_directory or family_of(where.transport) == "minibroker"
+
+
 class SourceEnd(End):
     """The end of a link that consumes and acks messages."""
 
@@ -250,6 +258,10 @@ class SourceEnd(End):
 
     def __init__(self, link: BridgeLink) -> None:
         super().__init__(link, link.source_connection())
+        if any(map(_uses_native_protocol, parameters_of(self.connection))):
+            options = self.connection.transport_options
+            properties = options.get("client_properties", {})
+            options["client_properties"] = {**properties, BRIDGE_SOURCE: True}
         self.inbox: deque[Delivery] = deque()
         """Deliveries that have been received but not processed yet."""
         self._query_channel: TransportChannel | None = None
@@ -257,23 +269,28 @@ class SourceEnd(End):
         self._cancelled = False
         self._consumer: str | None = None
         self._acks = AckTracker()
-        self._unread = False
+        self.unread = False
         """Whether the last read stopped at its limit, so that more deliveries may be pending."""
+        self.has_entry_info = False
+        """Whether the deliveries that were read last came with an `EntryInfo`."""
 
     @property
     def is_remote(self) -> bool:
         """Whether each request to the source needs a network round trip."""
         capabilities = self.connection.capabilities
-        return capabilities.heartbeats or capabilities.lease
+        is_local = self.connection.parameters.is_shared_directory
+        return not is_local and (capabilities.heartbeats or capabilities.lease)
 
     @property
     def _is_backed_up(self) -> bool:
-        """Whether unread deliveries may be in the socket, ahead of the reply to any request."""
-        return self._unread and self._send_budget is None
+        """Whether the reply to a request may have to wait for a backlog of unread deliveries."""
+        # A local socket is read quickly, but an older broker process delivers after a cancel.
+        is_cheap_to_read = self.has_entry_info and not self.is_remote
+        return self.unread and self._send_budget is None and not is_cheap_to_read
 
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:
         self.inbox.clear()
-        self._cancelled = self._unread = False
+        self._cancelled = self.unread = False
         self._consumer = None
         self._send_budget = extension_of(transport, SendBudget)
         capabilities = self.connection.capabilities
@@ -321,16 +338,21 @@ class SourceEnd(End):
         Raises:
             EndFailed: The source failed, or was closed because its socket has a backlog.
         """
+        if self._consumer is not None and self.is_open and not self._acks.in_order:
+            self._requeue(self._cancel())
+
+    def _cancel(self) -> list[int]:
+        """Cancel the consumer, and return the tags of its prefetched deliveries."""
         consumer, channel = self._consumer, self.raw
-        if consumer is None or channel is None or self._acks.in_order:
-            return
+        if consumer is None or channel is None:
+            return []
         if self._is_backed_up:
             self.close()  # cancelling would require reading the whole backlog from the socket
             raise EndFailed(
                 self, ConnectionError("disconnected until the target is reachable again")
             )
         self._consumer = None
-        self._requeue([each.tag for each in self._call(channel.cancel, consumer)])
+        return [each.tag for each in self._call(channel.cancel, consumer)]
 
     def requeue_unsettled(self) -> None:
         """Cancel the consumer and requeue all unsettled messages. Does nothing for an MQTT source.
@@ -339,7 +361,8 @@ class SourceEnd(End):
         """
         if self._acks.in_order:
             return
-        self.pause()
+        self._cancel()
+        # All at once, because a quorum queue redelivers in the order of requeueing.
         self._requeue(self._acks.outstanding(self.channel.highest_tag))
 
     def _requeue(self, tags: list[int]) -> None:
@@ -364,9 +387,9 @@ class SourceEnd(End):
                 drain(0)
                 if inbox:
                     left -= len(inbox[-1].message.body)
-            self._unread = True
+            self.unread = True
         except TimeoutError:
-            self._unread = False
+            self.unread = False
             if left > 0:
                 self._refill_send_budget(left)
         except ERRORS as error:

@@ -15,15 +15,17 @@ from itertools import chain
 from operator import itemgetter
 from typing import Literal
 
+from ..transport import is_end
+from ..transport.base import Delivery
 from .ends import EndFailed, EndUnreachable, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
 from .health import Health
 from .link import BridgeLink, Policy
+from .source_queue import SourceQueue
 from .transforms import (
     DEAD_LETTERED,
     DROPPED,
     EXPIRED,
     OutgoingMessage,
-    SourceQueue,
     Transforms,
     message_loss_warning,
 )
@@ -54,6 +56,15 @@ STALL_THRESHOLD = 12.0
 MIN_BACKOFF, MAX_BACKOFF = 0.01, 3600.0
 """The bounds, in seconds, of the delay before an unfit message is retried."""
 NEVER = float("-inf")
+SAME_ID_WARNING = (
+    "the source does not identify its messages, so separate messages with identical contents can "
+    "get the same message_id. If consumers deduplicate by message_id, set it in the publisher"
+)
+TTL_WARNING = (
+    "the source does not report how long a message has waited, so the TTL of each message "
+    "restarts when the bridge reads it"
+)
+UPGRADE_HINT = ". A current MiniBroker has no such limitation over minibroker:// or file://"
 
 
 class Forwarder:
@@ -87,7 +98,7 @@ class Forwarder:
         """The last state that was logged, so that each change is logged only once."""
         self._is_first_delivery = True
         """Whether the next delivery is the first since the consumer was started or resumed."""
-        self._warned: str | None = None
+        self._warned: set[str] = set()
         self.ended = threading.Event()
         """Set when the link has stopped and has released its unsettled messages to the source."""
         self._timer = threading.Timer(STOP_TIMEOUT, self._abort)
@@ -161,6 +172,7 @@ class Forwarder:
         self._report_health()
         if not source.is_open:
             source.open()
+            self._source_queue = SourceQueue(self.link.queue_arguments)
         if not target.is_open:
             target.open()
             self._window = SendWindow(target.round_trip_time)
@@ -224,31 +236,50 @@ class Forwarder:
     def _read_source(self) -> None:
         """Move available deliveries to the unsent messages, within the `held_bytes` limit."""
         held, source = self._held, self._source
-        now = self._clock()
         if held.aside:
-            held.retry_due(now)
+            held.retry_due(self._clock())
         room = self.link.held_bytes - held.size
         if room <= 0:
             return
         source.fill_inbox(READ_BATCH_SIZE, room)
+        self._hold_inbox(self._clock())
+        if not len(held):
+            self._suspect.release_suspect(held)  # no other message is left to test the target with
+
+    def _hold_inbox(self, now: float) -> None:
+        held, source, queue = self._held, self._source, self._source_queue
         inbox = source.inbox
-        if self._is_first_delivery and inbox:
-            self._is_first_delivery = False
-            danger = message_loss_warning(self.link.queue, inbox[0])
-            if danger not in {None, self._warned}:
-                self._warned = danger
-                logger.warning("bridge %s: from %s: %s", self.link.name, source.url, danger)
         while inbox:
             delivery = inbox.popleft()
-            outgoing = self._transforms.outgoing(delivery)
+            info = queue.take_info(delivery, now)
+            if self._is_first_delivery:
+                self._is_first_delivery = False
+                source.has_entry_info = info is not None
+                if danger := message_loss_warning(self.link.queue, delivery):
+                    self._warn_once(danger)
+            outgoing = self._transforms.outgoing(delivery, info)
             if outgoing.skipped is not None:
                 self._discard(outgoing, outgoing.skipped)
                 continue
             outgoing.size = len(outgoing.body) + OVERHEAD
-            self._source_queue.annotate(outgoing, delivery, now)
+            queue.annotate(outgoing, info, now)
             held.add(outgoing)
-        if not len(held):
-            self._suspect.release_suspect(held)  # no other message is left to test the target with
+            if info is None and outgoing.unfit is None:
+                self._warn_about_missing_info(delivery, outgoing)
+        if not source.unread:
+            queue.clock.drained_at = now
+
+    def _warn_about_missing_info(self, delivery: Delivery, outgoing: OutgoingMessage) -> None:
+        if SAME_ID_WARNING not in self._warned and not delivery.message.properties.message_id:
+            self._warn_once(SAME_ID_WARNING, UPGRADE_HINT)
+        # An MQTT server subtracts the waiting time itself.
+        if outgoing.expires and not is_end(self._source.connection.parameters.transport):
+            self._warn_once(TTL_WARNING, UPGRADE_HINT)
+
+    def _warn_once(self, text: str, hint: str = "") -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            logger.warning("bridge %s: from %s: %s%s", self.link.name, self._source.url, text, hint)
 
     def _apply_ttl(self, outgoing: OutgoingMessage, now: float) -> bool:
         """Set a message's `expiration` to its remaining TTL, or discard the message if it expired.
@@ -300,13 +331,19 @@ class Forwarder:
         return answered
 
     def _on_confirmed(self, outgoing: OutgoingMessage) -> None:
-        """Settle a confirmed message, and treat any suspected poison message as unfit."""
+        """Settle a confirmed message, and schedule the retry of any suspected poison message."""
         self._source.settle(outgoing.tag)
         self._confirmed_count += 1
         self._held.on_confirmed(outgoing)
         poison = self._suspect.pop_suspect()
-        if poison is not None:
-            self._handle_rejection(*poison, self.link.unfit)
+        if poison is None:
+            return
+        suspect, reason = poison
+        if self.link.unfit == "retry":
+            self._handle_rejection(suspect, reason, "retry")
+        else:  # the target may just have recovered, and removing the message cannot be undone
+            suspect.overtaken = suspect.send_alone = True
+            self._held.unsent.appendleft(suspect)
 
     def _ack(self) -> bool:
         """Ack the settled deliveries and update the health. Return whether any acks were sent."""
@@ -494,7 +531,7 @@ class Forwarder:
                 each.in_failed_batch = True
             return for_one
         [outgoing] = unanswered
-        if for_one or outgoing.send_alone:
+        if for_one or self._suspect.is_cause(outgoing, self._clock()):
             held.unsent.remove(outgoing)
             outgoing.send_alone = True
             self._handle_rejection(outgoing, str(error), self.link.unfit)

@@ -1,6 +1,6 @@
 """Converts a delivery into the message to publish, or decides that it must not be forwarded.
 
-The conversion covers the routing key, headers, message ID, priority and TTL.
+The conversion covers the routing key, headers and message ID.
 """
 
 from __future__ import annotations
@@ -12,15 +12,17 @@ from fnmatch import translate
 from hashlib import blake2b
 from typing import Any
 
-from minibroker.model.queues import Entry, Queue
+from minibroker.errors import AMQPError
+from minibroker.model.message import Message
+from minibroker.model.queues.entry_info import EntryInfo
+from minibroker.wire.fields import is_plain
+from minibroker.wire.native import pack, unpack
 from minibroker.wire.properties import FIELDS, STREAM_OFFSET
 
 from ..exceptions import MiniBrokerClientError
 from ..transport.base import Delivery, PropertyValues, PublishedMessage
 from .link import BridgeLink
 
-QUORUM_HIGH_PRIORITY = 5
-"""The lowest priority that a quorum queue treats as high."""
 HOPS_HEADER = "x-minibroker-bridge"
 """The header that lists the names of the links that a message has passed through."""
 _ID_PREFIX = "mbb-"
@@ -36,41 +38,6 @@ DELIVERY_COUNT_WARNING = 10
 DEAD_LETTERED = "dead_lettered"
 DROPPED, EXPIRED, FILTERED, LOOPED = "dropped", "expired", "filtered", "looped"
 """The reasons for not forwarding a message. Each is the name of a `Health` counter."""
-
-
-class SourceQueue:
-    """The priority and TTL rules of the source queue, as far as the link can determine them."""
-
-    def __init__(self, arguments: Mapping[str, Any] | None) -> None:
-        """Derive the rules from the source queue's arguments, which are `None` if unknown."""
-        known = arguments or {}
-        self._max_priority = int(known.get("x-max-priority") or 0)
-        self._quorum = known.get("x-queue-type") == "quorum"
-
-    def annotate(self, outgoing: OutgoingMessage, delivery: Delivery, now: float) -> None:
-        """Set the priority level and expiry times of a message that was received at `now`."""
-        priority = outgoing.values.get("priority")
-        entry = delivery if isinstance(delivery, Entry) else None  # in process, or from a backend
-        if entry is not None and isinstance(entry.queue, Queue):
-            outgoing.level = entry.queue.ready.level_of(priority)
-        elif priority:
-            outgoing.level = self._level(priority)
-        own = outgoing.values.get("expiration")
-        if entry is not None and entry.expires is not None:
-            queue = entry.queue
-            left = (entry.expires - queue.vhost.now()) / 1000
-            outgoing.expires = now + left
-            if own is not None:
-                outgoing.target_expires = now + max(
-                    left, _remaining_ttl(int(own), queue.settings.message_ttl, left)
-                )
-        elif own is not None and str(own).isdecimal():
-            outgoing.expires = outgoing.target_expires = now + int(own) / 1000
-
-    def _level(self, priority: int) -> int:
-        if self._quorum:
-            return QUORUM_HIGH_PRIORITY if priority >= QUORUM_HIGH_PRIORITY else 0
-        return min(priority, self._max_priority)
 
 
 def message_loss_warning(queue: str, delivery: Delivery) -> str | None:
@@ -95,16 +62,6 @@ def message_loss_warning(queue: str, delivery: Delivery) -> str | None:
             "dead-lettered or dropped at the delivery limit (20 by default since RabbitMQ 4)"
         )
     return None
-
-
-def _remaining_ttl(message_ttl: int, queue_ttl: int | None, left: float) -> float:
-    """Return the seconds that remain of a message's own TTL, after its time in the source queue.
-
-    `message_ttl` and `queue_ttl` are in milliseconds. `left` is the number of seconds until the
-    message expires in that queue.
-    """
-    age = min(message_ttl, message_ttl if queue_ttl is None else queue_ttl) / 1000 - left
-    return message_ttl / 1000 - max(0.0, age)
 
 
 @dataclass(slots=True, eq=False)
@@ -147,6 +104,8 @@ class OutgoingMessage:
     """Whether this was one of several messages in flight when a connection was lost."""
     confirm_timeouts: int = 0
     """The number of times that the confirm for this message has timed out."""
+    overtaken: bool = False
+    """Whether the target accepted another message while this one was the suspect."""
     send_alone: bool = False
     """Whether this must be the only message in flight, because it has broken a
     connection before.
@@ -164,7 +123,7 @@ class Transforms:
         self._passes = _name_filter(link.allow_headers, link.deny_headers)
         self._key = key_map(link.routing_key, link.routing_keys)
 
-    def outgoing(self, delivery: Delivery) -> OutgoingMessage:
+    def outgoing(self, delivery: Delivery, info: EntryInfo | None = None) -> OutgoingMessage:
         """Build the message to publish for a delivery.
 
         For a looped or filtered delivery, return an empty message marked as skipped. If the
@@ -197,7 +156,11 @@ class Transforms:
         values["headers"] = sent
         body = bytes(message.body)
         if not properties.message_id:
-            values["message_id"] = self._generate_id(delivery, message, properties, body)
+            if info is None:
+                seq = getattr(delivery, "seq", None)  # MQTT's packet identifier
+            else:
+                seq = (info.epoch, info.seq) if info.epoch else info.seq
+            values["message_id"] = self._generate_id(seq, message, properties, body)
         key = self._key(message.routing_key)
         return OutgoingMessage(delivery.tag, key, body, values, None, delivery.redelivered)
 
@@ -207,27 +170,35 @@ class Transforms:
         )
 
     def _generate_id(
-        self, delivery: Delivery, message: PublishedMessage, properties: PropertyValues, body: bytes
+        self, seq: object, message: PublishedMessage, properties: PropertyValues, body: bytes
     ) -> str:
         """Generate a message ID from the message's contents and its sequence number, if it has one.
 
-        An in-process classic queue keeps `seq` across redeliveries and restarts, so the ID is
-        stable. Quorum queues and backends assign a new `seq` on redelivery, which changes the ID.
-        If the source provides no `seq`, identical messages get identical IDs.
+        If `seq` is `None`, identical messages get identical IDs.
         """
-        headers = [
-            each
-            for each in (properties.headers or {}).items()
-            if each[0] not in _DELIVERY_COUNT_HEADERS
-        ]
+        headers, timestamp = properties.headers, properties.timestamp
+        # Properties from a socket are already decoded.
+        if isinstance(message, Message) and (timestamp or (headers and not is_plain(headers))):
+            headers, timestamp = _as_decoded([headers, timestamp])
+        fields = []
+        if headers:
+            fields = [each for each in headers.items() if each[0] not in _DELIVERY_COUNT_HEADERS]
+            fields.sort(key=str)
         parts = (
-            self._name, self._queue, getattr(delivery, "seq", None), message.exchange,
-            message.routing_key, str(properties.timestamp), properties.correlation_id,
-            properties.type, sorted(headers, key=str),
+            self._name, self._queue, seq, message.exchange, message.routing_key, str(timestamp),
+            properties.correlation_id, properties.type, fields,
         )  # fmt: skip
         digest = blake2b(repr(parts).encode("utf-8", "surrogatepass"), digest_size=16)
         digest.update(body)
         return _ID_PREFIX + digest.hexdigest()
+
+
+def _as_decoded(value: Any) -> Any:
+    """Return a value as it is read from a socket or a data directory: a tuple as a list, etc."""
+    try:
+        return unpack(pack(value))
+    except (AMQPError, TypeError, ValueError):
+        return value
 
 
 def _name_filter(allow: Iterable[str] | None, deny: Iterable[str]) -> Callable[[str], bool] | None:

@@ -237,14 +237,24 @@ class PoisonMessageDetector:
     A server may reject a message by closing the connection without an error, which looks the same
     as a network failure. A message becomes the suspect if the connection is repeatedly lost soon
     after it was published, with no other message in flight. The link then continues with the
-    following messages. If the target accepts one of them, the suspect is the cause. If the next
-    message fails in the same way, the target is accepting nothing at all, and both messages keep
-    their positions.
+    following messages. If the next message fails in the same way, the target is accepting nothing
+    at all, and both messages keep their positions. If the target accepts a message, it may just
+    have recovered, so the suspect is the cause only if it then fails as often again.
     """
 
     def __init__(self) -> None:
         self._suspect: OutgoingMessage | None = None
         self._reason = ""
+
+    def is_cause(self, outgoing: OutgoingMessage, now: float) -> bool:
+        """Return whether to blame a new connection loss on the only message that was in flight."""
+        if not outgoing.overtaken:
+            return outgoing.send_alone
+        return (
+            self._suspect is None
+            and outgoing.connection_losses + 1 >= LOSSES_BEFORE_SUSPECT
+            and now - outgoing.sent_at <= SUSPECT_WINDOW
+        )
 
     def on_connection_lost(
         self,
@@ -263,11 +273,11 @@ class PoisonMessageDetector:
         if now - outgoing.sent_at > SUSPECT_WINDOW:
             return False
         outgoing.connection_losses += 1
-        if outgoing.connection_losses < LOSSES_BEFORE_SUSPECT and not isinstance(
-            error, AccessRefused
-        ):
+        is_explicit = isinstance(error, AccessRefused) and not outgoing.overtaken
+        if outgoing.connection_losses < LOSSES_BEFORE_SUSPECT and not is_explicit:
             return True
         outgoing.connection_losses = 0
+        outgoing.overtaken = outgoing.send_alone = False
         if self._suspect is not None:
             self.release_suspect(held)
             return False
@@ -283,9 +293,6 @@ class PoisonMessageDetector:
             self._suspect = None
 
     def pop_suspect(self) -> tuple[OutgoingMessage, str] | None:
-        """Remove and return the suspect and its error message, or `None` if there is no suspect.
-
-        If the target has just accepted another message, the suspect is proven to be the cause.
-        """
+        """Remove and return the suspect and its error message, or `None` if there is none."""
         suspect, self._suspect = self._suspect, None
         return None if suspect is None else (suspect, self._reason)

@@ -105,20 +105,6 @@ def test_held_messages_expire_or_are_forwarded_with_their_remaining_ttl(
     assert near.bodies("dead") == [b"old"]
 
 
-def test_time_spent_in_the_source_queue_counts_toward_the_ttl(
-    far: BrokerEnd, link: MakeLink
-) -> None:
-    with TestBroker() as broker, Connection(broker) as own:
-        raw = own.channel().raw
-        raw.call(QueueDeclare("q"))
-        raw.publish("", "q", b"1", raw.properties({"expiration": "60000"}))
-        broker.clock.advance(45)
-        with running(link(source=broker)) as forwarder:
-            wait_until(lambda: forwarder.health().forwarded == 1)
-    (message,) = far.take()
-    assert int(message.properties.expiration) <= 15_000
-
-
 # -- confirms and silence
 
 
@@ -216,7 +202,7 @@ def test_a_message_that_silently_breaks_the_connection_is_identified(
     with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
         wait_until(lambda: forwarder.health().forwarded == 39)
         wait_until(lambda: forwarder.health().dropped == 1)
-    assert disconnecting_proxy.closed < 12
+    assert disconnecting_proxy.closed < 15
     taken = far.bodies()
     assert list(dict.fromkeys(taken)) == [each for each in bodies if each != b"BAD"]
     assert len(taken) <= 39 + 2 * 25  # earlier messages go twice as a batch, then singly
@@ -229,17 +215,25 @@ def test_no_message_is_blamed_if_the_target_accepts_none(
     with running(link(target=disconnecting_proxy.url(), unfit="drop")) as forwarder:
         wait_until(lambda: disconnecting_proxy.closed > 20)
         assert forwarder.health().state == "retrying"
-        release_suspect = forwarder._suspect.release_suspect
-
-        def release_and_recover(held: Any) -> None:
-            release_suspect(held)
-            disconnecting_proxy.trigger = b"nothing of the kind"
-
-        # If the target recovered while a message is the suspect, that message would be blamed.
-        forwarder._suspect.release_suspect = release_and_recover
+        disconnecting_proxy.trigger = b"nothing of the kind"
         wait_until(lambda: forwarder.health().forwarded == 10)
     assert forwarder.health().dropped == 0
     assert far.bodies() == [b"BAD"] * 10
+
+
+@pytest.mark.parametrize("unfit", ["drop", "dead-letter", "retry"])
+def test_a_suspect_is_forwarded_if_the_target_recovers(near, far, link, disconnecting_proxy, unfit):
+    class RecoversDuringSuspicion(Forwarder):
+        def _forward(self):
+            if self._suspect._suspect is not None:
+                disconnecting_proxy.trigger = b"nothing of the kind"
+            super()._forward()
+
+    near.publish(b"BAD 1", b"BAD 2")
+    bridge_link = link(target=disconnecting_proxy.url(), unfit=unfit)
+    with running(bridge_link, RecoversDuringSuspicion) as forwarder:
+        wait_until(lambda: forwarder.health().forwarded == 2)
+    assert far.bodies() == [b"BAD 2", b"BAD 1"]
 
 
 # -- slow links

@@ -6,19 +6,17 @@ from typing import Any
 
 import pytest
 
-from minibroker.testing import TestBroker
-from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker_client import Connection
-from minibroker_client.bridge.transforms import OutgoingMessage, SourceQueue
-from minibroker_client.remote.remote_queue import RemoteEntry, RemoteQueue
+from minibroker.model.queues.entry_info import EntryInfo
+from minibroker_client.bridge.source_queue import BrokerClock, SourceQueue
+from minibroker_client.bridge.transforms import OutgoingMessage
 
 
 def annotated(
-    delivery: Any, arguments: dict[str, Any] | None = None, **values: Any
+    info: EntryInfo | None, arguments: dict[str, Any] | None = None, **values: Any
 ) -> OutgoingMessage:
     """Return an outgoing message that `SourceQueue` has annotated at time 100."""
     outgoing = OutgoingMessage(1, "k", b"", values)
-    SourceQueue(arguments).annotate(outgoing, delivery, 100.0)
+    SourceQueue(arguments).annotate(outgoing, info, 100.0)
     return outgoing
 
 
@@ -33,45 +31,32 @@ def annotated(
         ({"x-queue-type": "quorum"}, 7, 5),
     ],
 )
-def test_over_tcp_the_queue_arguments_determine_the_priority_level(
+def test_over_amqp_the_queue_arguments_determine_the_priority_level(
     arguments: dict[str, Any] | None, priority: int | None, level: int
 ) -> None:
-    assert annotated(object(), arguments, priority=priority).level == level
+    assert annotated(None, arguments, priority=priority).level == level
 
 
 def test_on_a_backend_the_queue_arguments_determine_the_priority_level() -> None:
-    leased = RemoteEntry.__new__(RemoteEntry)
-    leased.queue, leased.expires = RemoteQueue.__new__(RemoteQueue), None
+    leased = EntryInfo(1, "epoch", None, None, None)
     assert annotated(leased, {"x-max-priority": 9}, priority=5).level == 5
 
 
-def test_over_tcp_the_ttl_counts_from_the_delivery() -> None:
-    outgoing = annotated(object(), expiration="5000")
+def test_over_amqp_the_ttl_counts_from_the_delivery() -> None:
+    outgoing = annotated(None, expiration="5000")
     assert (outgoing.expires, outgoing.target_expires) == (105.0, 105.0)
-    assert annotated(object()).expires is None
+    assert annotated(None).expires is None
 
 
 @pytest.mark.parametrize(
-    ("message_ttl", "queue_ttl", "expires", "target_expires"),
-    [
-        ("60000", None, 140.0, 140.0),
-        ("60000", 30_000, 110.0, 140.0),
-        ("30000", 60_000, 110.0, 110.0),
-        (None, 30_000, 110.0, None),
-    ],
+    ("broker_seconds", "drained_at", "sent_at"),
+    [(1, 100, 101), (3600, 100, 160), (-3600, 159, 159), (50, 159, 159)],
+    ids=["waited in the socket", "clock set forward", "clock set back", "slow clock"],
 )
-def test_in_process_the_ttl_accounts_for_the_time_in_the_queue(
-    message_ttl: str | None, queue_ttl: int | None, expires: float, target_expires: float | None
-) -> None:
-    """The queue's TTL applies only at the source. The message's TTL is passed to the target."""
-    with TestBroker() as broker, Connection(broker) as connection:
-        raw = connection.channel().raw
-        arguments: dict[str, Any] = {} if queue_ttl is None else {"x-message-ttl": queue_ttl}
-        raw.call(QueueDeclare("q", arguments=arguments))
-        values: dict[str, Any] = {} if message_ttl is None else {"expiration": message_ttl}
-        raw.publish("", "q", b"", raw.properties(values))
-        broker.clock.advance(20)
-        fetched = raw.get("q")
-        assert fetched is not None
-        outgoing = annotated(fetched.delivery, **values)
-    assert (outgoing.expires, outgoing.target_expires) == (expires, target_expires)
+def test_the_send_time_is_estimated_on_the_link_clock(broker_seconds, drained_at, sent_at):
+    clock, start = BrokerClock(), 10**12
+    clock.observe(start, 100)
+    clock.drained_at = drained_at
+    sent = start + 1000 * broker_seconds
+    clock.observe(sent, 160)
+    assert clock.to_link_time(sent) == pytest.approx(sent_at, abs=0.01)
