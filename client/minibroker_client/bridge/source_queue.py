@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from math import inf
+from os import urandom
 from typing import Any, cast
 
 from minibroker.model.queues import Entry
@@ -69,7 +70,7 @@ class SourceQueue:
         if isinstance(delivery, Entry):
             if delivery.expires is not None:
                 self.clock.set(delivery.queue.vhost.now(), now)
-            return entry_info(delivery)
+            return entry_info(delivery, urandom)
         received = cast("Any", delivery)
         flag = received.redelivered
         if type(flag) is not list:

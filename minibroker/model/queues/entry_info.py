@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import os
-import threading
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from ...wire.properties import PERSISTENT
 from .base import BaseQueue
 from .classic import Queue
 from .entry import Entry
-
-_epoch_lock = threading.Lock()
 
 
 @dataclass(slots=True)
@@ -32,8 +29,8 @@ class EntryInfo:
     """The queue's message TTL in milliseconds."""
 
 
-def entry_info(entry: Entry) -> EntryInfo:
-    """Describe a delivered entry. This does not require the broker's lock."""
+def entry_info(entry: Entry, random_bytes: Callable[[int], bytes]) -> EntryInfo:
+    """Describe a delivered entry. The caller need not hold the broker's lock."""
     queue, properties = entry.queue, entry.message.properties
     is_stored = (
         queue.store is not None
@@ -42,14 +39,14 @@ def entry_info(entry: Entry) -> EntryInfo:
     )
     return EntryInfo(
         getattr(entry, "original_seq", entry.seq),
-        "" if is_stored else queue.epoch or _start_epoch(queue),
+        "" if is_stored else queue.epoch or _start_epoch(queue, random_bytes(8).hex()),
         queue.ready.level_of(properties.priority) if isinstance(queue, Queue) else None,
         entry.expires,
         queue.settings.message_ttl,
     )
 
 
-def _start_epoch(queue: BaseQueue) -> str:
-    with _epoch_lock:
-        queue.epoch = queue.epoch or os.urandom(8).hex()
+def _start_epoch(queue: BaseQueue, epoch: str) -> str:
+    with queue.vhost.lock:
+        queue.epoch = queue.epoch or epoch
     return queue.epoch

@@ -6,6 +6,8 @@ docs/native-protocol.md, "Bridge sources".
 
 from __future__ import annotations
 
+from os import urandom
+
 from ...model.queues import Entry
 from ...model.queues.entry_info import entry_info
 from ...wire.amqp.frames import Piece
@@ -24,7 +26,7 @@ class BridgeDeliveryEncoder(NativeDeliveryEncoder):
 
     def deliver(self, entry: Entry, out: list[Piece]) -> None:
         """Add a delivery to the current frame, with a new route if its information differs."""
-        info = entry_info(entry)
+        info = entry_info(entry, urandom)
         # The offset from the tag is the same for consecutive messages, so they share a route.
         values = info.seq - entry.tag, info.epoch, info.level, info.expires, info.queue_ttl
         if values != self._info:
