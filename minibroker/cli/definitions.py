@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from ..broker.broker import Broker
+from ..common.file_urls import directory_of
 from ..common.userfiles import expand_home, read_limited
 from ..errors import MiniBrokerError
 from ..management.definitions import (
@@ -191,7 +192,7 @@ def _open_data_directory(path: str) -> Broker:
     Raises `OptionError` if the directory does not exist, because creating a new broker is never
     intended here.
     """
-    location = Path(expand_home(path))
+    location = Path(directory_of(path))
     if not location.is_dir():
         raise OptionError(f"--data {path}: no such directory")
     return Broker(data=location)

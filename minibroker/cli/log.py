@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TypeAlias
 
-from ..common.userfiles import expand_home
+from ..common.file_urls import directory_of
 from ..errors import LogError, LogLocked, LogVersionUnknown
 from ..shared import stop_if_idle
 from ..storage.inspection import DiskArchive, NotALog, check, dump, open_directory, repair
@@ -40,9 +40,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         added = commands.add_parser(name, help=what, description=description, epilog=epilog)
         added.add_argument(
             "directory",
-            type=expand_home,
             metavar="DIR",
-            help="the data directory, as passed to --data or Broker(data=...)",
+            help="the data directory, as passed to --data or Broker(data=...), or its URL",
         )
         added.set_defaults(run=partial(_run, command))
         return added
@@ -77,6 +76,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _run(command: Command, options: argparse.Namespace) -> int:
+    try:
+        options.directory = directory_of(options.directory)
+    except ValueError as error:
+        return _fail(f"{error}", EXIT_UNREADABLE)
     stop_if_idle(options.directory)
     try:
         with open_directory(options.directory) as files:

@@ -25,6 +25,30 @@ def absolute_path(name: str) -> str:
     return os.path.join(os.getcwd(), path)  # noqa: PTH109, PTH118 -- `..` must be preserved
 
 
+def from_kombu_url(url: str) -> str:
+    """Convert Kombu's `minibroker+file:` URL to a shared `file:` URL. Others are unchanged."""
+    if not url.lstrip().lower().startswith("minibroker+file:"):
+        return url
+    path, *query = _QUERY.split(url.partition("+")[2].rstrip("\r\n\t"), maxsplit=1)
+    others = [each for each in "".join(query).split("&") if each and not each.startswith("shared=")]
+    return "&".join([f"{path}?shared=true", *others])
+
+
+def directory_of(path_or_url: str) -> str:
+    """Return the directory that a path, a `file:/` URL or a `minibroker+file:/` URL names.
+
+    Raises:
+        ValueError: The URL is invalid or has no path.
+    """
+    url = from_kombu_url(path_or_url)
+    if not url.lower().startswith("file:/"):
+        return expand_home(path_or_url)
+    directory, _ = parse_file_url(url)
+    if not directory:
+        raise ValueError(f"{path_or_url} does not name a directory")
+    return directory
+
+
 def parse_file_url(url: str, windows: bool = _WINDOWS) -> tuple[str, list[tuple[str, str]]]:
     """Parse a `file:` URL into an absolute directory and a list of query parameters.
 

@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, quote, unquote
 
+from .file_urls import from_kombu_url
+
 URL_FORMAT = "scheme://user:password@host:port/vhost"
 ESCAPES = {"/": "%2F", "?": "%3F", "#": "%23"}
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
@@ -73,10 +75,11 @@ def is_url(text: str) -> bool:
 def split_urls(text: str) -> list[str]:
     """Split a `;`-separated list of URLs and host names.
 
-    A `;` inside a password or a `file:` path is not a separator.
+    A `;` inside a password or a `file:` path is not a separator. Kombu's `minibroker+file:` URL is
+    returned as the equivalent `file:` URL.
     """
     found: list[str] = []
-    for piece in _pieces(text):
+    for piece in map(from_kombu_url, _pieces(text)):
         at = len(piece) if piece.lstrip()[:5].lower() == "file:" else piece.rfind("@") + 1
         first, *others = piece[at:].split(";")
         found += [piece[:at] + first, *others]

@@ -16,6 +16,7 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from ...common.file_urls import from_kombu_url
 from ...common.urls import is_url, read_url
 from ...errors import LogError, LogLocked
 from .directory import DataDirectory
@@ -25,6 +26,7 @@ URL_VARIABLE = "MINIBROKER_URL"
 DEFAULT_URL = "http://guest:guest@localhost:15672"
 URL_HELP = (
     "the broker's HTTP API, as http://user:password@host:15672, or a data directory, as file:///dir"
+    " or minibroker+file:///dir"
 )
 
 
@@ -63,7 +65,7 @@ class Api:
 
         A `file:` URL must name a data directory or, with `initialize`, an empty directory.
         """
-        url = (os.environ.get(URL_VARIABLE) or DEFAULT_URL) if url is None else url
+        url = from_kombu_url((os.environ.get(URL_VARIABLE) or DEFAULT_URL) if url is None else url)
         if not url.strip():  # probably an unset variable in a script
             raise ValueError("the URL is empty")
         self.directory: DataDirectory | None = None

@@ -15,6 +15,7 @@ from minibroker import Broker, shared
 from minibroker.cli import main
 from minibroker.shared import connecting
 from minibroker_client import Connection
+from minibroker_client.bridge import BridgeLink
 
 from ...support.servers.serve import ServeProcess, environment
 from ..failed_start import startup_error
@@ -227,3 +228,22 @@ def test_page_requires_its_token(run):
                 assert url.path.strip("/") not in text
         finally:
             process.terminate()
+
+
+@pytest.mark.parametrize("query", ["", "?fsync=never", "?shared=true&fsync=never"])
+def test_celery_url_names_the_shared_directory(sharing_broker, directory, run, monkeypatch, query):
+    run.url = url = f"minibroker+{directory.as_uri()}{query}"
+    assert bodies(run) == ["hello"]
+    monkeypatch.setenv("MINIBROKER_URL", url)
+    assert "jobs" in "".join(run.plain("definitions", "export"))
+    link = BridgeLink(source=url, queue="jobs", target="memory://", exchange="")
+    with link.source_connection() as connection:
+        assert connection.SimpleQueue("jobs").qsize() == 1
+
+
+@pytest.mark.parametrize("command", ["log dump --all", "definitions export --data"])
+@pytest.mark.parametrize("prefix", ["", "minibroker+"])
+def test_url_is_accepted_in_place_of_a_path(run, command, prefix):
+    assert "jobs" in "".join(run.plain(*command.split(), prefix + run.url))
+    run.plain(*command.split(), f"{prefix}file://", status=2)
+    assert "does not name a directory" in run.errors
