@@ -69,6 +69,7 @@ class BrokerRegistry:
         """The brokers installed by `use`, innermost first."""
         self._exposed: set[str] = set()
         """The names whose broker the program has asked for, so that it may serve or inspect it."""
+        self._was_reset = False
         self._names = names
         self._connections: WeakSet[Connection] = WeakSet()
 
@@ -100,7 +101,21 @@ class BrokerRegistry:
 
     def is_exposed(self, name: str) -> bool:
         """Return whether the program has access to the broker object behind a normalized name."""
-        return name in self._exposed or bool(self._overrides.get(name))
+        return name in self._exposed or self.is_overridden(name)
+
+    def is_overridden(self, name: str) -> bool:
+        """Return whether `use` has installed a broker for a normalized name."""
+        return bool(self._overrides.get(name))
+
+    def is_private(self, name: str) -> bool:
+        """Return whether the program has shown that it means this process's own broker."""
+        return self._was_reset or self.is_exposed(name)
+
+    def current(self) -> dict[str, Broker]:
+        """Return the open brokers by name."""
+        with self._lock:
+            used = {name: each[0] for name, each in self._overrides.items() if each}
+            return {name: each for name, each in (self._created | used).items() if not each.closed}
 
     def unexposed(self) -> list[Broker]:
         """Return the brokers that only Kombu connections in this process can reach."""
@@ -144,6 +159,7 @@ class BrokerRegistry:
                     self._names.discard(name)
             self._created.clear()
             self._names.forget_inherited()
+            self._was_reset = True
         for each in created:
             each.close()
 
@@ -159,6 +175,7 @@ class BrokerRegistry:
         self._created.clear()
         self._overrides.clear()
         self._exposed.clear()
+        self._was_reset = False
         for connection in self._connections:
             connection.owner_pid = parent
         self._connections = WeakSet()

@@ -23,6 +23,8 @@ from ..wire.properties import FIELDS, Properties
 amqp: Any = import_module("amqp")
 exceptions: Any = import_module("amqp.exceptions")
 amqp_protocol: Any = import_module("amqp.protocol")
+kombu_exceptions: Any = import_module("kombu.exceptions")
+kombu_transport: Any = import_module("kombu.transport")
 base: Any = import_module("kombu.transport.base")
 pyamqp: Any = import_module("kombu.transport.pyamqp")
 text: Any = import_module("kombu.utils.text")

@@ -46,6 +46,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         self.connection: Connection | None = connection
         self.inner = inner
         self.channel_id: int = inner.number
+        self._guard = connection.guard
         self.auto_decode = True
         self.callbacks: dict[str, Callable[[Any], object] | None] = {}
         self.cancel_callbacks: dict[str, Callable[[str], object]] = {}
@@ -129,6 +130,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         `timeout` is the number of seconds to wait while the broker blocks publishers. Raises
         `MessageNacked` if the broker rejects the message.
         """
+        if self._guard.active:
+            self._guard.check_publish(self.inner.vhost.name, exchange, routing_key, msg)
         body = encode_body(msg)  # must come first: it may set the content encoding
         message = exchange, routing_key, body, to_broker_properties(msg.properties), mandatory
         if "task" in (msg.properties.get(conversions.HEADERS) or ()):
@@ -268,6 +271,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         """Start a consumer and return its tag. `drain_events` passes each message to `callback`."""
         if nowait and not consumer_tag:
             raise ValueError("a consumer tag is required with nowait=True")
+        self._guard.active = False
         with self.inner.lock:  # no delivery may be handled before the callback is registered
             tag = self.call(
                 spec.BasicConsume,
@@ -332,6 +336,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def basic_get(self, queue: str = "", no_ack: bool = False) -> Any:
         """Fetch one message, or return `None` if the queue has no ready message."""
+        self._guard.active = False
         got = self.call(spec.BasicGet, self.inner.get, queue, no_ack)
         if got is None:
             return None
@@ -435,6 +440,8 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         arguments: Mapping[str, Any] | None = None,
     ) -> Any:
         """Declare a queue and return its name and counts, or `None` with `nowait`."""
+        if passive:
+            self._guard.active = False
         flags = passive, durable, exclusive, auto_delete, nowait
         declared = self.call_method(spec.QueueDeclare(queue, *flags, to_broker_table(arguments)))
         return None if nowait else conversions.amqp_protocol.queue_declare_ok_t(*declared)
@@ -465,6 +472,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
 
     def queue_purge(self, queue: str = "", nowait: bool = False) -> int | None:
         """Purge a queue. Return the number of messages removed, or `None` with `nowait`."""
+        self._guard.active = False
         purged = self.call_method(spec.QueuePurge(queue, nowait))
         return None if nowait else purged.message_count
 

@@ -21,6 +21,7 @@ from ..model.connection import Event
 from ..model.events import Blocked, ChannelClosed, Unblocked
 from ..model.queues import Entry
 from ..wire.amqp.spec import ChannelOpen
+from .children import guards
 from .conversions import already_closed, as_amqp_error, exceptions
 from .kombu_channel import Channel
 from .shared_names import fork_error_text
@@ -40,6 +41,7 @@ class Connection:
         self.inner = inner
         self.broker = broker
         self.broker_name = name
+        self.guard = guards.get(name)
         self.client = client
         self.confirm_publish: bool = bool(options.get("confirm_publish"))
         self.on_blocked: Callable[[str], object] | None = options.get("on_blocked")

@@ -21,7 +21,8 @@ GRACE_PERIOD = 5.0
 ADVICE = (
     "minibroker:// and minibroker+memory:// refer to a broker in the memory of one process, which "
     "other processes cannot reach. To share tasks and messages between processes without a "
-    "server, use minibroker+file:///path/to/directory in all of them."
+    "server, use minibroker+file:///path/to/directory in all of them. For a server, use "
+    "amqp://host:port/."
 )
 logger = logging.getLogger(__name__)
 
@@ -43,7 +44,7 @@ class MisuseDetector:
     def check_celery_command(self, name: str) -> None:
         """Warn if this process is a `celery` command that uses the in-process broker `name`."""
         if _is_celery_command() and not brokers.is_exposed(name):
-            self._warn("This celery command exchanges no tasks with other processes")
+            self.warn("This celery command exchanges no tasks with other processes")
 
     def task_published(self) -> None:
         """Schedule `check_unconsumed`, because a web process may run for days before it exits."""
@@ -56,12 +57,13 @@ class MisuseDetector:
         """Warn if a broker has messages and has never delivered one."""
         for broker in brokers.unexposed():
             if queue := _unconsumed_queue(broker):
-                self._warn(f"No consumer has received the messages in queue {queue!r}")
+                self.warn(f"No consumer has received the messages in queue {queue!r}")
 
-    def _warn(self, problem: str) -> None:
-        if not self._warned and not _is_test_run():
+    def warn(self, problem: str, advice: str = ADVICE, *, even_in_tests: bool = False) -> None:
+        """Log a warning, unless this process has already logged one."""
+        if not self._warned and (even_in_tests or not _is_test_run()):
             self._warned = True
-            logger.warning("%s: %s", problem, ADVICE)
+            logger.warning("%s: %s", problem, advice)
 
 
 def _is_test_run() -> bool:

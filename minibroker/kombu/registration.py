@@ -18,8 +18,10 @@ from importlib.util import find_spec
 from types import ModuleType
 
 ALIASES_MODULE = "kombu.transport"
-NAMES = ("minibroker", "minibroker+memory", "minibroker+file")
-"""Kombu looks up the names with a `+` when it uses a URL from a failover list unparsed."""
+NAMES = ("minibroker", "minibroker+memory", "minibroker+file", "minibrokers")
+"""Kombu looks up the names with a `+` when it uses a URL from a failover list unparsed.
+`minibrokers` is registered only for an error message that names the right URL.
+"""
 CLASS = "minibroker.kombu.transport:Transport"
 
 

@@ -58,10 +58,10 @@ class SharedNames:
 
 
 def fork_error_text(parent: int) -> str:
-    """Return the error message for using a parent process's broker in a forked child."""
+    """Return the error message for using a parent process's broker in a child process."""
     return (
         f"the broker is in the memory of process {parent}, from which this process "
-        f"({os.getpid()}) was forked. To share a broker between processes, use "
+        f"({os.getpid()}) was forked or spawned. To share a broker between processes, use "
         "minibroker+file:///path/to/directory in all of them, or start a server with "
         "server = broker.listen(port=0) and connect to server.url"
     )

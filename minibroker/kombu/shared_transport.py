@@ -15,13 +15,15 @@ from .conversions import base, exceptions, pyamqp
 from .shared_connection import SharedConnection
 
 SCHEME = "minibroker+file"
-URL_PARAMETERS = ("compress", "fsync", "shared")
+STORAGE_OPTIONS = ("compress", "fsync")
+"""The transport options and URL parameters that are passed to `shared.connect`."""
+URL_PARAMETERS = (*STORAGE_OPTIONS, "shared")
 """`shared` has no effect. It is accepted so that a prefix is enough to adapt the client's URL."""
-PYAMQP_OPTIONS = frozenset({
-    "client_properties", "confirm_publish", "connect_timeout", "on_blocked", "on_unblocked",
-    "read_timeout", "write_timeout",
+CONNECTION_OPTIONS = frozenset({
+    "blocked_timeout", "client_properties", "confirm_publish", "connect_timeout", "on_blocked",
+    "on_unblocked", "read_timeout", "write_timeout",
 })  # fmt: skip
-"""The transport options that are passed to py-amqp."""
+"""The transport options that are passed to `SharedConnection`."""
 
 
 def names_directory(client: Any) -> bool:
@@ -51,7 +53,9 @@ def _parse_url(client: Any) -> tuple[str, dict[str, str]]:
         raise ValueError(f"minibroker+{client.hostname} does not name a directory: {usage}")
     for name, _ in query:
         if name not in URL_PARAMETERS:
-            hint = did_you_mean(name, URL_PARAMETERS) or "; available: compress, fsync"
+            hint = (
+                did_you_mean(name, URL_PARAMETERS) or f"; available: {', '.join(STORAGE_OPTIONS)}"
+            )
             raise ValueError(f"unknown parameter {name!r} in broker URL{hint}")
     return directory, dict(query)
 
@@ -93,7 +97,7 @@ class SharedTransport(pyamqp.Transport):  # type: ignore[misc]  # Kombu has no t
         Raises:
             amqp.exceptions.RecoverableConnectionError: The directory is locked or corrupt.
             OSError: The directory is not writable, or the broker did not answer in time.
-            ValueError: `fsync` or `compress` is invalid.
+            ValueError: A transport option is invalid.
         """
         client = self.client
         options = {
@@ -103,24 +107,23 @@ class SharedTransport(pyamqp.Transport):  # type: ignore[misc]  # Kombu has no t
             **self._parameters,
             **client.transport_options,
         }
+        blocked_timeout = options.get("blocked_timeout")
+        if not isinstance(blocked_timeout, int | float | None) or (blocked_timeout or 0) < 0:
+            raise ValueError(f"blocked_timeout must be seconds or None, got {blocked_timeout!r}")
         connection = SharedConnection(
             lambda: self._dial(options),
             virtual_host=client.virtual_host,
             login_method="PLAIN",
-            **{name: value for name, value in options.items() if name in PYAMQP_OPTIONS},
+            **{name: value for name, value in options.items() if name in CONNECTION_OPTIONS},
         )
         connection.client = client
         connection.connect()
         return connection
 
     def _dial(self, options: dict[str, Any]) -> socket.socket:
+        storage = {name: options[name] for name in STORAGE_OPTIONS if name in options}
         try:
-            return shared.connect(
-                self._directory,
-                fsync=options["fsync"],
-                compress=options.get("compress"),
-                timeout=options["connect_timeout"],
-            )
+            return shared.connect(self._directory, timeout=options["connect_timeout"], **storage)
         except LogError as error:  # Kombu and Celery report and retry only connection errors
             text = f"cannot open the data directory {self._directory}: {error}"
             raise exceptions.RecoverableConnectionError(text) from error

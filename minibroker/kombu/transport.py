@@ -12,11 +12,13 @@ from ..errors import AMQPError
 from ..version import __version__
 from ..wire.amqp import spec
 from .brokers import address_of, brokers
+from .children import inform_children
 from .conversions import as_amqp_error, base, pyamqp, text
 from .kombu_channel import Channel
 from .kombu_connection import Connection
 from .misuse import detector
-from .shared_transport import PYAMQP_OPTIONS, SharedTransport, names_directory
+from .server_urls import reject_server_url
+from .shared_transport import CONNECTION_OPTIONS, STORAGE_OPTIONS, SharedTransport, names_directory
 
 NONSTANDARD_QOS_VERSIONS = (3, 3), (4, 0)
 """The range of RabbitMQ versions (end exclusive) in which `global` in qos is nonstandard."""
@@ -31,7 +33,7 @@ OPTIONS = frozenset({
     "interval_max", "interval_start", "interval_step", "max_retries", "on_blocked", "on_unblocked",
 })  # fmt: skip
 """The transport options that this transport or Kombu itself reads."""
-SHARED_OPTIONS = OPTIONS | PYAMQP_OPTIONS | {"compress", "fsync"}
+SHARED_OPTIONS = OPTIONS | CONNECTION_OPTIONS | set(STORAGE_OPTIONS)
 """The transport options of `minibroker+file://`."""
 
 
@@ -100,6 +102,7 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
 
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
+        inform_children()
         if "celery.apps.beat" in sys.modules:  # beat does not connect until its first task is due
             detector.check_celery_command(address_of(client).name)
 
@@ -116,9 +119,11 @@ class Transport(base.Transport):  # type: ignore[misc]  # Kombu has no type hint
         Raises:
             amqp.exceptions.NotAllowed: The virtual host does not exist, the user has no access to
                 it, or this process was forked from the one that owns the broker.
+            ValueError: The URL names a server.
         """
         _warn_of_misspelled(self.client.transport_options or {}, OPTIONS)
         address = address_of(self.client)
+        reject_server_url(self.client, address)
         try:
             broker = brokers.find(address.name)
             inner = broker.connect(address.vhost, address.user)

@@ -116,7 +116,7 @@ def test_existing_alias_is_not_overwritten(
         monkeypatch.delitem(table.TRANSPORT_ALIASES, name)
     monkeypatch.setitem(table.TRANSPORT_ALIASES, NAMES[0], "mine:Transport")
     make_known()
-    assert [table.TRANSPORT_ALIASES[name] for name in NAMES] == ["mine:Transport", CLASS, CLASS]
+    assert [table.TRANSPORT_ALIASES[name] for name in NAMES] == ["mine:Transport", *[CLASS] * 3]
 
 
 PTH_FILE = Path(minibroker.kombu.__file__).with_name("minibroker_kombu.pth")

@@ -6,5 +6,5 @@ from PyInstaller.utils.hooks import collect_submodules
 
 hiddenimports = [
     *collect_submodules("minibroker.kombu"), "amqp", "amqp.exceptions", "amqp.protocol",
-    "kombu.transport.base", "kombu.transport.pyamqp", "kombu.utils.text",
+    "kombu.exceptions", "kombu.transport.base", "kombu.transport.pyamqp", "kombu.utils.text",
 ]  # fmt: skip

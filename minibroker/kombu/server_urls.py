@@ -1,0 +1,75 @@
+"""Rejects the URLs that name a server, which Kombu would map to an in-process broker.
+
+`minibroker://host:port` is a server to `minibroker_client`, and `minibroker serve` prints it. Kombu
+also passes every `minibroker+anything://` to this transport.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import Any
+
+from ..common.urls import read_url, write_url
+from .brokers import Address, brokers
+from .conversions import kombu_transport
+from .misuse import detector
+
+ALTERNATIVES = (
+    "minibroker+file:///path/to/directory for a data directory, or minibroker+memory://name for an "
+    "in-process broker"
+)
+
+
+def reject_server_url(client: Any, address: Address) -> None:
+    """Raise a `ValueError` that names the right URL if a `kombu.Connection` names a server.
+
+    A host name without a port is a valid broker name, so it causes at most a warning.
+    """
+    scheme, has_prefix, _ = (client.hostname or "").lower().partition("://")
+    if has_prefix and scheme != "memory":
+        raise ValueError(_prefix_error(scheme))
+    if has_prefix or client.transport_cls == "minibroker+memory":
+        return
+    host, port = client.hostname or "", _port_of(client)
+    is_tls = client.transport_cls == "minibrokers"
+    url = write_url(
+        "amqps" if is_tls else "amqp",
+        host or "localhost",
+        port,
+        "" if address.vhost == "/" else address.vhost,
+        client.userid,
+        "PASSWORD" if client.password else "",
+    )
+    advice = f"use {url} for that server, {ALTERNATIVES}"
+    if is_tls:
+        raise ValueError(f"Kombu cannot connect to a server with minibrokers://: {advice}")
+    if brokers.is_overridden(address.name):
+        return
+    names_server = bool(host and port) or _is_ip_address(host)
+    if names_server and not (address.name and brokers.is_exposed(address.name)):
+        raise ValueError(f"Kombu cannot connect to a server with minibroker://: {advice}")
+    if port or (("." in host or client.password) and not brokers.is_exposed(address.name)):
+        detector.warn(f"To Kombu, minibroker://{host} is an in-process broker", advice)
+
+
+def _prefix_error(scheme: str) -> str:
+    if scheme.partition("+")[0] in kombu_transport.TRANSPORT_ALIASES:
+        server = f"{scheme}://... without the prefix"
+    else:
+        server = "amqp://host:port/ for a server"
+    return f"minibroker+{scheme}:// is not supported by Kombu: use {server}, {ALTERNATIVES}"
+
+
+def _port_of(client: Any) -> int | None:
+    """Return the port. After a failover to a URL without one, Kombu keeps the previous port."""
+    urls = [read_url(each) for each in client.alt if each.startswith("minibroker")]
+    port: int | None = client.port
+    return port if not urls or any(each.port == port for each in urls) else None
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
