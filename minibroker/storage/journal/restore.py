@@ -336,7 +336,7 @@ class _QueueFiller:
 
     def _put_unacked(self, seq: int, position: int) -> None:
         """Restore an entry that was unacked when the process ended."""
-        message, expires = self._load(position)
+        message, _, expires = self._load(position)
         entry: Entry
         if isinstance(self.queue, QuorumQueue):
             entry = self.queue.restore_entry(message, seq, expires)
@@ -352,9 +352,10 @@ class _QueueFiller:
         if not isinstance(queue, QuorumQueue):
             raise ValueError(f"classic queue {queue.name!r} has a quorum queue's entries")
         self.store.journal.log.add_usage(row.position, 1, row.share)
-        message, expires = self._load(row.position)
+        message, original_seq, expires = self._load(row.position)
         entry = queue.restore_entry(message, seq, expires, row.deliveries, row.acquired)
         assert isinstance(entry, QuorumEntry)
+        entry.original_seq = original_seq
         self.store.on_paged_in([entry])
         if seq in self.state.delivered:
             self.lost.append(entry)
@@ -366,7 +367,7 @@ class _QueueFiller:
         else:
             self.requeued.append(entry)
 
-    def _load(self, position: int) -> tuple[Message, int | None]:
-        """Load the message at a position, and return it with its entry's expiry time."""
-        [(message, _, expires)] = self.store.journal.reader.read([position], self.store.store_id)
-        return message, self.store.journal.clock.corrected_time(position, expires)
+    def _load(self, position: int) -> tuple[Message, int, int | None]:
+        """Load the message at a position, with its original sequence number and expiry time."""
+        [(message, seq, expires)] = self.store.journal.reader.read([position], self.store.store_id)
+        return message, seq, self.store.journal.clock.corrected_time(position, expires)

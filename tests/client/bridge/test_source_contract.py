@@ -124,7 +124,7 @@ def test_equal_messages_get_different_ids_that_survive_redelivery(
     assert not caplog.records
 
 
-@pytest.mark.parametrize("queue_type", ["classic", "priority"])
+@every_queue_type
 def test_an_id_survives_a_restart_and_a_switch_of_access(source, forward, queue_type):
     source.declare(QUEUES[queue_type])
     moment = datetime(2030, 1, 1, microsecond=5, tzinfo=timezone(timedelta(hours=2)))
