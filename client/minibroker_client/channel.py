@@ -30,6 +30,7 @@ from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.publishes import nack_error
 from .lifecycle.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, as_socket_channel, run
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
+from .protocol.deadlines import ReplyDeadline
 from .protocol.method_fields import body_bytes
 from .queue_arguments import to_rabbitmq_queue_arguments
 from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
@@ -168,7 +169,19 @@ class Channel:
                 # Any call on a closed channel raises the broker's error once.
                 self.current.call(spec.BasicRecover(requeue=True))
             run(lifecycle.reopen(self._connection_lifecycle.open_transport()))
-            lifecycle.consumers.notify_dropped()
+            with ReplyDeadline(None):
+                lifecycle.consumers.notify_dropped()
+
+    def _reopen_within(self, timeout: float | None) -> None:
+        with ReplyDeadline(timeout):
+            self._reopen()
+
+    def _reopen_and_send(
+        self, exchange: str, routing_key: str, body: bytes, record: Any, mandatory: bool = False,
+        timeout: float | None = None,
+    ) -> object:  # fmt: skip
+        self._reopen_within(timeout)
+        return self.send(exchange, routing_key, body, record, mandatory, timeout)
 
     def _count_lost_publishes(self) -> int:
         old, lifecycle = self.current, self.lifecycle
@@ -201,7 +214,7 @@ class Channel:
         if buffer is not None and not self.transactional:
             return partial(buffer.send, self, self._connection_lifecycle)
         if state is _FAILED:
-            return partial(self._reopen_and_call, "send")
+            return self._reopen_and_send
         if self.transactional:
             return self._send_in_transaction
         if not self.confirming:
@@ -482,7 +495,9 @@ class Channel:
             MessageReturned: In confirm mode, a mandatory message was unroutable and
                 `events["basic_return"]` has no callback.
         """
-        record = self.raw.properties(properties or {})
+        if self.lifecycle.state is _FAILED:
+            self._reopen_within(timeout)
+        record = self.current.properties(properties or {})
         self.publish_record(
             exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
         )
@@ -500,7 +515,7 @@ class Channel:
         """Publish like `publish`, with a properties record from `raw.properties`."""
         lifecycle = self.lifecycle
         if lifecycle.state is _FAILED:
-            self._reopen()
+            self._reopen_within(timeout)
         if confirm_timeout is None or not lifecycle.confirming:
             self.send(exchange, routing_key, body, record, mandatory, timeout)
             return
@@ -532,7 +547,14 @@ class Channel:
             expected = publishes.expect_return(exchange, routing_key, body_bytes(body), record)
         try:
             number = raw.publish(exchange, routing_key, body, record, mandatory, timeout)
-            acked = raw.confirmed(number, confirm_timeout)
+            if (
+                timeout is None
+                or confirm_timeout is not None
+                or not (socket := as_socket_channel(raw))
+            ):
+                acked = raw.confirmed(number, confirm_timeout)
+            else:
+                acked = socket.wait_unless_stalled(partial(raw.confirmed, number), timeout)
         finally:
             if expected is not None:
                 returned = publishes.finish(expected, confirmed=acked is not None)
@@ -559,6 +581,9 @@ class Channel:
             self.lifecycle.publishes.expect_unawaited_return()
         raw.publish(exchange, routing_key, body, record, mandatory, timeout)
         if raw.unconfirmed >= self._window:
+            if timeout is not None and (socket := as_socket_channel(raw)):
+                wait = partial(raw.wait_for_answers, self._window // 2)
+                socket.wait_unless_stalled(wait, timeout)
             self.wait_for_confirms(self._window // 2)
 
     def wait_for_confirms(self, outstanding: int = 0, timeout: float | None = None) -> None:
@@ -578,7 +603,9 @@ class Channel:
             flush = partial(self.client.buffer.flush, timeout)
             self.client.call_in_scope(flush, lifecycle=self._connection_lifecycle)
             return
-        raw, publishes = self.raw, self.lifecycle.publishes
+        if self.lifecycle.state is _FAILED:
+            self._reopen_within(timeout)
+        raw, publishes = self.current, self.lifecycle.publishes
         publishes.raise_if_lost()
         nacked = raw.wait_for_confirms(outstanding, timeout)
         if nacked:

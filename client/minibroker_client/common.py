@@ -14,6 +14,7 @@ from uuid import NAMESPACE_OID, uuid4, uuid5
 from .channel import Channel
 from .exchange import Exchange
 from .message import Message
+from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .serialization import registry
 from .utils import uuid
@@ -243,7 +244,8 @@ def drain_consumer(
 
     consumer.callbacks = [keep]
     try:
-        consumer._start_prefetching(max_messages=limit)
+        with ReplyDeadline(timeout):
+            consumer._start_prefetching(max_messages=limit)
         for _ in eventloop(
             consumer.channel.client, limit=limit, timeout=timeout, ignore_timeouts=True
         ):
@@ -255,7 +257,8 @@ def drain_consumer(
                     callback(body, message)
                 yield body, message
     finally:
-        consumer._stop_consuming()
+        with ReplyDeadline(None if timeout is None else 0):
+            consumer._stop_consuming()
         buffer.clear()  # auto-ack messages, which cannot be requeued
 
 
@@ -282,7 +285,8 @@ def itermessages(
     Returns:
         An iterator of `(body, message)` pairs.
     """
-    consumer = conn.Consumer(queues=[queue], channel=channel, **kwargs)
+    with ReplyDeadline(timeout):
+        consumer = conn.Consumer(queues=[queue], channel=channel, **kwargs)
     return drain_consumer(consumer, limit=limit, timeout=timeout, callbacks=callbacks)
 
 

@@ -39,6 +39,7 @@ from .lifecycle.reconnect import (
 from .lifecycle.steps import run
 from .lifecycle.topology import Topology
 from .producer import Producer
+from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .reconnecting_channel import open_channel
 from .resilience.buffering.offline import OFFLINE
@@ -415,7 +416,8 @@ class Connection:
         if default is not None and not default.lifecycle.needs_reopening():
             self._default_channel = None
         resume = None if self.buffer is None else partial(self.buffer.on_connected, lifecycle)
-        run(lifecycle.establish(transport, self.monotonic(), resume))
+        with ReplyDeadline(None):  # an interrupted recovery would have to start again
+            run(lifecycle.establish(transport, self.monotonic(), resume))
         lifecycle.wake_watcher()
 
     def _address(self, timeout: float | None) -> Address:
@@ -514,7 +516,7 @@ class Connection:
             raise ConnectionLost("the connection is closed")
         try:
             if transport is None or lifecycle.has_interrupted_consumers:
-                transport = self._prepare_to_drain(lifecycle)
+                transport = self._prepare_to_drain(lifecycle, timeout)
             transport.drain(timeout)
         except TimeoutError:
             raise
@@ -564,11 +566,15 @@ class Connection:
                 raise RuntimeError("the connection already has a watcher: close that one first")
             return Watcher(self.connect(), schedule)
 
-    def _prepare_to_drain(self, lifecycle: Lifecycle) -> TransportConnection:
+    def _prepare_to_drain(
+        self, lifecycle: Lifecycle, timeout: float | None = None
+    ) -> TransportConnection:
         """Connect if there is no transport, and restart the consumers of failed channels."""
         if lifecycle.transport is None:
             self.call_in_scope(self.connect, lifecycle=lifecycle)
-        lifecycle.restart_interrupted_consumers(lambda channel: channel.facade._reopen())
+        lifecycle.restart_interrupted_consumers(
+            lambda each: cast("Channel", each.facade)._reopen_within(timeout)
+        )
         return lifecycle.transport or lifecycle.open_transport()  # a lost one raises its own error
 
     def _recover_and_drain(
@@ -583,7 +589,7 @@ class Connection:
             try:
                 self._reconnect(lifecycle, left)
                 transport = lifecycle.transport
-                self._prepare_to_drain(lifecycle).drain(left)
+                self._prepare_to_drain(lifecycle, left).drain(left)
                 return
             except TimeoutError:
                 raise

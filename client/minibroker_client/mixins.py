@@ -17,6 +17,7 @@ from .connection import Connection
 from .consumer import Consumer
 from .message import Message
 from .producer import Producer
+from .protocol.deadlines import ReplyDeadline
 from .utils.limits import TokenBucket
 from .utils.objects import cached_property
 
@@ -181,7 +182,7 @@ class ConsumerMixin:
             TimeoutError: No event arrived for `timeout` seconds.
         """
         elapsed = 0.0
-        with self.consumer_context(**kwargs) as (connection, _, _):
+        with ExitStack() as closing, self.consumer_context(**kwargs) as (connection, _, _):
             for _ in range(limit) if limit else count():
                 if self.should_stop:
                     break
@@ -192,6 +193,7 @@ class ConsumerMixin:
                     connection.heartbeat_check()
                     elapsed += safety_interval
                     if timeout and elapsed >= timeout:
+                        closing.enter_context(ReplyDeadline(0))  # the broker may have stalled
                         raise
                 except OSError:
                     if not self.should_stop:

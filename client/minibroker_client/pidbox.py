@@ -26,6 +26,7 @@ from .exchange import Exchange
 from .matcher import match
 from .message import Message
 from .producer import Producer
+from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .utils.functional import maybe_evaluate, reprcall
 
@@ -321,7 +322,9 @@ class Mailbox:
         """Send a command to the nodes in `destination`, the nodes that match `pattern`, or all."""
         if not isinstance(destination, list | tuple | type(None)):
             raise ValueError(f"destination must be a list of node names, got {destination!r}")
-        chan = channel or self._connection().default_channel
+        deadline = ReplyDeadline(timeout if reply else None)
+        with deadline:
+            chan = channel or self._connection().default_channel
         command_body = {
             "method": command, "arguments": dict(arguments or {}), "destination": destination,
             "pattern": pattern, "matcher": matcher,
@@ -333,10 +336,12 @@ class Mailbox:
         ticket = uuid()
         queue = self.reply_queue.bind(chan)
         if reply:
-            maybe_declare(queue)
+            with deadline:
+                maybe_declare(queue)
             to = {"exchange": self.reply_exchange.name, "routing_key": queue.routing_key}
             command_body |= {"ticket": ticket, "reply_to": to}
-        self._publish(command_body, self.exchange, "", headers, chan, serializer)
+        with deadline:
+            self._publish(command_body, self.exchange, "", headers, chan, serializer)
         if not reply:
             return []
         return self._collect(queue, ticket, limit or len(destination or ()), timeout, callback)
@@ -361,8 +366,12 @@ class Mailbox:
                 callback(body)
 
         try:
-            with consumers.Consumer(
-                queue.channel, [queue], callbacks=[take], accept=self.accept, no_ack=True
+            with (
+                ReplyDeadline(timeout),
+                consumers.Consumer(
+                    queue.channel, [queue], callbacks=[take], accept=self.accept, no_ack=True
+                ),
+                ReplyDeadline(None),
             ):
                 while not limit or len(replies) < limit:
                     self._connection().drain_events(timeout=timeout)

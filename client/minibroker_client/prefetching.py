@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from minibroker.wire.properties import PSEUDO_QUEUE
 
 from .message import ReceivedMessage, SettledMessage
+from .protocol.deadlines import ReplyTimeout
 
 Settled = TypeVar("Settled", bound=SettledMessage)
 
@@ -41,7 +42,10 @@ def without_consumer_timeout(arguments: Mapping[str, Any] | None) -> dict[str, A
 
 def ack_and_convert(message: ReceivedMessage, kind: type[Settled]) -> Settled:
     """Ack a prefetched message and return a copy of it as an auto-acked message of class `kind`."""
-    message.ack()
+    try:  # noqa: SIM105 -- hot path
+        message.ack()
+    except ReplyTimeout:
+        pass  # the ack takes effect later, so raising would lose the message
     channel = message.channel
     assert channel is not None
     converted = kind(message._delivery, channel, message.accept)

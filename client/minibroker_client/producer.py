@@ -17,6 +17,7 @@ from .exceptions import NotBoundError, RecoverableConnectionError
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
 from .message import Message, copied
 from .message_groups import with_group_headers
+from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .queue_arguments import milliseconds
 from .resilience.retry import RetryPolicy
@@ -384,6 +385,22 @@ class Producer:
             self._declare_and_publish(request)
 
     def _declare_and_publish(self, request: _PublishRequest) -> None:
+        if request.timeout is None:
+            channel, record = self._declare_for(request)
+            timeout = None
+        else:
+            with ReplyDeadline(request.timeout):
+                channel, record = self._declare_for(request)
+            timeout = channel.client.time_left()
+        channel.publish_record(
+            request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
+            request.confirm_timeout,
+        )  # fmt: skip
+        if not (self.auto_declare and self._exchange.name) or self._exchange.can_cache_declaration:
+            self._fast_channel = channel
+
+    def _declare_for(self, request: _PublishRequest) -> tuple[Channel, Any]:
+        """Declare the entities of a publish, and return its channel and properties record."""
         channel, needed, kind = self.channel, request.declare, request.kind
         if self.auto_declare and self._exchange.name:
             needed = [*needed, self._exchange]
@@ -392,13 +409,7 @@ class Producer:
         record = self._property_cache.get(kind) or self._cache_record(kind)
         if request.own is not None:
             record = with_message_properties(record, request.own) or self._record(kind, request.own)
-        timeout = None if request.timeout is None else channel.client.time_left()
-        channel.publish_record(
-            request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
-            request.confirm_timeout,
-        )  # fmt: skip
-        if not (self.auto_declare and self._exchange.name) or self._exchange.can_cache_declaration:
-            self._fast_channel = channel
+        return channel, record
 
     def _declare_all(self, needed: list[Exchange | Queue], channel: Channel) -> None:
         """Declare the entities that have not yet been declared on this connection.

@@ -23,8 +23,9 @@ from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.steps import TRANSPORT_ERRORS, run
 from .message import ReceivedMessage, SettledMessage
 from .prefetching import ack_and_convert
+from .protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline, time_until
 from .queue import Queue
-from .transport.base import Delivery, TransportChannel
+from .transport.base import Delivery, Fetched, TransportChannel
 
 PULLING_SCHEMES = frozenset({"file", "memory"})
 """The URL schemes on which `get` does not prefetch by default. Over a network, a round trip per
@@ -54,7 +55,9 @@ class Puller:
     The consumer decodes each message, and one of its callbacks must add the message to its buffer.
     """
 
-    def __init__(self, consumer: Consumer, queue: Queue) -> None:
+    def __init__(self, consumer: Consumer, queue: Queue, in_process: bool) -> None:
+        self._in_process = in_process
+        """Whether requests never wait for a reply, so that they need no deadline."""
         self._consumer = consumer
         self._queue = queue
         self._ignores_prefetch = has_delivery_limit(queue.queue_arguments)
@@ -80,10 +83,15 @@ class Puller:
             return None
         if consumer._active or len(consumer._queues) > 1:
             return None
-        buffer, end = consumer._buffer, None
+        buffer = consumer._buffer
+        end = deadline = None if timeout is None or self._in_process else monotonic() + timeout
         while not buffer:
             try:
-                fetched = channel.raw.get(self._queue.name, self._auto_ack)
+                fetched = (
+                    channel.raw.get(self._queue.name, self._auto_ack)
+                    if deadline is None
+                    else self._fetch_until(deadline)
+                )
             except channel.client.recoverable_connection_errors:
                 if not self._is_handled_by_draining():
                     raise
@@ -96,8 +104,25 @@ class Puller:
                 self._receive(fetched[0])
         message = buffer.popleft()
         if no_ack and not self._auto_ack:
-            return ack_and_convert(message, SettledMessage)
+            return (
+                ack_and_convert(message, SettledMessage)
+                if deadline is None
+                else self._ack_until(deadline, message)
+            )
         return message
+
+    def _fetch_until(self, end: float) -> Fetched | None:
+        token = current_deadline.set(end)  # `ReplyDeadline`, inlined for the hot path
+        try:
+            return self._channel.raw.get(self._queue.name, self._auto_ack)
+        except ReplyTimeout:
+            raise Empty from None
+        finally:
+            current_deadline.reset(token)
+
+    def _ack_until(self, end: float, message: ReceivedMessage) -> SettledMessage:
+        with ReplyDeadline(end - monotonic()):
+            return ack_and_convert(message, SettledMessage)
 
     def _update_receiver(self, no_ack: bool) -> Channel:
         channel = self._consumer.channel
@@ -126,25 +151,37 @@ class Puller:
         Raises:
             queue.Empty: No message arrived before the monotonic time `end`.
         """
-        channel = self._channel
+        channel, buffer = self._channel, self._consumer._buffer
         if end is not None and end <= monotonic() and not channel.current.closed:
             raise Empty
         arrived: list[tuple[Delivery, TransportChannel]] = []
         tag, expired = f"{self._consumer.tag_prefix or 'ctag'}{next(Consumer._tags)}", False
+        deadline, is_waiting = ReplyDeadline(time_until(end)), True
+
+        def on_delivery(delivery: Delivery) -> None:
+            if is_waiting:
+                arrived.append((delivery, channel.current))
+            else:  # an auto-ack message from a broker that answered the cancel late
+                self._receive(delivery)
+
         try:
-            self._consume(tag, lambda delivery: arrived.append((delivery, channel.current)))
-            while not (arrived or expired) and tag in channel.consumers:
+            with deadline:
+                self._consume(tag, on_delivery)
+            while not (arrived or expired or buffer) and tag in channel.consumers:
                 try:
-                    channel.client.drain_events(None if end is None else max(0, end - monotonic()))
+                    channel.client.drain_events(time_until(end))
                 except TimeoutError:
                     expired = True
             # A message that arrives during the cancel is returned too, instead of being requeued.
-            channel.stop_consumer(tag, dispatch=True)
+            with deadline:
+                channel.stop_consumer(tag, dispatch=True)
         except BaseException:
-            self._abandon(tag, arrived)
+            with deadline:
+                self._abandon(tag, arrived)
             raise
+        is_waiting = False
         deliveries = [each for each, source in arrived if self._auto_ack or not source.closed]
-        if expired and not deliveries:
+        if expired and not (deliveries or buffer):
             raise Empty
         return deliveries
 

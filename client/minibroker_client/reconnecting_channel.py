@@ -17,6 +17,7 @@ from .exceptions import LeaseLost
 from .lifecycle.channel import ChannelState
 from .lifecycle.deliveries import DeliveryBuffer
 from .message import Message
+from .protocol.deadlines import current_deadline, time_until
 from .transport.base import Delivery
 
 if TYPE_CHECKING:
@@ -38,7 +39,11 @@ def open_channel(connection: Connection, confirm: bool) -> Channel:
 
 
 def _with_reconnects(
-    connection: Connection, lifecycle: Lifecycle, call: Callable[[], T], on: Channel | None = None
+    connection: Connection,
+    lifecycle: Lifecycle,
+    call: Callable[[], T],
+    on: Channel | None = None,
+    timeout: float | None = None,
 ) -> T:
     """Repeat a call on a new transport connection for as long as it fails by losing the old one."""
     for _ in range(MAX_RECONNECTS):
@@ -51,7 +56,10 @@ def _with_reconnects(
             if lifecycle.closed or not is_lost:
                 raise
             logger.info("the connection was lost, reconnecting: %s", error)
-        connection._reconnect(lifecycle)
+        limit = time_until(current_deadline.get()) if timeout is None else timeout
+        if limit is not None:  # even a short timeout must allow a new broker process to start
+            limit = max(limit, connection.parameters.connect_timeout or 0)
+        connection._reconnect(lifecycle, limit)
     return call()
 
 
@@ -65,10 +73,10 @@ class ReconnectingChannel(Channel):
 
     _send_once: Callable[..., object]
 
-    def _repeating(self, call: Callable[[], T]) -> T:
+    def _repeating(self, call: Callable[[], T], timeout: float | None = None) -> T:
         if self.lifecycle.closed:
             return call()
-        return _with_reconnects(self.client, self._connection_lifecycle, call, self)
+        return _with_reconnects(self.client, self._connection_lifecycle, call, self, timeout)
 
     def _choose_send(self, state: ChannelState) -> Callable[..., object]:
         self._send_once = super()._choose_send(state)
@@ -76,7 +84,7 @@ class ReconnectingChannel(Channel):
 
     def _send(self, *message: Any) -> object:
         if not self.transactional:
-            return self._repeating(lambda: self._send_once(*message))
+            return self._repeating(lambda: self._send_once(*message), *message[5:])
         if self.current.lost and not self.lifecycle.closed:  # an earlier call has raised the loss
             self.client._reconnect(self._connection_lifecycle)
         return self._send_once(*message)
@@ -84,7 +92,7 @@ class ReconnectingChannel(Channel):
     def publish_record(self, *message: Any, **options: Any) -> None:
         """Publish like `Channel.publish_record`."""
         publish = partial(super().publish_record, *message, **options)
-        return publish() if self.transactional else self._repeating(publish)
+        return publish() if self.transactional else self._repeating(publish, *message[5:6])
 
     def _call(self, method: spec.MethodRecord) -> Any:
         return self._repeating(partial(super()._call, method))

@@ -19,7 +19,14 @@ from .consumer import Consumer
 from .exchange import Exchange
 from .message import Message, ReceivedMessage
 from .producer import Producer
-from .pulling import Puller, can_pull
+from .protocol.deadlines import (
+    REPLY_GRACE,
+    ReplyDeadline,
+    ReplyTimeout,
+    current_deadline,
+    time_until,
+)
+from .pulling import PULLING_SCHEMES, Puller, can_pull
 from .queue import Queue
 from .settings.spelling import suggest_keywords
 
@@ -64,8 +71,11 @@ class SimpleBase:
         self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
         self._consuming = False
+        self._in_process = self.channel.client.parameters.transport in PULLING_SCHEMES and (
+            not self.channel.client.parameters.is_shared_directory
+        )
         if can_pull(self.queue, self.channel.client.parameters.transport):
-            self._puller = Puller(consumer, self.queue)
+            self._puller = Puller(consumer, self.queue, self._in_process)
         me = ref(self)
 
         def receive(_: Any, message: Any) -> None:
@@ -111,7 +121,7 @@ class SimpleBase:
             The message. Ack it unless `no_ack` is set.
 
         Raises:
-            queue.Empty: No message arrived in time.
+            queue.Empty: No message arrived in time, or the broker is not responding.
             NotFound: The queue was deleted, before or during the wait.
         """
         if not block:
@@ -123,10 +133,32 @@ class SimpleBase:
                 pulled = self._puller.pull(self.no_ack, timeout)
                 if pulled is not None:
                     return pulled
-            self.consumer._start_prefetching(self.no_ack)
-            self._consuming = True
+            timeout = self._start_consuming(timeout)
         message = self._wait(timeout)
-        return self.consumer._hand_out(message) if self.consumer._ack_on_read_tags else message
+        if not self.consumer._ack_on_read_tags:
+            return message
+        if timeout is None or self._in_process:
+            return self.consumer._hand_out(message)
+        token = current_deadline.set(0)  # `ReplyDeadline(0)`, inlined for the hot path
+        try:
+            return self.consumer._hand_out(message)
+        finally:
+            current_deadline.reset(token)
+
+    def _start_consuming(self, timeout: float | None) -> float | None:
+        """Start or restart the consumer, and return the rest of `timeout`."""
+        consumer, start = self.consumer, monotonic()
+        try:
+            with ReplyDeadline(timeout):
+                if self._consuming:
+                    consumer._stop_consuming()
+                consumer._start_prefetching(self.no_ack)
+        except ReplyTimeout:
+            raise Empty from None
+        self._consuming = True
+        if timeout is None or monotonic() - start < REPLY_GRACE:
+            return timeout  # a short timeout must still allow for the first delivery
+        return time_until(start + timeout)
 
     def _wait(self, timeout: float | None) -> ReceivedMessage:
         consumer, buffer = self.consumer, self.buffer
@@ -135,8 +167,7 @@ class SimpleBase:
             if not consumer._is_still_consuming():
                 # The broker cancelled the consumer. Restarting it raises `NotFound` if the queue
                 # was deleted and not declared again.
-                consumer._stop_consuming()
-                consumer._start_prefetching(self.no_ack)
+                timeout = self._start_consuming(timeout)
             try:
                 self.channel.client.drain_events(timeout)
             except TimeoutError:

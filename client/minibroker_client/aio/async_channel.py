@@ -438,7 +438,7 @@ class Channel:
             properties: Message properties by their AMQP names, including `headers`.
             mandatory: Ask the broker to return the message if it is unroutable.
             timeout: Maximum time to wait while the broker blocks publishers or accepts no data, in
-                seconds. It does not limit the wait for a broker's confirm. On a backend, it limits
+                seconds. It does not limit the wait for a slow confirm. On a backend, it limits
                 the whole call.
 
         Raises:

@@ -157,12 +157,25 @@ class SocketChannel(Protocol):
         """The channel's connection."""
         ...
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the broker is blocking the connection's publishers."""
+        ...
+
     def wait_while_blocked(self, timeout: float | None) -> None:
         """Block until the broker accepts publishes, or raise `PublisherBlocked` after `timeout`.
 
         The timeout of `publish` covers both flow control and a full send buffer. Call this first to
         give flow control a different one. Only for the blocking client.
         """
+
+    def wait_unless_stalled(self, wait: Callable[[float], T], timeout: float) -> T:
+        """Call `wait(seconds)` until it returns, on behalf of a publish that has a `timeout`.
+
+        Raises `TimeoutError` or `PublisherBlocked` if the broker has stopped reading. A confirm
+        that is only slow is no error. Only for the blocking client.
+        """
+        ...
 
     def may_refuse_nack(self, delivery: Delivery) -> bool:
         """Return whether nacking a delivery might make the broker close the connection."""

@@ -33,6 +33,8 @@ from ..transport.base import (
 from ..transport.dialling import masked_url
 from ..transport.property_records import make_record, to_field_table
 from ..transport.released import ReleasedMethods
+from . import deadlines
+from .deadlines import ReplyTimeout
 from .deliveries import Inbox, Route, SocketDelivery, Subscription
 from .method_fields import validate_fields
 from .shell import PendingAnswer, Shell, answered, stall_error
@@ -73,6 +75,8 @@ class ProtocolChannel(ReleasedMethods):
         """
         self.waiting: deque[PendingAnswer] = deque()
         """Pending replies, in request order."""
+        self._late_gets: dict[tuple[str, bool], PendingAnswer] = {}
+        """The abandoned `basic.get` that the next one continues, by queue and `no_ack`."""
         self.consumers: dict[str, Subscription] = {}
         self.confirms = PublishTracker()
         self.confirming = False
@@ -98,6 +102,11 @@ class ProtocolChannel(ReleasedMethods):
         return self
 
     @property
+    def is_blocked(self) -> bool:
+        """Whether the broker is blocking the connection's publishers."""
+        return self.connection.blocked is not None
+
+    @property
     def unconfirmed(self) -> int:
         """The number of publishes that the broker has not confirmed yet."""
         return len(self.confirms.outstanding)
@@ -118,7 +127,16 @@ class ProtocolChannel(ReleasedMethods):
 
         Raises if the channel is closed.
         """
+        if type(method) is spec.BasicQos:
+            return self._wait_until_deadline(self.request(method))
         return self.connection.shell.perform(self.request(method))
+
+    def _wait_until_deadline(self, pending: PendingAnswer) -> Any:
+        """Wait for a reply that has no content, and continue without it after a `ReplyDeadline`."""
+        try:
+            return self.connection.shell.perform(pending)
+        except ReplyTimeout:
+            return None
 
     def request(
         self, method: MethodRecord, convert: Callable[[Any], Any] | None = None
@@ -188,6 +206,31 @@ class ProtocolChannel(ReleasedMethods):
         when = partial(self.confirms.when_confirmed, number)
         return self._wait(when, partial(self.confirms.take, number), timeout)
 
+    def probe(self) -> Any:
+        """Raise `TimeoutError` if a confirm is late because the broker has stopped reading.
+
+        Over a network, only a blocked connection is tested, because the link may just be slow.
+        """
+        connection, pending = self.connection, answered("basic.cancel")
+        if connection.blocked is not None or connection.address.is_shared_directory:
+            pending = self.request(spec.BasicCancel(""))
+        return connection.shell.perform(pending, deadlines.REPLY_GRACE)
+
+    def wait_unless_stalled(self, wait: Callable[[float], Any], timeout: float) -> Any:
+        """Repeat a wait for confirms while the broker reads. See `SocketChannel`."""
+        while True:
+            with suppress(TimeoutError):
+                return wait(timeout or deadlines.REPLY_GRACE)
+            try:
+                self.probe()
+            except TimeoutError:
+                with suppress(TimeoutError):
+                    return wait(0)
+                raise self._stall_error(timeout) from None
+
+    def _stall_error(self, timeout: float) -> Exception:
+        return stall_error(timeout, 0)
+
     def answer(self, number: int) -> bool | None:
         """Return whether a publish was acked, or `None` if it is unconfirmed.
 
@@ -251,27 +294,30 @@ class ProtocolChannel(ReleasedMethods):
         method = spec.BasicConsume(
             queue, tag, False, no_ack, exclusive, False, to_field_table(arguments)
         )
-        return self._wait_or_undo(self.request(method, started), self._cancel_abandoned)
-
-    def _wait_or_undo(self, pending: PendingAnswer, undo: Callable[[Any], None]) -> Any:
-        """Wait for a reply that transfers a resource, such as a consumer or a message.
-
-        If the wait is interrupted, `undo` receives the reply's value when it arrives. This method
-        sends nothing itself.
-        """
+        pending = self.request(method, started)
         try:
             return self.connection.shell.perform(pending)
-        except BaseException:
-
-            def come() -> None:
-                if pending.error is None and not self.closed:
-                    undo(pending.value)
-
-            if pending.done:
-                come()
-            else:
-                pending.callback = come
+        except BaseException as error:
+            if tag and isinstance(error, ReplyTimeout):
+                return tag  # cancelling the consumer could delete an auto-delete queue
+            self._undo_on_reply(pending, self._cancel_abandoned)
             raise
+
+    def _undo_on_reply(self, pending: PendingAnswer, undo: Callable[[Any], None]) -> None:
+        """Pass the reply to an interrupted request to `undo`, now or when it arrives.
+
+        Use it for a reply that transfers a resource, such as a consumer or a message.
+        """
+
+        def on_reply() -> None:
+            if pending.error is None and not self.closed:
+                undo(pending.value)
+
+        with self.connection.guard:
+            if pending.done:
+                on_reply()
+            else:
+                pending.callback = on_reply
 
     def _cancel_abandoned(self, tag: str) -> None:
         """Cancel a consumer whose `consume` call was interrupted, and requeue its deliveries."""
@@ -302,7 +348,24 @@ class ProtocolChannel(ReleasedMethods):
         if self.closed:
             return self.connection.shell.perform(answered("basic.cancel", self._cancelled(tag)))
         pending = self.request(spec.BasicCancel(tag), lambda _: self._cancelled(tag))
-        return self._wait_or_undo(pending, self._requeue_abandoned)
+        try:
+            return self.connection.shell.perform(pending)
+        except BaseException as error:
+            self._undo_on_reply(pending, self._requeue_abandoned)
+            if not isinstance(error, ReplyTimeout):
+                raise
+        self._requeue_late_deliveries(tag)
+        return []
+
+    def _requeue_late_deliveries(self, tag: str) -> None:
+        """Keep deliveries from the callback of a consumer whose cancel is not answered yet."""
+        with self.connection.guard:
+            consumer = self.consumers.get(tag)
+            if consumer is not None and not consumer.no_ack:
+                consumer.callback = lambda delivery: self._requeue([delivery.tag])
+            for pending in list(self.waiting):
+                if pending.method == "basic.consume" and pending.tag == tag:
+                    self._undo_on_reply(pending, self._requeue_late_deliveries)
 
     def _requeue_abandoned(self, deliveries: list[SocketDelivery]) -> None:
         """Requeue the deliveries of an interrupted `cancel`; return auto-ack ones to the inbox."""
@@ -348,17 +411,40 @@ class ProtocolChannel(ReleasedMethods):
             return self.connection.shell.perform(answered("basic.nack"))
         self._requeue(mine)
         # Cancelling an unknown consumer tag is a harmless round trip (amqp 1.8.3.5).
-        return self.call(spec.BasicCancel(""))
+        return self._wait_until_deadline(self.request(spec.BasicCancel("")))
 
     def get(self, queue: str, no_ack: bool = False) -> Any:
         """Fetch one message with `basic.get`; the result is `None` if the queue is empty."""
-        pending = self.request(spec.BasicGet(queue, no_ack))
+        late = self._resume_get(queue, no_ack) if self._late_gets or self.waiting else None
+        pending = late or self.request(spec.BasicGet(queue, no_ack))
+        try:
+            return self.connection.shell.perform(pending)
+        except BaseException as error:
+            with self.connection.guard:
+                if not no_ack:  # an auto-ack message cannot be requeued
+                    self._undo_on_reply(pending, self._requeue_fetched)
+                if isinstance(error, ReplyTimeout):
+                    self._late_gets[queue, no_ack] = pending
+            raise
 
-        def not_got(fetched: Fetched | None) -> None:
-            if fetched is not None and not no_ack:  # an auto-ack message cannot be requeued
-                self._requeue([fetched.delivery.tag])
+    def _requeue_fetched(self, fetched: Fetched | None) -> None:
+        if fetched is not None:
+            self._requeue([fetched.delivery.tag])
 
-        return self._wait_or_undo(pending, not_got)
+    def _resume_get(self, queue: str, no_ack: bool) -> PendingAnswer | None:
+        """Return a timed-out `basic.get` to wait for again, so that messages stay in order."""
+        with self.connection.guard:
+            oldest = self.waiting[0] if self.waiting else None
+            late = self._late_gets.pop((queue, no_ack), None)
+            if late is not None and (not late.done or (no_ack and late.value)):
+                late.callback, late.abandoned = None, False
+                return late
+        if oldest is not None and oldest.abandoned:  # a late cancel may still requeue a message
+            for pending in list(self.waiting):
+                if pending.abandoned and pending.method == "basic.cancel" and pending.tag:
+                    with suppress(exceptions.AMQPError):  # the next request raises the cause
+                        self.connection.shell.perform(pending)
+        return None
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """Send `basic.nack`.
@@ -463,7 +549,7 @@ class ProtocolChannel(ReleasedMethods):
             return self.connection.shell.perform(answered("channel.close"))
         pending = self.request(spec.ChannelClose(200, "closed by the client"))
         self.closed = True
-        return self.connection.shell.perform(pending)
+        return self._wait_until_deadline(pending)
 
     def _discard_prefetched(self) -> None:
         """Drop prefetched deliveries that require an ack, because the broker has requeued them."""
@@ -500,13 +586,14 @@ class ProtocolChannel(ReleasedMethods):
         """
         waiting, self.waiting = self.waiting, deque()
         method = getattr(error, "method", "")
-        recipient = next((each for each in waiting if each.method == method), None)
+        awaited = [each for each in waiting if not each.abandoned]
+        recipient = next((each for each in awaited if each.method == method), None)
         if (
             recipient is None
-            and waiting
+            and awaited
             and not (method == "basic.publish" and self.confirms.has_waiters)
         ):
-            recipient = waiting[0]
+            recipient = awaited[0]
         self.error = error if recipient is None else None
         for pending in waiting:
             closed_error = exceptions.RecoverableConnectionError(
@@ -730,7 +817,11 @@ class ProtocolConnection:
         channel = self.channel_type(self, self._free_number(), listener)
         self.channels[channel.number] = channel
         pending = channel.request(spec.ChannelOpen(), lambda _: channel)
-        opened: MaybeAwaitable[ProtocolChannel] = self.shell.perform(pending)
+        try:
+            opened: MaybeAwaitable[ProtocolChannel] = self.shell.perform(pending)
+        except ReplyTimeout:
+            channel.close()
+            raise
         return opened
 
     def _free_number(self) -> int:

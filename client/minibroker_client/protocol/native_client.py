@@ -361,6 +361,10 @@ class NativeConnection(ProtocolConnection):
         self._taken += size
         if self._taken * 2 >= self._credit:
             self._grant()
+            if self.shell.congested:  # the broker may have stopped reading, so do not wait
+                with self.guard:
+                    self.shell.push()
+                return
             with suppress(exceptions.AMQPError, OSError):  # the next read detects a lost socket
                 self.shell.wait_until_sent()
 

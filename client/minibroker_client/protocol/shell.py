@@ -36,7 +36,7 @@ def stall_error(timeout: float, number: int | None) -> TimeoutError:
 class PendingAnswer:
     """A minimal future for one broker reply. `done` is set once it has a value or an error."""
 
-    __slots__ = ("callback", "convert", "done", "error", "method", "tag", "value")
+    __slots__ = ("abandoned", "callback", "convert", "done", "error", "method", "tag", "value")
 
     def __init__(
         self, method: str, convert: Callable[[Any], Any] | None = None, tag: str = ""
@@ -50,6 +50,8 @@ class PendingAnswer:
         read may depend on the conversion's side effects.
         """
         self.done = False
+        self.abandoned = False
+        """Whether the caller has stopped waiting, so that it cannot receive an error."""
         self.value: Any = None
         self.error: Exception | None = None
         self.callback: Callable[[], None] | None = None
@@ -123,12 +125,12 @@ class Shell(Protocol):
         Raises the error that ended the connection, if any.
         """
 
-    # -- Only for publishes with a timeout other than 0, which require a blocking shell
-
     @property
     def congested(self) -> bool:
         """Whether output is waiting for space in the socket's send buffer."""
         ...
+
+    # -- Only for publishes with a timeout other than 0, which require a blocking shell
 
     def send_unless_stalled(self, timeout: float) -> bool:
         """Wait like `wait_until_sent`. Return `False` after `timeout` seconds without progress."""

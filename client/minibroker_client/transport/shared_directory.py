@@ -17,6 +17,7 @@ from minibroker.wire.native import method_frame
 from minibroker.wire.properties import Properties
 
 from .. import exceptions
+from ..protocol.deadlines import ReplyDeadline, current_deadline
 from ..protocol.native_client import NativeChannel, NativeConnection
 from ..protocol.shell import PendingAnswer
 from .base import MINIBROKER_CAPABILITIES, Address, Listener
@@ -58,7 +59,9 @@ class BlockingDirectoryChannel(DirectoryChannel):
         timeout: float | None = None,
     ) -> int:
         """Publish a message. Unless the caller waits for its confirm, wait until it is stored."""
-        wait = BLOCKED_TIMEOUT if timeout is None and self.connection.blocked else timeout
+        wait = timeout
+        if timeout is None and self.connection.blocked and current_deadline.get() is None:
+            wait = BLOCKED_TIMEOUT
         number = super().publish(exchange, routing_key, body, properties, mandatory, wait)
         if not self.confirming or self.connection.address.options.get("confirm_window"):
             self._unless_blocked(self.round_trip, timeout)
@@ -90,20 +93,30 @@ class BlockingDirectoryChannel(DirectoryChannel):
                 raise
             raise exceptions.LeaseLost.of(tag) from error
 
-    def _unless_blocked(self, wait: Callable[[float], T], timeout: float | None) -> T:
+    def _unless_blocked(self, wait: Callable[[float | None], T], timeout: float | None) -> T:
         """Call `wait`, and raise `PublisherBlocked` if a blocked broker is why it times out."""
+        if timeout is None and current_deadline.get() is not None:
+            return wait(None)
         while True:
             try:
+                if timeout == 0:
+                    with ReplyDeadline(0):
+                        return wait(None)
                 return wait(timeout or BLOCKED_TIMEOUT)
             except TimeoutError:
-                reason = self.connection.blocked
-                if reason is not None:
-                    raise exceptions.PublisherBlocked(
-                        f"the broker is blocking this connection: {reason}. The operation may "
-                        "still take effect later"
-                    ) from None
-                if timeout:
+                if self.connection.blocked is not None:
+                    raise self._stall_error(timeout or BLOCKED_TIMEOUT) from None
+                if timeout is not None:
                     raise
+
+    def _stall_error(self, timeout: float) -> Exception:
+        reason = self.connection.blocked
+        if reason is None:
+            return super()._stall_error(timeout)
+        return exceptions.PublisherBlocked(
+            f"the broker is blocking this connection: {reason}. The operation may still take "
+            "effect later"
+        )
 
 
 class DirectoryProtocol(NativeConnection):

@@ -11,6 +11,7 @@ directions and the protocol state. `ReaderLock` decides which thread waits on th
 
 from __future__ import annotations
 
+import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -21,7 +22,9 @@ from typing import Any, cast
 from minibroker.common.real_time import monotonic
 
 from .. import exceptions
+from ..protocol import deadlines
 from ..protocol.core import ProtocolChannel, ProtocolConnection
+from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline
 from ..protocol.deliveries import SocketDelivery
 from ..protocol.shell import PROGRESS_CHECKS, PendingAnswer
 from .background import background
@@ -39,8 +42,9 @@ CLOSE_TIMEOUT = 5.0
 MISSED_HEARTBEAT_LIMIT = 2
 """The number of heartbeat intervals without any data after which the broker counts as dead."""
 CONFIRM_POLL_INTERVAL = 0.05
-"""Seconds between background reads for confirms that no thread is waiting for."""
+"""Seconds between background reads for confirms and replies that no thread is waiting for."""
 FOREVER = float("inf")
+logger = logging.getLogger(__name__)
 
 
 class ReaderLock:
@@ -191,6 +195,8 @@ class SocketConnection:
         self._failure: Exception | None = None
         """The reason why this side aborted the connection."""
         self._reading = False
+        self._overdue: list[PendingAnswer] = []
+        """The requests that were unanswered at their `ReplyDeadline`. Some may be done by now."""
         self.on_events: Callable[[], None] | None = None
         """Called, with the guard held, after any thread has queued events or seen a close."""
         buffer_option = address.options.get("buffer")
@@ -206,17 +212,20 @@ class SocketConnection:
         self._urgent = self.protocol.urgent
         self._popleft = self.protocol.inbox.popleft
         self._handed_out = self.protocol.on_consumed
+        start = monotonic()
         try:
             self._open(address.connect_timeout)
         except BaseException:
             self._end(None)
             raise
+        self._login_time = monotonic() - start
+        """The duration of the handshake in seconds, as a measure of the link's latency."""
         self._token_refresh = token_refresh_for(self.protocol, background.wake)
         background.add(self)
 
     def _open(self, timeout: float | None) -> None:
         try:
-            self.perform(self.protocol.opened, timeout)
+            self.perform(self.protocol.opened, FOREVER if timeout is None else timeout)
         except TimeoutError:
             raise TimeoutError(f"{self._url} did not answer within {timeout:g} seconds") from None
         except exceptions.AMQPError as error:
@@ -291,7 +300,8 @@ class SocketConnection:
         """Dispatch the events that take precedence over queued deliveries."""
         with self._dispatch_lock:
             while self._urgent:
-                self._urgent.popleft()()
+                with ReplyDeadline(None):
+                    self._urgent.popleft()()
 
     def heartbeat_check(self) -> None:
         """Raise the error that ended the connection, if any. Heartbeats are sent automatically."""
@@ -345,28 +355,69 @@ class SocketConnection:
     # -- Called by the protocol
 
     def perform(self, pending: PendingAnswer, timeout: float | None = None) -> Any:
-        """Send pending data, wait for the reply to a request, and return its result."""
-        end = FOREVER if timeout is None else monotonic() + timeout
+        """Send pending data, wait for the reply to a request, and return its result.
+
+        Without a `timeout`, the caller's `ReplyDeadline` applies.
+        """
+        if timeout is None and (deadline := current_deadline.get()) is not None:
+            self._wait_until_deadline(pending, deadline)
+        elif not self._wait_for(pending, FOREVER if timeout is None else monotonic() + timeout):
+            error = TimeoutError(f"{pending.method}: no answer within {timeout} seconds")
+            with self.guard:  # another thread may be completing it
+                pending.abandoned = True
+                pending.fail(error)
+            if self.congested:
+                background.wake()
+            if pending.error is error:
+                raise error
+        self._dispatch_urgent()
+        return pending.result()
+
+    def _wait_for(self, pending: PendingAnswer, end: float) -> bool:
+        """Send pending data, and return whether a reply arrives by the monotonic time `end`."""
         try:
             self._send_until(end)
         except exceptions.RecoverableConnectionError:
-            if pending.error is None:  # otherwise that error, which has the reason, is raised below
+            if pending.error is None:  # otherwise the caller raises that error, with the reason
                 raise
+        late = False
         while True:
             seen = self._reader_lock.releases
-            if pending.done:
-                break
+            if pending.done or late:
+                return pending.done
             self.protocol.ensure_open()  # otherwise no reply will arrive
             late = monotonic() >= end
             self._wait(end, seen)
-            if late:
-                error = TimeoutError(f"{pending.method}: no answer within {timeout} seconds")
-                with self.guard:  # another thread may be completing it
-                    pending.fail(error)
-                if pending.error is error:
-                    raise error
-        self._dispatch_urgent()
-        return pending.result()
+
+    def _wait_until_deadline(self, pending: PendingAnswer, deadline: float) -> None:
+        """Wait for a reply. Raises `ReplyTimeout` if the broker is silent after `deadline`."""
+        grace = deadlines.REPLY_GRACE + 2 * self._login_time
+        is_stalled = bool(self._overdue) and self._has_overdue_requests()
+        end = deadline if is_stalled else max(deadline, monotonic() + grace)
+        while not self._wait_for(pending, end):
+            end = self._last_received + grace  # a large reply may be arriving
+            if self.protocol.blocked is None and monotonic() < end:
+                continue
+            with self.guard:
+                if pending.done:
+                    return
+                pending.abandoned = True
+                if pending not in self._overdue:
+                    self._overdue.append(pending)
+            background.wake()
+            reason = self.protocol.blocked or "it is not responding"
+            text = f"{pending.method}: no reply from {self._url} within the timeout: {reason}"
+            if not is_stalled:
+                logger.warning("%s", text)
+            raise ReplyTimeout(text)
+
+    def _has_overdue_requests(self) -> bool:
+        if self._overdue and self.guard.acquire(blocking=False):
+            try:
+                self._overdue = [each for each in self._overdue if not each.done]
+            finally:
+                self.guard.release()
+        return bool(self._overdue)
 
     def read_available(self) -> None:
         """Read any available data without blocking."""
@@ -409,8 +460,12 @@ class SocketConnection:
         return False
 
     def wait_until_sent(self) -> None:
-        """Block until the operating system has all pending data."""
-        self._send_until(FOREVER)
+        """Block until the operating system has all pending data, or raise `ReplyTimeout`."""
+        deadline = current_deadline.get()
+        if deadline is None:
+            self._send_until(FOREVER)
+        elif not self.send_unless_stalled(max(deadline - monotonic(), deadlines.REPLY_GRACE)):
+            raise ReplyTimeout(f"{self._url} accepted no data within the timeout")
 
     def _send_until(self, end: float) -> bool:
         """Send all pending data. Return `False` if the monotonic time `end` is reached first."""
@@ -561,14 +616,16 @@ class SocketConnection:
             busy = False  # otherwise the unsent data would be retried at every poll interval
         finally:
             self.guard.release()
-        if self._expects_confirms():
+        if self._expects_replies():
             busy |= self._read_in_background()
         if self._heartbeat_deadline() <= now:
             self._check_heartbeat_timeout(now)
         return busy
 
-    def _expects_confirms(self) -> bool:
-        """Return whether confirms are outstanding that no thread may be waiting for."""
+    def _expects_replies(self) -> bool:
+        """Return whether confirms or replies are outstanding that no thread may be waiting for."""
+        if self._has_overdue_requests():
+            return True
         return (self._buffers_publishes or self._batches) and any(
             channel.unconfirmed for channel in list(self.protocol.channels.values())
         )
@@ -613,7 +670,7 @@ class SocketConnection:
 
     def next_poll_time(self) -> float:
         """Return the monotonic time at which the next background poll is due."""
-        unread = monotonic() + CONFIRM_POLL_INTERVAL if self._expects_confirms() else FOREVER
+        unread = monotonic() + CONFIRM_POLL_INTERVAL if self._expects_replies() else FOREVER
         refresh = monotonic() + self._token_refresh.delay() if self._token_refresh else FOREVER
         return min(self._next_heartbeat_time(), self._heartbeat_deadline(), unread, refresh)
 

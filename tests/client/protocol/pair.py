@@ -79,6 +79,8 @@ class Pair:
         """Report success. The next call of `transfer` sends the output."""
         return True
 
+    congested = False
+
     def wait_until_sent(self) -> None:
         """Do nothing. The next call of `transfer` sends the output."""
 

@@ -5,10 +5,13 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Generator
+from concurrent.futures import Future
 from dataclasses import dataclass
+from threading import Thread
 from typing import TYPE_CHECKING, Any, cast
 
 from ... import exceptions
+from ...protocol import deadlines
 from ...transport.base import Address
 from ...transport.dialling import dial_directory
 from ...transport.shared_directory import (
@@ -55,22 +58,34 @@ class _Stored:
 
 class _DirectoryShell(SocketShell):
     async def _connect_socket(self, address: Address, default_port: int, tls: bool) -> None:
-        dialling = self._loop.run_in_executor(None, dial_directory, address)
+        # The loop's executor would delay `asyncio.run` until a stopped broker has timed out.
+        dialling: Future[socket.socket] = Future()
+        dialling.set_running_or_notify_cancel()
+        Thread(target=_dial, args=(address, dialling), name="minibroker-dial", daemon=True).start()
         try:
-            sock = await asyncio.shield(dialling)
+            sock = await asyncio.wrap_future(dialling)
         except asyncio.CancelledError:
             dialling.add_done_callback(_close_result)
             raise
         await self._loop.create_connection(lambda: self, sock=sock)
 
     async def published(self, channel: ProtocolChannel, stall_timeout: float | None = None) -> None:
+        if stall_timeout == 0:
+            stall_timeout = deadlines.REPLY_GRACE
         await self.sent(stall_timeout)
-        await cast("DirectoryChannel", channel).round_trip(stall_timeout or None)
+        await cast("DirectoryChannel", channel).round_trip(stall_timeout)
 
     def settled(self, channel: ProtocolChannel) -> Awaitable[None]:
         return _Stored(cast("DirectoryChannel", channel))
 
 
-def _close_result(dialling: asyncio.Future[socket.socket]) -> None:
-    if not dialling.cancelled() and dialling.exception() is None:
+def _dial(address: Address, result: Future[socket.socket]) -> None:
+    try:
+        result.set_result(dial_directory(address))
+    except Exception as error:  # noqa: BLE001 -- raised by the task that awaits the result
+        result.set_exception(error)
+
+
+def _close_result(dialling: Future[socket.socket]) -> None:
+    if dialling.exception() is None:
         dialling.result().close()

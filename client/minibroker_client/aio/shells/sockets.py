@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from ... import exceptions
 from ...lifecycle.steps import MaybeAwaitable
+from ...protocol import deadlines
 from ...protocol.deliveries import SocketDelivery
-from ...protocol.shell import PendingAnswer
+from ...protocol.shell import PendingAnswer, stall_error
 from ...transport.base import Address, Listener
 from ...transport.dialling import masked_url, server_name, tls_context, with_context
 from ...transport.nonblocking import readable
@@ -111,6 +112,7 @@ class Answer:
             async with asyncio.timeout(self.timeout):
                 await future
         except TimeoutError:
+            self.pending.abandoned = True
             raise TimeoutError(
                 f"{self.pending.method}: no answer within {self.timeout:g} seconds"
             ) from None
@@ -286,12 +288,29 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         self, channel: ProtocolChannel, number: int, stall_timeout: float | None = None
     ) -> bool:
         """Wait for the confirm of a publish; see `Shell.confirmed`."""
-        confirm = channel.confirmed(number)
+        if stall_timeout is None:
+            confirm = channel.confirmed(number)
+        else:
+            confirm = self._confirmed_while_reading(channel, number, stall_timeout)
         if stall_timeout:
             assert self.transport is not None
             confirm = unless_stalled(confirm, self.transport, stall_timeout, number)
         acked: bool = await confirm
         return acked
+
+    async def _confirmed_while_reading(
+        self, channel: ProtocolChannel, number: int, seconds: float
+    ) -> Any:
+        """Wait for a confirm, and check every `seconds` that the broker is still reading."""
+        confirm: Answer = channel.confirmed(number, seconds or deadlines.REPLY_GRACE)
+        while True:
+            with suppress(TimeoutError):
+                return await confirm
+            try:
+                await channel.probe()
+            except (TimeoutError, exceptions.RecoverableConnectionError):
+                if not confirm.pending.done:
+                    raise stall_error(seconds, number) from None
 
     def hold(self, held: bool) -> None:
         """Stop or resume reading from the socket."""

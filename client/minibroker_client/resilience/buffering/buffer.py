@@ -142,7 +142,7 @@ class Buffer:
             if mandatory:
                 sender.outcomes.set_publisher(key, channel)
             try:
-                if not sender.send(key, message):
+                if not sender.send(key, message, timeout):
                     resume = partial(self.try_to_send, opportunistic=True)
                     self._connection.call_in_scope(resume, lifecycle=lifecycle)
             except (TypeError, ValueError):  # this transport can never encode the message

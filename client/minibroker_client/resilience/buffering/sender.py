@@ -22,7 +22,7 @@ from minibroker.wire.amqp.spec import ConfirmSelect
 from ...exceptions import ChannelException, NotFound, PublisherBlocked, PublisherRefused
 from ...lifecycle.publishes import MandatoryPublishes, PublishTracker
 from ...lifecycle.recovery import restore_topology
-from ...lifecycle.steps import run
+from ...lifecycle.steps import as_socket_channel, run
 from ...protocol.shell import SendTimeout
 from ...transport.background import background
 from ...transport.base import Connection as TransportConnection
@@ -109,9 +109,10 @@ class Sender:
 
     # -- Publishing
 
-    def send(self, key: int, message: StoredMessage) -> bool:
+    def send(self, key: int, message: StoredMessage, limit: float | None = None) -> bool:
         """Publish a newly stored message, or queue it. Return `False` if there is no open channel.
 
+        `limit` is the longest wait for a stalled socket or a full confirm window, in seconds.
         Raises `TypeError` or `ValueError` if the transport cannot encode the message.
         """
         channel = self._channel
@@ -119,10 +120,10 @@ class Sender:
             return False
         if self._unsent:
             self._unsent.append(key)
-            self.send_unsent()
+            self.send_unsent(0, limit)
             return True
         try:
-            self._publish(channel, key, message, 0)
+            self._publish(channel, key, message, 0, limit)
         except PublisherBlocked:
             self._unsent.append(key)
         except self._connection_errors as error:
@@ -131,22 +132,22 @@ class Sender:
             self._on_channel_error(error, key)
         return True
 
-    def send_unsent(self, timeout: float = 0) -> None:
+    def send_unsent(self, timeout: float = 0, limit: float | None = None) -> None:
         """Publish the queued messages, waiting up to `timeout` seconds for a blocked broker."""
         try:
-            self._publish_unsent(timeout)
+            self._publish_unsent(timeout, limit)
         except self._connection_errors as error:
             self._on_connection_lost(error)
         except ChannelException as error:
             self._on_channel_error(error, self._unsent[0])
 
-    def _publish_unsent(self, timeout: float) -> None:
+    def _publish_unsent(self, timeout: float, limit: float | None = None) -> None:
         channel, unsent = self._channel, self._unsent
         while unsent and channel is not None:
             message = self.store.get(unsent[0])
             if message is not None:
                 try:
-                    self._publish(channel, unsent[0], message, timeout)
+                    self._publish(channel, unsent[0], message, timeout, limit)
                 except PublisherRefused:  # raised without waiting, so avoid a busy loop
                     self._connection.sleep(timeout)
                     return
@@ -158,7 +159,12 @@ class Sender:
             unsent.popleft()
 
     def _publish(
-        self, channel: ConfirmChannel, key: int, message: StoredMessage, timeout: float | None
+        self,
+        channel: ConfirmChannel,
+        key: int,
+        message: StoredMessage,
+        timeout: float | None,
+        limit: float | None = None,
     ) -> None:
         expires = bool(message.published_at)
         values = with_remaining_ttl(message, self._clock) if expires else message.properties
@@ -169,9 +175,11 @@ class Sender:
             )
             self.outcomes.remove(key)
             return
-        if len(channel.attempts) >= self._window and not self._wait_for_window(channel):
+        if len(channel.attempts) >= self._window and not self._wait_for_window(channel, limit):
             raise PublisherBlocked("the confirm window is full")
         raw, tracker = channel.raw, channel.tracker
+        if limit and (socket := as_socket_channel(raw)) is not None and not socket.is_blocked:
+            timeout = limit
         content = message.exchange, message.routing_key, message.body, raw.properties(values)
         mandatory = tracker.expect_return(*content) if self._is_mandatory(message) else None
         attempt = Attempt(key, self.lifecycle.topology.changes, mandatory)
@@ -186,12 +194,12 @@ class Sender:
             raise
         channel.attempts[number] = attempt
         if len(channel.attempts) >= self._window:
-            self._wait_for_window(channel)
+            self._wait_for_window(channel, limit)
 
-    def _wait_for_window(self, channel: ConfirmChannel) -> bool:
+    def _wait_for_window(self, channel: ConfirmChannel, limit: float | None) -> bool:
         """Wait for half of the confirm window. Return `False` if the call's deadline has passed."""
         try:
-            channel.raw.wait_for_answers(self._window // 2, self._connection.time_left())
+            channel.raw.wait_for_answers(self._window // 2, limit or self._connection.time_left())
         except TimeoutError:
             return False
         self.settle()
