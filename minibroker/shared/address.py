@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,7 +27,9 @@ _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
 class PublishedAddress:
     """The socket or port file and the serving lock's file. The caller must hold that lock."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, has_storage: Callable[[], bool] = lambda: False) -> None:
+        """`has_storage` returns whether the directory still contains the broker's open log."""
+        self._has_storage = has_storage
         self._directory = directory
         self._file = SOCKET_FILE
         """The name of the file that contains the address."""
@@ -50,7 +53,9 @@ class PublishedAddress:
 
     def owns_directory(self) -> bool:
         """Return `False` if the directory was deleted, emptied or replaced."""
-        return self._is_intact(".") and any(map(self._is_intact, (LOCK_FILE, STORAGE_LOCK_FILE)))
+        return self._is_intact(".") and (
+            any(map(self._is_intact, (LOCK_FILE, STORAGE_LOCK_FILE))) or self._has_storage()
+        )
 
     def publish(self) -> socket.socket:
         """Return a new listening socket whose address is in the directory. Raises `OSError`."""
@@ -114,11 +119,12 @@ class PublishedAddress:
             OSError: A file cannot be created.
             LogLocked: Another process is holding a new serving lock.
         """
-        if self._is_intact(LOCK_FILE):
-            self._remember(STORAGE_LOCK_FILE)  # storage may have restored it
-            if self._is_intact(self._file) and not self._file.startswith(PORT_PREFIX):
-                self._listing = None
-                return None
+        if not self._is_intact(STORAGE_LOCK_FILE) and self._has_storage():
+            self._remember(STORAGE_LOCK_FILE)  # storage restores this file itself
+        is_intact = self._is_intact(LOCK_FILE) and self._is_intact(self._file)
+        if is_intact and not self._file.startswith(PORT_PREFIX):
+            self._listing = None
+            return None
         if not self._may_create_files():
             return None
         if not self._is_intact(LOCK_FILE):

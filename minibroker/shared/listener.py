@@ -64,6 +64,7 @@ class DirectoryListener:
         directory: Path,
         require_fsync: Callable[[str], None],
         new_http_api: Callable[[], HttpApi],
+        has_storage: Callable[[], bool] = lambda: False,
         on_stop: Callable[[], None] | None = None,
     ) -> None:
         """Prepare to listen. Without `on_stop`, clients cannot ask the broker to stop."""
@@ -79,7 +80,7 @@ class DirectoryListener:
         self._undeleted_proofs: set[Path] = set()
         """The proof files that have a receipt."""
         self._restore_error = ""
-        self.address = PublishedAddress(directory)
+        self.address = PublishedAddress(directory, has_storage)
         self.setup_tasks: set[asyncio.Task[None]] = set()
         self.sockets: tuple[socket.socket, ...] = ()
         self.accepted = 0

@@ -38,9 +38,10 @@ def address(directory):
 
 @posix_only
 @each_socket
-@pytest.mark.parametrize("pattern", ["shared.[sp]*", "shared.lock", "shared.*"])
+@pytest.mark.parametrize("pattern", ["shared.[sp]*", "shared.lock", "shared.*", "*ock"])
 def test_deleted_files_are_restored(directory, monkeypatch, pattern):
     monkeypatch.setattr(listener, "RESTORE_INTERVAL", 0.002)
+    monkeypatch.setattr("minibroker.storage.segments.locked.RELOCK_DELAY", 0)
     with Broker(data=directory, fsync="never") as broker:
         broker.share()
         before = shared_files(directory)
