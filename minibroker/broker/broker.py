@@ -14,13 +14,14 @@ import threading
 import time
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from numbers import Number
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, cast, get_args
 
 from ..clock import Clock, ManualClock, SystemClock
+from ..common.advice import warn_user
 from ..common.failures import FailureLog
 from ..common.file_urls import file_url
 from ..common.forks import on_fork, reset_lock_after_fork
@@ -44,8 +45,10 @@ from ..model.timers import Timer, Timers
 from ..model.users import DUMMY_HASH, GUEST, User
 from ..model.vhost import VHost
 from ..storage.commit import Durability, DurabilityOptions
+from ..storage.commit.options import NO_LIMITS, DiskLimits
 from ..storage.journal import journal_records, kinds
 from ..storage.journal.journal_records import JournalRecord
+from ..storage.journal.snapshots import Chunks, write_snapshot
 from ..storage.segments.filesystem import FileSystem
 from ..storage.segments.log import SEGMENT_SIZE
 from ..wire.fields import MAX_DEPTH, FieldValue, copy_table
@@ -100,6 +103,10 @@ class Broker:
         segment_size: The size, in bytes, of each segment file in the data directory.
         history: The number of recent messages to keep in memory with their journeys, for the web
             UI and `minibroker tail`. 0 disables the history. See docs/message-history.md.
+        disk_limit: The maximum size of the data directory, in bytes or as a string such as "500MB".
+            Publishers are blocked before it is exceeded, as on a full disk.
+        disk_free_limit: Publishers are blocked while the data directory's disk has less free space
+            than this, in the same units.
 
     Raises:
         TypeError: A setting has the wrong type.
@@ -134,12 +141,17 @@ class Broker:
         compress: str | None = None,
         segment_size: int = SEGMENT_SIZE,
         history: int = 0,
+        disk_limit: int | str | None = None,
+        disk_free_limit: int | str | None = None,
     ) -> None:
         _check_history(history)
         _check_number("memory_limit", memory_limit, "bytes")
         _check_number("blocked_timeout", blocked_timeout, "seconds")
         _check_number("segment_size", segment_size, "bytes")
-        options = DurabilityOptions(fsync, compress, int(segment_size))
+        limits = DiskLimits.parse(disk_limit, disk_free_limit)
+        options = DurabilityOptions(fsync, compress, int(segment_size), limits)
+        if data is None and limits != NO_LIMITS:
+            warn_user("disk_limit and disk_free_limit have no effect without a data directory")
         self.clock: Clock = SystemClock() if clock is None else clock
         self.profile = get_profile(profile)
         self.closed = False
@@ -1117,14 +1129,38 @@ class Broker:
         if self._durability is not None:
             self._durability.committer.wait(sync=True)
 
-    def write_out(self) -> None:
+    def write_out(self) -> str | None:
         """Write all durable changes to the operating system, so that they survive a process crash.
 
         Unlike `sync`, this does not wait for the disk. A write failure is not raised; it blocks
-        publishers instead.
+        publishers instead, and the broker keeps retrying.
+
+        Returns:
+            `None` if the changes were written, otherwise the reason why they were not.
+        """
+        return None if self._durability is None else self._durability.committer.write_out()
+
+    @property
+    def disk_free_limit(self) -> int:
+        """The free disk space below which publishers are blocked, in bytes, or 0."""
+        return self._durability.committer.writer.space.limits.free if self._durability else 0
+
+    def require_disk_limits(
+        self, disk_limit: int | str | None = None, disk_free_limit: int | str | None = None
+    ) -> None:
+        """Apply disk limits that are stricter than the current ones.
+
+        Does nothing without a data directory.
+
+        Args:
+            disk_limit: The maximum size of the data directory.
+            disk_free_limit: The minimum free space on its disk.
+
+        Raises:
+            ValueError: A value is invalid.
         """
         if self._durability is not None:
-            self._durability.committer.write_out()
+            self._durability.require_limits(DiskLimits.parse(disk_limit, disk_free_limit))
 
     def require_fsync(self, fsync: str) -> None:
         """Switch to an fsync policy if it is stronger than the current one.
@@ -1155,12 +1191,21 @@ class Broker:
             LogError: The broker is closed, or its data directory cannot be written.
             OSError: The copy failed.
         """
+        with closing(self.read_snapshot()) as chunks:
+            write_snapshot(path, chunks)
+
+    def directory_is_in_place(self) -> bool:
+        """Return whether the data directory's path still leads to this broker's log."""
+        return self._durability is not None and self._durability.is_in_place()
+
+    def read_snapshot(self) -> Chunks:
+        """Return the content of a `snapshot`, which is taken when the first chunk is requested."""
         self._ensure_not_forked()
         if self._durability is None:
             raise ValueError(
                 "cannot take a snapshot of an in-memory broker: create it with data=..."
             )
-        self._durability.snapshot(path)
+        return self._durability.read_snapshot()
 
     def dry_run_copy(self) -> Broker:
         """Return an in-memory broker with the same definitions, on which changes can be tried

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,14 +20,5 @@ def new_listener(broker: Broker, on_stop: Callable[[], None] | None = None) -> D
 
         return DirectoryApi(broker)
 
-    def has_storage() -> bool:
-        assert broker._durability is not None
-        with suppress(OSError):
-            broker._durability.compactor.log.verify_directory()
-            return True
-        return False
-
     assert broker.directory is not None
-    return DirectoryListener(
-        Path(broker.directory), broker.require_fsync, new_http_api, has_storage, on_stop
-    )
+    return DirectoryListener(Path(broker.directory), broker, new_http_api, on_stop)

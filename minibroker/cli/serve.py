@@ -48,6 +48,7 @@ SWITCH_INTERVAL = 0.001
 """Seconds that the event loop waits for the GIL after each system call while the storage or clock
 thread is computing. Python's default is 5 ms.
 """
+DISK_LIMITS = "disk-limit", "disk-free-limit"
 LOOPS = {"auto": None, "asyncio": False, "uvloop": True}
 logger = logging.getLogger("minibroker.serve")
 
@@ -154,6 +155,9 @@ class BrokerProcess:
                     f"--{name} requires --test; use it only for tests, because any client "
                     "that can reach a test broker has full control over it"
                 )
+        for name in DISK_LIMITS:
+            if values[name] is not None and values["data"] is None:
+                logger.warning("%s has no effect without --data", name)
         self.given = given
         self.values = self._configured = values
         """The options in effect. With `--ctl-dir`, they follow the bound ports and the plugins."""
@@ -214,6 +218,7 @@ class BrokerProcess:
         """Open the broker, at the start or after `close_broker`. Raises `OptionError`."""
         with ExitStack() as locks:
             self.broker = self._open_broker(locks)
+            self.broker.require_disk_limits(*[self.values[name] for name in DISK_LIMITS])
             self._while_open = locks.pop_all()
 
     def close_broker(self) -> None:

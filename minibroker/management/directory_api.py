@@ -63,10 +63,7 @@ class DirectoryApi:
             if method not in resource.methods:
                 raise method_not_allowed(resource, method)
             request = ApiRequest(self._node, LOGIN, names, query, headers, content, is_local=True)
-            response = run_handler(resource.methods[method], method, request)
-            if method != "GET":
-                self._node.broker.write_out()  # a reported change must survive a kill
-            return response
+            return run_handler(resource.methods[method], method, request)
         except ApiError as refused:
             return error_response(refused)
         except Exception as error:  # noqa: BLE001 -- reported

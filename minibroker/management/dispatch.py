@@ -44,6 +44,10 @@ def run_handler(handler: Handler, method: str, request: ApiRequest) -> ApiRespon
         raise not_found()
     try:
         found = handler(request)
+        # A reported change must survive a kill. Fetched messages are returned in any case.
+        failure = None if method in READ_METHODS else request.node.broker.write_out()
+        if failure is not None and not isinstance(found, list):
+            raise ApiError(503, "unavailable", f"{failure}. The change may be lost in a restart")
         if isinstance(found, ApiResponse):
             return found
         return ApiResponse(204) if found is None else json_response(200, found)

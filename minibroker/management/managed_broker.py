@@ -255,7 +255,12 @@ class ManagedBroker(ServedBroker, UserAdministration, VHostAdministration, Proto
         """List the open client connections."""
         ...
 
-    def write_out(self) -> None:
+    @property
+    def disk_free_limit(self) -> int:
+        """The free disk space below which publishers are blocked, in bytes, or 0."""
+        ...
+
+    def write_out(self) -> str | None:
         """Write all durable changes to the operating system."""
 
     def dry_run_copy(self) -> AbstractContextManager[ManagedBroker]:

@@ -47,6 +47,8 @@ def publish(channel: Channel, exchange: str, key: str, body: bytes, properties: 
         if isinstance(event, Returned):
             routed = False
         elif isinstance(event, Confirmed):
+            if not event.ok and channel.journal is not None and channel.journal.committer.failed:
+                raise ApiError(503, "unavailable", "the message could not be written to disk")
             if not event.ok:
                 raise bad_request("a queue rejected the message because it is full")
             return routed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from itertools import chain, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
@@ -24,6 +25,7 @@ from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
 from .access import ResourceKind
 from .ack_timeouts import AckTimeouts, ack_timeout_for
+from .admission import PublishDeferred, is_stored, wait_until_admitted
 from .arguments import QueueDeclaration, parse_consumer, parse_name_prefix
 from .commits import Commit
 from .declare import check_name, normalize_name
@@ -106,6 +108,7 @@ class Channel:
         "confirm_mode",
         "connection",
         "consumers",
+        "defers_publishes",
         "dropped",
         "exchanges",
         "fast_path",
@@ -119,6 +122,7 @@ class Channel:
         "last_queue",
         "last_tag",
         "lock",
+        "max_fast_size",
         "max_message_size",
         "number",
         "on_publish",
@@ -191,6 +195,10 @@ class Channel:
         """Whether queues must call `track_delivery` for each manual-ack delivery."""
         self.fast_path = False
         """Whether `publish` may use the fast path. One flag replaces several separate checks."""
+        self.max_fast_size = 0
+        """The largest body for the fast path, which checks neither limits nor disk space."""
+        self.defers_publishes = False
+        """Whether the channel's server handles `PublishDeferred`."""
         self.on_publish: PublishObserver | None = None
         """Reports publishes to the message history, once the channel has published."""
         self.unreported_route: tuple[BaseQueue, ...] | None = None
@@ -200,6 +208,9 @@ class Channel:
         """Recompute `fast_path` and `on_publish` after a change to the state they depend on."""
         usual = self.transaction is None and not self.connection.access.restricted
         self.fast_path = usual and self.has_published and not self.closed
+        self.max_fast_size = self.max_message_size
+        if self.journal is not None:
+            self.max_fast_size = min(self.max_message_size, self.journal.large_size)
         if self.has_published and self.vhost.observer is not None:
             self.on_publish = self.vhost.observer.for_publisher(self)
 
@@ -539,7 +550,7 @@ class Channel:
                 or properties.inspect
                 or immediate
                 or type(body) is not bytes
-                or len(body) > self.max_message_size
+                or len(body) > self.max_fast_size
             ):
                 return self._publish_slow_path(
                     exchange, routing_key, body, properties, mandatory, timeout, immediate
@@ -601,11 +612,21 @@ class Channel:
         immediate: bool,
     ) -> int:
         self.ensure_open()
-        if self.flow_control.blocked:
-            self.flow_control.wait(timeout, lambda: self.closed)
-            self.ensure_open()  # waiting releases the lock
         if not isinstance(body, bytes | bytearray | memoryview):
             raise TypeError(f"body must be bytes, not {type(body).__name__}")
+        if self.flow_control.blocked or (
+            self.journal is not None and (self.transaction or len(body) > self.max_fast_size)
+        ):
+            stored = partial(is_stored, self, exchange, routing_key, properties)
+            try:
+                # An oversized message is rejected below, so it must not wait for space.
+                size = len(body) if len(body) <= self.max_message_size else 0
+                wait_until_admitted(self, size, stored, timeout)
+            except PublishDeferred as deferred:
+                arguments = exchange, routing_key, body, properties, mandatory
+                deferred.retry = partial(self._publish_slow_path, *arguments, immediate=immediate)
+                raise
+            self.ensure_open()  # waiting releases the lock
         if immediate:
             raise NotImplementedByBroker("immediate=true")
         message = validate_publish(self, exchange, routing_key, properties, bytes(body))

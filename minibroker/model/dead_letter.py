@@ -16,8 +16,9 @@ from ..errors import ResourceError
 from ..wire.fields import FieldValue, Table, sorted_table
 from ..wire.properties import Properties
 from ..wire.typed_values import Long
+from .journal import COPY_RETRY_DELAY, has_space_to_copy
 from .message import CopyCount, Death, ExtendedMessage, Message, increment_int64
-from .queues import BaseQueue
+from .queues import BaseQueue, Entry
 
 if TYPE_CHECKING:
     from .vhost import VHost
@@ -48,6 +49,9 @@ class DeadLetters:
         self.profile = vhost.profile
         self.pending: deque[tuple[BaseQueue, Message, str]] = deque()
         self.running = False
+        self.postponed: deque[tuple[Entry, str]] = deque()
+        """The dropped entries that stay stored until the disk has space for their dead letters."""
+        self._retry_timer = vhost.timers.new(self._retry_postponed)
         self._letter_cache: tuple[Properties, object, ExtendedMessage] | None = None
         """The original properties, the cache key and the dead letter of the last message that was
         dead-lettered for the first time.
@@ -67,6 +71,37 @@ class DeadLetters:
         self.pending.append((queue, message, reason))
         if not self.running:
             self._run()
+
+    def postpone(self, entry: Entry, reason: str) -> bool:
+        """Keep a dropped entry for later if the disk is too full, and return whether it is kept."""
+        if has_space_to_copy(self.vhost.journal, entry.queue.original_message(entry)):
+            return False
+        if self._retry_timer.when is None:
+            self._retry_timer.set(self.vhost.now() + COPY_RETRY_DELAY)
+        entry.consumer = None
+        self.postponed.append((entry, reason))
+        return True
+
+    def purge_postponed(self, queue: BaseQueue) -> int:
+        """Discard a queue's postponed entries, and return their number."""
+        purged = [entry for entry, _ in self.postponed if entry.queue is queue]
+        if purged:
+            self.postponed = deque(each for each in self.postponed if each[0].queue is not queue)
+        for entry in purged:
+            queue.settle(entry)
+        queue.discarded += len(purged)
+        return len(purged)
+
+    def _retry_postponed(self, now: int) -> None:
+        postponed = self.postponed
+        for _ in range(min(len(postponed), self.vhost.work_batch_size)):
+            entry, reason = postponed.popleft()
+            entry.queue.drop(entry, reason)
+            if postponed and postponed[-1][0] is entry:
+                postponed.rotate()
+                return
+        if postponed:
+            self._retry_timer.set(now)
 
     def deliver(self, message: Message, queues: tuple[BaseQueue, ...]) -> bool:
         """Push a message to several queues, then route any dead letters that this causes.

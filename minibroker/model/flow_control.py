@@ -36,7 +36,8 @@ class FlowControl:
     """A broker's flow control state, which every publish checks. Not thread-safe.
 
     `blocked` is true while publishing is not allowed. `should_wait` is true if the cause is
-    temporary, so that publishers wait; otherwise they fail immediately.
+    temporary, so that publishers wait; otherwise they fail immediately. `blocks_all` is true if
+    they must wait even with a message that is not stored.
     """
 
     def __init__(
@@ -58,7 +59,8 @@ class FlowControl:
             make_room: Called before a thread waits, because that thread may be the one that can
                 clear the block.
         """
-        self.blocked = self.should_wait = False
+        self.blocked = self.should_wait = self.blocks_all = False
+        self._stored_only: set[str] = set()
         self._permanent: set[str] = set()
         """The reasons that will not clear by themselves."""
         self._reasons: dict[str, Callable[[], str]] = {}
@@ -66,18 +68,27 @@ class FlowControl:
         self._on_change = on_change
         self._on_error = on_error
         self._unblocked = unblocked
-        self._timeout = timeout
+        self.timeout = timeout
         self._make_room = make_room
 
-    def block(self, reason: str, detail: Callable[[], str], *, permanent: bool = False) -> None:
+    def block(
+        self,
+        reason: str,
+        detail: Callable[[], str],
+        *,
+        permanent: bool = False,
+        stored_only: bool = False,
+    ) -> None:
         """Block publishers for `reason`; `detail` returns a description for error messages.
 
-        A `permanent` reason will not clear by itself, so publishers fail instead of waiting.
+        A `permanent` reason will not clear by itself, so publishers fail instead of waiting. A
+        `stored_only` reason does not apply to messages that stay in memory.
         """
         before = self.blocked_reason
         self._reasons[reason] = detail
         (self._permanent.add if permanent else self._permanent.discard)(reason)
-        self.blocked, self.should_wait = True, not self._permanent
+        (self._stored_only.add if stored_only else self._stored_only.discard)(reason)
+        self._update()
         if self.blocked_reason != before:
             self._on_change(self.blocked_reason)
         if permanent:
@@ -88,12 +99,27 @@ class FlowControl:
         if self._reasons.pop(reason, None) is None:
             return
         self._permanent.discard(reason)
-        self.blocked = bool(self._reasons)
-        self.should_wait = self.blocked and not self._permanent
+        self._stored_only.discard(reason)
+        self._update()
         if reason in ANNOUNCED:
             self._on_change(self.blocked_reason)
-        if not self.blocked:
+        if not self.blocks_all:
             self._wake_publishers()
+
+    def _update(self) -> None:
+        self.blocked = bool(self._reasons)
+        self.should_wait = self.blocked and not self._permanent
+        self.blocks_all = self.should_wait and self.applies_to_all
+
+    @property
+    def applies_to_all(self) -> bool:
+        """Whether any reason also applies to messages that stay in memory."""
+        return len(self._reasons) > len(self._stored_only)
+
+    @property
+    def is_disk_full(self) -> bool:
+        """Whether messages that must be stored have to wait for the disk."""
+        return self.should_wait and bool(self._stored_only)
 
     def _wake_publishers(self) -> None:
         self.interrupt()
@@ -105,7 +131,7 @@ class FlowControl:
                 self._on_error("resuming a blocked publisher", error)
 
     def wait(self, timeout: float | None, is_cancelled: Callable[[], bool]) -> None:
-        """Block until publishing may resume or `is_cancelled` returns true.
+        """Block until publishing may resume or `is_cancelled`, which is checked first, is true.
 
         Raises:
             PublisherBlocked: `timeout` seconds elapsed first.
@@ -114,10 +140,10 @@ class FlowControl:
         if self._unblocked is None or (timeout == ADMITTED and self.should_wait):
             return
         self._make_room()
-        seconds = self._timeout if timeout is None else timeout
+        seconds = self.timeout if timeout is None else timeout
         if seconds is not None and seconds > MAX_WAIT_SECONDS:
             seconds = None
-        if not self._unblocked.wait_for(lambda: not self.should_wait or is_cancelled(), seconds):
+        if not self._unblocked.wait_for(lambda: is_cancelled() or not self.should_wait, seconds):
             raise PublisherBlocked(
                 f"{self.detail}; publishing was still blocked after {seconds} seconds"
             )

@@ -18,8 +18,12 @@ if TYPE_CHECKING:
     from .channel import Channel
     from .commits import Commit
     from .exchanges import Binding, Exchange
+    from .message import Message
     from .queues import BaseQueue
     from .queues.store import AbstractQueueStore
+
+COPY_RETRY_DELAY = 200
+"""Milliseconds before the broker tries again to move a message for which the disk had no space."""
 
 
 class AbstractCommitter:
@@ -37,6 +41,16 @@ class AbstractCommitter:
     @abstractmethod
     def wait(self) -> None:
         """Block until all changes so far are committed. Raises `InternalError` if that fails."""
+
+    def claim_space(self, size: int) -> None:
+        """Raise the disk alarm unless `size` more bytes fit. A waiting publisher repeats the call.
+
+        Raises `PublisherRefused` if they can never fit. Does nothing by default.
+        """
+
+    def admit_copy(self, size: int) -> bool:
+        """Return whether the disk has space to move a stored message of `size` bytes."""
+        return True
 
     # -- Hints that a commit is urgent. They do nothing by default.
 
@@ -58,6 +72,8 @@ class ChannelJournal:
     """The publishes that await the next commit: the last sequence number for each channel."""
     bytes_left: int
     """The message bytes that may be added before publishers are blocked until the next commit."""
+    large_size: int = 1 << 62
+    """The size above which a message or transaction must first claim its disk space."""
 
     @property
     @abstractmethod
@@ -102,3 +118,10 @@ class AbstractJournal(ChannelJournal):
     @abstractmethod
     def parameter_set(self, vhost: str, component: str, name: str, value: object) -> None:
         """Record a runtime parameter's new value, or its removal if `value` is `None`."""
+
+
+def has_space_to_copy(journal: ChannelJournal | None, message: Message) -> bool:
+    """Return whether a message may be dead-lettered or released now, which writes it again."""
+    if journal is None or message.position <= 0:
+        return True
+    return journal.committer.admit_copy(len(message.body) + len(message.properties.encoded or b""))

@@ -37,6 +37,7 @@ class Transaction:
         self.vhost = vhost
         self.published: list[tuple[Message, Destinations]] = []
         self.settled: list[Settlement] = []
+        self.body_bytes = 0
         self._interned_destinations: dict[Destinations, Destinations] = {}
         """Equal `Destinations` values, stored once and shared between messages."""
         self._size = 0
@@ -54,6 +55,7 @@ class Transaction:
         if alarm is not None:
             self._size += alarm.add_uncommitted(message)
             self._counted += 1
+        self.body_bytes += len(message.body)
         route = self.vhost.router.plan(self.vhost.exchanges[message.exchange], message)
         for exchange in route.round_robin:
             exchange.advance_round_robin()

@@ -114,6 +114,7 @@ class VHost:
             for channel in connection.channels:
                 yield from channel.unacked_entries()
         yield from self.settlement_backlog.entries()
+        yield from (entry for entry, _ in self.dead_letters.postponed)
         for commit in self.broker.atomic_jobs.pending:
             yield from (entry for entry in commit.unacked_entries() if entry.queue.vhost is self)
 
@@ -304,6 +305,7 @@ class VHost:
             name: (queue,) for name, queue in self.queues.items()
         } == self.default_exchange.route_cache
         held = Counter(entry.queue for entry in self.unacked_entries())
+        held.subtract(entry.queue for entry, _ in self.dead_letters.postponed)
         for queue in self.queues.values():
             queue._check()
             assert not queue.deleted

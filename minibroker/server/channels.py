@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from abc import abstractmethod
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -19,11 +20,14 @@ from ..errors import (
     ChannelInvalid,
     CommandInvalid,
     NotAllowed,
+    PublisherRefused,
     SyntaxInvalid,
 )
+from ..model.admission import PublishDeferred
 from ..model.channel import Channel
 from ..model.commits import Committed
 from ..model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Returned
+from ..model.flow_control import ADMITTED
 from ..model.message import Message
 from ..model.message_size import properties_size
 from ..model.method_table import METHODS, call
@@ -103,6 +107,12 @@ class MethodConnection(ServerConnection):
         """The method encoder, which is replaced for AMQP 0-8 clients."""
         self._close_replies: dict[int, Piece] = {}
         """The last `channel.close-ok` frame of each channel number that has not been reopened."""
+        self.deferred: tuple[ServerChannel, PublishDeferred] | None = None
+        """The publish that is waiting for disk space. No later frame is handled before it."""
+        self.in_flight_allowance = 0
+        """Message bytes that are still accepted on a full disk. See `directory_output`."""
+        self.awaits_receipt = False
+        """Whether the output includes a `channel.flow-ok`. See `directory_output`."""
 
     # -- Protocol hooks
 
@@ -154,7 +164,9 @@ class MethodConnection(ServerConnection):
             self.drain()
             if channel.closing:
                 return  # the broker has just closed the channel, so its frames are ignored (22)
-        if channel is not None and isinstance(error, ChannelException):
+        if channel is not None and isinstance(error, PublishDeferred):
+            self._defer(channel, error)
+        elif channel is not None and isinstance(error, ChannelException):
             self.owner.log(
                 "channel closed", channel=channel.number, reason=error.log_text, user=self.user
             )
@@ -171,6 +183,41 @@ class MethodConnection(ServerConnection):
         if isinstance(error, SyntaxInvalid):
             return f"{error.reply_name} - malformed frame, not shown because it may have a password"
         return _QUOTED_OCTETS.sub("<<...>>", error.log_text)
+
+    # -- Publishes that wait for disk space
+
+    def _defer(self, channel: ServerChannel, publish: PublishDeferred) -> None:
+        if publish.size > self.in_flight_allowance:
+            self.deferred = channel, publish
+            self.hold(b"", blocked=True)
+            return
+        self.in_flight_allowance -= publish.size
+        channel.model.defers_publishes = False
+        self._retry(channel, publish)
+        channel.model.defers_publishes = True
+
+    def _retry(self, channel: ServerChannel, publish: PublishDeferred) -> None:
+        try:
+            publish.retry(ADMITTED)
+        except AMQPError as error:
+            self.handle_error(channel, error, 60, 40)
+
+    def stays_blocked(self) -> bool:
+        """Return whether the client must still wait, and renew its claim for disk space."""
+        if self.deferred is None:
+            return self.flow_control.blocks_all
+        journal, size = self.broker.model.journal, self.deferred[1].size
+        if journal is not None and size > journal.large_size:
+            with suppress(PublisherRefused):  # the retry reports it
+                journal.committer.claim_space(size)
+        return self.flow_control.should_wait
+
+    def consume_held(self, data: bytes) -> None:
+        """Repeat any deferred publish, and then handle the input that follows it."""
+        if self.deferred is not None:
+            deferred, self.deferred = self.deferred, None
+            self._retry(*deferred)
+        self.consume(data)
 
     # -- Methods on channel 0 and on channels that are not open
 
@@ -353,6 +400,7 @@ class MethodConnection(ServerConnection):
         """Close the model connection and drop all channels."""
         super().close_model()
         self.channels.clear()
+        self.deferred = None
 
 
 class ServerChannel:
@@ -364,6 +412,7 @@ class ServerChannel:
         self.connection = connection
         self.number = number
         self.model = model
+        model.defers_publishes = True
         self.content: Any = None
         """The publish that has not fully arrived, if any."""
         self.counted = 0
@@ -487,6 +536,11 @@ def _close(channel: ServerChannel, _: spec.ChannelClose) -> None:
     channel.connection.send_channel_close_ok(channel.number)
 
 
+def _flow(channel: ServerChannel, method: spec.ChannelFlow) -> MethodRecord | None:
+    channel.connection.awaits_receipt = True
+    return call(channel.model, method)
+
+
 def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
     channel.model.begin_commit(send_event=True)
     channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
@@ -497,5 +551,6 @@ HANDLERS: dict[type, Callable[[ServerChannel, Any], MethodRecord | None]] = {
     spec.BasicConsume: _consume,
     spec.BasicGet: _get,
     spec.ChannelClose: _close,
+    spec.ChannelFlow: _flow,
     spec.TxCommit: _tx_commit,
 }

@@ -26,6 +26,8 @@ from ..wire.amqp1.frames import AMQP1_HEADER, SASL_HEADER
 from ..wire.native import MAGIC
 from .accepting import Acceptor, PendingLogins, new_accept_outage
 from .amqp import AMQPConnection
+from .channels import MethodConnection
+from .directory_output import DirectoryOutput
 from .event_log import log_event
 from .native import NativeConnection
 from .pacing import Pacer
@@ -36,6 +38,7 @@ from .served_broker import ServedBroker
 from .settings import ServerSettings
 from .sockets import (
     Listener,
+    has_hung_up,
     is_loopback,
     listen_at,
     listen_on_host,
@@ -87,6 +90,8 @@ HALF_CLOSE_DELAY = 0.5
 
 RabbitMQ lets the client close first, so a client may report an immediate end as an error.
 """
+RECHECK_INTERVAL = 0.2
+"""Seconds between checks of a connection that is blocked, or that waits for a failed write."""
 Received = TypeVar("Received")
 
 
@@ -425,8 +430,7 @@ class _Socket(asyncio.BufferedProtocol):
         self.via_directory = False
         """Whether the client connected through the shared data directory.
 
-        Such a client needs no password. It receives nothing until the changes that precede it have
-        been written to the operating system, so any reply shows that they survive a kill.
+        Such a client needs no password, and its output follows the rules in `directory_output`.
         """
         self.name = ""
         self._unwritten: deque[Piece] = deque()
@@ -446,6 +450,8 @@ class _Socket(asyncio.BufferedProtocol):
         self._first_bytes: bytes | None = b""
         """The bytes received while the protocol is still unknown; `None` once it is detected."""
         self._logged_in = False
+        self._directory_output: DirectoryOutput | None = None
+        self._recheck_timer: asyncio.TimerHandle | None = None
         self._linger_timer: asyncio.TimerHandle | None = None
         """Ends the output if the client keeps its socket open after `connection.close-ok`."""
 
@@ -505,6 +511,8 @@ class _Socket(asyncio.BufferedProtocol):
             if not self._logged_in and self.protocol.user:
                 self._logged_in = True
                 self.server._pending_logins.discard(self)
+                if self.via_directory and isinstance(self.protocol, MethodConnection):
+                    self._directory_output = DirectoryOutput(self.protocol)
         if self.server._pacer is not None:
             self.server._pacer.record_read(
                 nbytes, self.protocol.publishes, self.protocol.awaits_reply
@@ -552,8 +560,9 @@ class _Socket(asyncio.BufferedProtocol):
         if self._lost:
             return
         self._lost = True
-        if self._linger_timer is not None:
-            self._linger_timer.cancel()
+        for timer in (self._linger_timer, self._recheck_timer):
+            if timer is not None:
+                timer.cancel()
         try:
             if isinstance(exc, ConnectionError) and self._first_bytes is None:
                 self._read_rest()
@@ -610,9 +619,7 @@ class _Socket(asyncio.BufferedProtocol):
             # finished sending.
             protocol.poll()
         else:
-            pieces = protocol.take()
-            if pieces and self.via_directory:
-                self.server.broker.write_out()
+            pieces = (self._directory_output or protocol).take()
             if protocol.has_large_pieces:
                 protocol.has_large_pieces = False
                 self._unwritten += pieces
@@ -632,6 +639,28 @@ class _Socket(asyncio.BufferedProtocol):
         elif self._reading_paused:
             self._reading_paused = False
             self.transport.resume_reading()
+        output = self._directory_output
+        is_waiting = (self._reading_paused and self.protocol.is_blocked) or (
+            output is not None and output.withheld
+        )
+        if is_waiting and self._recheck_timer is None:
+            self._recheck_timer = self.server.loop.call_later(RECHECK_INTERVAL, self._recheck)
+
+    def _recheck(self) -> None:
+        """Check a connection that waits for the broker, and release a dead client's messages.
+
+        The unread publishes of a network client that holds no messages are kept, because it may
+        have exited normally. A directory's client would have waited for them.
+        """
+        self._recheck_timer = None
+        protocol = self.protocol
+        with protocol.lock:
+            channels = () if protocol.model is None else protocol.model.channels
+            holds_messages = any(next(each.unacked_entries(), None) for each in channels)
+            may_drop = protocol.is_blocked and (self.via_directory or holds_messages)
+            if may_drop and has_hung_up(self.transport.get_extra_info("socket")):
+                protocol.abort("the client disconnected while it was blocked")
+        self.server.mark_dirty(self)
 
     def _linger(self) -> None:
         """Schedule the end of the output, for a client that waits for it after `close-ok`.

@@ -340,6 +340,19 @@ class ServerConnection(AbstractServerConnection):
             self._wait_until_unblocked()
             self.notify_blocked()
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether flow control keeps the server from reading this client's input."""
+        return self._blocked
+
+    def stays_blocked(self) -> bool:
+        """Return whether the cause for which this client was blocked still applies."""
+        return self.flow_control.should_wait
+
+    def consume_held(self, data: bytes) -> None:
+        """Handle the input that `hold` has postponed."""
+        self.consume(data)
+
     def _wait_until_unblocked(self) -> None:
         if self.incomplete.reserved and self._could_deadlock():
             text = "low on memory, with too much of it held by incomplete messages"
@@ -387,7 +400,7 @@ class ServerConnection(AbstractServerConnection):
             self.send_unblocked()
             self._quiet_until = self.now() + QUIET_PERIOD
         self.blocked_sent = False
-        self.consume(data)
+        self.consume_held(data)
 
     # -- Timers
 
@@ -421,7 +434,7 @@ class ServerConnection(AbstractServerConnection):
         with self.lock:
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model.close_reason())
-            if self._blocked and self.flow_control.should_wait:
+            if self._blocked and self.stays_blocked():
                 self._wait_until_unblocked()  # it may have been lifted briefly, or changed cause
             elif self._blocked:
                 self.resume()

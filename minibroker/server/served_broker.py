@@ -42,7 +42,7 @@ class ServedBroker(Protocol):
     def new_socket(self, server: Server) -> _Socket | None:
         """Return a custom socket handler for a new client, or `None` to use the default."""
 
-    def write_out(self) -> None:
+    def write_out(self) -> str | None:
         """Write all durable changes to the operating system."""
 
     def on_close(self, callback: Callable[[], None]) -> None:

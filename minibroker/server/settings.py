@@ -10,7 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Literal
 
-from ..common.text_values import BOOLEANS
+from ..common.text_values import BOOLEANS, parse_size
 from ..common.userfiles import expand_home
 from ..model.arguments import KINDS
 from ..model.declare import MAX_NAME_BYTES
@@ -25,7 +25,6 @@ RANGES = {
     "native_frame_max": (8192, 1 << 31),
 }
 """The minimum and maximum of each value that is negotiated with clients."""
-UNITS = {"": 1, "k": 1000, "m": 1000**2, "g": 1000**3, "ki": 1024, "mi": 1024**2, "gi": 1024**3}
 LOOPBACK_HOSTS = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::1"}
 """Loopback host names, and the address that each maps to."""
 MECHANISMS = ("PLAIN", "AMQPLAIN", "EXTERNAL", "ANONYMOUS")
@@ -195,11 +194,15 @@ def _name_source(text: str) -> str:
     return text
 
 
-def _size(text: str) -> int:
-    match = re.fullmatch(r"([0-9]{1,20}(?:\.[0-9]+)?) *([a-z]{0,2}?)b?", text.strip().lower())
-    if match is None or match[2] not in UNITS:
-        raise ValueError("expected a size such as 512MB or 1GiB")
-    return round(float(match[1]) * UNITS[match[2]])
+def _size_or_off(text: str) -> int | None:
+    return None if text.strip().lower() == "off" else parse_size(text)
+
+
+def _disk_limit(text: str) -> int | None:
+    size = _size_or_off(text)
+    if size is not None and size < parse_size("1MB"):
+        raise ValueError("expected at least 1MB")
+    return size
 
 
 def _memory_limit(text: str) -> int | str:
@@ -208,7 +211,7 @@ def _memory_limit(text: str) -> int | str:
         return text
     if not text.endswith("%"):
         try:
-            return _size(text)
+            return parse_size(text)
         except ValueError as error:
             raise ValueError(f"{error}, a percentage such as 60%, or off") from None
     if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]+)?%", text) or float(text[:-1]) > 100:
@@ -316,6 +319,10 @@ OPTIONS = (
            "without it, everything is held in memory"),
     Option("fsync", _fsync, "WHEN", "with --data: when to sync to disk, which determines what a "
            "publisher confirm guarantees: always, interval:MS or never", "always"),
+    Option("disk-limit", _disk_limit, "SIZE", "with --data: block publishers before the data "
+           "directory exceeds this size, such as 500MB"),
+    Option("disk-free-limit", _size_or_off, "SIZE", "with --data: block publishers while the disk "
+           "has less free space than this"),
     Option("profile", _one_of(*PROFILES), "NAME", "RabbitMQ version to emulate: "
            + ", ".join(PROFILES), DEFAULT),
     Option("web-mqtt", _boolean, "YES", "whether the HTTP API's port accepts MQTT over WebSocket: "
@@ -364,8 +371,8 @@ OPTIONS = (
            "email or uri (dns:1 is the second)", _DEFAULTS.cert_login_from),
     Option("mqtt-cert-login", _boolean, "YES", "whether an MQTT client without credentials is "
            "logged in with its certificate: yes (the default) or no"),
-    Option("max-message-size", _size, "SIZE", "maximum message size; the default depends on the "
-           "profile"),
+    Option("max-message-size", parse_size, "SIZE", "maximum message size; the default depends on "
+           "the profile"),
     Option("consumer-timeout", _number(1, 1 << 53), "MS", "milliseconds within which a consumer "
            "must ack a delivery; the default depends on the profile"),
     Option("memory-limit", _memory_limit, "LIMIT", "when to block publishers: a percentage of the "

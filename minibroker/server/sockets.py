@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import ipaddress
 import os
+import select
 import socket
 import ssl
 import sys
@@ -225,3 +226,18 @@ def is_loopback(peer: object) -> bool:
         return False
     mapped = getattr(address, "ipv4_mapped", None)
     return (mapped or address).is_loopback
+
+
+def has_hung_up(sock: socket.socket | None) -> bool:
+    """Return whether the peer has closed its end, without reading the socket's pending input."""
+    if sock is None or sock.fileno() < 0:
+        return False  # the transport has noticed it already
+    if hasattr(select, "poll"):
+        poller, closed = select.poll(), select.POLLHUP | getattr(select, "POLLRDHUP", 0)
+        poller.register(sock.fileno(), select.POLLIN | closed)
+        return any(events & (closed | select.POLLERR) for _, events in poller.poll(0))
+    try:  # Windows resets the connections of a process that ends.
+        with sock.dup() as copy:
+            return bool(select.select([copy], [], [], 0)[0]) and not copy.recv(1, socket.MSG_PEEK)
+    except OSError as error:
+        return isinstance(error, ConnectionError)

@@ -31,12 +31,14 @@ FOREIGN_FILES = (
 )
 
 
-def connect(
+def connect(  # noqa: PLR0913 -- one parameter per storage option
     directory: str | os.PathLike[str],
     service: Literal["broker", "http"] = "broker",
     *,
     fsync: str | None = None,
     compress: str | None = None,
+    disk_limit: int | str | None = None,
+    disk_free_limit: int | str | None = None,
     timeout: float | None = 5,
 ) -> socket.socket:
     """Connect to the broker of a shared data directory, and start that broker if necessary.
@@ -48,6 +50,8 @@ def connect(
         fsync: The weakest acceptable fsync policy. `None` accepts a running broker's policy, and
             starts a new broker with "always".
         compress: The `compress` setting of a newly started broker.
+        disk_limit: The maximum size of the directory, unless the broker has a stricter limit.
+        disk_free_limit: The minimum free disk space, unless the broker has a stricter limit.
         timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
 
     Returns:
@@ -64,10 +68,11 @@ def connect(
     start = monotonic()
     end = inf if timeout is None else start + timeout
     exclusive_end = min(start + EXCLUSIVE_WAIT, (start + end) / 2)
+    limits = {"disk_limit": disk_limit, "disk_free_limit": disk_free_limit}
     launch: Launch | None = None
     while True:
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
-        sock = try_request(path, {"service": service, "fsync": fsync}, left)
+        sock = try_request(path, {"service": service, "fsync": fsync, **limits}, left)
         if sock is not None:
             sock.settimeout(timeout)
             return sock

@@ -20,10 +20,13 @@ import socket
 from pathlib import Path
 from typing import Any
 
+from ..common.advice import warn_user
 from ..errors import LogCorrupt, LogError, LogLocked, LogVersionUnknown
 from .files import PROOF_PREFIX, create_file
 
 MAX_LINE = 16 << 10
+DISK_LIMITS = "disk_limit", "disk_free_limit"
+"""Request fields that a server lists as `applied` in its reply, because older ones ignore them."""
 NO_ACCESS = "connecting to a shared data directory requires write access"
 _ERRORS: dict[str, type[Exception]] = {
     each.__name__: each for each in (LogLocked, LogVersionUnknown, PermissionError, ValueError)
@@ -111,6 +114,9 @@ def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> No
     finally:
         proof.unlink(missing_ok=True)
     raise_if_error(reply)
+    for name in DISK_LIMITS:
+        if request.get(name) is not None and name not in reply.get("applied", ()):
+            warn_user(f"{name} has no effect until the older broker for {directory} is restarted")
 
 
 def _receive(sock: socket.socket) -> dict[str, Any]:

@@ -7,9 +7,10 @@ import logging
 import os
 import secrets
 import socket
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Generator
 from contextlib import suppress
 from pathlib import Path
+from threading import Thread
 from typing import Any, Protocol
 
 from ..common.descriptors import ensure_spare_descriptors
@@ -19,6 +20,7 @@ from ..server.listener import Accepting
 from ..server.settings import ServerSettings
 from . import handshake
 from .address import PublishedAddress
+from .backup import send_snapshot
 from .files import create_file, remove_file
 
 MAX_HANDSHAKES = 256
@@ -38,6 +40,24 @@ class HttpApi(Protocol):
 
     async def close(self) -> None:
         """Close all sockets."""
+
+
+class Storage(Protocol):
+    """The storage operations that clients can request. `Broker` implements it."""
+
+    def require_fsync(self, fsync: str) -> None:
+        """Switch to an fsync policy if it is stronger than the current one."""
+
+    def require_disk_limits(self, disk_limit: str | None, disk_free_limit: str | None) -> None:
+        """Apply disk limits that are stricter than the current ones."""
+
+    def directory_is_in_place(self) -> bool:
+        """Return whether the data directory's path still leads to the broker's log."""
+        ...
+
+    def read_snapshot(self) -> Generator[tuple[str, bytes], None, None]:
+        """Return the content of a snapshot."""
+        ...
 
 
 class Host(Protocol):
@@ -62,14 +82,13 @@ class DirectoryListener:
     def __init__(
         self,
         directory: Path,
-        require_fsync: Callable[[str], None],
+        storage: Storage | None,
         new_http_api: Callable[[], HttpApi],
-        has_storage: Callable[[], bool] = lambda: False,
         on_stop: Callable[[], None] | None = None,
     ) -> None:
         """Prepare to listen. Without `on_stop`, clients cannot ask the broker to stop."""
         self._directory = directory
-        self._require_fsync = require_fsync
+        self._storage = storage
         self._new_http_api = new_http_api
         self._on_stop = on_stop
         self._http_api: HttpApi | None = None
@@ -80,7 +99,9 @@ class DirectoryListener:
         self._undeleted_proofs: set[Path] = set()
         """The proof files that have a receipt."""
         self._restore_error = ""
-        self.address = PublishedAddress(directory, has_storage)
+        self.address = PublishedAddress(
+            directory, lambda: storage is not None and storage.directory_is_in_place()
+        )
         self.setup_tasks: set[asyncio.Task[None]] = set()
         self.sockets: tuple[socket.socket, ...] = ()
         self.accepted = 0
@@ -179,9 +200,13 @@ class DirectoryListener:
             return
         self.accepted += 1
         self._clients = {sock, *self._open_clients()}
-        await loop.sock_sendall(sock, handshake.encode({}))
+        await loop.sock_sendall(sock, handshake.encode({"applied": handshake.DISK_LIMITS}))
         if service == "broker":
             await self._server.serve_directory_client(sock)
+        elif service == "backup":
+            assert self._storage is not None
+            job = sock, self._storage.read_snapshot()
+            Thread(target=send_snapshot, args=job, name="minibroker-backup", daemon=True).start()
         else:
             assert self._http_api is not None
             await self._http_api.serve(sock)
@@ -224,11 +249,13 @@ class DirectoryListener:
         if service in {"stop", "stop-if-idle"}:
             await self._stop(service == "stop")
             return "stop"
-        if service not in {"broker", "http"}:
+        if service not in {"broker", "http"} and not (service == "backup" and self._storage):
             raise LogError(f"the running broker does not offer the service {service!r}")
         ensure_spare_descriptors(sock.fileno())
-        if request.get("fsync") is not None:
-            self._require_fsync(request["fsync"])
+        if self._storage is not None:
+            if request.get("fsync") is not None:
+                self._storage.require_fsync(request["fsync"])
+            self._storage.require_disk_limits(*map(request.get, handshake.DISK_LIMITS))
         if service == "http" and self._http_api is None:
             self._http_api = self._new_http_api()
         return str(service)

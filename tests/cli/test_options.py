@@ -103,7 +103,7 @@ def test_values_are_parsed_by_type(name: str, text: object, value: object) -> No
         ("fsync", "interval:0", "always, never or interval:MILLISECONDS"),
         ("profile", "rabbitmq-9", "one of rabbitmq-3.10, "),
         ("memory_limit", "much", "a size such as 512MB"),
-        ("memory_limit", "1TB", "a size such as 512MB"),
+        ("memory_limit", "1XB", "a size such as 512MB"),
         ("handshake_timeout", "0", "a number of seconds greater than 0"),
         ("tls_verify", "maybe", "one of required, optional"),
         ("user", ["ann"], "--user: ***: expected NAME:PASSWORD"),

@@ -184,6 +184,15 @@ def test_rabbitmq_environment_variables_override_the_file(tmp_path: Path) -> Non
     assert collect({"vhost": ["own"]}, environment)["vhost"] == ["own"]
 
 
+def test_disk_free_limit_is_a_size_or_a_multiple_of_the_memory(tmp_path: Path) -> None:
+    def limit(*lines: str) -> int:
+        text = "".join(f"disk_free_limit.{line}\n" for line in lines)
+        return read(tmp_path, text)["disk-free-limit"]
+
+    assert limit("absolute = 2GB", "relative = 1.0") == 2 * 10**9
+    assert limit("relative = 2.0") == 2 * limit("relative = 1") > 0
+
+
 def test_a_relative_memory_limit_becomes_a_percentage(tmp_path: Path) -> None:
     assert read(tmp_path, "vm_memory_high_watermark.relative = 0.5")["memory-limit"] == "50%"
     assert read(tmp_path, "vm_memory_high_watermark = 0.255")["memory-limit"] == "25.5%"

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
+from ...common.process_memory import available_memory
 from ...server.settings import NO_TIMEOUT, OptionError
 from ..accounts import DefaultUser
 from .directory import Directory
@@ -39,7 +41,8 @@ LIMITS = {
 }
 """MiniBroker's limits, each of which is the lowest of some RabbitMQ keys."""
 SHARED_KEYS = (
-    *EQUIVALENT_SETTINGS, *LIMITS["max-connections"], "handshake_timeout", "loopback_users"
+    *EQUIVALENT_SETTINGS, *LIMITS["max-connections"], "handshake_timeout", "loopback_users",
+    "disk_free_limit",
 )  # fmt: skip
 """RabbitMQ keys that MiniBroker's TOML may also have, and that cannot identify a file's format."""
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
@@ -169,6 +172,7 @@ def translate_general(config: Configuration) -> None:
             config.ignore(key, "has no effect, because another key names the definitions")
     for key in ("vm_memory_high_watermark", "vm_memory_high_watermark.relative"):
         config.translate(key, "memory-limit", _percentage)
+    _translate_disk_free_limit(config)
     for key in ("log.level", "log.default.level", "log.console.level"):
         config.translate(key, "log-level", lambda level: LEVELS.get(level, level))
     config.translate("handshake_timeout", "handshake-timeout", _seconds)
@@ -187,6 +191,23 @@ def _percentage(fraction: str) -> str:
     except ValueError:
         pass
     raise ValueError("expected a number from 0 to 1")
+
+
+def _translate_disk_free_limit(config: Configuration) -> None:
+    """Translate each form of the key. An absolute value has precedence."""
+    for key in ("disk_free_limit.relative", "disk_free_limit.mem_relative"):
+        config.translate(key, "disk-free-limit", _multiple_of_memory)
+    for key in ("disk_free_limit", "disk_free_limit.absolute"):
+        config.translate(key, "disk-free-limit")
+
+
+def _multiple_of_memory(factor: str) -> str:
+    if not re.fullmatch(r"[0-9]{1,6}(\.[0-9]*)?", factor):
+        raise ValueError("expected a multiple of the available memory, such as 1.5")
+    memory = available_memory()
+    if memory is None:
+        raise ValueError("the available memory is unknown; set disk_free_limit.absolute instead")
+    return str(round(float(factor) * memory.size))
 
 
 def _seconds(milliseconds: str) -> str:

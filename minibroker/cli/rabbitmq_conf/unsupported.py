@@ -83,7 +83,7 @@ HARMLESS = (
     r"default_worker_pool_size|hipe_compile|prevent_startup_if_node_was_reset|motd_file",
     # Resources, storage, queues, statistics and logging
     r"vm_memory_(high_watermark_paging_ratio|calculation_strategy)|memory_monitor_interval",
-    r"total_memory_available_override_value|disk_free_limit\..+|vhost_restart_strategy",
+    r"total_memory_available_override_value|vhost_restart_strategy",
     r"message_store_shutdown_timeout|queue_index_embed_msgs_below|collect_statistics(_interval)?",
     r"(classic_queue|quorum_queue|default_policies|deprecated_features|message_interceptors)\..+",
     r"(log|management_agent)\..+",

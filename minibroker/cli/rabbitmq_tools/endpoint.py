@@ -45,7 +45,7 @@ class Endpoint:
         self.settings = ServerSettings()
         self._perform = perform
         self._http = _HttpApi(running_broker)
-        self._listener = DirectoryListener(directory, lambda _: None, lambda: self._http)
+        self._listener = DirectoryListener(directory, None, lambda: self._http)
 
     async def open(self) -> None:
         """Start accepting clients. Raises `OSError`."""

@@ -25,7 +25,7 @@ from ..to_json import Row
 DISK_FREE_LIMIT = 50_000_000
 """RabbitMQ's default free disk space limit, in bytes.
 
-It is only reported: MiniBroker blocks publishers when a write fails.
+It is reported, but not enforced, if the broker has no `disk_free_limit`.
 """
 MEMORY_PARTS = (
     "connection_readers", "connection_writers", "connection_channels", "connection_other",
@@ -66,7 +66,7 @@ def node_row(node: Node) -> Row:
         "mem_calculation_strategy": "rss",
         "mem_limit": machine_memory() if alarm is None else alarm.limit,
         "mem_alarm": MEMORY in alarms,
-        "disk_free_limit": DISK_FREE_LIMIT,
+        "disk_free_limit": broker.disk_free_limit or DISK_FREE_LIMIT,
         "disk_free_alarm": DISK in alarms,
         "fd_total": max_files,
         "sockets_total": max_files,

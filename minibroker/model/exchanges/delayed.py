@@ -15,6 +15,7 @@ from sortedcontainers import SortedDict
 
 from ...wire.fields import FieldValue
 from ...wire.properties import Properties
+from ..journal import COPY_RETRY_DELAY, has_space_to_copy
 from ..message import Message, copy_message
 from .exchange import Binding, Destination, Exchange, ExchangeDeclaration
 
@@ -161,15 +162,21 @@ class DelayedExchange(Exchange):
         # Release only the messages with the earliest due time. If the broker runs late, other
         # timers whose deadlines lie between two due times then still run in order.
         due = self._held.peekitem(0)[0][0]
-        budget = self.vhost.work_batch_size
+        budget, has_space = self.vhost.work_batch_size, True
         try:
             while budget and self._held and self._held.peekitem(0)[0][0] == due:
                 budget -= 1
+                has_space = has_space_to_copy(self.vhost.journal, self._held.peekitem(0)[1])
+                if not has_space:
+                    break
                 (_, arrival), message = self._held.popitem(0)
                 self._on_released(message, arrival)
                 self.vhost.release_delayed(self, message, self._released_copy(message))
         finally:
-            self._schedule_timer()
+            if has_space:
+                self._schedule_timer()
+            else:
+                self.timer.set(now + COPY_RETRY_DELAY)
 
     def _released_copy(self, message: Message) -> Message:
         # Messages that shared their properties also share the updated ones.
@@ -182,7 +189,9 @@ class DelayedExchange(Exchange):
     def _check(self) -> None:
         super()._check()
         self.inner._check()
-        assert self.timer.when == (self._held.peekitem(0)[0][0] if self._held else None)
+        due = self._held.peekitem(0)[0][0] if self._held else None
+        is_postponed = due is not None and self.store is not None and due <= self.vhost.now()
+        assert self.timer.when == due or (is_postponed and self.timer.when is not None)
 
 
 def parse_delay(value: FieldValue) -> int:

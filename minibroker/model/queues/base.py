@@ -222,6 +222,9 @@ class BaseQueue(ABC):
         """Dead-letter an entry that was already removed, or drop it if there is no exchange for
         that.
         """
+        is_copied = self.store is not None and self.settings.dead_letter_exchange is not None
+        if is_copied and self.vhost.dead_letters.postpone(entry, reason):
+            return
         self.discarded += 1
         if self.observer is not None:
             self.observer.on_drop(entry, reason)

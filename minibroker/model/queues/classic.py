@@ -367,7 +367,7 @@ class Queue(BaseQueue):
                 self.listener.on_remove(entry)
         self._schedule_head_timer()
         self._clear_deferred()
-        return count
+        return count + self.vhost.dead_letters.purge_postponed(self)
 
     # -- Deferred work
 

@@ -75,6 +75,8 @@ class AMQPConnection(MethodConnection):
         channel = self.channels.get(number)
         if channel is None or channel.content is not None or channel.closing or len(data) - at < 21:
             return at  # 21 bytes is the size of an ack, and every publish is longer
+        if self.deferred is not None:
+            return at
         size, code = _read_head(data, at + 3)
         after = at
         if code == PUBLISH:
@@ -109,7 +111,9 @@ class AMQPConnection(MethodConnection):
 
     def _handle_frame(self, kind: int, number: int, payload: bytes) -> str | None:
         """Handle one frame, or return `LATER` if flow control blocks it."""
-        if self.flow_control.should_wait and self._must_wait(kind, number, payload):
+        if self.deferred is not None or (
+            self.flow_control.blocks_all and self._must_wait(kind, number, payload)
+        ):
             self._blocked = True
             return LATER
         if kind == METHOD and len(payload) >= 4:

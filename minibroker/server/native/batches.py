@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from ...errors import AMQPError, FrameInvalid, SyntaxInvalid, UnexpectedFrame
+from ...model.admission import PublishDeferred
 from ...model.flow_control import ADMITTED
 from ...model.limits import check_size
 from ...wire.fields import short
@@ -75,11 +76,14 @@ class NativeChannel(ServerChannel):
         work, left, index = 0, connection.work_left, 0
         for index, item in enumerate(items):
             if item.__class__ is bytes:
-                if index > last or flow_control.should_wait:
+                if index > last or flow_control.blocks_all:
                     self._defer_rest(payload, route, index)
                     break
                 try:
                     publish(exchange, routing_key, item, properties, mandatory)  # type: ignore[arg-type]  # set by the preceding route
+                except PublishDeferred:
+                    self._defer_rest(payload, route, index + 1)
+                    raise
                 except (TypeError, ValueError) as error:
                     raise SyntaxInvalid(str(error)) from error
             elif item.__class__ is list:
@@ -234,7 +238,7 @@ class RepeatedFrames:
             before = at
             if self._publishing is not None and self._publishing.is_idle:
                 at = self._publish(self._publishing, data, at)
-            if self._acking is not None and self._acking.is_idle:
+            if self._acking is not None and self._acking.is_idle and connection.deferred is None:
                 at = self._handle_acks(self._acking, data, at)
         return at
 

@@ -88,7 +88,9 @@ class NativeConnection(MethodConnection):
     def _handle(self) -> None:
         payloads, self.work_left = self.payloads, WORK_PER_STEP
         while payloads and self.state is not CLOSED:
-            if self.flow_control.should_wait and self._must_wait(payloads[0]):
+            if self.deferred is not None or (
+                self.flow_control.blocks_all and self._must_wait(payloads[0])
+            ):
                 self.hold(b"", blocked=True)
                 return
             payload = payloads.popleft()
@@ -102,7 +104,7 @@ class NativeConnection(MethodConnection):
                 handle(self, number, payload)
             except AMQPError as error:
                 self.fail(error)  # and continue, so that frames do not pile up while closing
-            if payloads and (self.full or self.work_left < 0):
+            if payloads and (self.full or self.work_left < 0) and self.deferred is None:
                 self.hold(b"")
                 self.owner.wake()
                 return

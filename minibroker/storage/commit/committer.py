@@ -19,11 +19,11 @@ from ...model.journal import AbstractCommitter
 from ..journal.journal import MAX_BATCH_BYTES, Journal
 from ..journal.log_clock import LogClock
 from ..journal.opening import OpenedLog
-from ..segments.space import DiskReserve
 from .compaction import Compactor
+from .disk_space import DiskSpace
 from .options import DurabilityOptions, SyncPolicy
 from .worker import CommitWorker
-from .writer import NO_PROCESS, LogWriter
+from .writer import NO_PROCESS, LogWriter, logger
 
 COMPRESSION_THRESHOLD = 1024
 """Minimum body size, in bytes, at which compression is worthwhile."""
@@ -44,7 +44,6 @@ class Committer(AbstractCommitter):
         storage: OpenedLog,
         clock: LogClock,
         lock: threading.RLock,
-        reserve: DiskReserve,
         options: DurabilityOptions,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -56,9 +55,11 @@ class Committer(AbstractCommitter):
         self.journal = Journal(storage.log, storage.state.next_store_id, self, clock, threshold)
         self.log = storage.log
         self.lock = lock
-        self.writer = LogWriter(self.journal, lock, reserve, SyncPolicy.parse(options.fsync), now)
+        space = DiskSpace(self.journal, storage, options, now)
+        self.writer = LogWriter(self.journal, lock, space, SyncPolicy.parse(options.fsync), now)
         self.changed = self.writer.changed
-        self.compactor = Compactor(self.writer, storage, options.segment_size, now)
+        self.compactor = Compactor(self.writer, storage, now)
+        self._has_postponed = False
         self.worker: CommitWorker | None = None
         """The background commit thread. If `None`, threads that wait for a commit run it
         themselves.
@@ -101,11 +102,14 @@ class Committer(AbstractCommitter):
                     self.changed.notify_all()
         return True
 
-    def write_out(self) -> None:
+    def write_out(self) -> str | None:
         """Write the pending changes to the operating system, so that they survive a process crash.
 
-        With a worker thread, this waits for an fsync only after a disk error. The error is not
-        raised: see `commit`.
+        With a worker thread, this waits for an fsync only after a disk error, or when disk space
+        is short.
+
+        Returns:
+            `None`, or the reason why the changes could not be written. See `commit`.
         """
         journal, writer = self.journal, self.writer
         # A change moves from the first two to the batch and then to the log, so this order of
@@ -114,9 +118,10 @@ class Committer(AbstractCommitter):
             journal.items
             or journal.dirty_stores
             or journal.current_batch is not None
-            or (self.log.broken and writer.error is None)
+            or self.log.broken
+            or writer.error is not None
         ):
-            return
+            return None
         lock = self.lock
         if writer.model.atomic_jobs.pending:  # Otherwise `write_direct` would not release the lock.
             run_in_slices(lock, writer.model.atomic_jobs.step)
@@ -124,12 +129,44 @@ class Committer(AbstractCommitter):
             writer.model.wait_for_lock(lock)
         try:
             if writer.write_direct():
-                return
+                return None
         finally:
             lock.release()
         with writer.exclusive_commit() as acquired:
             if acquired and writer.retry_failed_write():
-                (self.compactor.commit if self.worker is None else writer.write)()
+                self.compactor.commit()
+            failure = None if writer.error is None else writer.failure_reason()
+        self._wake_worker()
+        return failure
+
+    def claim_space(self, size: int) -> None:
+        """Raise the disk alarm unless `size` more bytes fit. See `DiskSpace.claim`."""
+        before = self.writer.space.shortage
+        self.writer.space.claim(size)
+        self._on_measured(before)
+
+    def admit_copy(self, size: int) -> bool:
+        """Return whether a stored message can be written again. See `DiskSpace.admit_copy`."""
+        before = self.writer.space.shortage
+        admitted = self.writer.space.admit_copy(size)
+        self._on_measured(before)
+        if not admitted and not self._has_postponed:
+            self._has_postponed = True
+            logger.warning(
+                "the disk is full, so dead letters and delayed messages wait for space; a message "
+                "that is rejected in the meantime is delivered again if the broker restarts"
+            )
+        return admitted
+
+    def _on_measured(self, previous_shortage: str | None) -> None:
+        if (self.writer.space.shortage is None) != (previous_shortage is None):
+            self.writer.update_disk_alarm()
+            self._wake_worker()
+
+    def _wake_worker(self) -> None:
+        with self.lock:
+            if self.worker is not None:
+                self.worker.commit_now()
 
     # -- The worker thread
 

@@ -15,12 +15,12 @@ from ...common.signals import raised_by_signal_handler
 from ...errors import LogCorrupt
 from ..journal import checkpoint as checkpoints
 from ..journal.capture import capture, live_positions
-from ..journal.journal_records import JournalRecord, make_record
+from ..journal.journal_records import JournalRecord, limits_set, make_record
 from ..journal.kinds import NEXT_PLACE
 from ..journal.log_clock import has_timed_entries
 from ..journal.opening import OpenedLog
 from ..segments.rewrite import Rewrite, select_for_rewrite
-from ..segments.space import Sizes, capacity_of
+from .disk_space import CHECKPOINT_BYTES_PER_ENTRY
 from .writer import LogWriter
 
 REWRITE_RATE = 32 << 20
@@ -34,6 +34,8 @@ A larger batch is committed separately first.
 """
 MIN_INTERVAL = 0.05
 """Minimum time between two compaction runs, in seconds."""
+SMALL_SIZE = 16 << 10
+"""Bytes of a checkpoint that closing may always write, and of unused records that it may keep."""
 RETRY_DELAY = 1.0
 """Seconds before failed compaction is retried."""
 
@@ -46,20 +48,15 @@ class Compactor:
     Only the committing thread may use it, unless a docstring says otherwise.
     """
 
-    def __init__(
-        self, writer: LogWriter, storage: OpenedLog, segment_size: int, now: Callable[[], float]
-    ) -> None:
-        """Initialize the compactor. `segment_size` is an upper limit; a small disk gets smaller
-        segments.
-        """
+    def __init__(self, writer: LogWriter, storage: OpenedLog, now: Callable[[], float]) -> None:
         self.writer = writer
         self.log = writer.log
         self.files = writer.log.files
-        self.segment_size = segment_size
+        self.space = writer.space
         self.now = now
         self.checkpoint = storage.checkpoint
         """The position of the latest checkpoint."""
-        self._checkpoint_size = storage.checkpoint_size
+        self._opened_at = self.log.end
         self._checkpoint_due = 0
         self._schedule_checkpoint()
         self._rewrite: Rewrite | None = None
@@ -78,7 +75,7 @@ class Compactor:
         # The interval grows with the checkpoint's size, which keeps checkpoints a bounded fraction
         # of all writes.
         self._checkpoint_due = self.checkpoint + max(
-            self.log.segment_size, 2 * self._checkpoint_size
+            self.log.segment_size, 2 * self.space.checkpoint_size
         )
 
     def commit(self) -> None:
@@ -86,13 +83,14 @@ class Compactor:
         self.run_guarded(self._commit)
 
     def _commit(self) -> None:
-        if not self.writer.failed and (
-            self.log.end >= self._checkpoint_due or self._should_checkpoint_for_space()
-        ):
+        writer = self.writer
+        if not writer.failed and self.log.end >= self._checkpoint_due:
             self.make_checkpoint()
         else:
-            self.writer.write_and_roll()
-        if not self.writer.failed:
+            writer.write_and_roll()
+        if not writer.failed and self.space.shortage is not None:
+            self._free_space()
+        elif not writer.failed:
             self.compact()
 
     def run_guarded(self, work: Callable[[], None]) -> None:
@@ -129,11 +127,9 @@ class Compactor:
             self._postpone_checkpoint()
             return
         self._logged_warnings.clear()
-        self.checkpoint, self._checkpoint_size = position, size
+        self.checkpoint, self.space.checkpoint_size = position, size
         # Other programs may have used or freed disk space in the meantime.
-        self.log.segment_size = Sizes.for_capacity(
-            capacity_of(self.files), self.segment_size
-        ).segment
+        self.space.choose_sizes()
         self._schedule_checkpoint()
         kept = checkpoints.checkpoint_name(position)
         self._delete(name for name in older if name != kept)
@@ -183,12 +179,30 @@ class Compactor:
 
     # -- Reclaiming space
 
+    def _free_space(self) -> None:
+        """Compact a full directory at once, before further acks use up the reserve."""
+        if self._should_checkpoint_for_space():
+            self._next_full_disk_checkpoint = self.now() + RETRY_DELAY
+            self.make_checkpoint()
+            if self.writer.failed:
+                return
+            self.log.start_segment()
+            self._next_step = 0
+        self.compact()
+        self.writer.check_space()
+
     def _should_checkpoint_for_space(self) -> bool:
-        """Return whether the disk is full and a checkpoint might allow segments to be deleted."""
-        if self.writer.reserve.allocated or self.now() < self._next_full_disk_checkpoint:
-            return False
-        self._next_full_disk_checkpoint = self.now() + RETRY_DELAY
-        return self.log.end > self.checkpoint
+        """Return whether a checkpoint would allow more space to be reclaimed than it takes."""
+        recent = [each for each in self.log.segments if each.end > self.checkpoint]
+        unused = sum(each.size - each.live_bytes for each in recent)
+        if unused >= self.space.working_space // 4:
+            return True
+        return unused > self._checkpoint_cost and self.now() >= self._next_full_disk_checkpoint
+
+    @property
+    def _checkpoint_cost(self) -> int:
+        """The approximate bytes that a checkpoint would write for entries of the previous one."""
+        return min(self.space.checkpoint_size, self.log.live_entries * CHECKPOINT_BYTES_PER_ENTRY)
 
     @property
     def due_in(self) -> float | None:
@@ -205,7 +219,7 @@ class Compactor:
 
     @property
     def _is_too_large(self) -> bool:
-        taken = self.log.size + self._checkpoint_size + self.writer.reserve.size
+        taken = self.log.size + self.space.checkpoint_size + self.space.reserve.size
         return taken > 2 * self.log.live_bytes + 2 * self.log.segment_size
 
     def compact(self) -> None:
@@ -226,10 +240,36 @@ class Compactor:
         # Keep the longer delay after a failure.
         self._next_step = max(self._next_step, self.now() + pause)
 
+    def save_final_state(self) -> None:
+        """Write a checkpoint when the broker closes, unless replaying the log is cheaper."""
+        log, journal = self.log, self.writer.journal
+        is_stale = journal.clock.record_is_stale
+        if log.end == self.checkpoint and not is_stale:
+            return
+        if self._checkpoint_cost <= max(log.end - self.checkpoint, SMALL_SIZE):
+            self.make_checkpoint()
+        elif is_stale or log.end > self._opened_at:
+            # Any further frame records that the earlier ones are synced, so that recovery does not
+            # mistake corruption in them for a torn write.
+            with self.writer.lock:
+                unchanged = limits_set(None, self.writer.model.limits)
+                journal.append(journal.clock.time_record() if is_stale else unchanged)
+            self.writer.write(sync=True)
+            log.roll()
+
+    @property
+    def _is_nearly_drained(self) -> bool:
+        return self.log.size > 4 * self.log.live_bytes + SMALL_SIZE
+
     def finish(self) -> None:
         """Do the final compaction when the broker closes, and discard any unfinished rewrite."""
         self._delete_unused_segments()
-        while self._is_too_large and self._rewrite_step():
+        if self._is_nearly_drained and self.log.end == self.checkpoint:
+            # The last segment is never rewritten.
+            self.log.roll()
+            self.log.start_segment()
+            self.log.roll()
+        while (self._is_too_large or self._is_nearly_drained) and self._rewrite_step():
             pass
         self.close()
         self._delete_unused_segments()
@@ -267,7 +307,7 @@ class Compactor:
     def _begin_rewrite(self) -> bool:
         with self.writer.lock:
             # On a full disk, only the space from the disk reserve is available.
-            max_bytes = None if self.writer.reserve.allocated else self.writer.reserve.size // 2
+            max_bytes = None if self.space.shortage is None else self.space.working_space // 4
             old = select_for_rewrite(self.log, self.checkpoint, max_bytes)
         if not old:
             return False
@@ -289,6 +329,7 @@ class Compactor:
         old, new = rewrite.old, rewrite.new
         self.log.replace(old, new, rewrite.file_name)
         self._rewrite = None
+        self.space.reserve.take_back()
         self._delete(segment.name for segment in old[1:])
         return max(new.size, 1)
 

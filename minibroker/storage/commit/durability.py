@@ -10,25 +10,23 @@ import os
 import sys
 import threading
 import weakref
-from contextlib import ExitStack, closing, suppress
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from typing import Any
 
-from ...common.userfiles import absolute_path
 from ...errors import InternalError, LogError
 from ...model.broker_model import BrokerModel
 from ..journal import checkpoint as checkpoints
 from ..journal.journal_records import JournalRecord
 from ..journal.log_clock import LogClock
-from ..journal.opening import open_storage
+from ..journal.opening import OpenedLog, open_storage
 from ..journal.restore import inconsistency_as_corruption, restore
-from ..segments.filesystem import File, FileSystem, copy_file, sync_directory
-from ..segments.locked import DirectoryGone, lock_directory
-from ..segments.ownership import adopt_folder
-from ..segments.space import DiskReserve, Sizes, capacity_of
-from ..segments.windows import disk_file_system
+from ..journal.snapshots import Chunk, Chunks, open_segments
+from ..segments.filesystem import FileSystem
+from ..segments.locked import DirectoryGone, LockedDirectory, lock_directory
+from ..segments.reserve import DISK_FULL_ERRNOS, RESERVE_FILE
 from .committer import Committer
-from .options import DurabilityOptions, SyncPolicy
+from .options import DiskLimits, DurabilityOptions, SyncPolicy
 from .writer import NO_PROCESS, logger
 
 
@@ -53,7 +51,6 @@ class Durability:
             OSError: The directory cannot be read or written.
         """
         self._directory = ExitStack()
-        self._is_on_disk = isinstance(data, str | bytes | os.PathLike)
         files: FileSystem
         with ExitStack() as on_failure:
             if isinstance(data, str | bytes | os.PathLike):
@@ -61,19 +58,17 @@ class Durability:
                 files = lock_directory(data, self._directory)
             else:
                 files = data
-            sizes = Sizes.for_capacity(capacity_of(files), options.segment_size)
-            storage = open_storage(files, os.urandom(16), sizes.segment)
+            storage = _open_log(files)
             on_failure.callback(storage.log.close)
             with inconsistency_as_corruption():
                 self.clock = LogClock(storage, model)
-            reserve = DiskReserve(files, sizes.reserve)
-            self.committer = Committer(storage, self.clock, lock, reserve, options)
+            self.committer = Committer(storage, self.clock, lock, options)
             restore(storage.state, self.committer.journal)
             on_failure.pop_all()
+        self._files = files
         storage.state.stores.clear()
         self._writer, self.compactor = self.committer.writer, self.committer.compactor
-        reserve.allocate()
-        self._writer.update_disk_alarm()
+        self._writer.check_space()
         _open_logs.add(self)
         _register_child_finalizers()
 
@@ -112,56 +107,45 @@ class Durability:
                 if self.committer.worker is not None:  # Data may be overdue under the new policy.
                     self.committer.worker.commit_now()
 
-    def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
-        """Copy the current state of the log into an empty or new directory.
+    def require_limits(self, limits: DiskLimits) -> None:
+        """Apply those of `limits` that are stricter than the current ones. Thread-safe."""
+        writer, space = self._writer, self._writer.space
+        if space.limits.combined(limits) == space.limits:
+            return
+        with writer.exclusive_commit() as acquired:
+            if acquired:
+                space.set_limits(space.limits.combined(limits))
+                writer.check_space()
+        with writer.lock:
+            for connection in writer.model.connections():
+                for channel in connection.channels:
+                    channel.update_fast_path()
+        self.committer.request_commit()
 
-        The copy appears atomically once it is complete. Commits are only paused until all source
-        files are open; an open file stays readable even if compaction deletes or rewrites it.
+    def is_in_place(self) -> bool:
+        """Return `False` if the data directory has been deleted, moved or replaced. Thread-safe."""
+        try:
+            if isinstance(self._files, LockedDirectory):
+                self._files.verify()
+        except OSError:
+            return False
+        return True
+
+    def read_snapshot(self) -> Chunks:
+        """Yield the current state of the log. Commits are paused only until its files are open.
 
         Raises:
-            FileExistsError: The target directory is not empty.
             LogError: The log is closed or cannot be written.
-            OSError: The copy failed.
+            OSError: A file cannot be read.
         """
-        from shutil import rmtree  # noqa: PLC0415 -- slow to import
-        from tempfile import mkdtemp  # noqa: PLC0415 -- slow to import
+        with ExitStack() as stack:
+            position, records, segments = self._capture(stack)
+            yield from segments
+        for part in checkpoints.encode_chunks(position, self._writer.log.identity, records):
+            yield checkpoints.checkpoint_name(position), part
 
-        target = absolute_path(path).resolve()  # Do not replace a symlink.
-        if target.exists() and any(target.iterdir()):
-            raise FileExistsError(
-                f"cannot write a snapshot to {target}: the directory is not empty"
-            )
-        target.parent.mkdir(parents=True, exist_ok=True)
-        staging = Path(mkdtemp(prefix=f"{target.name}.", suffix=".tmp", dir=target.parent))
-        try:
-            if target.exists():  # The staging directory replaces it.
-                adopt_folder(staging, target)
-            with ExitStack() as stack:
-                position, records, opened = self._open_segments(stack)
-                files = disk_file_system(staging)
-                for name, size, file in opened:
-                    copy_file(file, files, name, size)
-                checkpoints.write(files, position, self._writer.log.identity, records)
-            try:
-                staging.replace(target)
-            except PermissionError:  # Windows cannot replace a directory, even an empty one.
-                if not target.exists():
-                    raise
-                target.rmdir()
-                staging.replace(target)
-            sync_directory(target.parent)
-        except BaseException:
-            rmtree(staging, ignore_errors=True)
-            raise
-
-    def _open_segments(
-        self, stack: ExitStack
-    ) -> tuple[int, list[JournalRecord], list[tuple[str, int, File]]]:
-        """Capture a checkpoint and open all segments at one consistent point in time.
-
-        Returns:
-            The checkpoint's position, its records, and the name, size and file of each segment.
-        """
+    def _capture(self, stack: ExitStack) -> tuple[int, list[JournalRecord], Iterator[Chunk]]:
+        """Return a checkpoint's position and records, and the segments at that point in time."""
         log = self._writer.log
         with self._writer.exclusive_commit() as acquired:
             captured = self.compactor.write_and_capture() if acquired else None
@@ -174,13 +158,7 @@ class Durability:
                     "cannot take a snapshot while the data directory cannot be written: "
                     f"{self._writer.error}"
                 )
-            log.roll()
-            opened = [
-                (each.name, each.size, stack.enter_context(closing(log.files.open(each.name))))
-                for each in log.segments
-                if each.base < captured[0]  # Other threads may append to a later segment.
-            ]
-            return *captured, opened
+            return *captured, open_segments(log, captured[0], stack)
 
     def forked(self) -> None:
         """Stop writing in a forked child, and close the files inherited from the parent.
@@ -189,7 +167,7 @@ class Durability:
         """
         _open_logs.discard(self)
         self.committer.forked()
-        if self._is_on_disk:
+        if isinstance(self._files, LockedDirectory):
             self._writer.log.close()
 
     def close(self, *, at_exit: bool = False) -> None:
@@ -227,16 +205,15 @@ class Durability:
 
     def _write_final_state(self) -> None:
         writer, compactor = self._writer, self.compactor
-        writer.write(sync=True)
-        needs_checkpoint = writer.log.end > compactor.checkpoint or self.clock.record_is_stale
-        if not writer.failed and needs_checkpoint:
-            compactor.run_guarded(compactor.make_checkpoint)
+        if writer.retry_failed_write():
+            writer.write(sync=True)
+        if not writer.failed:
+            compactor.run_guarded(compactor.save_final_state)
         error = writer.error
         if error is None:
             compactor.run_guarded(compactor.finish)
         compactor.close()
-        with suppress(OSError):
-            writer.reserve.release()
+        writer.space.close()
         if isinstance(error, DirectoryGone):  # Tests often delete their directory before closing.
             logger.warning("the data directory was closed without saving: %s", error)
         elif error is not None:
@@ -244,6 +221,16 @@ class Durability:
                 f"the latest changes could not be written: {error}; confirmed messages are "
                 "not affected"
             ) from error
+
+
+def _open_log(files: FileSystem) -> OpenedLog:
+    try:
+        return open_storage(files, os.urandom(16))
+    except OSError as error:
+        if error.errno not in DISK_FULL_ERRNOS:
+            raise
+    files.delete(RESERVE_FILE)  # On a copy-on-write file system, recovery itself needs space.
+    return open_storage(files, os.urandom(16))
 
 
 _open_logs: weakref.WeakSet[Durability] = weakref.WeakSet()

@@ -13,7 +13,10 @@ from dataclasses import dataclass
 from math import inf
 
 from ...clock import parse_duration
+from ...common.text_values import parse_size
 from ..segments.log import SEGMENT_SIZE
+
+MIN_DISK_LIMIT = 1_000_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +55,46 @@ class SyncPolicy:
 
 
 @dataclass(frozen=True, slots=True)
+class DiskLimits:
+    """The limits at which a data directory counts as full, in bytes. 0 means no limit."""
+
+    size: int = 0
+    """The maximum size of the log's files."""
+    free: int = 0
+    """The minimum free space on the disk."""
+
+    @classmethod
+    def parse(cls, disk_limit: int | str | None, disk_free_limit: int | str | None) -> DiskLimits:
+        """Parse the `Broker` arguments of these names. Raises `ValueError` if one is invalid."""
+        size = _parse_limit("disk_limit", disk_limit)
+        if size is not None and size < MIN_DISK_LIMIT:
+            raise ValueError(f"disk_limit must be at least 1MB, not {size} bytes")
+        return cls(size or 0, _parse_limit("disk_free_limit", disk_free_limit) or 0)
+
+    def combined(self, other: DiskLimits) -> DiskLimits:
+        """Return the stricter value of each limit."""
+        size = min(self.size, other.size) or self.size or other.size
+        return DiskLimits(size, max(self.free, other.free))
+
+
+def _parse_limit(name: str, value: int | str | None) -> int | None:
+    try:
+        return None if value is None or str(value).lower() == "off" else parse_size(str(value))
+    except ValueError as error:
+        raise ValueError(f"{name}={value!r}: {error}") from None
+
+
+NO_LIMITS = DiskLimits()
+
+
+@dataclass(frozen=True, slots=True)
 class DurabilityOptions:
     """A broker's storage options. The constructor raises `ValueError` for an invalid value."""
 
     fsync: str = "always"
     compress: str | None = None
     segment_size: int = SEGMENT_SIZE
+    limits: DiskLimits = NO_LIMITS
 
     def __post_init__(self) -> None:
         SyncPolicy.parse(self.fsync)

@@ -107,10 +107,10 @@ class CommitWorker:
         if writer.busy:
             self._state = AWAKE
             return CONFIRM_DELAY
-        if writer.failed or not (writer.reserve.allocated or journal.has_work):
+        if writer.failed:
             return self._time_left(RETRY_DELAY, AWAKE)
-        later = [each for each in (writer.sync_due_in, self.compactor.due_in) if each is not None]
-        due = min(later, default=None)
+        later = writer.sync_due_in, self.compactor.due_in, writer.space.due_in
+        due = min([each for each in later if each is not None], default=None)
         if self._commit_requested or (due is not None and due <= 0):
             return 0
         if journal.has_work or writer.commit_deferred:

@@ -30,11 +30,11 @@ from ...model.queues import BaseQueue
 from ..journal.journal import Batch, Journal
 from ..journal.stores import BaseStore, QueueStore
 from ..segments.log import Log
+from ..segments.reserve import DISK_FULL_ERRNOS
 from ..segments.segment import Segment
-from ..segments.space import DiskReserve
+from .disk_space import DiskSpace
 from .options import SyncPolicy
 
-DISK_FULL_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG}
 PERMANENT_ERRNOS = {
     *(errno.EROFS, errno.EACCES, errno.EPERM, errno.ENOENT, errno.ENOTDIR),
     *(errno.ENODEV, errno.ENXIO, errno.ESTALE),
@@ -86,7 +86,7 @@ class LogWriter:
         self,
         journal: Journal,
         lock: threading.RLock,
-        reserve: DiskReserve,
+        space: DiskSpace,
         policy: SyncPolicy,
         now: Callable[[], float],
     ) -> None:
@@ -97,10 +97,7 @@ class LogWriter:
         self.flow_control = self.model.flow_control
         self.lock = self.log.lock = lock
         self.policy = policy
-        self.reserve = reserve
-        """The disk reserve. While it is released, the disk is full: publishers are blocked, but
-        other changes are still written.
-        """
+        self.space = space
         self.now = now
         self.changed = threading.Condition(lock)
         """Notified when a commit appends its batch or ends, and when the log is aborted."""
@@ -163,8 +160,8 @@ class LogWriter:
         Requires the broker lock. Confirms are sent unless the policy requires an fsync first.
 
         Returns:
-            False if the changes need a commit instead, because the log is not `concurrent`, a write
-            has failed, or this process may not write the log.
+            False if the changes need a commit, because the log is not `concurrent`, a write has
+            failed, disk space is short, or this process may not write the log.
         """
         journal, log = self.journal, self.log
         if journal.current_batch is not None or self.model.atomic_jobs.pending:
@@ -189,7 +186,13 @@ class LogWriter:
             _send_confirms(journal.confirms, ok=True)
         if self.flow_control.blocked or log.end - log.synced >= MAX_UNSYNCED_BYTES:
             self._update_backpressure()
-        return True
+        return log.end < self.space.commit_at or self._still_has_space()
+
+    def _still_has_space(self) -> bool:
+        if self.space.shortage is None:  # Do not wait for a commit: the running one may be slow.
+            self.space.measure()
+            self.update_disk_alarm()
+        return self.space.shortage is None
 
     def _wait_until_appendable(self) -> None:
         """Wait until no batch is being appended, and finish any partly applied transaction."""
@@ -232,10 +235,8 @@ class LogWriter:
             self.abort(error)
         if self.error is not None:
             self.outage.begin(self.error)
-        elif not self.reserve.allocated:
-            self.outage.begin(
-                self.reserve.error or OSError(errno.ENOSPC, "no space left on device")
-            )
+        elif self.space.shortage is not None:
+            self.outage.begin(OSError(self.space.shortage))
         elif self.outage.since is not None:
             self.outage.end()
 
@@ -268,9 +269,18 @@ class LogWriter:
                 with self.lock:
                     self._on_failed(error, batch)
                 return
-        if not self.reserve.allocated:
-            self.reserve.allocate()
+        self._finish_write()
+
+    def _finish_write(self) -> None:
+        measures = self.space.needs_measuring or self.error is not None
+        if measures:
+            self.space.refill_reserve()
         with self.lock:
+            self.error = None
+            if measures:
+                self.space.measure()
+                self.update_disk_alarm()
+                self.flow_control.interrupt()  # Waiting publishers renew their claims for space.
             long_queues = self._on_written()
         for queue in long_queues:
             run_in_slices(self.lock, partial(self._page_out, queue))
@@ -353,14 +363,14 @@ class LogWriter:
         """If the disk is full, release the disk reserve and retry. Return whether
         that succeeded.
         """
-        if error.errno not in DISK_FULL_ERRNOS or not self.reserve.allocated:
+        if error.errno not in DISK_FULL_ERRNOS or not self.space.reserve.held:
             return False
         try:
-            self.reserve.release()
+            self.space.reserve.release()
             self.log.sync(self.commit_end)
         except OSError:
             return False
-        self.reserve.error = error
+        self.space.reserve.error = error
         return True
 
     def retry_failed_write(self) -> bool:
@@ -375,7 +385,8 @@ class LogWriter:
     def _needs_sync(self) -> bool:
         if self.sync_requested or self.policy.always or self.failed or self.log.broken:
             return True
-        return self.sync_due_in == 0
+        # The space of a message can only be reclaimed once its ack is on disk.
+        return self.space.shortage is not None or self.sync_due_in == 0
 
     @property
     def sync_due_in(self) -> float | None:
@@ -397,10 +408,7 @@ class LogWriter:
         Returns:
             The queues that still have more entries to page out.
         """
-        self.error = None
         self.progress.commits += 1
-        if self.flow_control.blocked or not self.reserve.allocated:
-            self.update_disk_alarm()
         done = self._unsynced
         for batch in done:  # An earlier batch has confirms if its commit was interrupted.
             if batch.confirms:
@@ -441,14 +449,22 @@ class LogWriter:
     def _page_out(self, queue: BaseQueue) -> bool:
         return not queue.deleted and queue.page_out(self.log.synced)
 
+    def check_space(self) -> None:
+        """Refill the reserve and update the disk alarm, in the committing thread."""
+        self.space.refill_reserve()
+        with self.lock:
+            self.space.measure()
+            self.update_disk_alarm()
+
     def update_disk_alarm(self) -> None:
-        """Block publishers if the disk is full, and unblock them if not. Requires the
-        broker lock.
-        """
-        if self.reserve.allocated:
+        """Block publishers if the directory is full, or unblock them. Requires the broker lock."""
+        shortage = self.space.shortage
+        if self.error is not None:
+            return
+        if shortage is None:
             self.flow_control.unblock(DISK)
         else:
-            self.flow_control.block(DISK, lambda: f"the disk is full: {self.reserve.error}")
+            self.flow_control.block(DISK, lambda: shortage, stored_only=True)
 
     def _on_failed(self, error: OSError, batch: Batch | None) -> None:
         self.error = error
@@ -456,7 +472,7 @@ class LogWriter:
         if batch is not None:
             _send_confirms(batch.confirms, ok=False)
         permanent = self.aborted or error.errno in PERMANENT_ERRNOS
-        self.flow_control.block(DISK, self.failure_reason, permanent=permanent)
+        self.flow_control.block(DISK, self.failure_reason, permanent=permanent, stored_only=True)
         if permanent:  # Otherwise a later commit confirms them.
             for each in self._unsynced:
                 _send_confirms(each.confirms, ok=False)

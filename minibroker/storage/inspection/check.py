@@ -19,7 +19,6 @@ from ..journal.log_clock import LogClock
 from ..journal.opening import open_storage
 from ..journal.restore import inconsistency_as_corruption, restore
 from ..segments.filesystem import FileSystem
-from ..segments.space import DiskReserve
 from .consistency import make_consistent
 from .entries import describe_store, stored_entries
 from .salvage import SalvagedLog, salvage
@@ -120,9 +119,7 @@ def _try_open(files: FileSystem) -> Problem | None:
         storage = open_storage(files, bytes(16), writable=False)
         with closing(storage.log):
             clock = LogClock(storage, BrokerModel(lambda: 0, str))
-            committer = Committer(
-                storage, clock, RLock(), DiskReserve(files, 0), DurabilityOptions()
-            )
+            committer = Committer(storage, clock, RLock(), DurabilityOptions())
             restore(storage.state, committer.journal)
     except LogCorrupt as error:
         return Problem.from_error(error)

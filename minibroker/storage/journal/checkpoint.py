@@ -94,7 +94,7 @@ def write(
     try:
         with closing(files.create(name + TEMP_SUFFIX)) as file:
             size = 0
-            for piece in _encode_chunks(position, identity, records):
+            for piece in encode_chunks(position, identity, records):
                 file.write(size, piece)
                 size += len(piece)
             file.sync()
@@ -106,9 +106,10 @@ def write(
     return size
 
 
-def _encode_chunks(
+def encode_chunks(
     position: int, identity: bytes, records: Iterable[JournalRecord]
 ) -> Iterator[bytes]:
+    """Yield the content of a checkpoint file, in parts of about `CHUNK_SIZE` bytes."""
     parts = [pack_header(_FIELDS, MAGIC, VERSION, position, identity)]
     size = count = 0
     for kind, payload in records:

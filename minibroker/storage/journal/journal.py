@@ -81,6 +81,8 @@ class Batch:
     """The size of the new message records, in bytes."""
     dropped_size: int = 0
     """The approximate size of the `dropped` messages, in bytes."""
+    pending_size: int = 0
+    """The approximate size of the new messages before they are encoded, in bytes."""
     usage_changes: list[tuple[Segment, int, int]] | None = None
     """The segment usage updates that remain to be applied after the batch is synced."""
 
@@ -286,6 +288,7 @@ class Journal(AbstractJournal):
             self.dropped,
             self.dropped_pages,
             dropped_size=self.dropped_size,
+            pending_size=self.size,
         )
         self.current_batch = batch
         self.items = []

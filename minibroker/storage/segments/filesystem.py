@@ -126,6 +126,16 @@ class DiskFile:
         if size < current or (size > current and not _preallocate(self._descriptor, current, size)):
             os.ftruncate(self._descriptor, size)
 
+    def occupy(self, size: int) -> None:
+        """Resize the file so that it takes up `size` bytes of the disk, with any content."""
+        current = os.fstat(self._descriptor).st_size
+        if size < current:
+            os.ftruncate(self._descriptor, size)
+        elif size and not _preallocate(self._descriptor, 0, size):
+            filler = os.urandom(min(size - current, CHUNK_SIZE // 8))  # ZFS does not store zeros.
+            for offset in range(current, size, len(filler) or 1):
+                self.write(offset, filler[: size - offset])
+
     def close(self) -> None:
         """Close the file. Closing it again has no effect."""
         descriptor, self._descriptor = self._descriptor, -1

@@ -114,7 +114,7 @@ class LockedDirectory(DiskFileSystem):
             self._newest.close()
             self._newest = None
         with suppress(OSError):  # For example, the process has no free file descriptor.
-            names = os.listdir(self.directory if at is None else at)
+            names = os.listdir(self.directory if at is None else at)  # noqa: PTH208 -- a descriptor
             if name := max(filter(is_segment, names), default=None):
                 self._newest = super().open(name)
                 self._watched = str(self.directory / name), _identity(self._path(name), at)

@@ -130,6 +130,7 @@ class Log:
         self.identity = identity
         self.segments = segments
         self.segment_size = segment_size
+        self.max_preallocation = MAX_PREALLOCATION
         self.end = end
         """The position after the last frame."""
         self.synced = end
@@ -245,10 +246,14 @@ class Log:
 
     def allow_concurrent_appends(self) -> None:
         """Set `concurrent`, and create a segment if needed, because that syncs the directory."""
+        self.start_segment()
+        self.concurrent = True
+
+    def start_segment(self) -> None:
+        """Create the segment for the next frame now, if the last one is finished."""
         if self._needs_segment() and not self.broken:
             with suppress(OSError):  # The first append tries again and reports the error.
                 self._create(self.end)
-        self.concurrent = True
 
     def _needs_segment(self) -> bool:
         return not self.segments or self.segments[-1].index is not None or self._rolled
@@ -346,7 +351,8 @@ class Log:
         file = self._active_file(segment)
         needed = segment.size + len(frames)
         if needed > self._allocated:
-            step = min(MAX_PREALLOCATION, max(MIN_PREALLOCATION, needed * PREALLOCATION_FACTOR))
+            step = max(MIN_PREALLOCATION, needed * PREALLOCATION_FACTOR)
+            step = min(step, self.max_preallocation)
             wanted = max(needed, min(needed + step, self.segment_size))
             try:
                 file.resize(wanted)
@@ -434,6 +440,11 @@ class Log:
     def live_bytes(self) -> int:
         """The total size of all live records, in bytes."""
         return sum(segment.live_bytes for segment in self.segments)
+
+    @property
+    def live_entries(self) -> int:
+        """The number of store entries that refer to a record."""
+        return sum(segment.live_entries for segment in self.segments)
 
     def remove_unused(self, before: int, busy: list[Segment]) -> list[Segment]:
         """Remove and return the segments that have no live entries and end at or below `before`.

@@ -13,11 +13,14 @@ from faulty import FaultyFiles
 from minibroker import Broker, ManualClock, Properties, SystemClock
 from minibroker.errors import InternalError, LogError, PublisherBlocked, PublisherRefused
 from minibroker.events import Blocked, Confirmed, Unblocked
+from minibroker.storage.commit.disk_space import FULL_CHECK_INTERVAL
+from minibroker.storage.commit.options import DiskLimits
 from minibroker.storage.commit.worker import (
     ASLEEP,
     AWAKE,
     BACKGROUND_DELAY,
     CONFIRM_DELAY,
+    POLL_WINDOW,
     RETRY_DELAY,
     CommitWorker,
 )
@@ -376,12 +379,11 @@ def test_worker_pauses_after_a_failure(
 def test_worker_polls_a_full_disk(
     world: RestartableBroker, idle: tuple[CommitWorker, list[float]]
 ) -> None:
-    worker, _ = idle
-    world.writer.reserve.allocated = False
-    assert worker._delay() == pytest.approx(RETRY_DELAY)
-    world.channel().publish("", "q", b"m", PERSISTENT)
-    assert worker._delay() == pytest.approx(BACKGROUND_DELAY)
-    world.writer.reserve.allocated = True
+    worker, now = idle
+    world.writer.space.set_limits(DiskLimits(free=1 << 63))
+    world.writer.check_space()
+    now[0] += POLL_WINDOW
+    assert worker._delay() <= FULL_CHECK_INTERVAL
 
 
 def test_worker_wakes_for_a_sync_and_for_compaction(

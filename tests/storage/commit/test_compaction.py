@@ -82,7 +82,7 @@ def test_checkpoint_is_due_after_one_segment_or_twice_the_last_checkpoint_size(
     (first,) = checkpoints.find(world.files)
     size = len(world.files.contents()[first])
     assert size > 4096 / 2
-    world.compactor._checkpoint_size = 100_000
+    world.compactor.space.checkpoint_size = 100_000
     world.compactor._schedule_checkpoint()
     assert world.compactor._checkpoint_due == world.compactor.checkpoint + 200_000
 
@@ -420,7 +420,7 @@ def test_directory_size_stays_bounded_under_sustained_traffic(
         world.compactor._next_step = 0
         world.broker.sync()
         largest = max(largest, sum(map(len, world.files.contents().values())))
-    reserve = world.writer.reserve.size
+    reserve = world.writer.space.reserve.size
     assert largest - reserve < 120_000  # of 450,000 bytes published
     assert world.drained("kept") == ["always"]
     world.close()
@@ -428,22 +428,14 @@ def test_directory_size_stays_bounded_under_sustained_traffic(
     assert total < 80_000
 
 
-def test_full_disk_triggers_periodic_checkpoints_to_free_space(
+def test_full_disk_triggers_a_checkpoint_only_if_it_frees_space(
     world: RestartableBroker, channel: Channel
 ) -> None:
-    now = [100.0]
     publish(world, 500)
     take(world)
     world.compactor._checkpoint_due = 1 << 62
-    world.compactor.now = lambda: now[0]
-    world.writer.reserve.allocated = False
-    assert world.compactor._should_checkpoint_for_space()
-    assert not world.compactor._should_checkpoint_for_space()
-    now[0] += module.RETRY_DELAY
-    with world.writer.exclusive_commit():
-        world.compactor.commit()
+    world.broker.require_disk_limits(disk_free_limit=1 << 63)
     assert len(checkpoints.find(world.files)) == 1
     assert len(world.committer.log.segments) <= 2
-    now[0] += module.RETRY_DELAY
-    world.writer.reserve.allocated = False
-    assert not world.compactor._should_checkpoint_for_space()  # no writes since the checkpoint
+    world.compactor._next_full_disk_checkpoint = 0
+    assert not world.compactor._should_checkpoint_for_space()

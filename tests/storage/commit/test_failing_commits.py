@@ -272,14 +272,14 @@ def test_full_disk_uses_the_reserve_and_blocks_publishers(
     world.files.fail(kinds={"sync"}, code=errno.ENOSPC)
     world.files.fail(kinds={"create"}, code=errno.ENOSPC, times=None, at=1)  # the reserve is gone
     world.committer.commit()
-    assert not world.writer.reserve.allocated
+    assert not world.writer.space.reserve.allocated
     assert not world.committer.failed
     assert events(channel) == [Blocked("low on disk"), Confirmed(channel, 1, True, True)]
     with pytest.raises(PublisherBlocked, match="the disk is full"):
         publish(channel, "b", timeout=0)
     world.files.heal()
     world.committer.commit()
-    assert world.writer.reserve.allocated
+    assert world.writer.space.reserve.allocated
     assert events(channel) == [Unblocked()]
 
 

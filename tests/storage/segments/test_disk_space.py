@@ -9,7 +9,8 @@ import pytest
 
 from faulty import FaultyFiles
 from minibroker.storage.segments.log import SEGMENT_SIZE
-from minibroker.storage.segments.space import RESERVE_FILE, DiskReserve, Sizes, capacity_of
+from minibroker.storage.segments.reserve import RESERVE_FILE, DiskReserve
+from minibroker.storage.segments.space import Sizes, capacity_of
 from minibroker.storage.segments.windows import disk_file_system
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ def test_reserve_is_allocated_once_and_released() -> None:
 
 
 @pytest.mark.parametrize("kind", ["create", "resize"])
-def test_failed_reserve_allocation_leaves_no_file_and_records_the_error(kind: str) -> None:
+def test_failed_reserve_allocation_takes_no_space_and_records_the_error(kind: str) -> None:
     files = FaultyFiles()
     reserve = DiskReserve(files, 1000)
     files.fail(kinds={kind})
@@ -81,7 +82,7 @@ def test_failed_reserve_allocation_leaves_no_file_and_records_the_error(kind: st
     assert not reserve.allocated
     assert reserve.error is not None
     assert reserve.error.errno == errno.ENOSPC
-    assert files.list() == {}
+    assert not any(files.list().values())
     assert files.opened == []
     assert reserve.allocate()
 

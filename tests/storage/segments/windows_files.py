@@ -20,6 +20,7 @@ import pytest
 
 from minibroker.storage.commit import durability
 from minibroker.storage.inspection import directory
+from minibroker.storage.journal import snapshots
 from minibroker.storage.segments import windows
 from minibroker.storage.segments.windows import WindowsFileSystem
 
@@ -82,6 +83,7 @@ def as_on_windows(patch: pytest.MonkeyPatch) -> WindowsOs:
     windows_os = WindowsOs()
     patch.setattr(windows, "os", windows_os)
     patch.setattr(windows, "RETRY_TIMEOUT", 0.05)
-    for module in (durability, directory):
+    for module in (snapshots, directory):
         patch.setattr(module, "disk_file_system", WindowsFileSystem)
+    patch.setattr(durability, "lock_directory", lambda path, _: WindowsFileSystem(path))
     return windows_os

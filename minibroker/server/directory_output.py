@@ -1,0 +1,84 @@
+"""The rules for output to a client of a shared data directory.
+
+The client receives nothing until the changes that precede it have been written to the operating
+system. It follows each publish and ack with `channel.flow`, and takes the reply as a receipt, so
+that reply is withheld while the write fails.
+
+MiniBroker's own client is also notified of a full disk before it publishes. It then waits without
+sending its message, and the server can keep reading the acks that free the disk.
+"""
+
+from __future__ import annotations
+
+from ..errors import InternalError
+from ..wire.amqp.frames import Piece
+from .channels import MethodConnection
+from .native import NativeConnection
+from .protocol import OPEN
+
+IN_FLIGHT_DIVISOR = 4
+"""A client may send this fraction of a large message before it has read that the disk is full."""
+
+
+class DirectoryOutput:
+    """Takes the output of one connection, in place of `ServerConnection.take`."""
+
+    def __init__(self, connection: MethodConnection) -> None:
+        self._connection = connection
+        self._notifies_early = isinstance(connection, NativeConnection)
+        self.withheld: list[Piece] = []
+        """Output that waits for a failed write. The owner must call `take` again periodically."""
+
+    def take(self) -> list[Piece]:
+        """Return the output that may be sent now."""
+        connection = self._connection
+        if self.withheld:
+            pieces, self.withheld = self.withheld, []
+            is_retry = True
+        else:
+            pieces, is_retry = connection.take(), False
+        failure = connection.broker.write_out() if pieces else None
+        if failure is not None and connection.awaits_receipt:
+            return self._withhold(pieces, failure)
+        if is_retry:
+            connection.wake()  # later output, which may include another receipt, is still pending
+        else:
+            connection.awaits_receipt = False
+        is_full = connection.flow_control.blocked and connection.flow_control.is_disk_full
+        if self._notifies_early and not is_full and (journal := connection.broker.model.journal):
+            connection.in_flight_allowance = journal.large_size // IN_FLIGHT_DIVISOR
+        if is_full or connection.blocked_sent:
+            pieces += self._notification(is_full and self._notifies_early)
+        return pieces
+
+    def _withhold(self, pieces: list[Piece], failure: str) -> list[Piece]:
+        connection = self._connection
+        with connection.lock:
+            if connection.state is not OPEN:
+                connection.abort(failure)
+                return []
+            if connection.flow_control.blocked and not connection.flow_control.should_wait:
+                connection.close_model()
+                connection.out.clear()
+                connection.awaits_receipt = False
+                connection.fail(InternalError(failure))
+                return connection.take()
+            self.withheld = pieces
+            return self._notification(blocked=True)
+
+    def _notification(self, blocked: bool) -> list[Piece]:
+        """Return `connection.blocked` or `connection.unblocked`, if the client's state changes."""
+        connection, flow_control = self._connection, self._connection.flow_control
+        with connection.lock:
+            if connection.state is not OPEN or connection.is_blocked:
+                return []
+            pending, connection.out = connection.out, []
+            if blocked and flow_control.is_disk_full:
+                flow_control.call_when_unblocked(connection.owner.wake)
+                reason = flow_control.blocked_reason or ""
+                connection.blocked_sent = connection.blocked_sent or connection.send_blocked(reason)
+            elif connection.blocked_sent:
+                connection.send_unblocked()
+                connection.blocked_sent = False
+            frames, connection.out = connection.out, pending
+            return frames
