@@ -522,7 +522,7 @@ class Channel:
         if self.client.capabilities.lease:  # a backend's channel may wait for it in `publish`
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         elif confirm_timeout and (socket := as_socket_channel(self.current)) is not None:
-            socket.wait_while_blocked(timeout)  # `confirm_timeout` applies only after this
+            socket.wait_while_blocked(timeout, record)  # `confirm_timeout` applies only after this
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         self._send_confirmed(
             exchange, routing_key, body, record, mandatory, timeout, confirm_timeout

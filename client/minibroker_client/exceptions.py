@@ -311,7 +311,10 @@ class BufferFull(KombuError):
 
 
 class PublisherBlocked(KombuError):
-    """The broker is blocking publishers (`connection.blocked`). The message was not published."""
+    """The broker is blocking publishers (`connection.blocked`).
+
+    The message was not published, unless the error's text says that it may still take effect.
+    """
 
 
 class PublisherRefused(PublisherBlocked):

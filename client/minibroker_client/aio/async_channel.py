@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from minibroker.wire.amqp import spec
@@ -505,7 +506,7 @@ class Channel:
         shell, lifecycle = self.shell, self.lifecycle
         publishes, confirming = lifecycle.publishes, lifecycle.confirming
         record = raw.properties(properties)
-        expected = returned = acked = None
+        expected = returned = acked = deadline = None
         if mandatory:
             expected = publishes.expect_return(exchange, routing_key, body, record)
         try:
@@ -515,9 +516,8 @@ class Channel:
                     sent = raw.publish(exchange, routing_key, body, record, mandatory, wait)
                     number = sent if isinstance(sent, int) else await sent
                     break
-                except PublisherRefused:
-                    raise
-                except PublisherBlocked:  # the broker has blocked the connection again
+                except PublisherBlocked as blocked:
+                    deadline = await self._wait_to_repeat(blocked, timeout, deadline)
                     continue
             if not confirming:
                 await shell.published(raw, timeout)
@@ -532,6 +532,21 @@ class Channel:
             raise returned_error(returned)
         if not acked:
             raise nack_error(exchange, routing_key, number)
+
+    async def _wait_to_repeat(
+        self, blocked: PublisherBlocked, seconds: float | None, deadline: float | None
+    ) -> float:
+        """Wait to repeat a blocked publish and return its deadline, or raise `blocked`."""
+        now = asyncio.get_running_loop().time()
+        if isinstance(blocked, PublisherRefused):
+            raise blocked
+        if deadline is not None and now >= deadline:
+            # Each attempt has a timeout of 0, which the broker quotes.
+            raise type(blocked)(str(blocked).replace("after 0 s", f"after {seconds} s")) from None
+        if deadline is None:
+            deadline = inf if seconds is None else now + seconds
+        await self.shell.wait_for_disk(deadline - now)
+        return deadline
 
     def _on_returned(self, returned: Returned) -> None:
         if self.on_return is not None:

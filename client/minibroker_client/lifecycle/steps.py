@@ -162,7 +162,7 @@ class SocketChannel(Protocol):
         """Whether the broker is blocking the connection's publishers."""
         ...
 
-    def wait_while_blocked(self, timeout: float | None) -> None:
+    def wait_while_blocked(self, timeout: float | None, properties: Any = None) -> None:
         """Block until the broker accepts publishes, or raise `PublisherBlocked` after `timeout`.
 
         The timeout of `publish` covers both flow control and a full send buffer. Call this first to

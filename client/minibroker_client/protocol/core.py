@@ -183,10 +183,14 @@ class ProtocolChannel(ReleasedMethods):
             text = f"the broker is blocking publishers: {blocked}"
             raise exceptions.PublisherBlocked(text) from None
 
-    def wait_while_blocked(self, timeout: float | None) -> None:
+    def is_exempt(self, properties: Properties) -> bool:
+        """Return whether a message may be sent although the broker is blocking publishers."""
+        return self.connection.directory_is_full and properties.delivery_mode != 2
+
+    def wait_while_blocked(self, timeout: float | None, properties: Any = None) -> None:
         """Wait for flow control ahead of `publish`. See `lifecycle.steps.SocketChannel`."""
         self.connection.shell.read_available()
-        if self.connection.blocked is not None:
+        if self.is_blocked and not (properties is not None and self.is_exempt(properties)):
             self.before_publish(timeout)
 
     def wait_until_sent(self, timeout: float | None, number: int | None = None) -> None:
@@ -767,6 +771,14 @@ class ProtocolConnection:
             pending.succeed(None)
         if on_unblocked is not None:
             self.urgent.append(on_unblocked)
+
+    @property
+    def directory_is_full(self) -> bool:
+        """Whether a shared directory is blocking only the messages that it would have to store.
+
+        Its broker announces that in advance, and keeps reading from the connection.
+        """
+        return self.blocked == "low on disk" and self.address.is_shared_directory
 
     def when_unblocked(self) -> PendingAnswer:
         """Return a pending result that completes when the broker unblocks the connection."""

@@ -123,7 +123,7 @@ class NativeChannel(ProtocolChannel):
             body = body_bytes(body)
         shell = connection.shell
         shell.read_available()
-        if connection.blocked is not None:
+        if connection.blocked is not None and not self.is_exempt(properties):
             self.before_publish(timeout)
         if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages
             self.wait_until_sent(timeout)

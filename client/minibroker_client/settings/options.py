@@ -98,6 +98,8 @@ OPTIONS = (
            "`always` (default), `interval:100ms` or `never`; the strongest setting of a "
            "directory's connections applies"),
     Option("compress", "file", "`lz4`, or None"),
+    Option("disk_limit", "file", "the maximum size of the data directory, such as `500MB`"),
+    Option("disk_free_limit", "file", "the free disk space below which publishers are blocked"),
     Option("lease", REMOTE,
            "the time after which a dead consumer's messages are redelivered, in seconds"),
     Option("ack_window", REMOTE,

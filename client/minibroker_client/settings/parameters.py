@@ -25,7 +25,7 @@ The function is called on each connection attempt, and before a JWT that it retu
 MASK = "**"
 _QUERY = "connect_timeout", "heartbeat"
 """The numeric parameters that a URL's query string may contain."""
-_FILE_OPTIONS = "compress", "fsync"
+_FILE_OPTIONS = "compress", "disk_free_limit", "disk_limit", "fsync"
 """The transport options that a `file:` URL may contain."""
 _VERIFY = {"none": 0, "optional": 1, "required": 2}
 """The `ssl` module's constant for each `ssl_cert_reqs` value, without its `CERT_` prefix."""

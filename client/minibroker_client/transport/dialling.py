@@ -70,7 +70,8 @@ def dial_directory(address: Address) -> socket.socket:
     with operational_errors():
         return shared.connect(
             directory_of(address), fsync=options.get("fsync", "always"),
-            compress=options.get("compress"), timeout=address.connect_timeout,
+            compress=options.get("compress"), disk_limit=options.get("disk_limit"),
+            disk_free_limit=options.get("disk_free_limit"), timeout=address.connect_timeout,
         )  # fmt: skip
 
 

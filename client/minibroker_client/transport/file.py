@@ -33,7 +33,8 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
     """Return the broker for the address's data directory, and a function that releases it.
 
     The directory is created if it is missing. The transport option `compress` applies only for the
-    connection that opens it. `fsync` also applies if it is stronger than the open broker's.
+    connection that opens it. `fsync` and the disk limits also apply if they are stricter than the
+    open broker's.
 
     Raises:
         OperationalError: The directory is open in another process (which the message names), is
@@ -59,6 +60,7 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
             raise exceptions.OperationalError(f"{error}: {hint}") from error
     try:
         broker.require_fsync(fsync)
+        broker.require_disk_limits(options.get("disk_limit"), options.get("disk_free_limit"))
     except BaseException:
         release()
         raise

@@ -11,15 +11,18 @@ exceptions, and closes the channel or connection as RabbitMQ would.
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from math import inf
+from time import sleep
 from typing import Any, ParamSpec, TypeVar, cast
 
 from minibroker import Broker
 from minibroker.broker.delivery_reader import DeliveryReader
 from minibroker.broker.local import LocalConnection
 from minibroker.common.delivery_index import DeliveryIndex
+from minibroker.common.real_time import monotonic
 from minibroker.errors import (
     AMQPError,
     BrokerElsewhere,
@@ -60,6 +63,8 @@ T = TypeVar("T")
 
 brokers: NamedBrokers[Broker] = NamedBrokers()
 """The brokers for `memory://name` URLs, by name."""
+STORAGE_RETRY_DELAY = 0.05
+"""Seconds between the attempts of a call that waits for the data directory."""
 
 
 class MemoryConnection:
@@ -73,7 +78,7 @@ class MemoryConnection:
         inner: LocalConnection,
         address: Address,
         release: Release | None,
-        write_out: Callable[[], None] | None = None,
+        write_out: Callable[[], str | None] | None = None,
     ) -> None:
         """Wrap a broker connection.
 
@@ -481,11 +486,39 @@ class PersistentChannel(MemoryChannel):
         connection: MemoryConnection,
         inner: Channel,
         listener: Listener,
-        write_out: Callable[[], None],
+        write_out: Callable[[], str | None],
     ) -> None:
         """Create the channel. `write_out` passes pending writes to the operating system."""
         super().__init__(connection, inner, listener)
         self._write_out = write_out
+        self.waits_for_storage = True
+        """Whether a call waits for a failed write. The asyncio client does the waiting itself."""
+        self.write_failed = False
+        """Whether the last publish or settlement has not been written yet."""
+
+    def storage_retries(self, settles: bool, timeout: float | None = None) -> Iterator[float]:
+        """Retry a failed write until it succeeds, and yield the seconds to sleep in between.
+
+        Raises:
+            PublisherBlocked: `timeout`, or by default the broker's `blocked_timeout`, has expired.
+            PublisherRefused: Waiting cannot help. This is `LeaseLost` if the call `settles`.
+        """
+        flow_control = self.inner.flow_control
+        timeout = flow_control.timeout if timeout is None else timeout
+        end = inf if timeout is None else monotonic() + timeout
+        while (failure := self._write_out()) is not None:
+            text = f"{failure}. The operation may still take effect later"
+            if self.inner.closed or (flow_control.blocked and not flow_control.should_wait):
+                raise (exceptions.LeaseLost if settles else exceptions.PublisherRefused)(text)
+            if monotonic() >= end:
+                raise exceptions.PublisherBlocked(text)
+            yield STORAGE_RETRY_DELAY
+        self.write_failed = False
+
+    def _on_write_failure(self, settles: bool, timeout: float | None = None) -> None:
+        self.write_failed = True
+        for delay in self.storage_retries(settles, timeout) if self.waits_for_storage else ():
+            sleep(delay)
 
     def publish(
         self,
@@ -500,8 +533,8 @@ class PersistentChannel(MemoryChannel):
         number = MemoryChannel.publish(
             self, exchange, routing_key, body, properties, mandatory, timeout
         )
-        if not number:
-            self._write_out()
+        if not number and self._write_out():
+            self._on_write_failure(False, timeout)
         return number
 
     def consume(
@@ -540,17 +573,20 @@ class PersistentChannel(MemoryChannel):
         except MiniBrokerError as error:
             self._check_lease(tag)
             raise self.connection.handle_error(error, "basic.ack", self.inner) from error
-        self._write_out()
+        if self._write_out():
+            self._on_write_failure(True)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
         """Reject deliveries, and write the change to the operating system."""
         super().nack(tag, multiple, requeue)
-        self._write_out()
+        if self._write_out():
+            self._on_write_failure(True)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """Reject one delivery, and write the change to the operating system."""
         super().reject(tag, requeue)
-        self._write_out()
+        if self._write_out():
+            self._on_write_failure(True)
 
 
 def to_client_error(error: MiniBrokerError, method: str) -> Exception:

@@ -38,11 +38,10 @@ class DataDirectory:
         """
         self._ensure_exists()
         # The application's own URL may be given, and its clients may join a broker started here.
-        fsync, compress = self._options.get("fsync"), self._options.get("compress")
+        names = "compress", "disk_free_limit", "disk_limit", "fsync"
+        storage = {name: self._options.get(name) for name in names}
         connection = HTTPConnection("localhost")
-        connection.sock = connect(
-            self.path, "http", fsync=fsync, compress=compress, timeout=timeout
-        )
+        connection.sock = connect(self.path, "http", timeout=timeout, **storage)
         return connection
 
     def _ensure_exists(self) -> None:

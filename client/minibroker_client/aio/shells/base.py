@@ -80,6 +80,12 @@ class Shell(ConnectionIO, Protocol[C]):
         """
         ...
 
+    async def wait_for_disk(self, seconds: float) -> None:
+        """Wait up to `seconds` for a full data directory that has blocked a `publish`.
+
+        `ready` does not wait for that, because it only affects messages that must be stored.
+        """
+
     async def sent(self, stall_timeout: float | None = None) -> None:
         """Wait until earlier publishes have left the client's buffers.
 

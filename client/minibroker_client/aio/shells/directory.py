@@ -6,7 +6,9 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
+from math import inf
 from threading import Thread
 from typing import TYPE_CHECKING, Any, cast
 
@@ -26,11 +28,23 @@ if TYPE_CHECKING:
     from ...protocol.core import ProtocolChannel
 
 
+class _AsyncChannel(DirectoryChannel):
+    def before_publish(self, timeout: float | None) -> None:
+        """Raise `PublisherBlocked`, because the event loop must not wait. The caller retries."""
+        self.ensure_open()
+        reason = self.connection.blocked
+        raise exceptions.PublisherBlocked(f"the broker is blocking publishers: {reason}")
+
+
+class _AsyncProtocol(DirectoryProtocol):
+    channel_type = _AsyncChannel
+
+
 async def open_directory(
     address: Address, on_event: Callable[[], None], on_lost: Callable[[], None]
 ) -> SocketShell:
     """Connect to the directory's broker, which is started if necessary."""
-    arguments = without_heartbeats(address), 0, False, DirectoryProtocol, on_event, on_lost
+    arguments = without_heartbeats(address), 0, False, _AsyncProtocol, on_event, on_lost
     for _ in range(CONNECT_ATTEMPTS - 1):
         try:
             return await _DirectoryShell.connect(*arguments)
@@ -68,6 +82,11 @@ class _DirectoryShell(SocketShell):
             dialling.add_done_callback(_close_result)
             raise
         await self._loop.create_connection(lambda: self, sock=sock)
+
+    async def wait_for_disk(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if seconds == inf else seconds):
+                await self.perform(self.protocol.when_unblocked())
 
     async def published(self, channel: ProtocolChannel, stall_timeout: float | None = None) -> None:
         if stall_timeout == 0:

@@ -7,15 +7,17 @@ confirms come from the commit thread.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING
+from math import inf
+from typing import TYPE_CHECKING, Any
 
 from ...exceptions import PublisherBlocked, RecoverableConnectionError
 from ...transport.base import Listener
-from .base import Shell
+from ...transport.memory import PersistentChannel
+from .base import COMPLETED, Shell
 
 if TYPE_CHECKING:
     from ...transport.memory import MemoryChannel, MemoryConnection
@@ -24,6 +26,22 @@ EVENTS_PER_ITERATION = 200
 """The maximum number of events dispatched in one event-loop iteration."""
 SEND_BUDGET = 256 << 10
 """Bytes that the broker may deliver ahead of the loop, so that a long queue arrives in parts."""
+CLAIM_INTERVAL = 0.5
+"""Seconds after which a blocked publish is repeated, to renew a large message's claim for space."""
+
+
+@dataclass(slots=True, eq=False)
+class _Written:
+    """An awaitable that completes once a channel's failed write, if any, has been repeated."""
+
+    channel: PersistentChannel
+    settles: bool
+    timeout: float | None = None
+
+    def __await__(self) -> Generator[Any, None, None]:
+        if self.channel.write_failed:
+            for delay in self.channel.storage_retries(self.settles, self.timeout):
+                yield from asyncio.sleep(delay).__await__()
 
 
 class LocalShell(Shell["MemoryChannel"]):
@@ -57,7 +75,10 @@ class LocalShell(Shell["MemoryChannel"]):
 
     def channel(self, listener: Listener) -> MemoryChannel:
         """Open a channel."""
-        return self._inner.channel(replace(listener, ended=self._wake))
+        channel = self._inner.channel(replace(listener, ended=self._wake))
+        if isinstance(channel, PersistentChannel):
+            channel.waits_for_storage = False
+        return channel
 
     def on_channel_closed(self) -> None:
         """Fail the waits for confirms on a closed channel. The broker sends no event for this."""
@@ -106,7 +127,7 @@ class LocalShell(Shell["MemoryChannel"]):
         confirming: bool,
     ) -> float:
         """Wait while the broker blocks publishers; see `Shell.ready`."""
-        while self._flow_control.blocked and (reason := self._watch_flow_control()) is not None:
+        while self._flow_control.blocks_all and (reason := self._watch_flow_control()) is not None:
             assert self._unblocked is not None
             try:
                 async with asyncio.timeout(timeout):
@@ -117,6 +138,20 @@ class LocalShell(Shell["MemoryChannel"]):
             if self._ended:
                 raise RecoverableConnectionError("the connection is closed", "basic.publish")
         return 0
+
+    async def wait_for_disk(self, seconds: float) -> None:
+        """Wait for a full data directory; see `Shell.wait_for_disk`."""
+        if self._watch_flow_control() is not None and self._unblocked is not None:
+            await asyncio.wait([self._unblocked], timeout=min(seconds, CLAIM_INTERVAL))
+
+    async def published(self, channel: MemoryChannel, stall_timeout: float | None = None) -> None:
+        """Wait until a publish is in the data directory, if its write has failed."""
+        if type(channel) is PersistentChannel and channel.write_failed:
+            await _Written(channel, False, inf if stall_timeout is None else stall_timeout)
+
+    def settled(self, channel: MemoryChannel) -> Awaitable[None]:
+        """Return an awaitable for the channel's acks so far; see `Shell.settled`."""
+        return _Written(channel, True) if isinstance(channel, PersistentChannel) else COMPLETED
 
     def _watch_flow_control(self) -> str | None:
         """Return the reason for blocking, if any, and make sure that `_unblocked` is pending."""

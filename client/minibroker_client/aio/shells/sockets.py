@@ -258,7 +258,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
                 if self.protocol.closed or not (self._reading.is_reading and readable(self._fd)):
                     break
                 await asyncio.sleep(0)
-        if self.protocol.blocked is not None:
+        if self.protocol.blocked is not None and not self.protocol.directory_is_full:
             try:
                 async with asyncio.timeout(timeout):
                     await self.perform(self.protocol.when_unblocked())
