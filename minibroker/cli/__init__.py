@@ -27,6 +27,7 @@ COMMANDS = {
     "run": "run a command, such as a test suite, while a broker is running",
     "page": "serve the web UI for a data directory, or a remote MiniBroker or RabbitMQ",
     "tour": "run a guided demo with real messages (no server needed)",
+    "backup": "copy a data directory, even while it is in use",
     "log": "check, dump or repair a broker's data directory",
     "differential": "compare MiniBroker with another broker using random programs",
     "bridge": "forward messages from a queue to another broker (store and forward)",
@@ -42,7 +43,7 @@ GROUPS = {
         "vhosts", "users", "permissions", "policies",
     ),
     "work with messages": ("tail", "peek", "get", "publish", "move", "copy", "requeue", "purge"),
-    "manage a broker": ("declare", "delete", "close", "definitions", "log"),
+    "manage a broker": ("declare", "delete", "close", "definitions", "backup", "log"),
     "other tools": ("bridge", "record", "replay", "differential", "completion"),
 }  # fmt: skip
 """The sections of `minibroker --help`."""
