@@ -54,7 +54,7 @@ When a backlog is drained, the messages are much larger than the records that se
 """
 SIGNAL_POLL_INTERVAL = 0.01
 """Seconds between checks of whether a signal handler has returned to `write_direct`."""
-VERIFY_INTERVAL = 0.0005
+VERIFY_INTERVAL = 0.001
 """Seconds during which direct writes rely on the last check that the directory is in place.
 
 The check takes longer than a write.
@@ -166,14 +166,13 @@ class LogWriter:
         journal, log = self.journal, self.log
         if journal.current_batch is not None or self.model.atomic_jobs.pending:
             self._wait_until_appendable()
-        if log.broken or self.error or not log.concurrent or os.getpid() != self.owner_pid:
+        if log.broken or self.error or not log.concurrent:
             return False
         if journal.writing:  # A signal handler has interrupted this method.
             return True
         try:
-            if monotonic() >= self._verify_at:
-                log.verify_directory()
-                self._verify_at = monotonic() + VERIFY_INTERVAL
+            if monotonic() >= self._verify_at and not self._verify():
+                return False
             journal.write_pending()
         except Exception as error:
             if raised_by_signal_handler(error):
@@ -187,6 +186,14 @@ class LogWriter:
         if self.flow_control.blocked or log.end - log.synced >= MAX_UNSYNCED_BYTES:
             self._update_backpressure()
         return log.end < self.space.commit_at or self._still_has_space()
+
+    def _verify(self) -> bool:
+        """Return whether this process owns the log. Raises `OSError` if its directory is gone."""
+        if os.getpid() != self.owner_pid:  # A fork from C runs no hook that clears `concurrent`.
+            return False
+        self.log.verify_directory()
+        self._verify_at = monotonic() + VERIFY_INTERVAL
+        return True
 
     def _still_has_space(self) -> bool:
         if self.space.shortage is None:  # Do not wait for a commit: the running one may be slow.
@@ -257,6 +264,7 @@ class LogWriter:
             if batch is not None:
                 self._append(batch)
             self.log.verify_directory()
+            self._verify_at = monotonic() + VERIFY_INTERVAL
             if sync or self._needs_sync():
                 self.log.sync(self.commit_end)
         except BaseException as error:

@@ -12,6 +12,7 @@ import os
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from typing import TypeAlias
 
 from ...common.forks import on_fork
 from ...common.real_time import monotonic
@@ -21,6 +22,10 @@ from .lock import LOCK_FILE, DirectoryLock
 from .segment import is_segment
 from .windows import disk_file_system
 
+Version: TypeAlias = tuple[int, int, int]
+"""A directory's device and inode numbers, and its change time in nanoseconds."""
+FINE_TICK, COARSE_TICK = 0.02, 2.0
+"""The resolution of change times in seconds: normally, and if they are rounded as on FAT."""
 RELOCK_DELAY = 1.0
 """Seconds before a deleted lock file is created again. Doing so at once would make `rm -r` fail."""
 
@@ -54,6 +59,9 @@ class LockedDirectory(DiskFileSystem):
         super().__init__(directory)
         self._cleanup = cleanup
         self._lock_path = str(self.directory / LOCK_FILE)
+        self._seen: tuple[Version, float] = (0, 0, 0), 0.0
+        """The directory's latest version, and when it was first seen."""
+        self._verified_version: Version | None = None
         self._relocking = threading.RLock()
         self._newest: DiskFile | None = None
         """The newest segment. It is kept open so that its inode number is not reused."""
@@ -84,11 +92,25 @@ class LockedDirectory(DiskFileSystem):
 
     def verify(self) -> None:
         """Raise `DirectoryGone` unless the directory is still in place. Thread-safe."""
-        watched = path, identity = self._watched
         try:
-            found, lock = _identity(path), _identity(self._lock_path)
+            version = _version(self._itself[0])
+            if version == self._verified_version:
+                return
+            started = monotonic()
+            self._verify_files()
         except PermissionError:  # The process has dropped its privileges; open files still work.
             return
+        # Querying a segment makes its next fsync slower, so that is skipped while the directory is
+        # unchanged. A change within the same tick of the file system's clock would go unnoticed.
+        tick = COARSE_TICK if version[-1] % 10**7 == 0 else FINE_TICK
+        if version != self._seen[0]:
+            self._seen = version, monotonic()
+        elif self._relock_at is None and started >= self._seen[1] + tick:
+            self._verified_version = version
+
+    def _verify_files(self) -> None:
+        watched = path, identity = self._watched
+        found, lock = _identity(path), _identity(self._lock_path)
         # Another thread may be replacing the watched segment.
         if found != identity and watched is self._watched:
             reason = "it was deleted, moved or replaced"
@@ -149,6 +171,14 @@ class LockedDirectory(DiskFileSystem):
         """Delete a file, if it exists."""
         with self._changing_file(name):
             super().delete(name)
+
+
+def _version(path: str) -> Version:
+    try:
+        found = os.stat(path)  # noqa: PTH116 -- on the hot path
+    except (FileNotFoundError, NotADirectoryError):
+        return 0, 0, 0
+    return found.st_dev, found.st_ino, found.st_ctime_ns
 
 
 def _identity(path: str, directory: int | None = None) -> tuple[int, int] | None:

@@ -11,6 +11,7 @@ from ...durability.applications import EmbeddedBroker
 from ...durability.directories import stored
 from ...shared.processes import is_locked
 from ...support.platforms import requires
+from ...support.waiting import wait_until
 
 pytestmark = requires("way to delete or move an open file")
 
@@ -42,3 +43,10 @@ def test_publishing_resumes_when_the_directory_is_moved_back(application, tmp_pa
     application.put(1)
     application.close()
     assert stored(application.directory)[-1] == 1
+
+
+def test_deleted_segment_is_noticed_after_the_directory_was_unchanged(application):
+    files = application.broker._durability._files
+    wait_until(lambda: files.verify() or files._verified_version)
+    next(application.directory.glob("*.segment")).unlink()
+    assert not application.try_put(0)
