@@ -114,9 +114,9 @@ def consuming(connection: Any) -> Work:
     return work
 
 
-def simple(connection: Any) -> Work:
+def simple(connection: Any, durable: bool = False) -> Work:
     """Return a workload that calls `SimpleQueue.put`, `get` and `ack`."""
-    queue = connection.SimpleQueue(new_queue())
+    queue = connection.SimpleQueue(new_queue(durable))
 
     def work(number: int) -> None:
         for _ in range(number):
@@ -126,6 +126,7 @@ def simple(connection: Any) -> Work:
     return work
 
 
+SHARED = "file://?shared=true"
 CONFIRMS = {"confirm_publish": True}
 WINDOW = {**CONFIRMS, "confirm_window": 100}
 CASES: dict[str, tuple[str, dict[str, Any], Callable[[Any], Work]]] = {
@@ -144,6 +145,10 @@ CASES: dict[str, tuple[str, dict[str, Any], Callable[[Any], Work]]] = {
         {"fsync": "never"},
         lambda c: one_by_one(c, BODY, True),
     ),
+    "file, SimpleQueue": ("file://", {}, lambda c: simple(c, True)),
+    "file, each confirmed": ("file://", CONFIRMS, lambda c: simple(c, True)),
+    "shared, SimpleQueue": (SHARED, {}, lambda c: simple(c, True)),
+    "shared, each confirmed": (SHARED, CONFIRMS, lambda c: simple(c, True)),
     "minibroker, publish": ("minibroker://", {}, publishing),
     "minibroker, confirms in a window": ("minibroker://", WINDOW, publishing),
     "minibroker, publish, consume, ack": ("minibroker://", {}, consuming),
@@ -174,7 +179,9 @@ def main() -> None:
             name, number = line.rsplit(" ", 1)
             if name not in ready:
                 url, options, make = CASES[name]
-                url += {"file://": directory, "memory://": "bench"}.get(url, where)
+                data = f"{directory}/{len(ready)}"
+                place = {"file://": data, SHARED: data, "memory://": "bench"}.get(url, where)
+                url = url.replace("://", f"://{place}")
                 connection = stack.enter_context(Connection(url, transport_options=options))
                 ready[name] = make(connection)
             ready[name](int(number))
