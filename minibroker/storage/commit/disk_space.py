@@ -183,10 +183,10 @@ class DiskSpace:
         Raises:
             PublisherRefused: They would not fit into an empty directory either.
         """
-        if size > self._usable_size - self._log.segment_size:
+        limit = self.limits.size
+        if limit and size > limit - 2 * (self.working_space + self._log.segment_size):
             raise PublisherRefused(
-                f"{size} bytes do not fit into a data directory with a disk_limit of "
-                f"{self.limits.size} bytes"
+                f"{size} bytes do not fit into a data directory with a disk_limit of {limit} bytes"
             )
         now, journal = self._now(), self._journal
         batch = journal.current_batch
