@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import argparse
 import os
+import signal
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from ..common.descriptors import raise_open_file_limit
@@ -50,7 +51,7 @@ def _run(options: argparse.Namespace) -> int:
 
     try:
         source, target = Path(directory_of(options.directory)), directory_of(options.target)
-        with closing(_read(source)) as chunks:
+        with _exiting_on_sigterm(), closing(_read(source)) as chunks:
             owner = source if source.is_dir() else None
             write_snapshot(target, chunks, owned_like=owner, verify=verify)
     except (LogError, OSError, ValueError) as error:
@@ -60,6 +61,16 @@ def _run(options: argparse.Namespace) -> int:
         return 1 if is_corrupt else 2
     print(*summary, f"{source} was backed up to {target}", sep="\n")
     return 0
+
+
+@contextmanager
+def _exiting_on_sigterm() -> Iterator[None]:
+    """Turn SIGTERM into an exception, so that the incomplete copy is deleted."""
+    with ExitStack() as stack:
+        with suppress(ValueError):  # not the main thread
+            previous = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+            stack.callback(signal.signal, signal.SIGTERM, previous)
+        yield
 
 
 def _read(source: Path) -> Chunks:

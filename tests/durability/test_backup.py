@@ -1,6 +1,8 @@
 """`minibroker backup`: consistency under load, and failures."""
 
+import signal
 import socket
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -64,4 +66,22 @@ def test_incomplete_transfer_leaves_no_copy(tmp_path, sent, cause):
         server.shutdown(socket.SHUT_WR)
         with pytest.raises(LogError, match=cause):
             write_snapshot(tmp_path / "copy", receive_snapshot(client))
+    assert not list(tmp_path.iterdir())
+
+
+def test_backup_on_a_read_only_disk_can_be_checked_and_restored(disk, tmp_path):
+    saved = prepare(disk.data, 3)
+    subprocess.run(["mount", "-o", "remount,ro", disk.data.parent], check=True)
+    assert main(["log", "check", str(disk.data)]) == 0
+    assert main(["backup", str(disk.data), str(tmp_path)]) == 0
+    assert stored(tmp_path) == saved
+
+
+def test_terminated_backup_leaves_no_copy(data, tmp_path, monkeypatch):
+    prepare(data, 3)
+    monkeypatch.setattr(
+        "minibroker.cli.backup.check", lambda _: signal.raise_signal(signal.SIGTERM)
+    )
+    with pytest.raises(SystemExit):
+        main(["backup", str(data), str(tmp_path / "copy")])
     assert not list(tmp_path.iterdir())

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
@@ -9,9 +11,9 @@ from pathlib import Path
 
 from ...errors import LogError
 from ..journal.checkpoint import is_checkpoint
-from ..segments.filesystem import DiskFileSystem, copy_file
-from ..segments.lock import LOCK_FILE, DirectoryLock
-from ..segments.ownership import adopt_folder
+from ..segments.filesystem import DiskFile, DiskFileSystem, copy_file
+from ..segments.lock import LOCK_FILE, DirectoryLock, lock_read_only
+from ..segments.ownership import adopt_folder, no_follow_flag
 from ..segments.segment import is_segment
 from ..segments.windows import disk_file_system
 
@@ -40,8 +42,26 @@ def open_directory(path: str) -> Iterator[DiskFileSystem]:
     names = [entry.name for entry in directory.iterdir() if entry.is_file()]
     if not any(name == LOCK_FILE or is_segment(name) or is_checkpoint(name) for name in names):
         raise NotALog(f"{path} is not a data directory: it contains no segments or checkpoints")
-    with DirectoryLock(directory):
+    try:
+        lock = DirectoryLock(directory)
+    except OSError as error:
+        if error.errno != errno.EROFS:
+            raise
+        with lock_read_only(directory):
+            yield _ReadOnlyFiles(directory)
+        return
+    with lock:
         yield disk_file_system(directory)
+
+
+class _ReadOnlyFiles(DiskFileSystem):
+    """The files of a directory on a read-only file system, such as a mounted backup."""
+
+    def open(self, name: str) -> DiskFile:
+        """Open an existing file for reading."""
+        return DiskFile(
+            os.open(self._path(name), os.O_RDONLY | no_follow_flag(self.directory)), name
+        )
 
 
 class DiskArchive:

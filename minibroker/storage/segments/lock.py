@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Self
@@ -111,6 +112,20 @@ class DirectoryLock:
 
     def __exit__(self, *_: object) -> None:
         self.release()
+
+
+@contextmanager
+def lock_read_only(directory: Path) -> Iterator[None]:
+    """Lock a directory on a read-only mount, if it has a lock file.
+
+    Raises:
+        LogLocked: A broker has the directory open through another mount.
+    """
+    path = directory / LOCK_FILE
+    with path.open("rb") if path.exists() else nullcontext() as file:
+        if file is not None and not _try_lock(file.fileno()):
+            raise LogLocked(f"{directory} is open in another process")
+        yield
 
 
 def _try_lock(descriptor: int) -> bool:
