@@ -74,7 +74,7 @@ class Wait:
             self._timeout = _timeout_of_caller()
         limit = self._timeout
         if limit is None:
-            limit = self._default if state.blocked_reason is None else state.blocked_timeout
+            limit = self._default if state.blocked_reason is None else _blocked_timeout(state)
         left = inf if limit is None else limit - elapsed
         if left > 0:
             return min(left, CHECK_INTERVAL)
@@ -91,6 +91,12 @@ class Wait:
             if self._timeout is None:
                 raise BrokerUnavailable(text)
         raise BrokerUnavailable(text) if is_called_by(_ENDLESS_RETRY) else TimeoutError(text)
+
+
+def _blocked_timeout(state: BrokerState) -> float | None:
+    """Return no limit inside a Celery task: Celery discards a task whose retry cannot be sent."""
+    celery = sys.modules.get("celery._state")
+    return None if celery and celery.get_current_worker_task() else state.blocked_timeout
 
 
 def is_called_by(method: str) -> bool:

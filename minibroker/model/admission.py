@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ..common.follow_ups import is_retry, is_subtask
 from ..errors import PublisherRefused
 from ..wire.properties import PERSISTENT, Properties
 from .commits import RECORD_OVERHEAD
@@ -24,6 +25,9 @@ class PublishDeferred(PublisherRefused):
 
     size = 0
     """The bytes that the message requires."""
+    is_persistent = False
+    recheck: Callable[[], bool]
+    """Renews the claim for space, and returns whether the wait is over despite the alarm."""
     retry: Callable[[float], object]
     """Publishes the message, given a timeout."""
 
@@ -44,7 +48,11 @@ def is_stored(channel: Channel, exchange: str, routing_key: str, properties: Pro
 
 
 def wait_until_admitted(
-    channel: Channel, size: int, stored: Callable[[], bool], timeout: float | None
+    channel: Channel,
+    size: int,
+    properties: Properties,
+    stored: Callable[[], bool],
+    timeout: float | None,
 ) -> None:
     """Block until a message with a body of `size` bytes may be published, or the channel closes.
 
@@ -67,16 +75,32 @@ def wait_until_admitted(
             flow_control.wait(timeout, lambda: channel.closed or not flow_control.applies_to_all)
         return
 
-    def claim_and_check_closed() -> bool:
+    def recheck() -> bool:
         if is_large and journal is not None:
             journal.committer.claim_space(size)
-        return channel.closed
+        return channel.closed or _admits_follow_up(channel, size, properties)
 
-    claim_and_check_closed()
+    if recheck():
+        return
     defers = channel.defers_publishes or (is_large and not channel.connection.is_local)
     if defers and flow_control.is_disk_full:
         deferred = PublishDeferred(flow_control.detail)
-        deferred.size = size
+        deferred.size, deferred.recheck = size, recheck
+        deferred.is_persistent = properties.delivery_mode == PERSISTENT
         raise deferred
     if flow_control.blocked:
-        flow_control.wait(timeout, claim_and_check_closed)
+        flow_control.wait(timeout, recheck)
+
+
+def _admits_follow_up(channel: Channel, size: int, properties: Properties) -> bool:
+    """Return whether a worker's own message may use the reserve of a full data directory."""
+    journal, flow_control, replaces = (
+        channel.journal,
+        channel.flow_control,
+        is_retry(properties.headers),
+    )
+    if journal is None or not (replaces or is_subtask(properties.headers)):
+        return False
+    if not flow_control.is_disk_full or flow_control.applies_to_all or journal.committer.failed:
+        return False
+    return journal.committer.admit_copy(size + len(properties.encoded or b""), grows=not replaces)

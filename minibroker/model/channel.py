@@ -621,7 +621,7 @@ class Channel:
             try:
                 # An oversized message is rejected below, so it must not wait for space.
                 size = len(body) if len(body) <= self.max_message_size else 0
-                wait_until_admitted(self, size, stored, timeout)
+                wait_until_admitted(self, size, properties, stored, timeout)
             except PublishDeferred as deferred:
                 arguments = exchange, routing_key, body, properties, mandatory
                 deferred.retry = partial(self._publish_slow_path, *arguments, immediate=immediate)

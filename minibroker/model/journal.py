@@ -48,8 +48,11 @@ class AbstractCommitter:
         Raises `PublisherRefused` if they can never fit. Does nothing by default.
         """
 
-    def admit_copy(self, size: int) -> bool:
-        """Return whether the disk has space to move a stored message of `size` bytes."""
+    def admit_copy(self, size: int, grows: bool = False) -> bool:
+        """Return whether `size` bytes may be written even if the data directory is full.
+
+        They replace a stored message, unless the backlog `grows`.
+        """
         return True
 
     # -- Hints that a commit is urgent. They do nothing by default.

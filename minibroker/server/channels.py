@@ -187,7 +187,7 @@ class MethodConnection(ServerConnection):
     # -- Publishes that wait for disk space
 
     def _defer(self, channel: ServerChannel, publish: PublishDeferred) -> None:
-        if publish.size > self.in_flight_allowance:
+        if not self._was_in_flight(publish):
             self.deferred = channel, publish
             self.hold(b"", blocked=True)
             return
@@ -195,6 +195,15 @@ class MethodConnection(ServerConnection):
         channel.model.defers_publishes = False
         self._retry(channel, publish)
         channel.model.defers_publishes = True
+
+    def _was_in_flight(self, publish: PublishDeferred) -> bool:
+        journal = self.broker.model.journal
+        return (
+            journal is not None
+            and publish.is_persistent
+            and publish.size <= min(self.in_flight_allowance, journal.large_size)
+            and journal.committer.admit_copy(publish.size)
+        )
 
     def _retry(self, channel: ServerChannel, publish: PublishDeferred) -> None:
         try:
@@ -206,11 +215,9 @@ class MethodConnection(ServerConnection):
         """Return whether the client must still wait, and renew its claim for disk space."""
         if self.deferred is None:
             return self.flow_control.blocks_all
-        journal, size = self.broker.model.journal, self.deferred[1].size
-        if journal is not None and size > journal.large_size:
-            with suppress(PublisherRefused):  # the retry reports it
-                journal.committer.claim_space(size)
-        return self.flow_control.should_wait
+        with suppress(PublisherRefused):  # the retry reports it
+            return not self.deferred[1].recheck() and self.flow_control.should_wait
+        return False
 
     def consume_held(self, data: bytes) -> None:
         """Repeat any deferred publish, and then handle the input that follows it."""

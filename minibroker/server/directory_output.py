@@ -16,8 +16,8 @@ from .channels import MethodConnection
 from .native import NativeConnection
 from .protocol import OPEN
 
-IN_FLIGHT_DIVISOR = 4
-"""A client may send this fraction of a large message before it has read that the disk is full."""
+MAX_IN_FLIGHT = 4 << 20
+"""Bytes that a client may have sent before it reads that the disk is full."""
 
 
 class DirectoryOutput:
@@ -45,8 +45,8 @@ class DirectoryOutput:
         else:
             connection.awaits_receipt = False
         is_full = connection.flow_control.blocked and connection.flow_control.is_disk_full
-        if self._notifies_early and not is_full and (journal := connection.broker.model.journal):
-            connection.in_flight_allowance = journal.large_size // IN_FLIGHT_DIVISOR
+        if self._notifies_early and not is_full:
+            connection.in_flight_allowance = MAX_IN_FLIGHT
         if is_full or connection.blocked_sent:
             pieces += self._notification(is_full and self._notifies_early)
         return pieces

@@ -1,5 +1,6 @@
 """Workers, tools and network publishers on a full data directory."""
 
+import asyncio
 import subprocess
 import sys
 from contextlib import closing
@@ -9,11 +10,11 @@ import pytest
 from minibroker import Broker, shared
 from minibroker.cli import main
 from minibroker.common.file_urls import file_url
-from minibroker_client import Connection
+from minibroker_client import Connection, Worker, aio
 
 from ..shared import processes
 from ..support.platforms import skip_under_wine
-from ..support.waiting import TIMEOUT, wait_until
+from ..support.waiting import TIMEOUT, async_wait_until, wait_until
 from .applications import EmbeddedBroker, SharedClient
 from .directories import prepare, stored
 
@@ -29,8 +30,13 @@ sys.stdin.read()
 TASKS = """
 import celery
 app = celery.Celery("shop", broker={url!r})
+@app.task(bind=True)
+def work(task, number):
+    if not task.request.retries:
+        raise task.retry(countdown=0)
+    finish.delay(number)
 @app.task
-def work(number):
+def finish(number):
     open(f"{{number}}.done", "w").close()
 """
 
@@ -123,3 +129,48 @@ def test_strictest_limit_of_all_connections_applies(data):
             with Connection(url, connect_timeout=TIMEOUT) as connection:
                 connection.connect()
                 assert "disk_free_limit" in broker.blocked
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("protocol", ["in process", "shared", "url"])
+def test_worker_that_retries_every_job_drains_the_directory(data, protocol):
+    backlog, attempts = prepare(data, 10), []
+    with Broker(data=data, disk_free_limit=ALWAYS_FULL) as broker:
+        broker.share()
+        urls = {"shared": f"{file_url(str(data))}?shared=true", "url": broker.listen().url}
+        worker = Worker(urls.get(protocol, broker), concurrency=2)
+
+        @worker.handler("jobs", retries=1, backoff=0.01)
+        def fail(body):
+            attempts.append(int(body))
+            raise ValueError
+
+        with worker:
+            wait_until(lambda: len(attempts) == 20)
+    assert sorted(attempts) == sorted(backlog * 2)
+
+
+@pytest.mark.integration
+def test_concurrent_publishes_do_not_block_the_acks_of_their_connection(data):
+    async def publish_and_drain():
+        async with aio.connect(f"{file_url(str(data))}?shared=true") as connection:
+            channel, taken = await connection.channel(), []
+
+            async def publish(first):
+                for number in range(first, 300, 50):
+                    body = (b"%d" % number).ljust(4000)
+                    await channel.publish("", "jobs", body, {"delivery_mode": 2})
+
+            publishers = asyncio.gather(*map(publish, range(50)))
+            await async_wait_until(lambda: broker.blocked)
+            while len(taken) < 300:
+                if message := await channel.get("jobs"):
+                    taken.append(int(message.body))
+                    await message.ack()
+            await publishers
+            return sorted(taken)
+
+    prepare(data, 0)
+    with Broker(data=data, disk_limit="1MB") as broker:
+        broker.share()
+        assert asyncio.run(asyncio.wait_for(publish_and_drain(), TIMEOUT)) == list(range(300))

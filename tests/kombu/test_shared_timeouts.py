@@ -11,6 +11,7 @@ import pytest
 
 from minibroker import Broker, errors
 from minibroker.kombu import shared_connection, shared_socket, shared_timeouts
+from minibroker.kombu.shared_timeouts import BrokerState, Wait
 from minibroker.model.flow_control import MEMORY
 
 from ..support.waiting import TIMEOUT, wait_until
@@ -113,6 +114,19 @@ def test_blocked_publish_fails_with_the_reason_and_is_not_retried(host, connecti
     if size == 1:
         connection.drain_events(timeout=TIMEOUT)  # `connection.unblocked`
     jobs.put("a", retry=True)
+
+
+def test_blocked_timeout_does_not_apply_inside_a_celery_task():
+    app = pytest.importorskip("celery").Celery(set_as_current=False)
+
+    def wait_while_blocked():
+        wait = Wait(BrokerState(blocked_timeout=0, blocked_reason="low on disk"), None, None)
+        wait._start -= 1
+        return wait.next_interval(), wait.next_interval()
+
+    assert all(app.task(wait_while_blocked, shared=False).apply().result)
+    with pytest.raises(OperationalError):
+        wait_while_blocked()
 
 
 @pytest.mark.parametrize("operation", ["publish", "ack"])

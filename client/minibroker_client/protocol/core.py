@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Self
 
+from minibroker.common.follow_ups import is_retry
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.native import LARGE_BODY_SIZE, coalesce
@@ -185,7 +186,9 @@ class ProtocolChannel(ReleasedMethods):
 
     def is_exempt(self, properties: Properties) -> bool:
         """Return whether a message may be sent although the broker is blocking publishers."""
-        return self.connection.directory_is_full and properties.delivery_mode != 2
+        return self.connection.directory_is_full and (
+            properties.delivery_mode != 2 or is_retry(properties.headers)
+        )
 
     def wait_while_blocked(self, timeout: float | None, properties: Any = None) -> None:
         """Wait for flow control ahead of `publish`. See `lifecycle.steps.SocketChannel`."""

@@ -311,9 +311,11 @@ class Contents:
             return queue.deleted
 
         def step() -> bool:
-            if DISK in (
-                host.flow_control.blocked_reason or ""
-            ):  # Otherwise all moved messages pile up in memory.
+            # A move can use the disk reserve, but would pile up in memory while writes fail.
+            uses_reserve = host.flow_control.is_disk_full and not (
+                keep_source or (host.journal is not None and host.journal.committer.failed)
+            )
+            if DISK in (host.flow_control.blocked_reason or "") and not uses_reserve:
                 host.flow_control.wait(None, is_over)
             self._ensure_open()  # Do not report moves that a closed log cannot record.
             return move.step()

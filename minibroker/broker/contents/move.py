@@ -13,6 +13,7 @@ from itertools import islice
 
 from ...model.contents import Moved
 from ...model.flow_control import MEMORY
+from ...model.journal import has_space_to_copy
 from ...model.queues import BaseQueue, Stream
 from ...model.queues.browsing import BEGINNING, BrowsedEntry, Cursor, browse, find
 from ...model.vhost import VHost
@@ -114,6 +115,9 @@ class Move:
             return
         if self.keep_source and MEMORY in (self.vhost.flow_control.blocked_reason or ""):
             self._record_skip("the broker's memory limit is reached")
+            return
+        if planned is not None and not has_space_to_copy(self.vhost.journal, message):
+            self._record_skip("the disk is full")
             return
         entry = seen.entry if self.keep_source else queue.remove_entry(seen.entry)
         if entry is None:

@@ -145,16 +145,16 @@ class Committer(AbstractCommitter):
         self.writer.space.claim(size)
         self._on_measured(before)
 
-    def admit_copy(self, size: int) -> bool:
+    def admit_copy(self, size: int, grows: bool = False) -> bool:
         """Return whether a stored message can be written again. See `DiskSpace.admit_copy`."""
         before = self.writer.space.shortage
-        admitted = self.writer.space.admit_copy(size)
+        admitted = self.writer.space.admit_copy(size, grows)
         self._on_measured(before)
         if not admitted and not self._has_postponed:
             self._has_postponed = True
             logger.warning(
-                "the disk is full, so dead letters and delayed messages wait for space; a message "
-                "that is rejected in the meantime is delivered again if the broker restarts"
+                "the disk is full, so retries, dead letters and delayed messages wait for space; a "
+                "message that is rejected in the meantime is delivered again after a restart"
             )
         return admitted
 

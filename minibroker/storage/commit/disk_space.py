@@ -66,6 +66,7 @@ class DiskSpace:
         self._claim = 0, 0.0
         """The size of the largest message that is waiting for space, and when that expires."""
         self._batch_size = MAX_BATCH_BYTES
+        self._max_backlog = 0
         self._copy_budget = 0
         """The bytes that the broker may write for dead letters and delayed messages."""
 
@@ -134,6 +135,8 @@ class DiskSpace:
         above_free = free - limits.free if limits.free else UNLIMITED
         below_size = self._usable_size - log.size - self.checkpoint_size
         room = min(free, above_free, below_size)
+        if self.shortage is None:
+            self._max_backlog = self._backlog_size + self.working_space // 2
         claimed = self._claim[0] if now < self._claim[1] else 0
         if not self.reserve.allocated:
             self.shortage = f"the disk is full: {self.reserve.error}"
@@ -157,14 +160,17 @@ class DiskSpace:
         pending = self._journal.size + COPY_OVERHEAD * len(self._journal.items)
         self._copy_budget = free + self.reserve.held - self._reserve_for_backlog // 2 - pending
 
-    def admit_copy(self, size: int) -> bool:
+    def admit_copy(self, size: int, grows: bool) -> bool:
         """Return whether a stored message can be written again without endangering acks.
 
-        Requires the broker lock. Limits do not apply, because the original is removed.
+        Requires the broker lock. Limits do not apply, because the original is removed. If the
+        backlog `grows` instead, it may exceed its size at the start of the shortage only slightly.
         """
         if self._now() >= self._measure_at[1]:
             self.measure()
         if size + COPY_OVERHEAD > self._copy_budget:
+            return False
+        if grows and self._backlog_size + size > self._max_backlog:
             return False
         self._copy_budget -= size + COPY_OVERHEAD
         return True
@@ -184,9 +190,11 @@ class DiskSpace:
             PublisherRefused: They would not fit into an empty directory either.
         """
         limit = self.limits.size
-        if limit and size > limit - 2 * (self.working_space + self._log.segment_size):
+        largest = limit - 2 * (self.working_space + self._log.segment_size)
+        if limit and size > largest:
             raise PublisherRefused(
-                f"{size} bytes do not fit into a data directory with a disk_limit of {limit} bytes"
+                f"a disk_limit of {limit} bytes allows a message or transaction of at most "
+                f"{largest} bytes, not {size}"
             )
         now, journal = self._now(), self._journal
         batch = journal.current_batch
@@ -203,6 +211,10 @@ class DiskSpace:
         if not self.limits.size:
             return UNLIMITED
         return self.limits.size - 2 * self.reserve.size - self._log.segment_size
+
+    @property
+    def _backlog_size(self) -> int:
+        return self._log.live_bytes + self._log.unsynced + self._journal.size
 
     def _free(self) -> int:
         free = free_space(self._files)

@@ -135,3 +135,20 @@ def test_corruption_is_detected_after_closing_without_a_checkpoint(world, clock)
     file.close()
     with pytest.raises(LogCorrupt):
         Broker(data=files, clock=clock)
+
+
+def test_subtasks_can_exceed_a_limit_only_slightly(world):
+    world.broker.require_disk_limits("1MB", CAPACITY)
+    subtask = persistent(headers={"task": "step", "parent_id": "1"})
+    with pytest.raises(PublisherBlocked):
+        publish(world, "target", 100, 10_000, properties=subtask)
+    assert 0 < world.count("target") < 10
+
+
+def test_move_on_a_full_disk_reports_the_messages_that_do_not_fit(world):
+    bodies = store_messages_that_will_move(world, "classic")
+    world.close()
+    fill(world)
+    moved = world.broker.contents.move("source", "target")
+    assert moved.count > 0
+    assert moved.left == {"the disk is full": len(bodies) - moved.count}
