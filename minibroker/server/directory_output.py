@@ -16,6 +16,7 @@ from .channels import MethodConnection
 from .native import NativeConnection
 from .protocol import OPEN
 
+GONE = "the data directory was deleted, moved or replaced"
 MAX_IN_FLIGHT = 4 << 20
 """Bytes that a client may have sent before it reads that the disk is full."""
 
@@ -38,8 +39,11 @@ class DirectoryOutput:
         else:
             pieces, is_retry = connection.take(), False
         failure = connection.broker.write_out() if pieces else None
-        if failure is not None and connection.awaits_receipt:
-            return self._withhold(pieces, failure)
+        if connection.awaits_receipt:
+            # A direct write may have relied on an earlier check.
+            is_gone = not connection.broker.directory_is_in_place()
+            if is_gone or failure is not None:
+                return self._withhold(pieces, failure or GONE, is_gone)
         if is_retry:
             connection.wake()  # later output, which may include another receipt, is still pending
         else:
@@ -51,13 +55,14 @@ class DirectoryOutput:
             pieces += self._notification(is_full and self._notifies_early)
         return pieces
 
-    def _withhold(self, pieces: list[Piece], failure: str) -> list[Piece]:
+    def _withhold(self, pieces: list[Piece], failure: str, is_gone: bool) -> list[Piece]:
         connection = self._connection
         with connection.lock:
             if connection.state is not OPEN:
                 connection.abort(failure)
                 return []
-            if connection.flow_control.blocked and not connection.flow_control.should_wait:
+            flow_control = connection.flow_control
+            if is_gone or (flow_control.blocked and not flow_control.should_wait):
                 connection.close_model()
                 connection.out.clear()
                 connection.awaits_receipt = False

@@ -42,6 +42,10 @@ class ServedBroker(Protocol):
     def new_socket(self, server: Server) -> _Socket | None:
         """Return a custom socket handler for a new client, or `None` to use the default."""
 
+    def directory_is_in_place(self) -> bool:
+        """Return whether the data directory's path still leads to the broker's log."""
+        ...
+
     def write_out(self) -> str | None:
         """Write all durable changes to the operating system."""
 
