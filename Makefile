@@ -132,7 +132,7 @@ names: $(VENV)/test.stamp  ## Regenerate docs/kombu-names.md
 	$(PY) tests/checks/kombu_names.py --write
 
 screenshots: $(VENV)/interop.stamp  ## Regenerate the screenshots of the web UI in docs/images
-	$(PY) -m tests.management.page.screenshots
+	$(PY) -m tests.management.web_ui.screenshots
 
 format: $(VENV)/dev.stamp  ## Format the code and apply the linter's safe fixes
 	$(PY) -m ruff format $(FORMATTED)

@@ -19,13 +19,13 @@ ROOT = Path(__file__).resolve().parents[1]
 EXTRAS = "management", "mongodb", "nats", "redis", "speed", "sqs", "yaml"
 """The extras whose oldest versions are compatible with the other test dependencies."""
 TESTS = [
-    *(f"tests/client/remote/{backend}" for backend in ("mongodb", "nats", "redis", "sqs")),
+    *(f"tests/client/backends/{backend}" for backend in ("mongodb", "nats", "redis", "sqs")),
     "tests/client/serialization",
     "tests/management",
     "tests/server/native",
     "tests/storage/journal",
     "tests/wire/native",
-    "--ignore=tests/management/page",
+    "--ignore=tests/management/web_ui",
     "--ignore-glob=*kombu*",  # Kombu requires newer versions
     # Resources that an old library leaks are reported without failing an unrelated test.
     "-Wdefault::pytest.PytestUnraisableExceptionWarning",

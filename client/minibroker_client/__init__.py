@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from .connection import BrokerConnection, Connection
     from .entity import Exchange, Queue, binding
     from .exceptions import DoNotRetry, MiniBrokerClientError, RemoteError
-    from .kombu_version import VERSION, version_info_t
     from .lifecycle.reconnect import register_failover_strategy
     from .message import Message
     from .messaging import Consumer, Producer
     from .pools import connections, producers
     from .serialization import disable_insecure_serializers, enable_insecure_serializers
     from .settings.parameters import parse_url
+    from .support.kombu_version import VERSION, version_info_t
     from .workers import RpcClient, Worker
 
     version_info: version_info_t
@@ -78,7 +78,7 @@ __getattr__ = lazy_getattr(
         "Queue": "entity",
         "RemoteError": "exceptions",
         "RpcClient": "workers",
-        "VERSION": "kombu_version",
+        "VERSION": "support.kombu_version",
         "Worker": "workers",
         "binding": "entity",
         "connections": "pools",
@@ -90,8 +90,8 @@ __getattr__ = lazy_getattr(
         "producers": "pools",
         "register_failover_strategy": "lifecycle.reconnect",
         "uuid": "common",
-        "version_info": "kombu_version:VERSION",
-        "version_info_t": "kombu_version",
+        "version_info": "support.kombu_version:VERSION",
+        "version_info_t": "support.kombu_version",
     },
 )
 

@@ -29,17 +29,17 @@ from .lifecycle.consumers import CancelCallback
 from .lifecycle.deliveries import DeliveryBuffer
 from .lifecycle.publishes import nack_error
 from .lifecycle.steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, as_socket_channel, run
+from .lifecycle.unavailable import as_unavailable
 from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .protocol.deadlines import ReplyDeadline
 from .protocol.method_fields import body_bytes
-from .queue_arguments import to_rabbitmq_queue_arguments
+from .support.queue_arguments import to_rabbitmq_queue_arguments
 from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
 from .transport.property_records import to_field_table
-from .unavailable import as_unavailable
 
 if TYPE_CHECKING:
+    from .blocking.connection_pool import ChannelPool
     from .connection import Connection
-    from .connection_pool import ChannelPool
     from .consumer import Consumer
     from .producer import Producer
 

@@ -28,7 +28,7 @@ from .exceptions import (
     EncodeError,
     SerializationError,
 )
-from .extensions import load_entry_points
+from .support.entry_points import load_entry_points
 
 Encoder = Callable[[Any], bytes]
 Decoder = Callable[[Any], bytes]

@@ -22,8 +22,12 @@ from minibroker.common import forks
 from minibroker.common.real_time import monotonic
 from minibroker.common.urls import is_url
 
+from .blocking.attributes import Parameter, default_port, default_user
+from .blocking.connection_pool import ChannelPool, ConnectionPool
+from .blocking.ensuring import call_with_retries
+from .blocking.reconnecting_channel import open_channel
+from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
-from .connection_pool import ChannelPool, ConnectionPool
 from .consumer import Consumer
 from .exceptions import ConnectionLost, MiniBrokerClientError, OperationalError
 from .lifecycle.connection import ConnectionLifecycle, ConnectionState
@@ -38,14 +42,10 @@ from .lifecycle.reconnect import (
 )
 from .lifecycle.steps import run
 from .lifecycle.topology import Topology
+from .outbox.offline import OFFLINE
 from .producer import Producer
 from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
-from .reconnecting_channel import open_channel
-from .resilience.buffering.offline import OFFLINE
-from .resilience.ensuring import call_with_retries
-from .resilience.retry import RetryPolicy
-from .settings.attributes import Parameter, default_port, default_user
 from .settings.options import checked_options, with_shared_defaults
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
 from .settings.spelling import suggest_keywords
@@ -56,7 +56,7 @@ from .transport.base import Connection as TransportConnection
 from .transport.kombu import KombuTransport, transport_class
 
 if TYPE_CHECKING:
-    from .resilience.buffering.buffer import Buffer
+    from .outbox.buffer import Buffer
     from .watcher import Watcher
 
 __all__ = [
@@ -242,7 +242,7 @@ class Connection:
         self.lifecycle = Lifecycle(BLOCKING)
         """The connection's state. `close` ends it, and creates another for any later use."""
         if options.get("buffer"):
-            from .resilience.buffering.buffer import Buffer  # noqa: PLC0415 -- slow to import
+            from .outbox.buffer import Buffer  # noqa: PLC0415 -- slow to import
 
             self.buffer = Buffer(self, options["buffer"])
 

@@ -14,14 +14,14 @@ from .exceptions import ContentDisallowed, NotBoundError, NotImplementedByBroker
 from .lifecycle.consumers import QUORUM_PREFETCH, has_delivery_limit
 from .lifecycle.deliveries import DeliveryBuffer
 from .message import Message, ReceivedMessage, SettledMessage
-from .prefetching import (
+from .queue import Queue
+from .serialization import prepare_accept_content, registry
+from .settings.spelling import suggest_keywords
+from .support.prefetching import (
     ack_and_convert,
     should_ack_on_read,
     without_consumer_timeout,
 )
-from .queue import Queue
-from .serialization import prepare_accept_content, registry
-from .settings.spelling import suggest_keywords
 from .transport.base import Arguments, Delivery
 
 if TYPE_CHECKING:

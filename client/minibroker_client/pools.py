@@ -11,8 +11,8 @@ import threading
 from collections.abc import ItemsView, Iterator, MutableMapping
 from typing import Any, TypeAlias, TypeVar, cast
 
+from .blocking.connection_pool import ConnectionPool
 from .connection import Connection
-from .connection_pool import ConnectionPool
 from .producer import Producer
 from .resource import Resource
 

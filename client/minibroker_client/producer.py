@@ -10,19 +10,19 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self
 
+from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
 from .common import maybe_declare
 from .compression import compress
 from .exceptions import NotBoundError, RecoverableConnectionError
 from .exchange import PERSISTENT_DELIVERY_MODE, Exchange, maybe_delivery_mode
 from .message import Message, copied
-from .message_groups import with_group_headers
 from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
-from .queue_arguments import milliseconds
-from .resilience.retry import RetryPolicy
 from .serialization import dumps
 from .settings.spelling import suggest_keywords
+from .support.message_groups import with_group_headers
+from .support.queue_arguments import milliseconds
 from .transport.property_records import PerMessageProperties, with_message_properties
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ from .channel import Channel
 from .exceptions import ContentDisallowed
 from .exchange import Exchange, binding, exchange_name
 from .message import Message
-from .queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .serialization import prepare_accept_content
 from .settings.spelling import suggest_keywords
+from .support.queue_arguments import SETTINGS, to_rabbitmq_queue_arguments
 from .transport.base import Arguments, Declared
 
 if TYPE_CHECKING:

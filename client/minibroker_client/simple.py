@@ -14,6 +14,7 @@ from weakref import ref
 
 from minibroker.common.real_time import monotonic
 
+from .blocking.pulling import PULLING_SCHEMES, Puller, can_pull
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
 from .exchange import Exchange
@@ -26,7 +27,6 @@ from .protocol.deadlines import (
     current_deadline,
     time_until,
 )
-from .pulling import PULLING_SCHEMES, Puller, can_pull
 from .queue import Queue
 from .settings.spelling import suggest_keywords
 

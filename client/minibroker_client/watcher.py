@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Self
 from minibroker.common import forks
 from minibroker.common.real_time import monotonic
 
+from .blocking.redialling import Redialler
 from .exceptions import ConnectionLost
-from .resilience.redialling import Redialler
 from .transport.event_sources import LocalSource, SocketSource, event_source
 from .transport.wakeups import CallbackWakeup, SocketWakeup
 

@@ -21,7 +21,7 @@ from .aio.workers.running import WorkerRun
 from .aio.workers.sessions import Url
 from .aio.workers.worker import BaseWorker
 from .exceptions import ConnectionLost
-from .loop_thread import LoopEndedError, LoopThread
+from .support.loop_thread import LoopEndedError, LoopThread
 
 SIGNAL_CHECK_INTERVAL = 0.5
 """Seconds between checks for a signal, which does not interrupt a wait on Windows."""

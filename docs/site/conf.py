@@ -48,7 +48,7 @@ toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
 html_title = f"MiniBroker {release}"
-html_favicon = "../../minibroker/management/page/icon.svg"
+html_favicon = "../../minibroker/management/web_ui/icon.svg"
 html_theme_options = {
     f"{mode}_css_variables": {
         f"color-brand-{use}": colour for use in ("primary", "content", "visited")

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.integration
 
 ENTRIES = [
     "minibroker", "minibroker.broker", "minibroker.errors", "minibroker_client",
-    "minibroker_client.aio", "minibroker_client.bridge", "minibroker_client.remote.redis",
+    "minibroker_client.aio", "minibroker_client.bridge", "minibroker_client.backends.redis",
     "minibroker_client.exceptions", "minibroker_client.message", "minibroker_client.pools",
     "minibroker_client.protocol.amqp_client", "minibroker_client.protocol.native_client",
     "minibroker_client.remote", "minibroker_client.serialization", "minibroker_client.simple",

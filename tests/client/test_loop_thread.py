@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from minibroker_client.loop_thread import LoopEndedError, LoopThread
+from minibroker_client.support.loop_thread import LoopEndedError, LoopThread
 
 from ..support.platforms import requires
 

@@ -13,7 +13,7 @@ from minibroker.model.users import DUMMY_HASH, GUEST
 
 NEVER_NEEDED = {
     "importlib.metadata", "regex", "minibroker.common.pattern_syntax", "minibroker.management",
-    "minibroker.wire.amqp1.records", "minibroker_client.resilience.buffering.buffer",
+    "minibroker.wire.amqp1.records", "minibroker_client.outbox.buffer",
 }  # fmt: skip
 
 

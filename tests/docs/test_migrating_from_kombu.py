@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ..client.remote.namespaces import KINDS
+from ..client.backends.namespaces import KINDS
 from ..support.installed import require_module
 from ..support.servers.shared import shared_server
 

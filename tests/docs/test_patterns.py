@@ -10,7 +10,7 @@ import pytest
 
 from minibroker import Broker
 
-from ..client.remote.namespaces import KINDS, url_of
+from ..client.backends.namespaces import KINDS, url_of
 from ..support.servers.shared import rabbitmq_vhost, shared_server
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ def test_a_pattern_runs_on_every_transport(
     request: pytest.FixtureRequest, url: str, name: str
 ) -> None:
     if request.node.callspec.params["url"] in KINDS and name in NEEDS_A_BROKER:
-        return  # Backends reject these; see tests/client/remote/test_unsupported_features.py.
+        return  # Backends reject these; see tests/client/backends/test_unsupported_features.py.
     program = PROGRAMS[name].replace(URL_LINE, f"URL = {url!r}")
     if name == "Worker pool with NumPy arrays":
         pytest.importorskip("numpy")

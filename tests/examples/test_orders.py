@@ -11,7 +11,7 @@ import pytest
 
 from minibroker import Broker
 
-from ..client.remote.namespaces import KINDS, url_of
+from ..client.backends.namespaces import KINDS, url_of
 from ..support.servers.serve import environment
 from ..support.servers.shared import rabbitmq_vhost, shared_server
 from ..support.waiting import TIMEOUT

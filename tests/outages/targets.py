@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from minibroker_client import Connection
 
+from ..client.backends.namespaces import url_of
 from ..client.bridge.mqtt.conftest import MqttPeer, UnboundedMosquitto
-from ..client.remote.namespaces import url_of
 from ..support.servers.kinds import THIRD_PARTY, create_server
 from .device import number_in
 

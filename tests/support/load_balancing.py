@@ -18,7 +18,7 @@ import pytest
 TESTS = Path(__file__).parents[1]
 LONG = {
     TESTS / "outages" / "test_outages.py",
-    TESTS / "client" / "remote" / "test_kills.py",
+    TESTS / "client" / "backends" / "test_kills.py",
     TESTS / "client" / "bridge" / "test_kill.py",
     TESTS / "client" / "test_packaging.py",
     TESTS / "interop" / "differential" / "test_differential.py",

@@ -19,7 +19,7 @@ INTEGRATION_FOLDERS = {
     TESTS / "external",
     TESTS / "fuzz",
     TESTS / "interop",
-    TESTS / "management" / "page",
+    TESTS / "management" / "web_ui",
     TESTS / "server" / "fuzz",
     TESTS / "simulation",
     TESTS.parent / "bench",

@@ -13,5 +13,5 @@ create_server = import_module("tests.support.servers.kinds").create_server
 _shared = import_module("tests.support.servers.shared")
 shared_server, reserved_server = _shared.shared_server, _shared.reserved_server
 rabbitmq_vhost = _shared.rabbitmq_vhost
-url_of = import_module("tests.client.remote.namespaces").url_of
+url_of = import_module("tests.client.backends.namespaces").url_of
 free_ports = import_module("tests.support.ports").free_ports

@@ -26,11 +26,11 @@ from ..lifecycle.consumers import QUORUM_PREFETCH, CancelCallback
 from ..lifecycle.publishes import nack_error
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
+from ..lifecycle.unavailable import as_unavailable
 from ..message import returned_error
 from ..protocol.method_fields import body_bytes
 from ..transport.base import Arguments, Declared, Delivery, Fetched, Listener, Returned
 from ..transport.property_records import to_field_table
-from ..unavailable import as_unavailable
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange
 from .async_queue import Queue, QueueIterator

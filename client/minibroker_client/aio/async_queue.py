@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Self
 
 from ..lifecycle.consumers import has_delivery_limit
-from ..prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
+from ..support.prefetching import ack_and_convert, should_ack_on_read, without_consumer_timeout
 from ..transport.base import Arguments, Declared
 from .async_message import IncomingMessage, SettledIncomingMessage
 from .async_producer import Exchange, name_of

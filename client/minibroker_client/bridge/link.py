@@ -22,9 +22,9 @@ from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.profile import get_profile
 from minibroker.wire.amqp import encode_table
 
+from ..blocking.retry import RetryPolicy
 from ..connection import Connection
 from ..lifecycle.reconnect import Backoff
-from ..resilience.retry import RetryPolicy
 from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, family_of
 from ..settings.spelling import suggest_keywords
 from ..transport import get_end, is_end

@@ -1,4 +1,4 @@
-"""Queues stored in a backend such as Redis or SQS, with AMQP semantics on top.
+"""The public interface for writing a backend driver. It is implemented in `backends.core`.
 
 A `Driver` only stores messages in the backend and leases them to consumers. Routing, prefetch,
 dead-lettering, confirms and errors are implemented once for all backends, by running the broker's
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from minibroker.common.lazy_imports import lazy_getattr
 
 if TYPE_CHECKING:
-    from .driver import (
+    from ..backends.core.driver import (
         Driver,
         DriverError,
         Facts,
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
         Refused,
         TopologyStore,
     )
-    from .transport import RemoteTransport
+    from ..backends.core.transport import RemoteTransport
 
 __all__ = [
     "Driver",

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ..exceptions import ContentDisallowed, DecodeError, EncodeError, SerializerNotInstalled
-from ..extensions import load_entry_points
+from ..support.entry_points import load_entry_points
 
 Encoder = Callable[[Any], bytes | str]
 Decoder = Callable[[Any], Any]

@@ -684,7 +684,7 @@ class EmbeddedBroker(Protocol):
 _KOMBU_EXPORTS = {
     "Implements": "transport.kombu",
     "Message": "message",
-    "to_rabbitmq_queue_arguments": "queue_arguments",
+    "to_rabbitmq_queue_arguments": "support.queue_arguments",
 }
 """Names that Kombu exports from this module, and the modules that define them. They are imported
 lazily, because they belong to a higher layer.

@@ -11,7 +11,7 @@ from functools import wraps
 from itertools import count
 from typing import Any
 
-from ..resilience.retry import retry_over_time
+from ..blocking.retry import retry_over_time
 from .encoding import safe_repr
 
 __all__ = [

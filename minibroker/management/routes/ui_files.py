@@ -46,7 +46,7 @@ def ui_routes(allows_auto_login: Callable[[], bool], is_test_broker: bool = Fals
         return JSONResponse(answer, headers=HEADERS)
 
     routes = [Route("/page/about.json", about)]
-    for each in files("minibroker.management").joinpath("page").iterdir():
+    for each in files("minibroker.management").joinpath("web_ui").iterdir():
         if "." in each.name:
             path = "/" if each.name == "index.html" else f"/page/{each.name}"
             routes.append(_file(path, each.read_bytes(), TYPES[each.name.rpartition(".")[2]]))

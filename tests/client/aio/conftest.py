@@ -11,8 +11,8 @@ from minibroker_client import aio
 
 from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT
-from ..remote.namespaces import KINDS, empty_redis_database, howto_driver
-from ..resilience.conftest import proxy, real_broker, scheme
+from ..backends.namespaces import KINDS, empty_redis_database, howto_driver
+from ..recovery.conftest import proxy, real_broker, scheme
 from .running import Run
 
 if TYPE_CHECKING:

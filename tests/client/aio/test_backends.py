@@ -23,7 +23,7 @@ from minibroker_client.exceptions import (
 
 from ...support.servers.backends import RedisServer
 from ...support.waiting import TIMEOUT, async_wait_until
-from ..remote.namespaces import KINDS, howto_driver
+from ..backends.namespaces import KINDS, howto_driver
 from .running import run_async
 
 needs_redis = pytest.mark.skipif("redis" not in KINDS, reason="Redis is not a selected backend")

@@ -15,7 +15,7 @@ from minibroker_client import aio
 from minibroker_client.aio import Channel, Connection, Queue
 
 from ...support.waiting import async_wait_until
-from ..remote.namespaces import howto_driver
+from ..backends.namespaces import howto_driver
 from .running import Run
 from .stepping import MODES, cancelled_at_each_await
 

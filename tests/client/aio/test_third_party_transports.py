@@ -12,7 +12,7 @@ from minibroker_client import aio
 from minibroker_client.exceptions import MessageReturned
 from minibroker_client.transport import TRANSPORT_ALIASES, get_transport
 
-from ..remote.namespaces import howto_driver
+from ..backends.namespaces import howto_driver
 from ..transport import released
 from .running import run_async
 

@@ -15,7 +15,7 @@ from minibroker_client.bridge import Bridge, BridgeLink
 
 from ...support.servers.shared import shared_server
 from ...support.waiting import wait_until
-from ..remote.namespaces import KINDS, url_of
+from ..backends.namespaces import KINDS, url_of
 from .conftest import BrokerEnd
 
 BODIES = [b"%d" % number for number in range(100)]

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ..remote.namespaces import KINDS
+from ..backends.namespaces import KINDS
 from .clients import CLIENTS
 from .endpoints import QUICK_TRANSPORTS, TRANSPORTS, open_endpoint
 

@@ -19,7 +19,7 @@ from minibroker_client.transport import dialling, get_transport, register
 
 from ...support.proxy import Proxy
 from ...support.servers.shared import rabbitmq_vhost, shared_server
-from ..remote.namespaces import HOWTO_KIND, KINDS, howto_driver, url_of
+from ..backends.namespaces import HOWTO_KIND, KINDS, howto_driver, url_of
 from ..transport import released
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from minibroker_client.transport import register
 from minibroker_client.transport.base import Address
 
 from ...support.servers.shared import rabbitmq_vhost, shared_server
-from ..remote.namespaces import KINDS, address_of, howto_driver, url_of
+from ..backends.namespaces import KINDS, address_of, howto_driver, url_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

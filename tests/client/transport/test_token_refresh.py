@@ -18,7 +18,7 @@ from minibroker_client.transport import password_calls
 from minibroker_client.transport.background import background
 
 from ...support.waiting import TIMEOUT
-from ..resilience.conftest import proxy, real_broker, scheme
+from ..recovery.conftest import proxy, real_broker, scheme
 from ..tokens import jwt
 
 __all__ = ["proxy", "real_broker", "scheme"]

@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 
 import minibroker_client
 from minibroker_client import Connection, aio
-from minibroker_client.loop_thread import LoopThread
+from minibroker_client.support.loop_thread import LoopThread
 
 from ...support.waiting import TIMEOUT, wait_until
 

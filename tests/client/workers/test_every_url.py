@@ -19,7 +19,7 @@ from ...support.servers.process import ServerProcess
 from ...support.servers.serve import environment
 from ...support.servers.shared import rabbitmq_vhost
 from ...support.waiting import TIMEOUT, wait_until
-from ..remote.namespaces import KINDS, url_of
+from ..backends.namespaces import KINDS, url_of
 from .flavours import Flavour, Gate, publish, take_all
 
 EXAMPLES = Path(__file__).parents[3] / "examples"

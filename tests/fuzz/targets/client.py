@@ -10,12 +10,12 @@ from uuid import UUID
 from minibroker import Broker, ManualClock
 from minibroker.wire.amqp import spec
 from minibroker_client import compression, serialization
+from minibroker_client.backends.core import kombu, topology
+from minibroker_client.backends.mongodb import documents
+from minibroker_client.backends.nats import messages as nats
+from minibroker_client.backends.redis import layouts as redis
+from minibroker_client.backends.sqs import messages as sqs
 from minibroker_client.exceptions import DecodeError, MiniBrokerClientError
-from minibroker_client.remote import kombu, topology
-from minibroker_client.remote.mongodb import documents
-from minibroker_client.remote.nats import messages as nats
-from minibroker_client.remote.redis import layouts as redis
-from minibroker_client.remote.sqs import messages as sqs
 from minibroker_client.serialization import typed_json
 
 from ...client.protocol.pair import PROTOCOLS, Pair

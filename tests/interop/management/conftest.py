@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from ...management.api_client import ApiClient
-from ...management.page.browser import (  # noqa: F401 -- fixtures and their hook
+from ...management.web_ui.browser import (  # noqa: F401 -- fixtures and their hook
     chromium,
     open_page,
     pytest_runtest_teardown,

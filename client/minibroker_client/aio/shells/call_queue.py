@@ -14,10 +14,10 @@ from itertools import groupby
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 
-from ...remote.batched_gets import BatchedGets
+from ...backends.core.batched_gets import BatchedGets
 
 if TYPE_CHECKING:
-    from ...remote.remote_connection import RemoteConnection
+    from ...backends.core.connection import RemoteConnection
 
 T = TypeVar("T")
 CALL = "call"

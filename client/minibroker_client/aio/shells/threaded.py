@@ -17,17 +17,17 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from minibroker.wire.amqp import spec
 
+from ...backends.core.deadlines import NO_RESPONSE
 from ...exceptions import MiniBrokerClientError, RecoverableConnectionError
 from ...lifecycle.publishes import PublishTracker
 from ...lifecycle.steps import MaybeAwaitable
-from ...remote.deadlines import NO_RESPONSE
 from ...transport.base import Address, Arguments, Delivery, Fetched, Listener, PropertyValues
 from .base import Shell
 from .call_queue import CALL, GET, SEND, CallQueue
 
 if TYPE_CHECKING:
-    from ...remote.remote_channel import RemoteChannel, RemoteTransportConnection
-    from ...remote.transport import RemoteTransport
+    from ...backends.core.channel import RemoteChannel, RemoteTransportConnection
+    from ...backends.core.transport import RemoteTransport
 
 T = TypeVar("T")
 FETCH_TIMEOUT = 1.0

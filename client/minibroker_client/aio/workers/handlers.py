@@ -11,7 +11,7 @@ from typing import Any, TypeAlias
 from ...exceptions import AccessRefused, NotFound, NotSupported, PreconditionFailed
 from ...exchange import binding
 from ...queue import Queue
-from ...queue_arguments import milliseconds
+from ...support.queue_arguments import milliseconds
 from ..async_channel import Channel
 from .sessions import Session
 

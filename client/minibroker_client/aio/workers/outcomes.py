@@ -14,8 +14,8 @@ from ...exceptions import (
     MessageReturned,
     SerializationError,
 )
-from ...message_groups import DEDUPLICATION_HEADER
 from ...serialization import registry
+from ...support.message_groups import DEDUPLICATION_HEADER
 from ..async_message import IncomingMessage
 from .handlers import Handler
 from .sessions import Session, logger

@@ -1,0 +1,57 @@
+"""Batching of concurrent `basic.get` calls into one backend request per queue."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from minibroker.errors import AMQPError
+
+from .queue import RemoteEntry, RemoteQueue
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+
+class BatchedGets:
+    """A batch of `get` calls, with the messages leased in advance for the later calls.
+
+    Used as a context manager. Inside the `with` block, each `get` on the connection is served from
+    this batch.
+    """
+
+    def __init__(self, connection: RemoteConnection, queues: Iterable[str]) -> None:
+        self._connection = connection
+        self._remaining = Counter(queues)
+        self._leased: dict[RemoteQueue, deque[RemoteEntry]] = {}
+        self._empty: set[RemoteQueue] = set()
+
+    def __enter__(self) -> None:
+        self._connection.batched_gets = self
+
+    def __exit__(self, *_: object) -> None:
+        """Requeue the leased messages that no `get` has taken."""
+        connection = self._connection
+        connection.batched_gets = None
+        unused = [entry for entries in self._leased.values() for entry in entries]
+        if unused:  # a channel was closed during the batch
+            connection.schedule_requeue(unused)
+            # connection lost: they are redelivered when their leases expire
+            with suppress(AMQPError):
+                connection.flush()
+
+    def take(self, queue: RemoteQueue) -> RemoteEntry | None:
+        """Return the next leased message of `queue`, or `None` if the queue is empty."""
+        leased = self._leased.setdefault(queue, deque())
+        if not leased and queue not in self._empty:
+            leased += self._connection.take(queue, max(self._remaining[queue.name], 1))
+            if not leased:
+                self._empty.add(queue)
+            else:  # one size request gives the remaining count for every leased message
+                behind = queue.count_after_get(leased[-1])
+                for index, entry in enumerate(reversed(leased)):
+                    entry.remaining = behind + index
+        self._remaining[queue.name] -= 1
+        return leased.popleft() if leased else None

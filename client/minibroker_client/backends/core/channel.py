@@ -1,0 +1,595 @@
+"""The transport channel and connection for backends.
+
+They extend the `memory://` classes, running on a model with remote queues. They add two things:
+deciding when pending publishes and acks are sent, and rejecting features that a backend cannot
+support.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeAlias, cast
+
+from minibroker.broker.local import LocalConnection
+from minibroker.errors import MiniBrokerError
+from minibroker.model.channel import Channel
+from minibroker.model.journal import AbstractCommitter, ChannelJournal
+from minibroker.model.message import Message
+from minibroker.model.queues import Entry
+from minibroker.wire.amqp import spec
+from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.properties import PSEUDO_QUEUE, Properties
+
+from ... import exceptions
+from ...exceptions import NotPublished
+from ...transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
+from ...transport.memory import MemoryChannel, MemoryConnection, to_client_error
+from .connection import MIN_POLL_INTERVAL, PendingPublish, RemoteConnection
+from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
+from .driver import Features
+from .priority_levels import MAX_PRIORITY, level_names
+from .queue import RemoteEntry
+
+TOPOLOGY_METHODS = (
+    spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
+    spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
+)  # fmt: skip
+"""The methods that depend on topology that other clients may have changed."""
+UNSUPPORTED_ARGUMENTS = {
+    "x-max-length": "a queue length limit",
+    "x-max-length-bytes": "a queue length limit",
+    "x-overflow": "a queue length limit",
+    "x-single-active-consumer": "a single active consumer",
+    "x-expires": "queue expiry",
+}
+"""Queue arguments that need a central broker that sees every operation on the queue."""
+NOT_PUBLISHED = f"basic.publish: {NO_RESPONSE}, so the message was not published"
+NOT_CONFIRMED = f"basic.publish: {NO_RESPONSE}; unconfirmed messages may still be stored"
+PublishArguments: TypeAlias = tuple[str, str, bytes, Properties, bool]
+"""The exchange, routing key, body, properties and `mandatory` flag of a publish."""
+
+
+class LastTimedPublish(threading.local):
+    """The sequence number and deadline of each thread's latest publish with a timeout."""
+
+    publish: tuple[int, Deadline] | None = None
+
+
+class RemoteJournal(ChannelJournal, AbstractCommitter):
+    """A channel journal that records nothing, and keeps the model from confirming publishes."""
+
+    def __init__(self) -> None:
+        self.committer = self
+        self.confirms = {}
+        self.bytes_left = 0
+
+    @property
+    def has_work(self) -> bool:
+        """Always false: the connection tracks the pending publishes."""
+        return False
+
+    @property
+    def failed(self) -> bool:
+        """Always false: the connection reports backend errors."""
+        return False
+
+    def wait(self) -> None:
+        """Do nothing: only transactions wait for a commit, and backends do not support them."""
+
+    def notify_work(self) -> None:
+        """Do nothing: the connection sends confirms once the backend has the messages."""
+
+
+class RemoteChannel(MemoryChannel):
+    """A `TransportChannel` on a backend connection, with that connection's thread safety."""
+
+    connection: RemoteTransportConnection
+
+    def __init__(
+        self, connection: RemoteTransportConnection, inner: Channel, listener: Listener
+    ) -> None:
+        super().__init__(connection, inner, listener)
+        self.remote: RemoteConnection = connection.remote
+        features = self.remote.driver.features
+        inner.max_message_size = min(inner.max_message_size, features.max_message_size)
+        self._batch = features.batch
+        self._polls_topology = features.refresh > 0
+        self._timed_calls = connection.timed_calls
+        self._last_timed = LastTimedPublish()
+        inner.journal = self._journal = RemoteJournal()
+
+    def continue_delivery_tags(self, lost: TransportChannel) -> None:
+        """Continue the delivery tags of a lost channel, and requeue its connection's leases."""
+        super().continue_delivery_tags(lost)
+        if isinstance(lost, RemoteChannel) and lost.remote.driver is not self.remote.driver:
+            self.call_model("channel.open", self.remote.requeue_leases_of, lost.remote)
+
+    def call(self, method: spec.MethodRecord) -> Any:
+        """Execute an AMQP method. Raises `NotSupported` for features that the backend lacks."""
+        if isinstance(method, TOPOLOGY_METHODS):
+            self.refresh_topology(name_of(method))
+        if isinstance(method, spec.QueueDeclare) and not method.passive:
+            features, queues = self.remote.driver.features, self.remote.vhost.queues
+            self._raise_if_unsupported(
+                check_queue(method, features) or check_levels(method, queues, features)
+            )
+        elif isinstance(method, spec.TxSelect):  # no backend can implement transactions faithfully
+            self._raise_if_unsupported(
+                "transactions are not supported on this backend: use publisher confirms"
+            )
+        if isinstance(method, spec.QueueDeclare | spec.QueueDelete) and not self.inner.closed:
+            self.call_model(name_of(method), self._prepare_queue, method)
+        answer = super().call(method)
+        if isinstance(method, spec.BasicRecover):
+            self.flush("basic.recover")
+        return answer
+
+    def _prepare_queue(self, method: spec.QueueDeclare | spec.QueueDelete) -> None:
+        """Repair what the cached topology cannot show: a dead owner, or deleted storage."""
+        name: object = method.queue
+        if isinstance(name, str):  # the model rejects other names
+            with self.remote.lock:
+                self.remote.ownership.reclaim(method)
+                if isinstance(method, spec.QueueDeclare) and not method.passive:
+                    self.remote.vhost.restore_storage(name)
+
+    def _update_registration(self, consumed: str | None = None) -> None:
+        """Show other clients that a queue has a consumer now, and which queues no longer do."""
+        remote = self.remote
+        with remote.lock:
+            if remote.closed:
+                return
+            queue = None if consumed is None else remote.vhost.queues.get(consumed)
+            if queue is not None and queue.owner is None:
+                remote.registration.add_consumer(queue.name)
+            remote.registration.remove_cancelled()
+
+    def _refresh_if_unknown(self, method: str, queue: str) -> None:
+        """Refresh the topology if the queue is unknown or was exclusive to another client."""
+        found = self.inner.vhost.queues.get(queue)
+        if found is None or found in self.remote.vhost.owned_by_others:
+            self.refresh_topology(method)
+
+    def _raise_if_unsupported(self, reason: str | None) -> None:
+        """Close the channel and raise `NotSupported`, unless `reason` is `None`."""
+        if reason is not None and not self.inner.closed:
+            self.close()
+            self.listener.ended()
+            raise exceptions.NotSupported(reason)
+
+    def refresh_topology(self, method: str) -> None:
+        """Load topology changes from the backend. `method` is the AMQP method named in errors."""
+        if not self.inner.closed:
+            self.call_model(method, self.remote.refresh, True)
+
+    def flush(self, method: str) -> None:
+        """Send pending publishes, acks and requeues. Errors name the AMQP `method`."""
+        if method != "basic.cancel":
+            self.remote.defer_requeues(False)
+        self.call_model(method, self.remote.flush)
+
+    # -- Publishing
+
+    def publish(
+        self,
+        exchange: str,
+        routing_key: str,
+        body: bytes,
+        properties: Properties,
+        mandatory: bool = False,
+        timeout: float | None = None,
+    ) -> int:
+        """Publish a message. In confirm mode it may be batched with the next publishes.
+
+        `timeout` limits the wait for the backend, including the wait in the `confirmed` call that
+        follows, unless that call has its own timeout. With a timeout of 0, this method still waits
+        for the backend, unless an earlier call has timed out and is not finished yet.
+
+        Raises:
+            PublisherBlocked: The timeout expired and the message was not published. The exception
+                is also a `TimeoutError`.
+            TimeoutError: Without confirms, the timeout expired and the message may still be stored.
+        """
+        if timeout is not None and self._timed_calls.applies_to(timeout):
+            message = exchange, routing_key, body, properties, mandatory
+            return self._publish_until(Deadline(timeout), message)
+        remote = self.remote
+        try:
+            with remote.vhost.lock:
+                self._refresh_if_unroutable(exchange, routing_key, body, properties)
+                first = len(remote.pending_puts)
+                number = self._route(exchange, routing_key, body, properties, mandatory)
+                more = remote.more_follows
+                if (
+                    number
+                    and first < len(remote.pending_puts) < self._batch
+                    and (remote.published_recently if more is None else more)
+                ):
+                    if not first:
+                        remote.renewer.flush_soon()
+                else:  # under the lock, so that no other thread receives this publish's rejection
+                    self.flush("basic.publish")
+                return number
+        except MiniBrokerError as error:  # in a forked child, acquiring the lock raises
+            raise self.connection.handle_error(error, "basic.publish", self.inner) from error
+
+    def _refresh_if_unroutable(
+        self, exchange: str, key: str, body: bytes, properties: Properties
+    ) -> None:
+        """Refresh the topology if the cached copy is stale or the message is unroutable."""
+        if self.remote.ownership.is_check_due():
+            self.call_model("basic.publish", self.remote.remove_abandoned_queues)
+        if self._polls_topology:
+            self.call_model("basic.publish", self.remote.refresh)
+        found = self.inner.exchanges.get(exchange)
+        if found is not None and found.route_cache.get(key):
+            return
+        if not self.remote.routes(Message(exchange, key, properties, body)):
+            self.refresh_topology("basic.publish")
+
+    def _route(
+        self, exchange: str, key: str, body: bytes, properties: Properties, mandatory: bool
+    ) -> int:
+        """Add a message to the pending puts and return its sequence number. Needs the lock."""
+        remote = self.remote
+        first = len(remote.pending_puts)
+        try:
+            number = super().publish(exchange, key, body, properties, mandatory)
+        except BaseException:  # the message goes to all of its queues or to none
+            del remote.pending_puts[first:]
+            raise
+        end = len(remote.pending_puts)
+        if end > first:
+            self._journal.confirms.clear()
+            remote.pending_publishes.append(PendingPublish(self.inner, number, first, end))
+        return number
+
+    def _publish_until(self, deadline: Deadline, message: PublishArguments) -> int:
+        """Publish without calling the backend in this thread."""
+        if self.inner.confirm_mode:
+            try:
+                number = self.call_model("basic.publish", self._add_to_batch, deadline, message)
+            except TimeoutError:
+                raise NotPublished(NOT_PUBLISHED) from None
+            self._last_timed.publish = number, deadline
+            return number
+        try:
+            return self._timed_calls.run(partial(self.publish, *message), deadline)
+        except NotStarted:
+            raise NotPublished(NOT_PUBLISHED) from None
+
+    def _add_to_batch(self, deadline: Deadline, message: PublishArguments) -> int:
+        """Route a message in confirm mode. The wait for its confirm, or the renewer, sends it.
+
+        All backend calls come before the routing, so that a timeout cannot hide the sequence
+        number of a message that was published.
+        """
+        remote = self.remote
+        exchange, key, body, properties, _ = message
+        with deadline.holding(remote.lock):
+            needs_backend = (
+                len(remote.pending_puts) >= self._batch
+                or (self._polls_topology and remote.topology_is_stale())
+                or remote.ownership.is_check_due()
+                or not remote.routes(Message(exchange, key, properties, body))
+            )
+        if needs_backend:
+            self._timed_calls.run(partial(self._prepare_batch, message), deadline)
+        with deadline.holding(remote.lock):
+            first = len(remote.pending_puts)
+            number = self._route(*message)
+            if remote.pending_puts and not first:
+                remote.renewer.flush_soon()
+        return number
+
+    def _prepare_batch(self, message: PublishArguments) -> None:
+        self._refresh_if_unroutable(*message[:4])
+        if len(self.remote.pending_puts) >= self._batch:
+            self.flush("basic.publish")
+
+    def confirmed(self, number: int, timeout: float | None = None) -> bool:
+        """Send the publish if it is still pending, then wait for its confirm."""
+        timed = self._last_timed.publish
+        if timed is not None and timed[0] == number:
+            self._last_timed.publish = None
+            if timeout is None and self.confirms.is_pending(number):
+                self._wait_until(timed[1], lambda: not self.confirms.is_pending(number))
+        return super().confirmed(number, timeout)
+
+    def answer(self, number: int) -> bool | None:
+        """Send the publish if it is pending, then return its confirm (`None` if unknown)."""
+        if self.confirms.is_pending(number) and not self._timed_calls.overdue:
+            self.flush("basic.publish")
+            self.connection.reader.handle_events()
+        return super().answer(number)
+
+    def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
+        """Send pending publishes, then wait until `answered()` is true."""
+        if timeout is not None and self._timed_calls.applies_to(timeout):
+            self._wait_until(Deadline(timeout), answered)
+        else:
+            self.flush("basic.publish")
+            super()._wait_for(answered, timeout)
+
+    def _wait_until(self, deadline: Deadline, answered: Callable[[], bool]) -> None:
+        """Wait for confirms without calling the backend in this thread."""
+        while self._timed_calls.usable() and not self.inner.closed:
+            with suppress(TimeoutError):
+                self._timed_calls.run(partial(self.flush, "basic.publish"), deadline)
+            with suppress(NotStarted):
+                self.connection.reader.handle_events_until(deadline)
+            if answered():
+                return
+            if not deadline.remaining():
+                raise TimeoutError(NOT_CONFIRMED)
+            time.sleep(MIN_POLL_INTERVAL)  # another thread is dispatching the confirms
+        self._wait_for(answered, None)
+
+    # -- Consuming
+
+    def consume(
+        self,
+        queue: str,
+        callback: Callable[[Entry], None],
+        *,
+        tag: str = "",
+        no_ack: bool = False,
+        exclusive: bool = False,
+        arguments: Arguments = None,
+    ) -> str:
+        """Start a consumer. Exclusive consumers and direct reply-to are not supported."""
+        self._raise_if_unsupported(check_consumer(queue, exclusive))
+        self._refresh_if_unknown("basic.consume", queue)
+        tag = super().consume(
+            queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
+        )
+        self.call_model("basic.consume", self._update_registration, queue or self.inner.last_queue)
+        return tag
+
+    def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
+        """Fetch one message, or return `None` if the queue is empty."""
+        self._refresh_if_unknown("basic.get", queue)
+        found = self.inner.vhost.queues.get(queue)
+        if found is not None and found.settings.dead_letter_exchange is not None:
+            self.call_model("basic.get", self.remote.refresh)  # as for a consumer
+        got = super().get(queue, no_ack)
+        self.flush("basic.get")  # send dead letters, acks and surplus leases
+        return got
+
+    def cancel(self, tag: str) -> list[Entry]:
+        """Cancel a consumer, and requeue the messages leased for it but not yet delivered.
+
+        If the channel has unacked messages, the requeue is deferred until the `requeue_unseen` call
+        that follows. Some backends redeliver in the order of requeueing, so all messages must be
+        requeued together.
+        """
+        remote = self.remote
+        if remote.vhost.broker.inherited_by_fork:
+            return []
+        remote.defer_requeues(True)
+        try:
+            prefetched = super().cancel(tag)
+            remote.interrupt()
+            remote.wait_for_fetches()
+        finally:
+            remote.defer_requeues(bool(self.inner.unacked))
+        self.flush("basic.cancel")
+        self.call_model("basic.cancel", self._update_registration)
+        return prefetched
+
+    def requeue_unseen(self, tags: Sequence[int]) -> None:
+        """Requeue the given deliveries in one backend call."""
+        if not self.remote.closed:
+            super().requeue_unseen(tags)
+            self.flush("basic.nack")
+
+    def ack(self, tag: int, multiple: bool = False) -> None:
+        """Ack a delivery, immediately or, with the `ack_window` option, in a batch.
+
+        Raises:
+            LeaseLost: The lease expired, so another consumer may have the message.
+        """
+        lost = self._mark_expired_leases(tag, multiple)
+        super().ack(tag, multiple)
+        remote = self.remote
+        if not remote.more_follows:
+            if not remote.held or len(remote.pending_acks) >= self.connection.ack_window:
+                self.flush("basic.ack")
+            elif len(remote.pending_acks) == 1:
+                remote.renewer.flush_soon()
+            remote.notify_credit()
+        if lost is not None or remote.lost_acks:
+            self._raise_if_lost(lost)
+
+    def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
+        """Nack deliveries immediately. Raises `LeaseLost` if a lease has expired."""
+        if not requeue and not self.call_model(
+            "basic.nack", self._dead_letters_routable, tag, multiple
+        ):
+            self.refresh_topology("basic.nack")
+        lost = self._mark_expired_leases(tag, multiple)
+        super().nack(tag, multiple, requeue)
+        self.flush("basic.nack")
+        self.remote.notify_credit()
+        self._raise_if_lost(lost)
+
+    def reject(self, tag: int, requeue: bool = True) -> None:
+        """Reject a delivery immediately. Raises `LeaseLost` if its lease has expired."""
+        if not requeue and not self.call_model(
+            "basic.reject", self._dead_letters_routable, tag, False
+        ):
+            self.refresh_topology("basic.reject")
+        lost = self._mark_expired_leases(tag, False)
+        super().reject(tag, requeue)
+        self.flush("basic.reject")
+        self.remote.notify_credit()
+        self._raise_if_lost(lost)
+
+    def _dead_letters_routable(self, tag: int, multiple: bool) -> bool:
+        """Return whether the cached topology can route the dead letters for these deliveries."""
+        unacked = self.inner.unacked
+        with self.remote.lock:
+            for each in [at for at in unacked if not tag or at <= tag] if multiple else [tag]:
+                entry = unacked.get(each)
+                if (
+                    entry is not None
+                    and (settings := entry.queue.settings).dead_letter_exchange is not None
+                ):
+                    key, message = settings.dead_letter_routing_key, entry.message
+                    key = message.routing_key if key is None else key
+                    letter = Message(settings.dead_letter_exchange, key, message.properties, b"")
+                    if not self.remote.routes(letter):
+                        return False
+        return True
+
+    def _mark_expired_leases(self, tag: int, multiple: bool) -> int | None:
+        """Mark the selected deliveries whose lease has expired, and return the lowest such tag."""
+        if multiple:
+            tags = [each for each in self.inner.unacked if not tag or each <= tag]
+            return min(
+                [each for each in tags if self._mark_expired_leases(each, False)], default=None
+            )
+        entry = self.inner.unacked.get(tag)
+        if isinstance(entry, RemoteEntry) and (entry.lost or entry.deadline < time.monotonic()):
+            entry.lost = True
+            return tag
+        return None
+
+    def _raise_if_lost(self, lost: int | None) -> None:
+        if lost is not None:
+            raise exceptions.LeaseLost.expired(lost)
+        if self.remote.lost_acks:
+            count = self.remote.take_lost_acks()
+            text = (
+                f"{count} deliveries were acked after their leases had expired and will be "
+                "redelivered"
+            )
+            raise exceptions.LeaseLost(text)
+
+    def close(self) -> None:
+        """Close the channel and requeue its unacked messages immediately."""
+        consumed = bool(self.inner.consumers)
+        super().close()
+        if not self.remote.closed:
+            if consumed:
+                self.remote.interrupt()
+            self.flush("channel.close")
+            self.call_model("channel.close", self._update_registration)
+
+
+class RemoteTransportConnection(MemoryConnection):
+    """A transport `Connection` to a backend.
+
+    Only one thread at a time may drain it. Publishing is thread-safe.
+    """
+
+    reader: TimedReader
+
+    def __init__(self, remote: RemoteConnection, address: Address) -> None:
+        inner = cast("LocalConnection", remote)  # not one, but it has all the members that are used
+        super().__init__(inner, address, None)
+        self.remote = remote
+        self.reader = TimedReader(inner, self._dispatch, partial(self.handle_error, method=""))
+        self.timed_calls = TimedCalls(remote)
+        self.ack_window = int(address.options.get("ack_window") or 0)
+        """The number of acks that may be held briefly and sent as one batch."""
+
+    def channel(self, listener: Listener) -> RemoteChannel:
+        """Open a channel."""
+        try:
+            inner = self.inner.channel()
+        except MiniBrokerError as error:
+            raise self.handle_error(error, "channel.open") from error
+        channel = self._channels[inner] = RemoteChannel(self, inner, listener)
+        return channel
+
+    @property
+    def has_consumers(self) -> bool:
+        """Whether any channel has a consumer."""
+        return self.remote.has_consumers
+
+    def fetch(self, wait: float) -> None:
+        """Lease messages up to the consumers' credit, and queue them for `dispatch_one`."""
+        try:
+            self.remote.flush()
+            self.remote.fetch(wait)
+        except MiniBrokerError as error:
+            raise self.handle_error(error, "") from error
+
+    def handle_error(
+        self, error: MiniBrokerError, method: str, channel: Channel | None = None
+    ) -> Exception:
+        """Convert a broker error to a client exception. If the backend was lost, report why."""
+        if self.remote.error is not None and self.remote.closed:
+            return to_client_error(self.remote.error, method)
+        return super().handle_error(error, method, channel)
+
+
+def check_queue(method: QueueDeclare, features: Features) -> str | None:
+    """Return the reason why a queue declaration is not supported, or `None` if it is."""
+    name, arguments = method.queue, method.arguments
+    for argument, feature in UNSUPPORTED_ARGUMENTS.items():
+        if argument in arguments:
+            return (
+                f"queue {name!r}: {argument} is not supported on this backend: enforcing {feature} "
+                "requires a central broker"
+            )
+    if arguments.get("x-queue-type") == "stream":
+        return f"queue {name!r}: streams are not supported on this backend: use a classic queue"
+    highest = arguments.get("x-max-priority")
+    limit = features.highest_priority if features.priority else MAX_PRIORITY
+    if isinstance(highest, int) and highest > limit:
+        return (
+            f"queue {name!r}: x-max-priority {highest} is not supported on this backend: the "
+            f"maximum is {limit}"
+        )
+    if "x-delivery-limit" in arguments and not features.delivery_count:
+        return (
+            f"queue {name!r}: x-delivery-limit is not supported on this backend, which does not "
+            "count deliveries"
+        )
+    if method.auto_delete and not method.exclusive:
+        return (
+            f"queue {name!r}: auto_delete is not supported on this backend unless the queue "
+            "is exclusive, because a client cannot detect when the last consumer is cancelled"
+        )
+    return None
+
+
+def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Features) -> str | None:
+    """Return an error message if a new queue's name collides with a priority level, else `None`.
+
+    The two queues would share messages in the backend.
+    """
+    name: object = method.queue
+    if not isinstance(name, str) or name in queues:  # the model rejects a name that is not a string
+        return None
+    base = name.rpartition(".")[0]
+    shared = [(name, base)] if base in queues and name in queues[base].levels else []
+    shared += [(at, name) for at in level_names(name, method.arguments, features) if at in queues]
+    if not shared:
+        return None
+    text = (
+        "queue {!r} is not supported on this backend: {!r} would be both a queue and a priority "
+        "level of {!r}. Choose another name"
+    )
+    return text.format(name, *shared[0])
+
+
+def check_consumer(queue: str, exclusive: bool) -> str | None:
+    """Return the reason why a consumer is not supported, or `None` if it is."""
+    if queue == PSEUDO_QUEUE:
+        return (
+            "basic.consume: direct reply-to is not supported on this backend: declare an "
+            "exclusive reply queue"
+        )
+    if exclusive:
+        return (
+            "basic.consume: an exclusive consumer is not supported on this backend: declare "
+            "the queue as exclusive"
+        )
+    return None

@@ -1,0 +1,80 @@
+"""Dead letters that the backend rejects.
+
+A dead letter is stored before its source message is deleted. If the backend rejects it, the client
+tries again without the headers that dead-lettering added, because they can make a message too
+large. If no queue accepts that either, the message stays in its source queue.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from minibroker.model.message import Message
+
+from .driver import DriverError, Leased, Outgoing, Refused
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+logger = logging.getLogger("minibroker_client.remote.dead_letters")
+MAX_RETRY_DELAY = 60
+"""The longest pause, in seconds, before a message that stays in its queue is ready again."""
+
+
+class PendingDeadLetter(NamedTuple):
+    """A dead letter that has not been sent to the backend yet."""
+
+    source: Leased
+    reason: str
+    puts: list[Outgoing]
+    """One record for each target queue."""
+
+
+def handle_refusals(
+    connection: RemoteConnection,
+    letters: Sequence[PendingDeadLetter],
+    refusals: Mapping[int, Refused],
+) -> None:
+    """Save the dead letters that the backend rejected. `refusals` are keyed by a put's `id()`."""
+    for refusal in refusals.values():
+        if refusal.full:
+            raise connection.on_backend_lost(DriverError(refusal.reason))
+    for letter in letters:
+        refused = [each for each in letter.puts if id(each) in refusals]
+        if refused:
+            _retry(connection, letter, refused, refusals[id(refused[0])].reason)
+
+
+def _retry(
+    connection: RemoteConnection, letter: PendingDeadLetter, refused: list[Outgoing], reason: str
+) -> None:
+    source, routed = letter.source, refused[0].message
+    # Hold back the ack, so that an interruption cannot delete a message that is stored nowhere.
+    others = [each for each in connection.pending_acks if each is not source]
+    is_held = len(others) < len(connection.pending_acks)
+    connection.pending_acks = others
+    properties = source.message.properties.replace(expiration=None)
+    plain = Message(routed.exchange, routed.routing_key, properties, routed.body)
+    queues = connection.vhost.backend_queue_names()
+    again = [each._replace(message=plain) for each in refused if each.queue in queues]
+    answer = connection.call_driver(connection.driver.put, again).refused if again else []
+    stored = {each.queue for each in again} - {again[each.place].queue for each in answer}
+    is_saved = bool(stored) or len(refused) < len(letter.puts)
+    otherwise = "other queues have it" if is_saved else f"it stays in queue {source.queue!r}"
+    for each in refused:
+        outcome = "it was stored without a new x-death entry" if each.queue in stored else otherwise
+        logger.warning("queue %r rejected a dead letter (%s): %s", each.queue, reason, outcome)
+    if is_held and is_saved:
+        connection.pending_acks.append(source)
+    elif is_held:
+        connection.call_driver(connection.driver.nack, [source], _retry_delay(letter))
+
+
+def _retry_delay(letter: PendingDeadLetter) -> int:
+    """Return the delay in milliseconds that keeps a message from being retried in a tight loop."""
+    deliveries = letter.source.deliveries
+    if letter.reason == "rejected" and not deliveries:
+        return 0
+    return 1000 * min(1 << min(deliveries, 16), MAX_RETRY_DELAY)

@@ -1,0 +1,84 @@
+"""Message expiry in queues without consumers, such as the delay queues of a retry ladder.
+
+A message's TTL is normally checked when the message is leased for a consumer. A queue that has
+`x-message-ttl` and a dead-letter exchange may have no consumer on this connection. Connections that
+consume from other queues therefore sweep its head periodically, and dead-letter the expired
+messages. With a driver that does not implement `SupportsExpiry`, the sweep has to lease and requeue
+the first unexpired message, which counts as a delivery.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from .driver import SupportsExpiry
+from .queue import RemoteQueue
+
+MAX_SWEEP_BATCH = 50
+MIN_SWEEP_INTERVAL, MAX_SWEEP_INTERVAL = 0.05, 15.0
+"""Bounds, in seconds, for the interval between sweeps of a queue (by default a quarter
+of its TTL).
+"""
+
+
+def sweep(queues: Iterable[RemoteQueue]) -> float:
+    """Sweep the queues that are due, and return the seconds until the next sweep.
+
+    The result is at most `MAX_SWEEP_INTERVAL`.
+    """
+    now = time.monotonic()
+    soonest = now + MAX_SWEEP_INTERVAL
+    for queue in list(queues):
+        if not queue.consumers.all and not queue.deleted:
+            if queue.next_sweep <= now:
+                queue.next_sweep = now + _sweep_queue(queue)
+            soonest = min(soonest, queue.next_sweep)
+    return soonest - now
+
+
+def _sweep_queue(queue: RemoteQueue) -> float:
+    """Dead-letter the expired messages at the head, and return the seconds until the next sweep."""
+    driver = queue.remote.driver
+    if isinstance(driver, SupportsExpiry):
+        expiries = [_expire_level(queue, driver, level) for level in queue.levels]
+    else:
+        expiries = _expire_by_leasing(queue)
+    pause = (queue.settings.message_ttl or 0) / 4000
+    first = min((each for each in expiries if each is not None), default=None)
+    if first is not None:  # wait until the head message expires
+        pause = (first - queue.vhost.now()) / 1000
+    return min(max(pause, MIN_SWEEP_INTERVAL), MAX_SWEEP_INTERVAL)
+
+
+def _expire_level(queue: RemoteQueue, driver: SupportsExpiry, level: str) -> int | None:
+    """Dead-letter the expired messages of a backend queue, and return the next expiry time."""
+    remote = queue.remote
+    while True:
+        with remote.lock:
+            remote.flush()
+            if remote.closed or queue.deleted:
+                return None
+            deadline = time.monotonic() + remote.driver.lease_seconds
+            now = queue.vhost.now()
+            found = remote.call_driver(driver.lease_expired, level, MAX_SWEEP_BATCH, now)
+            entries = remote.track_leases(found.leased, [queue], deadline) if found.leased else []
+            remote.schedule_requeue([each for each in entries if not queue.drop_if_overdue(each)])
+            remote.flush()
+        if len(entries) < MAX_SWEEP_BATCH:
+            return found.next_expiry
+
+
+def _expire_by_leasing(queue: RemoteQueue) -> list[int | None]:
+    """Lease until a message is not expired, and return the expiry times of the requeued ones."""
+    limit = 1
+    while True:
+        entries = queue.remote.take(queue, limit)
+        with queue.vhost.lock:
+            unexpired = [entry for entry in entries if not queue.drop_if_overdue(entry)]
+            queue.remote.schedule_requeue(unexpired)
+            queue.remote.flush()
+        if unexpired or len(entries) < limit:
+            return [entry.expires for entry in unexpired]
+        # Start small and double: each message that is leased and requeued counts as delivered.
+        limit = min(limit * 2, MAX_SWEEP_BATCH)

@@ -1,0 +1,268 @@
+"""A queue of the broker's model whose messages are stored in a backend."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, ClassVar
+
+from minibroker.model.arguments import QueueDeclaration, QueueKind, QueueSettings
+from minibroker.model.channel import Channel
+from minibroker.model.connection import Connection
+from minibroker.model.message import Message
+from minibroker.model.queues import BaseQueue, Entry
+from minibroker.model.queues.consumers import Consumer, Consumers
+from minibroker.model.queues.entry import ExtendedEntry
+from minibroker.wire.typed_values import Long
+
+from .dead_letters import PendingDeadLetter
+from .driver import MAX_PREFETCH_BYTES, Leased, Outgoing, SupportsEmptyCheck
+from .priority_levels import level_names
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+MAX_PREFETCH_COUNT = 500
+"""The maximum number of messages to lease ahead of the consumers."""
+COUNT_CACHE_THRESHOLD, COUNT_CACHE_TTL_MS = 1000, 1000
+"""For a queue longer than the threshold, `get` caches the message count for this many milliseconds.
+A backend may have to scan every message to count them.
+"""
+
+
+class RemoteEntry(ExtendedEntry):
+    """The queue entry of a leased message."""
+
+    __slots__ = ("deadline", "lease", "lost", "remaining")
+
+    queue: RemoteQueue
+
+    def __init__(self, queue: RemoteQueue, lease: Leased, deadline: float) -> None:
+        # Skips the base classes' `__init__`, which would cost two more calls per message.
+        self.queue = queue
+        self.seq = queue.seq = queue.seq + 1
+        self.message = lease.message
+        if lease.deliveries and queue.settings.kind == "quorum":
+            self.message = lease.message.with_headers({"x-delivery-count": Long(lease.deliveries)})
+        self.expires = lease.expires
+        self.deliveries = lease.deliveries
+        self.redelivered = lease.deliveries > 0
+        self.lease = lease
+        self.deadline = deadline
+        """The monotonic time by which the lease has certainly expired."""
+        self.remaining = lease.left
+        """The number of ready messages behind this one, if known."""
+        self.lost = False
+        """Whether the lease is known to be lost."""
+
+
+class RemoteConsumers(Consumers):
+    """The consumers of a remote queue.
+
+    The queue has no local view of its ready messages, so a paused consumer never loses its
+    round-robin position for having missed one.
+    """
+
+    __slots__ = ()
+
+    def _update_passed_turns(self) -> None:
+        pass
+
+
+class RemoteQueue(BaseQueue):
+    """A queue whose messages are stored in a backend."""
+
+    kind: ClassVar[QueueKind] = "classic"
+
+    def __init__(
+        self,
+        declaration: QueueDeclaration,
+        settings: QueueSettings,
+        owner: Connection | None,
+        remote: RemoteConnection,
+    ) -> None:
+        super().__init__(declaration, settings, remote.vhost, owner)
+        self.remote = self.listener = remote
+        self.levels = level_names(declaration.name, declaration.arguments, remote.driver.features)
+        """The backend queue names: one per priority level if priorities are emulated."""
+        self.consumers = RemoteConsumers()
+        self.waiting = self.consumers.waiting
+        self.ready: deque[RemoteEntry] = deque()
+        """Leased entries that have not been delivered to a consumer yet."""
+        self._lease_batch_size = 1
+        """The number of messages to lease at once. It starts at 1 and doubles while consumers keep
+        up, so that a consumer that stops after one message has not withheld many from other
+        consumers.
+        """
+        self.next_sweep = 0.0
+        """The monotonic time at which `expiry.sweep` next checks the head of the queue."""
+        self._cached_count = (0, 0, 0)
+        """The cached ready count, the `seq` at that time, and the time at which it expires."""
+
+    # -- Publishing
+
+    def push(self, message: Message) -> bool:
+        """Add a message to the pending puts. A rejection is only detected when they are flushed."""
+        message.position = -1  # defers the confirm, as for a write to the append-only log
+        self.remote.pending_puts.append(self.outgoing(message, self.remote.vhost.delay))
+        return True
+
+    def outgoing(self, message: Message, delay: int) -> Outgoing:
+        """Build the `Outgoing` record for this queue, with a delay in milliseconds."""
+        ttl, queue_ttl = message.ttl, self.settings.message_ttl
+        if queue_ttl is not None and (ttl is None or queue_ttl < ttl):
+            ttl = queue_ttl
+        expires = None if ttl is None else self.vhost.now() + delay + ttl
+        priority = message.properties.priority
+        level = self.levels[min(priority, len(self.levels) - 1)] if priority else self.name
+        return Outgoing(level, message, expires, delay)
+
+    # -- Delivering
+
+    def drop(self, entry: Entry, reason: str) -> None:
+        """Dead-letter an entry, and record its lease in case the backend rejects the letter."""
+        assert isinstance(entry, RemoteEntry)
+        remote = self.remote
+        first = len(remote.pending_puts)
+        super().drop(entry, reason)
+        if puts := remote.pending_puts[first:]:
+            remote.pending_dead_letters.append(PendingDeadLetter(entry.lease, reason, puts))
+
+    def drop_if_overdue(self, entry: RemoteEntry) -> bool:
+        """Dead-letter an entry that is expired or over the delivery limit; return `True` if so."""
+        limit = self.settings.delivery_limit
+        if entry.expires is not None and entry.expires <= self.vhost.now():
+            self.drop(entry, "expired")
+        elif limit is not None and entry.deliveries > limit:
+            self.drop(entry, "delivery_limit")
+        else:
+            return False
+        return True
+
+    @property
+    def demand(self) -> int:
+        """The number of messages that this queue's consumers can accept now."""
+        batch_room = self._lease_batch_size - len(self.ready)
+        wanted = -len(self.ready)
+        shared: dict[Channel, int] = {}
+        for consumer in self.waiting:
+            channel = consumer.channel
+            limit = channel.global_prefetch.limit
+            if limit is None or not consumer.uses_global_prefetch:
+                wanted += min(consumer.credit, MAX_PREFETCH_COUNT)
+                continue
+            left = shared.setdefault(channel, limit - channel.global_prefetch.unacked)
+            credit = min(consumer.credit, left)
+            shared[channel] -= credit
+            wanted += credit
+        return min(wanted, batch_room)
+
+    def deliver_leased(self, entries: list[RemoteEntry]) -> None:
+        """Deliver leased entries to the consumers, or requeue them if no consumer is left."""
+        self.ready += [entry for entry in entries if not self.drop_if_overdue(entry)]
+        self.dispatch()
+        self.grow_lease_batch([len(entry.message.body) for entry in entries])
+        self._release_if_unused()
+
+    def grow_lease_batch(self, sizes: list[int]) -> None:
+        """Double the lease batch size, within the count and size limits.
+
+        `sizes` are the body sizes of the last batch, in bytes.
+        """
+        fitting = MAX_PREFETCH_BYTES * len(sizes) // max(sum(sizes), 1)
+        self._lease_batch_size = max(
+            1, min(2 * self._lease_batch_size, MAX_PREFETCH_COUNT, fitting)
+        )
+
+    def dispatch(self, resumed: Consumer | None = None) -> None:
+        """Deliver leased entries to the waiting consumers, round-robin."""
+        if resumed is not None:
+            self.consumers.resume((resumed,))
+        while self.ready and self.waiting:
+            self.deliver(self.ready.popleft())
+
+    def get(self) -> RemoteEntry | None:
+        """Lease one message for `basic.get`, or return `None` if the queue is empty."""
+        while (entry := self._take_one()) is not None:
+            if not self.drop_if_overdue(entry):
+                return entry
+        return None
+
+    def _take_one(self) -> RemoteEntry | None:
+        if self.remote.batched_gets is not None:
+            return self.remote.batched_gets.take(self)
+        return next(iter(self.remote.take(self, 1)), None)
+
+    # -- Requeueing
+
+    def requeue(self, entries: list[Entry], cause: str) -> None:
+        """Schedule entries to be requeued in the backend, in order."""
+        self.remote.schedule_requeue(entries)
+        self.dispatch()
+
+    def original_message(self, entry: Entry) -> Message:
+        """Return the message as published, without the delivery count header added on delivery."""
+        assert isinstance(entry, RemoteEntry)
+        return entry.lease.message
+
+    def detach_consumer(self, consumer: Consumer) -> None:
+        """Remove a consumer. After the last one, requeue all undelivered entries."""
+        super().detach_consumer(consumer)
+        self._lease_batch_size = 1
+        self._release_if_unused()
+
+    def _release_if_unused(self) -> None:
+        if not self.consumers.all:
+            self.remote.registration.remove_consumer(self.name)
+            self.remote.schedule_requeue(self.ready)
+            self.ready.clear()
+
+    def purge(self) -> int:
+        """Delete the ready messages and return their number."""
+        self._cached_count = (0, 0, 0)
+        return self._sum_over_levels(self.remote.driver.purge)
+
+    @property
+    def message_count(self) -> int:
+        """The number of ready messages, as reported by the backend."""
+        return self._sum_over_levels(self.remote.driver.size)
+
+    def is_empty(self) -> bool:
+        """Return whether the backend has no ready or requeued message."""
+        driver = self.remote.driver
+        if isinstance(driver, SupportsEmptyCheck):
+            return not self._sum_over_levels(lambda level: not driver.is_empty(level))
+        return not self.message_count
+
+    def is_in_use(self) -> bool:
+        """Return whether this or another connection consumes from the queue."""
+        if self.consumers.all:
+            return True
+        return self.owner is None and self.remote.ownership.has_other_consumers(self.name)
+
+    def _sum_over_levels(self, count: Callable[[str], int]) -> int:
+        if not self.deleted:
+            self.remote.flush()  # may discover that the queue was deleted
+        if self.deleted:
+            return 0
+        return sum(self.remote.call_driver(count, level) for level in self.levels)
+
+    @property
+    def delivered_auto_ack(self) -> int:
+        """Always 0: computing this count would need a backend call."""
+        return 0
+
+    def count_after_get(self, entry: Entry) -> int:
+        """Return the number of ready messages behind an entry fetched by `get`.
+
+        Uses the count that the backend returned with the lease, if there is one.
+        """
+        assert isinstance(entry, RemoteEntry)
+        if entry.remaining is not None:
+            return entry.remaining
+        count, seq, until = self._cached_count
+        count -= self.seq - seq
+        if count <= COUNT_CACHE_THRESHOLD or self.vhost.now() >= until:
+            count = self.message_count
+            self._cached_count = count, self.seq, self.vhost.now() + COUNT_CACHE_TTL_MS
+        return count

@@ -1,0 +1,161 @@
+"""A connection's records in the client registry, which show other clients that it is alive.
+
+The record under the connection's owner ID keeps its exclusive queues from being removed. The
+records' values list the queues that it consumes from, as concatenated digests of their names. A
+value has limited room, so a connection that consumes from many queues has several records.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import secrets
+import time
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from .driver import ClientRegistry, RegistryUnavailable
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+logger = logging.getLogger("minibroker_client.remote.registration")
+DIGEST_LENGTH = 10
+QUEUES_PER_RECORD = 20
+
+
+def new_client_id() -> str:
+    """Return a random ID for a registry record."""
+    return secrets.token_hex(8)
+
+
+def _digest(queue: str) -> str:
+    return hashlib.sha256(queue.encode()).hexdigest()[:DIGEST_LENGTH]
+
+
+def lists_queue(value: str, queue: str) -> bool:
+    """Return whether the value of a record says that its client consumes from `queue`."""
+    starts = range(0, len(value), DIGEST_LENGTH)
+    return _digest(queue) in {value[start : start + DIGEST_LENGTH] for start in starts}
+
+
+class Registration:
+    """Writes, renews and removes one connection's records. Callers must hold the lock.
+
+    Nothing is written if the driver has no registry, or may not use it.
+    """
+
+    def __init__(self, connection: RemoteConnection) -> None:
+        self._connection = connection
+        self._registry: ClientRegistry | None = getattr(connection.driver, "registry", None)
+        self.records: dict[str, set[str]] = {}
+        """The names of the queues that each record lists, by client ID."""
+        self.owner_ids: set[str] = set()
+        """The IDs that own exclusive queues. Their records stay until the connection closes."""
+        self._record_of: dict[str, str] = {}
+        """The ID of the record that lists each queue."""
+        self.cancelled: set[str] = set()
+        """The queues that are still listed, although their last consumer was cancelled."""
+        self._next_renewal = self._next_removal = 0.0
+
+    @property
+    def lifetime(self) -> float:
+        """Seconds after which a record expires unless it is renewed."""
+        driver = self._connection.driver
+        return max(2 * driver.lease_seconds, driver.features.registry_lifetime)
+
+    def add_owner(self, client: str) -> bool:
+        """Register an ID that owns exclusive queues. Returns `False` if there is no registry."""
+        if client not in self.owner_ids:
+            self.owner_ids.add(client)
+            self.records.setdefault(client, set())
+            self._write(client)
+        return self._registry is not None
+
+    def add_consumer(self, queue: str) -> None:
+        """List a queue as consumed."""
+        self.cancelled.discard(queue)
+        if self._registry is None or queue in self._record_of:
+            return
+        with_room = (each for each, held in self.records.items() if len(held) < QUEUES_PER_RECORD)
+        client = self._record_of[queue] = next(with_room, None) or new_client_id()
+        self.records.setdefault(client, set()).add(queue)
+        self._write(client)
+
+    def remove_consumer(self, queue: str) -> None:
+        """Note that a queue has no consumer left. `remove_cancelled` updates its record."""
+        if queue in self._record_of:
+            self.cancelled.add(queue)
+
+    def remove_cancelled(self) -> None:
+        """Stop listing the queues that have no consumer left.
+
+        If registry calls are expensive, this has an effect only occasionally. A program that starts
+        and cancels a consumer in a loop then makes no calls in between.
+        """
+        now = time.monotonic()
+        if not self.cancelled or now < self._next_removal:
+            return
+        self._next_removal = now + self._connection.driver.features.registry_lifetime / 10
+        changed = {self._record_of.pop(queue) for queue in self.cancelled}
+        cancelled, self.cancelled = self.cancelled, set()
+        for client in changed:
+            self.records[client] -= cancelled
+            if self.records[client] or client in self.owner_ids:
+                self._write(client)
+            else:
+                self._remove(client)
+
+    def renew(self) -> None:
+        """Write the records again if a third of their lifetime has passed."""
+        self.remove_cancelled()
+        if self.records and time.monotonic() >= self._next_renewal:
+            self._next_renewal = time.monotonic() + self.lifetime / 3
+            for client in list(self.records):
+                self._write(client)
+
+    @property
+    def needs_renewal(self) -> bool:
+        """Whether the registry has records of this connection."""
+        return self._registry is not None and bool(self.records)
+
+    def close(self) -> None:
+        """Remove all records."""
+        for client in list(self.records):
+            self._remove(client)
+
+    def load(self) -> dict[str, str] | None:
+        """Return the records of all live clients, or `None` if there is no registry."""
+        records: dict[str, str] | None = self._call(lambda registry: registry.load())
+        return records
+
+    def _write(self, client: str) -> None:
+        value = "".join(sorted(map(_digest, self.records[client])))
+        if len(self.records) == 1:
+            self._next_renewal = time.monotonic() + self.lifetime / 3
+        self._call(lambda registry: registry.register(client, value, self.lifetime))
+        if self._registry is not None:
+            self._connection.renewer.ensure_running()
+
+    def _remove(self, client: str) -> None:
+        self._call(lambda registry: registry.unregister(client))
+        del self.records[client]
+
+    def _call(self, operation: Callable[[ClientRegistry], Any]) -> Any:
+        if self._registry is None:
+            return None
+        return self._connection.call_driver(self._call_if_permitted, operation, self._registry)
+
+    def _call_if_permitted(
+        self, operation: Callable[[ClientRegistry], Any], registry: ClientRegistry
+    ) -> Any:
+        try:
+            return operation(registry)
+        except RegistryUnavailable as error:
+            self._registry = None
+            logger.warning(
+                "the client registry is unavailable, so exclusive queues of dead clients are not "
+                "removed and if_unused counts only this connection's consumers: %s",
+                error,
+            )
+            return None

@@ -1,0 +1,99 @@
+"""The `transport` object of a backend module, which creates a driver and a connection on it."""
+
+from __future__ import annotations
+
+import atexit
+from collections.abc import Callable
+from contextlib import suppress
+from weakref import WeakSet
+
+from minibroker.common import forks
+from minibroker.errors import AMQPError
+from minibroker.model.exchanges import TYPES
+
+from ... import exceptions
+from ...transport.base import Address, Capabilities
+from ...transport.memory import to_client_error
+from .channel import RemoteTransportConnection
+from .connection import RemoteConnection
+from .driver import Driver, DriverError, Features
+
+
+class RemoteTransport:
+    """A transport that connects to a backend through a `Driver`. Thread-safe.
+
+    Args:
+        make: A callable that connects to an `Address` and returns a driver. It raises `DriverError`
+            if the backend is unreachable, and `ValueError` for an invalid option.
+        features: The best-case features of the driver. They determine the capabilities reported
+            before connecting.
+        default_port: The port to use if the URL has none.
+    """
+
+    def __init__(
+        self,
+        make: Callable[[Address], Driver],
+        features: Features,
+        default_port: int | None = None,
+    ) -> None:
+        self._make = make
+        self.default_port = default_port
+        self.capabilities = Capabilities(
+            exchange_types=frozenset(TYPES),
+            confirms=True,
+            returns=True,
+            exchange_bindings=True,
+            prefetch=True,
+            priority=True,
+            message_ttl=True,
+            delay=True,
+            dead_letter=True,
+            delivery_count=features.delivery_count,
+            fan_out=True,
+            fenced_ack=features.fenced,
+            lease=True,
+            wake_up=features.wake_up,
+        )
+
+    def connect(self, address: Address) -> RemoteTransportConnection:
+        """Connect to the backend and load its topology.
+
+        Args:
+            address: The parsed URL and the transport options.
+
+        Returns:
+            The open connection.
+
+        Raises:
+            ConnectionForced: The backend is unreachable.
+            ValueError: A transport option is invalid.
+        """
+        try:
+            driver = self._make(address)
+        except DriverError as error:
+            raise exceptions.ConnectionForced(str(error)) from error
+        try:
+            connection = RemoteConnection(driver, address.virtual_host)
+            try:
+                connection.load_topology(connection.call_driver(connection.topology.version))
+                with connection.lock:
+                    connection.ownership.remove_lost_server_named_queues()
+            except AMQPError as error:
+                raise to_client_error(error, "connection.open") from error
+        except BaseException:
+            driver.close()
+            raise
+        _open.add(connection)
+        forks.on_fork(connection)
+        return RemoteTransportConnection(connection, address)
+
+
+_open: WeakSet[RemoteConnection] = WeakSet()
+
+
+@atexit.register
+def _close_all() -> None:
+    """Close open connections at exit. This requeues their messages, as a closed socket would."""
+    for connection in list(_open):
+        with suppress(Exception):
+            connection.close()

@@ -1,0 +1,302 @@
+"""Topology storage in a watched NATS key-value bucket. Runs in an event loop.
+
+A topology key can be long and contain any character, so the bucket key is its SHA-256. The bucket
+value is a JSON array of the topology key and value. If the server supports it, a removed entry
+leaves a delete marker for one hour, which notifies the watchers.
+
+The bucket also holds temporary keys, which are not part of the topology: see `registry` and
+`expiry`. Their keys contain a dot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Any
+
+from ..core.driver import DriverError
+from ..core.shared import import_optional
+from .connection import (
+    NO_RESPONDERS,
+    REQUEST_TIMEOUT,
+    APIError,
+    NatsConnection,
+    PermissionDenied,
+    parse_api_reply,
+    status_of,
+)
+
+MAX_BYTES_REQUIRED = 10113
+"""The error code for an account that requires a size limit on each stream (nats-server,
+errors.json).
+"""
+MAX_BUCKET_BYTES = 8 << 20
+"""The bucket's size limit in bytes, for accounts that require one."""
+DELETE_MARKER_TTL = 3600
+"""Seconds for which the delete marker of a removed entry is kept."""
+VERIFY_INTERVAL = 1.0
+"""Seconds after which a publish or a pull first checks that the bucket is intact."""
+WRONG_REVISION_ERRORS = frozenset({10071, 10164})
+"""The error codes for a write whose key does not have the expected revision."""
+UNAVAILABLE_ERRORS = frozenset({0, 10008})
+"""The error codes for a stream that does not respond, for example during a leader election."""
+EXPECTED_REVISION = "Nats-Expected-Last-Subject-Sequence"
+TTL = "Nats-TTL"
+
+
+class TemporaryKeyError(DriverError):
+    """The user's permissions, a size limit or the server's version rule out temporary keys."""
+
+
+class Bucket:
+    """A topology store that keeps a local copy of the bucket up to date.
+
+    Call `version`, `load`, `add` and `remove` from any thread except the event loop's. All other
+    methods run in the loop.
+    """
+
+    def __init__(self, wire: NatsConnection, bucket: str, call: Callable[..., Any]) -> None:
+        """Create the store. `call` runs a coroutine in the event loop and returns its result."""
+        self._call = call
+        self._wire = wire
+        self._bucket = bucket
+        self._errors: Any = import_optional("nats.js.errors", "nats")
+        self._store: Any = None
+        self._lock = threading.Lock()
+        self._entries: dict[str, tuple[str, str]] = {}
+        """The topology key and value for each bucket key."""
+        self._revisions: dict[str, int] = {}
+        self._last_revision = 0
+        """The last revision that the watcher has received."""
+        self._updated = asyncio.Event()
+        self._loaded = asyncio.Event()
+        """Set once the watcher has received all entries that existed at the start."""
+        self._task: asyncio.Task[None] | None = None
+        self.changes = 0
+        """A counter that is incremented on each change."""
+        self.supports_ttl = False
+        """Whether the server can delete a key after a time. This requires NATS 2.11."""
+        self.on_temporary_key: Callable[[Any], None] = lambda _: None
+        """Called with the watcher's entry for each update of a temporary key."""
+        self._created = ""
+        self._first_revision = 0
+        """The oldest revision in the bucket at the last check."""
+        self._verify_at = 0.0
+
+    async def open(self, replicas: int, max_bytes: int) -> None:
+        """Create the bucket if it is missing, limited by `max_bytes`, and load its entries."""
+        stream = self._wire.client.jetstream(prefix=self._wire.api_prefix)
+        within = self._wire.guarded
+        try:
+            self._store = await within(stream.key_value(self._bucket))
+        except self._errors.BucketNotFoundError:
+            limits = {"max_bytes": min(max_bytes, MAX_BUCKET_BYTES)} if max_bytes else {}
+            made = stream.create_key_value(bucket=self._bucket, replicas=replicas, **limits)
+            try:
+                self._store = await within(made)
+            except self._errors.BadRequestError as error:
+                if error.err_code != MAX_BYTES_REQUIRED:
+                    raise
+                text = "NATS: this account requires a size limit for each stream: set "
+                raise DriverError(text + "transport_options={'max_bytes': ...}") from error
+        deleted = f"$JS.EVENT.ADVISORY.STREAM.DELETED.KV_{self._bucket}"
+        await self._wire.subscribe_if_permitted(deleted, self._on_deleted)
+        info = await self._info()
+        state, self._created = info["state"], info["created"]
+        self.supports_ttl = bool(info["config"].get("allow_msg_ttl"))
+        self._last_revision = state["last_seq"]
+        watcher = await within(self._store.watchall())
+        self._wire.disconnect_callbacks.add(self._updated.set)
+        self._task = asyncio.ensure_future(self._apply_updates(watcher))
+        if state["messages"]:
+            await within(self._wait_until_loaded())
+
+    async def _info(self) -> Any:
+        info = await self._wire.api_or_none(f"STREAM.INFO.KV_{self._bucket}")
+        if info is None:
+            raise self._mark_lost("deleted")
+        return info
+
+    def _mark_lost(self, cause: str) -> DriverError:
+        return self._wire.mark_lost(
+            f"the bucket {self._bucket}, which stores the declarations, was {cause}"
+        )
+
+    async def _on_deleted(self, advisory: Any) -> None:
+        self._verify_at = 0.0  # the advisory may be about a bucket in another domain
+
+    async def _wait_until_loaded(self) -> None:
+        """Wait until the watcher has received the initial entries.
+
+        The library's end marker (`None`) is not used, because it can arrive while entries are still
+        in transit. The bucket's state is checked every second, because the only entries may be
+        delete markers that expire.
+        """
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1):
+                    await self._loaded.wait()
+            if self._loaded.is_set() or not (await self._info())["state"]["messages"]:
+                return
+
+    async def _apply_updates(self, watcher: Any) -> None:
+        while True:  # not `async for`, which stops at the first None in nats-py 2.13
+            if (entry := await watcher.updates(None)) is None:
+                continue
+            if "." in entry.key:
+                self.on_temporary_key(entry)
+            else:
+                self._apply(entry.key, entry.revision, None if entry.operation else entry.value)
+            if not entry.delta or entry.revision >= self._last_revision:
+                self._loaded.set()
+            self._last_revision = max(self._last_revision, entry.revision)
+            self._updated.set()
+
+    def _apply(self, bucket_key: str, revision: int, value: bytes | None) -> None:
+        if self._revisions.get(bucket_key, 0) >= revision:
+            return
+        try:
+            entry = None if value is None else json.loads(value)
+        except ValueError:
+            return  # written by another program
+        with self._lock:
+            if entry is None:
+                self._entries.pop(bucket_key, None)
+            else:
+                self._entries[bucket_key] = (entry[0], entry[1])
+            self._revisions[bucket_key] = revision
+            self.changes += 1
+
+    def version(self) -> object:
+        """Catch up with the server, then return the change counter."""
+        self._call(self.catch_up())
+        return self.changes
+
+    async def verify(self, force: bool = False) -> None:
+        """Raise `DriverError` if the bucket has lost entries, unless it was checked recently."""
+        if force or asyncio.get_running_loop().time() >= self._verify_at:
+            with suppress(APIError):  # the bucket has no leader, but the queues may have one
+                await self.catch_up()
+
+    async def catch_up(self) -> Any:
+        """Wait until the watcher has received all updates, and return the bucket's stream info.
+
+        Raises:
+            DriverError: The bucket was deleted, purged or restored from a backup.
+        """
+        self._verify_at = asyncio.get_running_loop().time() + VERIFY_INTERVAL
+        received = self._last_revision
+        info = await self._info()
+        first, last = info["state"]["first_seq"], info["state"]["last_seq"]
+        if info["created"] != self._created or last < received:
+            raise self._mark_lost("recreated or restored from a backup")
+        await self._wait_for_revision(last)
+        if first != self._first_revision:
+            self._first_revision = first
+            if any(self._revisions[key] < first for key in self._entries):
+                raise self._mark_lost("purged")
+        return info
+
+    async def _wait_for_revision(self, last: int) -> None:
+        try:
+            async with asyncio.timeout(REQUEST_TIMEOUT):
+                while self._last_revision < last:
+                    self._updated.clear()
+                    await self._updated.wait()
+                    self._wire.ensure_open()
+        except TimeoutError:
+            raise self._wire.mark_lost(
+                f"timed out waiting for updates of the bucket {self._bucket}"
+            ) from None
+
+    async def wait_for_change(self, wait: float) -> None:
+        """Wait up to `wait` seconds for an update of the bucket."""
+        self._updated.clear()
+        try:
+            async with asyncio.timeout(wait):
+                await self._updated.wait()
+        except TimeoutError:
+            return
+        self._wire.ensure_open()
+
+    def load(self) -> dict[str, str]:
+        """Return the topology entries received so far."""
+        with self._lock:
+            return dict(self._entries.values())
+
+    def add(self, key: str, value: str) -> str:
+        """Add an entry unless its key exists, and return the stored value."""
+        return str(self._call(self._add(key, value)))
+
+    async def _add(self, key: str, value: str) -> str:
+        bucket_key = hashlib.sha256(key.encode()).hexdigest()
+        data = json.dumps([key, value], ensure_ascii=False).encode()
+        expected = 0
+        for _ in range(10):
+            revision = await self._write(bucket_key, data, {EXPECTED_REVISION: str(expected)})
+            if revision is None:
+                try:
+                    entry = await self._wire.guarded(self._store.get(bucket_key))
+                except self._errors.KeyNotFoundError as missing:
+                    expected = missing.entry.revision if missing.entry else 0  # a delete marker
+                    continue
+                revision, data = entry.revision, entry.value
+            self._apply(bucket_key, revision, data)
+            stored: str = json.loads(data)[1]
+            return stored
+        raise DriverError(
+            f"NATS: cannot store the topology entry {key}: other clients keep adding and removing "
+            "it"
+        )
+
+    def remove(self, keys: Sequence[str]) -> None:
+        """Remove the entries with the given keys, if they exist."""
+        if keys:
+            self._call(self._remove(keys))
+
+    async def _remove(self, keys: Sequence[str]) -> None:
+        headers = {"KV-Operation": "PURGE", "Nats-Rollup": "sub"}
+        if self.supports_ttl:
+            headers[TTL] = str(DELETE_MARKER_TTL)
+        for key in keys:
+            await self._write(hashlib.sha256(key.encode()).hexdigest(), b"", headers)
+        await self.catch_up()
+
+    async def put_temporary(self, key: str, data: bytes, ttl: int, if_absent: bool = False) -> bool:
+        """Store a key that the server deletes after `ttl` seconds. Returns whether it was stored.
+
+        `key` must contain a dot. `data` must not be JSON, or older clients would read it as a
+        topology entry.
+
+        Raises:
+            TemporaryKeyError: This client cannot store temporary keys.
+        """
+        if not self.supports_ttl:
+            raise TemporaryKeyError(f"NATS: the bucket {self._bucket} does not allow message TTLs")
+        headers = {TTL: str(ttl)} | ({EXPECTED_REVISION: "0"} if if_absent else {})
+        try:
+            return await self._write(key, data, headers) is not None
+        except (APIError, PermissionDenied) as error:
+            if isinstance(error, APIError) and error.err_code in UNAVAILABLE_ERRORS:
+                raise
+            raise TemporaryKeyError(str(error)) from error
+
+    async def _write(self, key: str, data: bytes, headers: dict[str, str]) -> int | None:
+        """Write a key and return its revision, or `None` if `EXPECTED_REVISION` does not match."""
+        # Not the library's methods: in nats-py 2.13, they ignore the domain.
+        subject = f"$KV.{self._bucket}.{key}"
+        if self._wire.domain:
+            subject = f"{self._wire.api_prefix}.{subject}"
+        [answer] = await self._wire.request_all([(subject, data, headers)])
+        if status_of(answer) == NO_RESPONDERS:
+            await self.verify(force=True)
+        try:
+            return int(parse_api_reply(answer, f"writing to the bucket {self._bucket}")["seq"])
+        except APIError as error:
+            if error.err_code not in WRONG_REVISION_ERRORS:
+                raise
+            return None

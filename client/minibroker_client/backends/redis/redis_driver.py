@@ -1,0 +1,423 @@
+"""The Redis driver. It uses one connection pool and calls its Lua scripts by SHA."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
+from functools import cache
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from ...transport.base import Address
+from ...transport.renamed import DRIVER_NAMES, with_old_names
+from ..core.driver import (
+    MIB,
+    DriverError,
+    Expired,
+    Features,
+    Leased,
+    Outgoing,
+    Put,
+    QueueInfo,
+    Refused,
+    TopologyStore,
+)
+from ..core.kombu import KombuBinding, KombuTopology
+from ..core.shared import group_by_queue, import_optional, in_batches, lease_option
+from ..core.topology import entity_key
+from ..core.transport import RemoteTransport
+from .acks import AckConnection, AckTarget
+from .clients import PORT, create_client, is_in_cluster, slot_owner, with_hash_tag
+from .errors import OUT_OF_MEMORY_REASON, is_denied, is_full, is_unusable_key
+from .kombu_lists import KombuNames, ListLayout
+from .layouts import Layout, StreamLayout, choose_layout
+from .registry import RedisRegistry
+from .scripts import WAKE, pack_tokens
+from .topology_hash import Command, TopologyHash
+
+logger = logging.getLogger("minibroker_client.remote.redis.redis_driver")
+FEATURES = Features(
+    priority=True,
+    strict_order=True,
+    wake_up=True,
+    max_message_size=512 * MIB - 4096,  # the Redis string limit, minus room for properties
+    batch=250,
+)
+# In Kombu's lists the body is base64, and a requeued message only moves to the front of the list.
+LIST_FEATURES = replace(FEATURES, strict_order=False, max_message_size=384 * MIB - 4096)
+PREFIX = "minibroker"
+IDLE_CONSUMER_TIMEOUT_MS = 600_000
+"""Milliseconds after which an idle group consumer without pending entries is deleted."""
+LIST_POLL_INTERVAL_MS = 100
+"""Milliseconds between polls of Kombu's lists. Only one list at a time can be waited on."""
+
+
+@with_old_names(DRIVER_NAMES)
+class RedisDriver:
+    """A driver for one Redis server. Thread-safe."""
+
+    features = FEATURES
+
+    def __init__(self, address: Address) -> None:
+        """Connect to the database whose number is the address's virtual host.
+
+        The transport options are `lease`, `prefix` and `envelope`. With `envelope`, Kombu's
+        `global_keyprefix`, `priority_steps` and `sep` also apply.
+        """
+        self.redis = import_optional("redis", "redis")
+        self.lease_seconds = lease_option(address)
+        self.prefix = str(address.options.get("prefix", PREFIX))
+        self.names = KombuNames.from_options(address.options)
+        if self.names is not None:
+            self.prefix = self.names.private_prefix(self.prefix)
+            self.features = LIST_FEATURES
+        self._lease_ms = int(self.lease_seconds * 1000)
+        self.consumer = f"{secrets.token_hex(8)}:{self._lease_ms}ms"
+        """The name on this client's leases. Other clients read the lease duration from it."""
+        self.layouts: dict[str, Layout] = {}
+        self._awaited_keys: list[bytes] = []
+        """The wake-up streams that `lease` is blocked on. Adding any entry to one wakes it."""
+        self._orphaned: set[str] = set()
+        """The queues whose keys this client has written after another client deleted the queue."""
+        self._put_version = b""
+        self._round_robin = 0
+        self.client = self._connect(address)
+        self._script: Callable[[str], Any] = cache(self.client.register_script)
+        self._acks = AckConnection(self.client, self.redis.exceptions)
+        self._ack_targets: WeakKeyDictionary[Layout, AckTarget] = WeakKeyDictionary()
+        self._hash = TopologyHash(self._call, self.client, self.prefix, self.redis.ResponseError)
+        self.registry = RedisRegistry(self._call, self._script, self.prefix)
+        self.topology: TopologyStore = self._hash
+        if self.names is not None:
+            self.topology = KombuTopology(self._hash, self._change_binding)
+
+    def _connect(self, address: Address) -> Any:
+        # A frozen server still accepts connections, so `connect_timeout` also covers a reply.
+        with closing(create_client(self.redis, address, address.connect_timeout)) as probe:
+            if self._call(is_in_cluster, self.redis, probe):
+                address = self._cluster_node(probe, address)
+        return create_client(self.redis, address)
+
+    def _cluster_node(self, client: Any, address: Address) -> Address:
+        """Give the prefix a hash tag, and return the address of the node that owns its slot."""
+        if self.names is None:
+            self.prefix = with_hash_tag(self.prefix)
+        elif with_hash_tag(self.names.prefix) != self.names.prefix:
+            tagged = with_hash_tag(self.names.prefix.rstrip(":"))
+            raise ValueError(
+                "in a Redis Cluster, all of Kombu's keys must be in one slot: choose a "
+                f"global_keyprefix with a hash tag, such as '{tagged}:'"
+            )
+        key = f"{self.prefix}:version"
+        owner: Address = self._call(slot_owner, self.redis, client, key, address)
+        return owner
+
+    def _change_binding(self, row: KombuBinding, exists: bool) -> None:
+        """Add a binding to Kombu's tables, or remove it."""
+        assert self.names is not None
+        change = self.client.sadd if exists else self.client.srem
+        for key in self.names.binding_keys(row.exchange):
+            self._call_after_acks(change, key, self.names.separator.join(row[1:]))
+
+    def _call_after_acks(self, function: Any, *arguments: Any, **kwargs: Any) -> Any:
+        if self._acks.pending:  # the outstanding ack must complete first
+            self._call(self._acks.finish)
+        return self._call(function, *arguments, **kwargs)
+
+    def _call(self, function: Any, *arguments: Any, **kwargs: Any) -> Any:
+        try:
+            return function(*arguments, **kwargs)
+        except (self.redis.RedisError, OSError) as error:
+            raise DriverError(f"Redis: {error}") from error
+
+    def _run_script(self, layout: Layout, step: str, *arguments: Any) -> Any:
+        script = self._script(layout.scripts[step])
+        try:
+            return self._call_after_acks(script, layout.keys, arguments)
+        except DriverError as error:
+            if "NOGROUP" not in str(error):
+                raise
+        self._on_missing_stream(layout.queue)
+        self._call(self._script(layout.scripts["declare"]), layout.keys)
+        return self._call(script, layout.keys, arguments)
+
+    def _on_missing_stream(self, queue: str) -> None:
+        """Check the topology before a queue's stream is recreated. Raises if that was lost too."""
+        self._hash.version()
+        if self._is_declared(queue):
+            logger.warning("queue %r is declared, but its stream is missing: recreating it", queue)
+        else:
+            self._orphaned.add(queue)
+
+    def _is_declared(self, queue: str) -> bool:
+        return entity_key("q", queue) in self._hash
+
+    # -- Queues
+
+    def register_queue(self, queue: QueueInfo) -> None:
+        """Choose the queue's layout."""
+        if self.names is None:
+            self.layouts[queue.name] = choose_layout(queue, self.prefix)
+        else:
+            self.layouts[queue.name] = ListLayout(queue.name, self.prefix, self.names)
+
+    def declare(self, queue: QueueInfo) -> None:
+        """Create the stream and its consumer group. Other layouts need no setup."""
+        layout = self.layouts[queue.name]
+        if not isinstance(layout, StreamLayout):
+            return
+        try:
+            self._run_script(layout, "declare")
+        except DriverError as error:
+            # A user who may only publish can still repeat another user's declaration.
+            if not (is_denied(error) and self._is_declared(queue.name)):
+                raise
+
+    def delete(self, queue: str) -> None:
+        """Delete the queue's keys."""
+        layout = self.layouts.pop(queue, None)
+        if layout is not None:
+            self._call_after_acks(self.client.delete, *layout.keys, *layout.counters)
+
+    def forget(self, queue: str) -> None:
+        """Drop the layout, and delete keys that this client wrote after the queue was deleted.
+
+        Kombu's lists are left alone, because Kombu consumers read them without a declaration by
+        this client.
+        """
+        layout = self.layouts.pop(queue, None)
+        is_orphaned = queue in self._orphaned
+        self._orphaned.discard(queue)
+        if layout is not None and is_orphaned and self.names is None:
+            self._hash.delete_unless_declared(
+                entity_key("q", queue), [*layout.keys, *layout.counters]
+            )
+
+    def queue_location(self, queue: str) -> str:
+        """Return the first Redis key of the queue's layout."""
+        return self.layouts[queue].keys[0]
+
+    def size(self, queue: str) -> int:
+        """Return the number of ready messages."""
+        return int(self._run_script(self.layouts[queue], "size", self._lease_ms))
+
+    def purge(self, queue: str) -> int:
+        """Delete the ready messages and return their number."""
+        return int(self._run_script(self.layouts[queue], "purge", self._lease_ms))
+
+    # -- Messages
+
+    def put(self, batch: Sequence[Outgoing]) -> Put:
+        """Store all messages in one transaction, which also checks the topology."""
+        known = self._hash.checkpoint
+        answers, probed = self._store(batch, self._hash.probe(known), "NOMKSTREAM")
+        version = known.counter
+        if probed and not known.matches(*probed):
+            version = self._hash.catch_up()
+        if version != self._put_version:
+            self._put_version = version
+            queues = {each.queue for each in batch}
+            self._orphaned.update(each for each in queues if not self._is_declared(each))
+        if unstored := [index for index, answer in enumerate(answers) if answer is None]:
+            again = [batch[index] for index in unstored]
+            for queue in {each.queue for each in again}:
+                self._on_missing_stream(queue)
+            for index, answer in zip(unstored, self._store(again, [])[0], strict=True):
+                answers[index] = answer
+        failed = [each for each in enumerate(answers) if isinstance(each[1], Exception)]
+        return Put(version, [_refusal(index, error) for index, error in failed])
+
+    def _store(
+        self, batch: Sequence[Outgoing], probe: list[Command], *xadd_options: str
+    ) -> tuple[list[Any], list[Any]]:
+        """Store messages, then run `probe`. Return the replies or errors of both."""
+
+        def execute(transaction: bool) -> Any:
+            pipeline = self.client.pipeline(transaction=transaction)
+            for outgoing in batch:
+                layout = self.layouts[outgoing.queue]
+                step, arguments = layout.put(outgoing)
+                if step is not None:
+                    self._script(layout.scripts[step])(layout.keys, arguments, client=pipeline)
+                elif arguments[0] == "XADD":
+                    pipeline.execute_command(*arguments[:2], *xadd_options, *arguments[2:])
+                else:
+                    pipeline.execute_command(*arguments)
+            for command in probe:
+                pipeline.execute_command(*command)
+            return self._call_after_acks(pipeline.execute, raise_on_error=False)
+
+        try:
+            replies = execute(len(batch) > 1)
+        except DriverError as error:  # the transaction was aborted, so no message was stored
+            if is_full(error):
+                return [error] * len(batch), []
+            if not is_unusable_key(error):
+                raise
+            replies = execute(False)  # one forbidden queue must not block the others
+        return replies[: len(batch)], replies[len(batch) :]
+
+    def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
+        """Lease ready messages, or block in the server until some may be ready.
+
+        After blocking, it returns an empty list, because the consumers' demand may have changed by
+        then.
+        """
+        leased: list[Leased] = []
+        last_ids: dict[bytes, bytes] = {}
+        sleep = int(wait * 1000)
+        for queue, limit in wanted:
+            layout = self.layouts.get(queue)
+            if layout is None:
+                continue
+            is_get = wait <= 0  # `basic.get` does not wait, and reports the remaining count
+            taken, *rest = self._take(layout, limit, count_remaining=is_get)
+            if taken:
+                leased += layout.decode(taken, self.consumer)
+                if is_get:
+                    leased[-1] = leased[-1]._replace(left=rest[0])
+                continue
+            until_due, *awaited = rest
+            last_ids.update(awaited)
+            if until_due >= 0:
+                sleep = min(sleep, until_due + 1)
+        if not leased and last_ids and sleep > 0:
+            self._wait_for_messages(last_ids, sleep)
+        return leased
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease the expired messages at the head of a queue, without touching the others."""
+        layout = self.layouts.get(queue)
+        if layout is None:
+            return Expired([])
+        taken, next_expiry = self._take(layout, limit, sweep_time=now)
+        return Expired(layout.decode(taken, self.consumer), next_expiry or None)
+
+    def interrupt(self) -> None:
+        """Wake all clients that are blocked on the same queues, so that they check again."""
+        if self._awaited_keys:
+            self._call_after_acks(self._script(WAKE), keys=self._awaited_keys)
+
+    def _wait_for_messages(self, last_ids: dict[bytes, bytes], sleep: int) -> None:
+        if self.names is None:
+            self._awaited_keys = [key for key in last_ids if key.endswith(b":wake")]
+            try:
+                self._call_after_acks(self.client.xread, last_ids, count=1, block=sleep)
+            finally:
+                self._awaited_keys = []
+            return
+        # BLMOVE from the end of a list to the same end waits for a message without taking it.
+        self._round_robin += 1
+        key = list(last_ids)[self._round_robin % len(last_ids)]
+        seconds = min(sleep, LIST_POLL_INTERVAL_MS) / 1000
+        try:
+            self._call_after_acks(self.client.blmove, key, key, seconds, "RIGHT", "RIGHT")
+        except DriverError as error:
+            if not is_full(error):
+                raise
+            time.sleep(seconds)
+
+    def _take(
+        self, layout: Layout, limit: int, count_remaining: bool = False, sweep_time: int | str = ""
+    ) -> Any:
+        """Run the `take` script, which checks the topology first.
+
+        Periodically, and in each expiry sweep, it also reclaims expired leases.
+        """
+        if not layout.last_expiry_check:  # killed processes leave their consumers behind
+            self._delete_idle_consumers(layout, "", IDLE_CONSUMER_TIMEOUT_MS)
+        now = time.monotonic()
+        reclaims = (
+            bool(sweep_time)
+            or not layout.last_expiry_check
+            or now - layout.last_expiry_check > min(1.0, self.lease_seconds / 4)
+        )
+        if reclaims:
+            layout.last_expiry_check = now
+        flags = int(reclaims), int(count_remaining)
+        arguments = self.consumer, limit, self._lease_ms, *flags, sweep_time
+        guard = self._hash.guard(self._hash.checkpoint)
+        if reply := self._run_script(layout, "take", *arguments, *guard):
+            return reply
+        self._hash.catch_up()
+        return self._run_script(layout, "take", *arguments)
+
+    def _delete_idle_consumers(self, layout: Layout, consumer: str, idle: int) -> None:
+        """Delete a group consumer that has no pending entries and was idle for `idle` ms.
+
+        An empty `consumer` deletes all such consumers.
+        """
+        if isinstance(layout, StreamLayout):
+            self._run_script(layout, "dismiss", consumer, idle)
+
+    def _consumed_layouts(self) -> list[Layout]:
+        return [layout for layout in list(self.layouts.values()) if layout.last_expiry_check]
+
+    def ack(self, leases: Sequence[Leased]) -> list[Leased]:
+        """Delete the messages that this client still holds, and return the lost leases."""
+        self._call(self._acks.finish)
+        return self._settle("ack", leases) + self._acks.take_lost()
+
+    def write_ack(self, leases: Sequence[Leased]) -> list[Leased]:
+        """Send an ack without waiting for the reply, and return the leases known to be lost."""
+        layout = self.layouts.get(leases[0].queue)
+        if layout is None or len(leases) > 1:
+            return self.ack(leases)
+        target = self._ack_targets.get(layout) or self._add_ack_target(layout)
+        if not self._call(self._acks.write, target, leases[0]):
+            return self.ack(leases)
+        return self._acks.take_lost()
+
+    def _add_ack_target(self, layout: Layout) -> AckTarget:
+        is_stream = isinstance(layout, StreamLayout)
+        outcomes = f"{layout.keys[0]}:acks:{self.consumer}" if is_stream else None
+        target = AckTarget(self._script(layout.scripts["ack"]), layout.keys, outcomes)
+        return self._ack_targets.setdefault(layout, target)
+
+    def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
+        """Requeue the messages that this client still holds, after `delay` milliseconds."""
+        self._settle("nack", leases, delay)
+
+    def abandon(self) -> None:
+        """Requeue all messages that this client has leased."""
+        for layout in self._consumed_layouts():
+            self._run_script(layout, "abandon", self.consumer)
+
+    def renew(self, leases: Sequence[Leased]) -> list[Leased]:
+        """Extend the leases, and return the ones that were lost."""
+        return self._settle("renew", leases, self._lease_ms)
+
+    def _settle(self, step: str, leases: Sequence[Leased], milliseconds: int = 0) -> list[Leased]:
+        lost: list[Leased] = []
+        for queue, group in group_by_queue(leases).items():
+            layout = self.layouts.get(queue)
+            if layout is None:  # the queue was deleted with its messages
+                continue
+            for batch in in_batches(group, 500):
+                lost_indexes = self._run_script(layout, step, pack_tokens(batch), milliseconds)
+                lost += [batch[index] for index in lost_indexes or ()]
+        return lost
+
+    def close(self) -> None:
+        """Remove this client from the consumer groups, and close the connections."""
+        with suppress(DriverError):
+            self._call(self._acks.finish)
+            for layout in self._consumed_layouts():
+                self._delete_idle_consumers(layout, self.consumer, 0)
+        self.client.close()
+
+
+def _refusal(index: int, error: Exception) -> Refused:
+    """Describe why a message was rejected. Raises `DriverError` if the server itself has failed."""
+    if is_full(error):
+        return Refused(index, OUT_OF_MEMORY_REASON, full=True)
+    if is_unusable_key(error):
+        return Refused(index, f"Redis rejected the message: {error}")
+    raise DriverError(f"Redis: {error}") from error
+
+
+transport = RemoteTransport(RedisDriver, FEATURES, PORT)

@@ -1,0 +1,280 @@
+"""The SQS message format: a text body and up to ten attributes.
+
+A body that is valid XML text is sent unchanged, so that other programs can read it. Any other body
+is base64-encoded. Source: Amazon SQS Developer Guide, "message metadata"; API reference for
+SendMessage. Kombu sends its envelope as base64 by default, without attributes. Source: observed
+behaviour of kombu 5.7, `kombu.transport.SQS`.
+
+SQS hides a message for at most 12 hours after it was received, however often the visibility timeout
+is changed. Requesting more than the remaining time is an error; SQS does not shorten the request.
+Source: the developer guide, "visibility timeout"; API reference for ChangeMessageVisibility.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import math
+import re
+import secrets
+import string
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from minibroker.model.message import Message
+
+from ...support.message_groups import DEDUPLICATION_HEADER, GROUP_HEADER
+from ..core.driver import Leased, Outgoing
+from ..core.fields import PARSE_ERRORS, foreign, message_from_fields, outgoing_to_fields, parse_uint
+from ..core.kombu import decode_envelope, encode_envelope, uses_kombu_envelope
+
+NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+ATTRIBUTE_PROPERTIES = (
+    "content_type", "content_encoding", "correlation_id", "reply_to", "message_id", "type",
+    "headers",
+)  # fmt: skip
+"""Properties that get their own attribute. The rest share one, because SQS allows only ten."""
+SHARED_ATTRIBUTE = "properties"
+COPY_ATTRIBUTE = "minibroker-copy"
+"""The attribute of a message that replaces another: its delivery count and its first SQS ID."""
+MAX_BATCH_SIZE = 10
+"""The maximum number of messages per request."""
+RETENTION = 1_209_600
+"""The retention period of new queues, in seconds: 14 days, the SQS maximum."""
+MAX_DELAY = 900
+"""The longest native delay, in seconds (API reference, SendMessage)."""
+FIFO_ID = re.compile("[!-~]{1,128}")
+VALID_QUEUE_NAME = re.compile(r"[A-Za-z0-9_-]{1,80}|[A-Za-z0-9_-]{1,75}\.fifo")
+MAX_VISIBILITY_TIMEOUT = 43_200
+"""The longest time for which SQS hides a received message, in seconds."""
+VISIBILITY_MARGIN = 10
+"""Seconds by which a later request may take longer than the request that received the message."""
+FIFO = ".fifo"
+KOMBU_MESSAGE_GROUP = "default"
+"""The message group that Kombu uses for all messages in a FIFO queue."""
+KOMBU_VISIBILITY_TIMEOUT = 1800
+"""Kombu's default visibility timeout, in seconds."""
+KOMBU_NAME_TRANSLATION = str.maketrans(
+    {each: "-" if each == "." else "_" for each in string.punctuation if each not in "-_"}
+)
+"""Kombu's replacements for characters that are invalid in an SQS name."""
+
+
+def queue_name(name: str, prefix: str) -> str:
+    """Return the SQS name for a queue: at most 80 letters, digits, hyphens and underscores.
+
+    An invalid name is sanitized and gets part of its SHA-256 appended, to keep it unique.
+    """
+    full = prefix + name
+    if VALID_QUEUE_NAME.fullmatch(full):
+        return full
+    suffix = FIFO if name.endswith(FIFO) else ""
+    digest = hashlib.sha256(full.encode()).hexdigest()[:10]
+    readable = re.sub(r"[^A-Za-z0-9_-]", "-", full.removesuffix(suffix))
+    return f"{readable[: 64 - len(suffix)]}-{digest}{suffix}"
+
+
+def fifo_id(text: str) -> str:
+    """Return `text` if it is a valid group or deduplication ID, and otherwise its SHA-256.
+
+    A valid ID has up to 128 letters, digits and punctuation marks (API reference, SendMessage).
+    """
+    if FIFO_ID.fullmatch(text):
+        return text
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+def encode_entry(outgoing: Outgoing, now: int) -> dict[str, Any]:
+    """Encode a message as a SendMessageBatch entry, without the `Id`."""
+    due, timing = _timing(outgoing, now, outgoing.message.routing_key or "minibroker")
+    fields = outgoing_to_fields(outgoing, due)
+    body, encoding = _encode_body(outgoing.message.body)
+    if encoding:
+        fields["body_encoding"] = encoding
+    own = [
+        name
+        for name in ATTRIBUTE_PROPERTIES
+        if fields.get(name) and not NOT_XML.search(fields[name])
+    ]
+    texts = {name: fields.pop(name) for name in own}
+    texts[SHARED_ATTRIBUTE] = json.dumps(fields)
+    attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
+    return {"MessageBody": body, "MessageAttributes": attributes, **timing}
+
+
+def pop_deduplication_id(outgoing: Outgoing) -> tuple[Outgoing, str | None]:
+    """Separate the publisher's deduplication ID from a message.
+
+    If the header were stored, SQS would drop a dead letter or a republished copy as a duplicate.
+    """
+    message = outgoing.message
+    if DEDUPLICATION_HEADER not in message.headers:
+        return outgoing, None
+    headers = dict(message.headers)
+    given = str(headers.pop(DEDUPLICATION_HEADER))
+    properties = message.properties.replace(headers=headers or None)
+    message = Message(message.exchange, message.routing_key, properties, message.body)
+    return outgoing._replace(message=message), given
+
+
+def _timing(outgoing: Outgoing, now: int, fifo_group: str) -> tuple[int | None, dict[str, Any]]:
+    """Return the due time that the client must enforce, and the entry's delay and group.
+
+    The due time is `None` if SQS can apply the whole delay. Otherwise the message is received early
+    and this client hides it again.
+    """
+    due = now + outgoing.delay
+    group = outgoing.message.headers.get(GROUP_HEADER)
+    if outgoing.queue.endswith(FIFO):  # FIFO queues have no per-message delay
+        if outgoing.delay:  # use its own group, so that it does not block other messages
+            return due, {"MessageGroupId": secrets.token_hex(16)}
+        return None, {"MessageGroupId": fifo_id(str(group or fifo_group))}
+    tenant = {"MessageGroupId": fifo_id(str(group))} if group else {}
+    seconds = -(-outgoing.delay // 1000)
+    if seconds > MAX_DELAY:
+        return due, {"DelaySeconds": MAX_DELAY, **tenant}
+    return None, {"DelaySeconds": seconds, **tenant} if seconds else tenant
+
+
+def _encode_body(body: bytes) -> tuple[str, str]:
+    """Return a body as SQS text, and the name of the encoding used (empty if unchanged)."""
+    with suppress(UnicodeDecodeError):
+        text = body.decode()
+        if not NOT_XML.search(text):
+            return (text, "") if text else (" ", "empty")
+    return base64.b64encode(body).decode(), "base64"
+
+
+def decode_message(queue: str, found: dict[str, Any]) -> Leased:
+    """Decode one message from a ReceiveMessage response."""
+    attributes = {
+        name: value.get("StringValue", value.get("BinaryValue", ""))
+        for name, value in found.get("MessageAttributes", {}).items()
+    }
+    system_attributes = found.get("Attributes", {})
+    earlier, _, first_id = str(attributes.pop(COPY_ATTRIBUTE, "")).partition(" ")
+    count = int(system_attributes.get("ApproximateReceiveCount", 1)) - 1
+    count += parse_uint(earlier) or 0
+    first = parse_uint(system_attributes.get("ApproximateFirstReceiveTimestamp"))
+    token, text = found["ReceiptHandle"], found["Body"]
+    fields = _parse_fields(attributes.pop(SHARED_ATTRIBUTE, ""))
+    if fields is None:  # written by another program
+        envelope = parse_envelope(text, queue)
+        if envelope is not None:
+            count = max(count - early_receives(envelope.due, first), envelope.deliveries)
+            return envelope._replace(token=token, deliveries=count)
+        kind = "application/json" if text[:1] in {"{", "["} else "text/plain"
+        values = {"headers": attributes or None, "message_id": first_id or found.get("MessageId")}
+        return Leased(queue, token, foreign(text.encode(), queue, kind, **values), count)
+    fields |= attributes
+    encoding = fields.pop("body_encoding", "")
+    body = b"" if encoding == "empty" else text.encode()
+    if encoding == "base64":
+        with suppress(ValueError):  # another program may have mislabeled the body
+            body = base64.b64decode(body, validate=True)
+    expires, due = parse_uint(fields.pop("expires", None)), parse_uint(fields.pop("due", None))
+    count = max(count - early_receives(due, first), 0)
+    return Leased(queue, token, message_from_fields(fields, body, queue), count, expires, due)
+
+
+def encode_copy(found: dict[str, Any], deliveries: int) -> dict[str, Any]:
+    """Encode a copy of a received message, with its delivery count, as a SendMessageBatch entry."""
+    attributes = {
+        name: {
+            key: value[key] for key in ("DataType", "StringValue", "BinaryValue") if key in value
+        }
+        for name, value in found.get("MessageAttributes", {}).items()
+    }
+    first_id = attributes.get(COPY_ATTRIBUTE, {}).get("StringValue", "").partition(" ")[2]
+    text = f"{deliveries} {first_id or found['MessageId']}"
+    attributes[COPY_ATTRIBUTE] = {"DataType": "String", "StringValue": text}
+    entry = {"MessageBody": found["Body"], "MessageAttributes": attributes, "DelaySeconds": 0}
+    system_attributes = found.get("Attributes", {})
+    if group := system_attributes.get("MessageGroupId"):
+        entry["MessageGroupId"] = group
+    if trace := system_attributes.get("AWSTraceHeader"):
+        value = {"DataType": "String", "StringValue": trace}
+        entry["MessageSystemAttributes"] = {"AWSTraceHeader": value}
+    return entry
+
+
+def _parse_fields(text: str) -> dict[str, str] | None:
+    try:
+        found = json.loads(text)
+    except PARSE_ERRORS:
+        return None
+    is_ours = isinstance(found, dict) and all(isinstance(each, str) for each in found.values())
+    return found if is_ours else None
+
+
+class Receipt(NamedTuple):
+    """The data needed to settle an SQS lease."""
+
+    handle: str
+    deadline: float
+    """The monotonic time after which the lease can no longer be renewed."""
+    source: Any = None
+    """The message as ReceiveMessage returned it."""
+
+    @classmethod
+    def create(cls, handle: str, received: float, source: Any = None) -> Receipt:
+        """Create the receipt for a message requested at the monotonic time `received`."""
+        return cls(handle, received + MAX_VISIBILITY_TIMEOUT - VISIBILITY_MARGIN, source)
+
+    def visibility_timeout(self, wanted: float, now: float) -> int:
+        """Return the `wanted` visibility timeout, capped at the time that SQS still allows."""
+        return max(int(min(math.ceil(wanted), self.deadline - now)), 0)
+
+
+def early_receives(due: int | None, first: int | None) -> int:
+    """Estimate how often a message was received before it was due, and hidden again.
+
+    `first` is the time of the first receive. Times are in milliseconds since the epoch.
+    """
+    if due is None or first is None or first >= due:
+        return 0
+    return -(-(due - first) // ((MAX_VISIBILITY_TIMEOUT - VISIBILITY_MARGIN) * 1000))
+
+
+def parse_envelope(text: str, queue: str) -> Leased | None:
+    """Decode a body as a plain or base64 Kombu envelope. Returns `None` if it is neither."""
+    found = decode_envelope(text, queue)
+    if found is not None or not text.startswith("ey"):  # "ey" starts the base64 of `{"`
+        return found
+    try:
+        return decode_envelope(base64.b64decode(text, validate=True), queue)
+    except ValueError:
+        return None
+
+
+class KombuFormat(NamedTuple):
+    """The message format and queue naming used with `envelope="kombu"`."""
+
+    as_base64: bool = True
+    """Kombu's `sqs_base64_encoding` option."""
+    visibility: int = KOMBU_VISIBILITY_TIMEOUT
+    """The visibility timeout of new queues, in seconds: Kombu's `visibility_timeout` option. It
+    applies to Kombu consumers, which do not renew it.
+    """
+
+    @classmethod
+    def from_options(cls, options: Mapping[str, Any]) -> KombuFormat | None:
+        """Read the transport options. Returns `None` unless they contain `envelope="kombu"`."""
+        if not uses_kombu_envelope(options):
+            return None
+        visibility = int(options.get("visibility_timeout") or KOMBU_VISIBILITY_TIMEOUT)
+        return cls(bool(options.get("sqs_base64_encoding", True)), visibility)
+
+    def queue_name(self, name: str, prefix: str) -> str:
+        """Return the name that Kombu uses for a queue. SQS rejects it if it is invalid."""
+        stem = name.removesuffix(FIFO)
+        return (prefix + stem).translate(KOMBU_NAME_TRANSLATION) + name[len(stem) :]
+
+    def encode_entry(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
+        """Encode a message as a SendMessageBatch entry in Kombu's format, without the `Id`."""
+        due, timing = _timing(outgoing, now, KOMBU_MESSAGE_GROUP)
+        text = encode_envelope(outgoing.message, outgoing.expires, due)
+        body = base64.b64encode(text.encode()).decode() if self.as_base64 else text
+        return {"MessageBody": body, "MessageAttributes": {}, **timing}

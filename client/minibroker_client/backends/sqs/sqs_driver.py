@@ -1,0 +1,491 @@
+"""The SQS driver. It uses boto3 with ten messages per request. Thread-safe, like boto3's client."""
+
+from __future__ import annotations
+
+import secrets
+import ssl
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from functools import cached_property, partial
+from typing import Any
+
+from ...transport.base import Address
+from ...transport.renamed import DRIVER_NAMES, with_old_names
+from ..core.deduplication import deduplication_id
+from ..core.driver import (
+    MIB,
+    ClientRegistry,
+    DriverError,
+    Expired,
+    Features,
+    Leased,
+    Outgoing,
+    Put,
+    QueueInfo,
+    Refused,
+    TopologyStore,
+)
+from ..core.priority_levels import LeasesByLevels
+from ..core.shared import (
+    group_by,
+    group_by_queue,
+    import_optional,
+    in_batches,
+    purge_by_leasing,
+    queue_name_prefix,
+    requeue_delayed,
+    tls_options,
+    wall_clock,
+)
+from ..core.topology import LocalTopology
+from ..core.transport import RemoteTransport
+from .expiry import delivery_counts, has_delivery_limit, sweep
+from .messages import (
+    FIFO,
+    MAX_BATCH_SIZE,
+    MAX_VISIBILITY_TIMEOUT,
+    RETENTION,
+    KombuFormat,
+    encode_copy,
+    encode_entry,
+    fifo_id,
+    pop_deduplication_id,
+    queue_name,
+)
+from .receiver import LONG_POLL_SECONDS, Receiver
+from .registry import TagRegistry
+from .requests import Forbidden, QueueGone, Rejected, Requests, failure_reason
+from .tags import TopologyTags
+
+MIN_RETENTION = 60
+"""The shortest retention period that a queue created elsewhere can have, in seconds."""
+REQUEST_TIMEOUT = 10
+"""Seconds to wait for a reply, in addition to the duration of a long poll."""
+MAX_BATCH_BYTES = MIB
+"""The maximum total size of the messages in one request, in bytes."""
+FEATURES = Features(
+    fenced=False,
+    wake_up=True,
+    longest_wait=float(LONG_POLL_SECONDS),
+    max_message_size=MIB,
+    batch=MAX_BATCH_SIZE,
+    refresh=5.0,
+    registry_lifetime=300.0,
+)
+INVALID_MESSAGE_CODES = frozenset(
+    {"BatchRequestTooLong", "InvalidMessageContents", "InvalidParameterValue"}
+)
+"""The errors with which SQS rejects a whole batch because of its messages."""
+MAX_POLL_CONNECTIONS = 100
+
+
+@with_old_names(DRIVER_NAMES)
+class SQSDriver(LeasesByLevels):
+    """A driver for one SQS endpoint."""
+
+    features = FEATURES
+
+    def __init__(self, address: Address) -> None:
+        """Create the boto3 client. Host and port select a custom endpoint.
+
+        The user and password are the access keys. The transport options are:
+
+        - `lease`, `region`, and `prefix` (for queue names).
+        - `create`: if false, nothing is created or deleted in SQS, and declarations are local to
+          this process.
+        - `deduplicate`: if false, every message to a FIFO queue gets a unique deduplication ID.
+        - `predefined_queues`: the URL of each queue by name. It makes `create` default to false.
+        - `envelope`, and with it Kombu's `queue_name_prefix`, `sqs_base64_encoding` and
+          `visibility_timeout`.
+        """
+        boto3 = import_optional("boto3", "sqs")
+        errors = import_optional("botocore.exceptions", "sqs")
+        self._requests = Requests(errors)
+        options = address.options
+        self.lease_seconds = float(options.get("lease", 30))
+        if not 1 <= self.lease_seconds <= MAX_VISIBILITY_TIMEOUT:
+            raise ValueError(
+                f"lease must be 1 to {MAX_VISIBILITY_TIMEOUT} seconds, not {self.lease_seconds:g}"
+            )
+        self.kombu = KombuFormat.from_options(options)
+        self.prefix = queue_name_prefix(address)
+        predefined = options.get("predefined_queues") or {}
+        self.predefined_urls = {
+            name: each["url"] for name, each in predefined.items() if "url" in each
+        }
+        """The URLs of predefined queues, which need no lookup."""
+        known: dict[str, Any] = next(iter(predefined.values()), {})
+        self.creates = bool(options.get("create", not predefined))
+        self.deduplicates = bool(options.get("deduplicate", True))
+        self.urls: dict[str, str] = {}
+        self._retention: dict[str, int] = {}
+        """The cached retention period of each queue, in seconds."""
+        self._arguments: dict[str, Mapping[str, Any]] = {}
+        self._receiver = Receiver(
+            self._receive_message, self._ready_count, self.lease_seconds, self.renew, self.put_back
+        )
+        self._polls = self._receiver.polls
+        endpoint = _endpoint(address)
+        verify, own_certificate = boto_tls_options(address)
+        self._config = import_optional("botocore.config", "sqs").Config(
+            connect_timeout=address.connect_timeout or REQUEST_TIMEOUT,
+            read_timeout=REQUEST_TIMEOUT,
+            retries={"max_attempts": 2, "mode": "standard"},
+            client_cert=own_certificate,
+        )
+        try:
+            self._new_client = partial(
+                boto3.client,
+                "sqs",
+                endpoint_url=endpoint,
+                region_name=options.get("region")
+                or known.get("region")
+                or ("us-east-1" if endpoint else None),
+                aws_access_key_id=address.userid or known.get("access_key_id"),
+                aws_secret_access_key=address.password or known.get("secret_access_key"),
+                verify=verify,
+            )
+            self.client = self._new_client(config=self._config)
+        except errors.BotoCoreError as error:
+            raise ValueError(f"sqs:// {error}") from error
+        prefix = self.prefix if self.kombu is None else self.kombu.queue_name("", self.prefix)
+        self.topology: TopologyStore = TopologyTags(self._requests, self.client, prefix)
+        self.registry: ClientRegistry = TagRegistry(self._requests, self.client, prefix)
+        if not self.creates:
+            local = LocalTopology.for_endpoint((endpoint, address.userid, self.prefix))
+            self.topology, self.registry = local, local.registry
+        elif address.connect_timeout:
+            self._probe(errors, prefix, address.connect_timeout)
+
+    def _probe(self, errors: Any, prefix: str, timeout: float) -> None:
+        """Raise `DriverError` if the server accepts a connection but does not reply in time."""
+        once = type(self._config)(read_timeout=timeout, retries={"total_max_attempts": 1})
+        try:
+            with closing(self._new_client(config=self._config.merge(once))) as client:
+                client.list_queues(QueueNamePrefix=prefix, MaxResults=1)
+        except (errors.ReadTimeoutError, errors.ConnectTimeoutError) as error:
+            raise DriverError(f"SQS: {error}") from error
+        except (errors.BotoCoreError, errors.ClientError):
+            pass  # loading the topology retries the request, and reports a lasting error
+
+    @cached_property
+    def _polling(self) -> Any:
+        """A second client for long polls, with a longer read timeout."""
+        waits = type(self._config)(
+            read_timeout=FEATURES.longest_wait + REQUEST_TIMEOUT,
+            max_pool_connections=MAX_POLL_CONNECTIONS,
+        )
+        return self._new_client(config=self._config.merge(waits))
+
+    def _call_for_queue(self, queue: str, function: Any, **arguments: Any) -> Any:
+        """Make a request for a queue. Returns `None` if the queue no longer exists."""
+        try:
+            return self._requests.call(function, QueueUrl=self._url(queue), **arguments)
+        except QueueGone:
+            self._on_queue_gone(queue)
+            return None
+
+    def _on_queue_gone(self, queue: str) -> None:
+        """Forget a missing queue's URL, and raise `DriverError` if the topology is gone too."""
+        self.urls.pop(queue, None)
+        self.topology.version()
+
+    # -- Queues
+
+    def _name(self, queue: str) -> str:
+        if self.kombu is not None:
+            return self.kombu.queue_name(queue, self.prefix)
+        return queue_name(queue, self.prefix)
+
+    def register_queue(self, queue: QueueInfo) -> None:
+        """Store the arguments, and mark the queue as new: SQS may not have made it available."""
+        self._arguments[queue.name] = queue.arguments
+        self._requests.mark_new(self._name(queue.name))
+
+    def declare(self, queue: QueueInfo) -> None:
+        """Create the queue unless SQS has it. An existing queue is not changed.
+
+        Raises `DriverError` within a minute of the queue's deletion. Waiting here instead would
+        block the connection, including the renewal of its leases.
+        """
+        if not self.creates:
+            return
+        name = self._name(queue.name)
+        self._requests.unmark_new(name)
+        visibility = int(self.lease_seconds) if self.kombu is None else self.kombu.visibility
+        attributes = {
+            "VisibilityTimeout": str(visibility),
+            "MessageRetentionPeriod": str(RETENTION),
+        }
+        if name.endswith(FIFO):
+            attributes["FifoQueue"] = "true"
+        self.urls.pop(queue.name, None)
+        try:
+            self._url(queue.name)
+        except QueueGone:
+            self._receiver.forget(queue.name)
+            self.urls[queue.name] = self._requests.create_queue(self.client, name, attributes)
+        self._requests.mark_new(name)
+
+    def _url(self, queue: str) -> str:
+        """Return a queue's URL. Raises `QueueGone` if the queue does not exist."""
+        url: str | None = self.urls.get(queue) or self.predefined_urls.get(queue)
+        if url is None:
+            found = self._requests.call(self.client.get_queue_url, QueueName=self._name(queue))
+            url = self.urls[queue] = str(found["QueueUrl"])
+        return url
+
+    def delete(self, queue: str) -> None:
+        """Delete the queue. SQS takes up to a minute, during which it cannot be recreated."""
+        if self.creates:
+            self._call_for_queue(queue, self.client.delete_queue)
+        self.forget(queue)
+
+    def forget(self, queue: str) -> None:
+        """Drop the queue's cached state and its long poll."""
+        self._requests.unmark_new(self._name(queue))
+        self.urls.pop(queue, None)
+        self._retention.pop(queue, None)
+        self._arguments.pop(queue, None)
+        self._receiver.forget(queue)
+
+    def size(self, queue: str) -> int:
+        """Return the approximate number of ready messages (ApproximateNumberOfMessages)."""
+        return self._ready_count(queue) + self._polls.held(queue)
+
+    def _ready_count(self, queue: str) -> int:
+        return self._attribute(queue, "ApproximateNumberOfMessages")
+
+    def is_empty(self, queue: str) -> bool:
+        """Return whether a long poll finds no message either: `size` can lag by a minute."""
+        if self.size(queue):
+            return False
+        found = self._receiver.receive(queue, 1, 1)
+        self.put_back(found)
+        return not found and not self._polls.held(queue)
+
+    def _attribute(self, queue: str, name: str) -> int:
+        """Return a numeric queue attribute, or 0 if the queue does not exist."""
+        found = self._call_for_queue(queue, self.client.get_queue_attributes, AttributeNames=[name])
+        return 0 if found is None else int(found["Attributes"][name])
+
+    def purge(self, queue: str) -> int:
+        """Receive and delete the ready messages. PurgeQueue would also delete leased ones."""
+        return purge_by_leasing(self, queue, MAX_BATCH_SIZE)
+
+    # -- Messages
+
+    def put(self, batch: Sequence[Outgoing]) -> Put:
+        """Send the messages with SendMessageBatch, in order within each queue."""
+        refused: list[Refused] = []
+        now = wall_clock()
+        for queue, indexes in group_by(range(len(batch)), lambda place: batch[place].queue).items():
+            entries = []
+            for index in indexes:
+                entry = {"Id": str(index), **self._encode_entry(batch[index], now)}
+                if reason := self._check_delay(queue, batch[index].delay // 1000):
+                    refused.append(Refused(index, reason))
+                elif _entry_size(entry) > MAX_BATCH_BYTES:
+                    reason = (
+                        "the message with its attributes exceeds the SQS limit of "
+                        f"{MAX_BATCH_BYTES} bytes"
+                    )
+                    refused.append(Refused(index, reason))
+                else:
+                    entries.append(entry)
+            for chunk in _split_into_batches(entries):
+                refused += self._send(queue, chunk)
+        return Put(refused=refused)
+
+    def _encode_entry(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
+        outgoing, given_id = pop_deduplication_id(outgoing)
+        entry = (encode_entry if self.kombu is None else self.kombu.encode_entry)(outgoing, now)
+        if outgoing.queue.endswith(FIFO):  # SQS drops a repeated ID within five minutes
+            name = given_id or (
+                deduplication_id(outgoing.message) if self.deduplicates else secrets.token_hex(16)
+            )
+            entry["MessageDeduplicationId"] = fifo_id(name)
+        return entry
+
+    def _check_delay(self, queue: str, seconds: int) -> str | None:
+        """Return an error message if a delay would outlast the queue's retention, else `None`."""
+        if seconds < MIN_RETENTION:
+            return None
+        if queue not in self._retention:
+            self._retention[queue] = RETENTION
+            with suppress(Forbidden):
+                self._retention[queue] = self._attribute(queue, "MessageRetentionPeriod")
+        retention = self._retention[queue]
+        if not retention or seconds < retention:
+            return None
+        return (
+            f"SQS deletes messages in queue {queue!r} after {retention} s, so a delay of {seconds} "
+            "s is too long"
+        )
+
+    def _send(self, queue: str, entries: list[dict[str, Any]]) -> list[Refused]:
+        try:
+            failed = self._call_batch(queue, self.client.send_message_batch, entries)
+        except Rejected as error:
+            if error.code.rpartition(".")[2] not in INVALID_MESSAGE_CODES:
+                raise
+            if len(entries) == 1:
+                return [Refused(int(entries[0]["Id"]), str(error))]
+            return [each for entry in entries for each in self._send(queue, [entry])]
+        if failed is None:
+            reason = f"queue {queue!r} does not exist in SQS"
+            return [Refused(int(entry["Id"]), reason) for entry in entries]
+        return [Refused(int(each["Id"]), failure_reason(each)) for each in failed]
+
+    def _call_batch(
+        self, queue: str, function: Any, entries: list[dict[str, Any]]
+    ) -> list[dict[str, Any]] | None:
+        """Make a batch request and return its failures, or `None` if the queue does not exist."""
+        try:
+            return self._requests.call_batch(function, self._url(queue), entries)
+        except QueueGone:
+            self._on_queue_gone(queue)
+            return None
+
+    def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
+        """Receive ready messages. If there are none, wait for a long poll on each queue."""
+        return self.lease_levels([((queue,), limit) for queue, limit in wanted], wait)
+
+    def lease_levels(
+        self, wanted: Sequence[tuple[Sequence[str], int]], wait: float
+    ) -> list[Leased]:
+        """Lease as `lease` does. Each limit is shared by a list of levels, highest first."""
+        if wait > 0:
+            _ = self._polling  # not in a poll's thread: creating boto3 clients is not thread-safe
+        return [
+            delivery_counts.correct(each, self._arguments.get(each.queue, {}))
+            for each in self._receiver.lease(wanted, wait)
+        ]
+
+    def interrupt(self) -> None:
+        """Make a waiting `lease` call return, and put back what the long polls receive."""
+        self._polls.interrupt()
+
+    def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
+        """Lease expired messages, and put back the others that had to be received to find them."""
+        is_limited = has_delivery_limit(self._arguments.get(queue, {}))
+        return sweep(self._receiver, self.put_back, queue, limit, now, is_limited=is_limited)
+
+    def _receive_message(self, queue: str, arguments: dict[str, Any]) -> Any:
+        client = self._polling if arguments["WaitTimeSeconds"] > 1 else self.client
+        return self._call_for_queue(queue, client.receive_message, **arguments)
+
+    def put_back(self, leases: list[Leased], copy: bool = True) -> None:
+        """Make messages available again that were received but not delivered.
+
+        With `copy`, a message in a standard queue is replaced by a copy, so that the receive does
+        not count as a delivery. It is deleted only after SQS has accepted the copy.
+        """
+        ready = requeue_delayed(leases, self._requeue, wall_clock())
+        for queue, group in group_by_queue(ready).items():
+            copied = self._send_copies(queue, group) if copy and not queue.endswith(FIFO) else set()
+            self.ack([each for index, each in enumerate(group) if index in copied])
+            self._requeue([each for index, each in enumerate(group) if index not in copied])
+
+    def _send_copies(self, queue: str, leases: list[Leased]) -> set[int]:
+        """Send a copy of each message, and return the indexes of the copies that SQS accepted."""
+        entries = [
+            {"Id": str(index), **encode_copy(each.token.source, each.deliveries)}
+            for index, each in enumerate(leases)
+        ]
+        copied: set[int] = set()
+        with suppress(Rejected):  # a consumer may lack the permission to send
+            for chunk in _split_into_batches(entries):
+                refused = {each.place for each in self._send(queue, chunk)}
+                copied |= {int(entry["Id"]) for entry in chunk} - refused
+        return copied
+
+    def ack(self, leases: Sequence[Leased]) -> list[Leased]:
+        """Delete the messages with DeleteMessageBatch. Failed entries count as lost leases."""
+        return self._settle(self.client.delete_message_batch, leases)
+
+    def nack(self, leases: Sequence[Leased], delay: int = 0) -> None:
+        """Requeue the messages by setting their visibility timeout to zero or to the delay."""
+        self._requeue(leases, delay)
+        if not delay:
+            self._polls.wait_for_abandoned({each.queue for each in leases})
+
+    def _requeue(self, leases: Sequence[Leased], delay: int = 0) -> None:
+        self._settle(self.client.change_message_visibility_batch, leases, -(-delay // 1000))
+
+    def renew(self, leases: Sequence[Leased]) -> list[Leased]:
+        """Extend the visibility timeout. Failed entries count as lost leases."""
+        change = self.client.change_message_visibility_batch
+        return self._settle(change, leases, self.lease_seconds)
+
+    def _settle(
+        self, function: Any, leases: Sequence[Leased], visibility_timeout: float | None = None
+    ) -> list[Leased]:
+        """Delete messages or change their visibility timeout, and return the lost leases."""
+        now = time.monotonic()
+        lost = [each for each in leases if each.token.deadline <= now]
+        held = [each for each in leases if each.token.deadline > now]
+        for queue, group in group_by_queue(held).items():
+            for batch in in_batches(group, MAX_BATCH_SIZE):
+                entries: list[dict[str, Any]] = [
+                    {"Id": str(index), "ReceiptHandle": each.token.handle}
+                    for index, each in enumerate(batch)
+                ]
+                if visibility_timeout is not None:
+                    for entry, each in zip(entries, batch, strict=True):
+                        entry["VisibilityTimeout"] = each.token.visibility_timeout(
+                            visibility_timeout, now
+                        )
+                failed = self._call_batch(queue, function, entries) or ()
+                lost += [batch[int(each["Id"])] for each in failed]
+        return lost
+
+    def close(self) -> None:
+        """Abandon the long polls and close the boto3 clients."""
+        self._polls.interrupt()
+        self.client.close()
+        if "_polling" in self.__dict__:
+            self._polling.close()
+
+
+def boto_tls_options(address: Address) -> tuple[str | bool | None, Any]:
+    """Convert the address's TLS options to boto3's `verify` and `client_cert` values."""
+    given = tls_options(address)
+    own, key = given.get("certfile"), given.get("keyfile")
+    verify = False if given.get("cert_reqs") == ssl.CERT_NONE else given.get("ca_certs")
+    return verify, (own, key) if own and key else own
+
+
+def _entry_size(entry: dict[str, Any]) -> int:
+    size = len(entry["MessageBody"].encode())
+    for name, value in entry["MessageAttributes"].items():
+        data = value.get("BinaryValue") or value.get("StringValue", "").encode()
+        size += len(name) + len(value["DataType"]) + len(data)
+    return size
+
+
+def _split_into_batches(entries: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
+    """Split entries into batches within the count and size limits of one request."""
+    batch: list[dict[str, Any]] = []
+    size = 0
+    for entry in entries:
+        more = _entry_size(entry)
+        if batch and (len(batch) == MAX_BATCH_SIZE or size + more > MAX_BATCH_BYTES):
+            yield batch
+            batch, size = [], 0
+        batch.append(entry)
+        size += more
+    if batch:
+        yield batch
+
+
+def _endpoint(address: Address) -> str | None:
+    if not address.hostname:
+        return None
+    secure = "https" if address.ssl else "http"
+    port = f":{address.port}" if address.port else ""
+    return f"{secure}://{address.hostname}{port}"
+
+
+transport = RemoteTransport(SQSDriver, FEATURES)

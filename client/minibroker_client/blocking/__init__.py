@@ -1,0 +1,1 @@
+"""The internals of the blocking client: reconnecting, retried calls, pools and pulling."""

@@ -1,0 +1,96 @@
+"""Connection pools and channel pools."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from ..channel import Channel
+from ..exceptions import ChannelLimitExceeded, ConnectionLimitExceeded
+from ..resource import Resource, T
+
+if TYPE_CHECKING:
+    from ..connection import Connection
+
+
+class ConnectionPool(Resource["Connection"]):
+    """A pool of connections cloned from a template connection.
+
+    Return a connection with its `release` method or by leaving its `with` block. Any remaining
+    consumers are then cancelled and their prefetched messages requeued. If the `with` block raises,
+    the connection is closed instead of reused, because it may be broken.
+    """
+
+    LimitExceeded = ConnectionLimitExceeded
+
+    def __init__(self, connection: Connection, limit: int | None = None) -> None:
+        super().__init__(limit)
+        self.connection = connection
+
+    def new(self) -> Connection:
+        """Create a connection for the pool. It connects on first use."""
+        connection = self.connection.clone()
+        connection.pool = self
+        return connection
+
+    def prepare(self, resource: Connection) -> Connection:
+        """Check whether the connection was lost while idle, so that it reconnects on first use."""
+        resource.notice_loss()
+        return resource
+
+    def release(self, resource: Connection) -> None:
+        """Cancel the connection's consumers and return it to the pool."""
+        _stop_consumers(self, resource, resource.open_channels())
+        super().release(resource)
+
+    def close_resource(self, resource: Connection) -> None:
+        """Close the connection, which also ends any retries that are using it."""
+        resource._close()
+
+    @contextmanager
+    def acquire_channel(self, block: bool = False) -> Iterator[tuple[Connection, Channel]]:
+        """Acquire a connection and yield it with its default channel, as a context manager."""
+        with self.acquire(block=block) as connection:
+            yield connection, connection.default_channel
+
+
+class ChannelPool(Resource[Channel]):
+    """A pool of channels on one connection.
+
+    Return a channel with its `release` method. Any remaining consumers are then cancelled and their
+    prefetched messages requeued. A channel that has been closed is replaced the next time it would
+    be acquired.
+    """
+
+    LimitExceeded = ChannelLimitExceeded
+
+    def __init__(self, connection: Connection, limit: int | None = None) -> None:
+        super().__init__(limit)
+        self.connection = connection
+
+    def new(self) -> Channel:
+        """Open a channel for the pool."""
+        channel = self.connection.channel()
+        channel.pool = self
+        return channel
+
+    def prepare(self, resource: Channel) -> Channel:
+        """Return the channel, or a new one if it is closed."""
+        return self.new() if resource.closed else resource
+
+    def release(self, resource: Channel) -> None:
+        """Cancel the channel's consumers and return it to the pool."""
+        _stop_consumers(self, resource, [resource])
+        super().release(resource)
+
+
+def _stop_consumers(pool: Resource[T], resource: T, channels: list[Channel]) -> None:
+    """Cancel the consumers of an acquired resource. On failure, close it and free its pool slot."""
+    if resource in pool._used:
+        try:
+            for channel in channels:
+                channel.stop_consumers()
+        except BaseException:
+            pool.replace(resource)
+            raise

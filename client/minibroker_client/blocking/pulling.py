@@ -1,0 +1,226 @@
+"""Taking one message at a time from a queue, for a blocking `SimpleQueue.get`.
+
+A lasting consumer cannot do that. Without a prefetch limit it receives the whole backlog. With a
+limit it takes the next message as soon as one is acked, and stalls an application that gets several
+messages before it acks them. So a ready message is fetched with `basic.get`, and a consumer with a
+prefetch limit of 1 exists only while the queue is empty and the application is waiting.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty
+
+from minibroker.common.real_time import monotonic
+from minibroker.wire.amqp import spec
+from minibroker.wire.properties import PSEUDO_QUEUE
+
+from ..channel import Channel
+from ..consumer import Consumer
+from ..lifecycle.consumers import change_prefetch, has_delivery_limit
+from ..lifecycle.deliveries import DeliveryBuffer
+from ..lifecycle.steps import TRANSPORT_ERRORS, run
+from ..message import ReceivedMessage, SettledMessage
+from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline, time_until
+from ..queue import Queue
+from ..support.prefetching import ack_and_convert
+from ..transport.base import Delivery, Fetched, TransportChannel
+
+PULLING_SCHEMES = frozenset({"file", "memory"})
+"""The URL schemes on which `get` does not prefetch by default. Over a network, a round trip per
+message would be too slow, so the others prefetch as in Kombu.
+"""
+
+
+def can_pull(queue: Queue, scheme: str) -> bool:
+    """Return whether a queue can be read without a lasting consumer, and should be by default."""
+    arguments = queue.queue_arguments or {}
+    if (
+        queue.auto_delete
+        or queue.name == PSEUDO_QUEUE
+        or arguments.get("x-single-active-consumer")
+        or arguments.get("x-queue-type") == "stream"
+    ):
+        return False
+    # Requeuing a prefetched message would count toward a delivery limit, on any transport.
+    return has_delivery_limit(arguments) or (
+        scheme in PULLING_SCHEMES and not queue.consumer_arguments
+    )
+
+
+class Puller:
+    """Takes single messages from a queue on behalf of a `Consumer` that is not started.
+
+    The consumer decodes each message, and one of its callbacks must add the message to its buffer.
+    """
+
+    def __init__(self, consumer: Consumer, queue: Queue, in_process: bool) -> None:
+        self._in_process = in_process
+        """Whether requests never wait for a reply, so that they need no deadline."""
+        self._consumer = consumer
+        self._queue = queue
+        self._ignores_prefetch = has_delivery_limit(queue.queue_arguments)
+        self._channel = consumer.channel
+        self._auto_ack = False
+        self._receive = consumer._pull_receiver(False)
+
+    def pull(self, no_ack: bool, timeout: float | None) -> ReceivedMessage | None:
+        """Return the next message, waiting up to `timeout` seconds for one.
+
+        Returns:
+            The message, or `None` if the application has configured a lasting consumer: it has set
+            a prefetch limit, added a queue or started the consumer.
+
+        Raises:
+            queue.Empty: No message arrived in time.
+        """
+        consumer, channel = self._consumer, self._channel
+        if consumer._channel is not channel or no_ack or self._auto_ack:
+            channel = self._update_receiver(no_ack)
+        prefetch = channel.lifecycle.prefetch
+        if prefetch and not self._ignores_prefetch and any(q.prefetch_count for q in prefetch):
+            return None
+        if consumer._active or len(consumer._queues) > 1:
+            return None
+        buffer = consumer._buffer
+        end = deadline = None if timeout is None or self._in_process else monotonic() + timeout
+        while not buffer:
+            try:
+                fetched = (
+                    channel.raw.get(self._queue.name, self._auto_ack)
+                    if deadline is None
+                    else self._fetch_until(deadline)
+                )
+            except channel.client.recoverable_connection_errors:
+                if not self._is_handled_by_draining():
+                    raise
+                fetched = None
+            if fetched is None:
+                end = end or (None if timeout is None else monotonic() + timeout)
+                for delivery in self._wait(end):
+                    self._receive(delivery)
+            else:
+                self._receive(fetched[0])
+        message = buffer.popleft()
+        if no_ack and not self._auto_ack:
+            return (
+                ack_and_convert(message, SettledMessage)
+                if deadline is None
+                else self._ack_until(deadline, message)
+            )
+        return message
+
+    def _fetch_until(self, end: float) -> Fetched | None:
+        token = current_deadline.set(end)  # `ReplyDeadline`, inlined for the hot path
+        try:
+            return self._channel.raw.get(self._queue.name, self._auto_ack)
+        except ReplyTimeout:
+            raise Empty from None
+        finally:
+            current_deadline.reset(token)
+
+    def _ack_until(self, end: float, message: ReceivedMessage) -> SettledMessage:
+        with ReplyDeadline(end - monotonic()):
+            return ack_and_convert(message, SettledMessage)
+
+    def _update_receiver(self, no_ack: bool) -> Channel:
+        channel = self._consumer.channel
+        # Normally `no_ack` is emulated by an ack after decoding, so that an undecodable message is
+        # not lost. A transaction would delay that ack.
+        auto_ack = no_ack and channel.transactional
+        if channel is not self._channel or auto_ack != self._auto_ack:
+            self._channel, self._auto_ack = channel, auto_ack
+            self._receive = self._consumer._pull_receiver(auto_ack)
+        return channel
+
+    def _is_handled_by_draining(self) -> bool:
+        """Return whether `drain_events` will reconnect, or raise the channel's error."""
+        channel, raw = self._channel, self._channel.current
+        if channel.lifecycle.closed or not raw.closed:
+            return False
+        return channel.client.recovers or not raw.lost
+
+    def _wait(self, end: float | None) -> list[Delivery]:
+        """Wait for a message with a temporary consumer.
+
+        Returns:
+            The delivery, or none if the broker cancelled the consumer or the channel was lost.
+            Prefetch limits do not apply in auto-ack mode, where there may be several.
+
+        Raises:
+            queue.Empty: No message arrived before the monotonic time `end`.
+        """
+        channel, buffer = self._channel, self._consumer._buffer
+        if end is not None and end <= monotonic() and not channel.current.closed:
+            raise Empty
+        arrived: list[tuple[Delivery, TransportChannel]] = []
+        tag, expired = f"{self._consumer.tag_prefix or 'ctag'}{next(Consumer._tags)}", False
+        deadline, is_waiting = ReplyDeadline(time_until(end)), True
+
+        def on_delivery(delivery: Delivery) -> None:
+            if is_waiting:
+                arrived.append((delivery, channel.current))
+            else:  # an auto-ack message from a broker that answered the cancel late
+                self._receive(delivery)
+
+        try:
+            with deadline:
+                self._consume(tag, on_delivery)
+            while not (arrived or expired or buffer) and tag in channel.consumers:
+                try:
+                    channel.client.drain_events(time_until(end))
+                except TimeoutError:
+                    expired = True
+            # A message that arrives during the cancel is returned too, instead of being requeued.
+            with deadline:
+                channel.stop_consumer(tag, dispatch=True)
+        except BaseException:
+            with deadline:
+                self._abandon(tag, arrived)
+            raise
+        is_waiting = False
+        deliveries = [each for each, source in arrived if self._auto_ack or not source.closed]
+        if expired and not (deliveries or buffer):
+            raise Empty
+        return deliveries
+
+    def _consume(self, tag: str, callback: Callable[[Delivery], None]) -> None:
+        """Start a consumer with a prefetch limit of 1, and keep the channel's own limits."""
+        channel, queue, limit = self._channel, self._queue, (spec.BasicQos(0, 1, False),)
+        lifecycle, raw = channel.lifecycle, channel.raw
+        consumer = lifecycle.new_consumer(
+            queue.name, callback, self._auto_ack, False, queue.consumer_arguments, limit
+        )
+        lifecycle.consumers.add(tag, consumer, None)  # First, so that a reconnect starts it too.
+        try:
+            try:
+                run(change_prefetch(raw, lifecycle.prefetch, limit))
+                consumer.start(raw, tag)
+            finally:
+                if not raw.closed:
+                    run(change_prefetch(raw, limit, lifecycle.prefetch))
+        except channel.client.recoverable_connection_errors:
+            if not self._is_handled_by_draining():
+                raise
+
+    def _abandon(self, tag: str, arrived: list[tuple[Delivery, TransportChannel]]) -> None:
+        """End an interrupted wait. Its messages are requeued, or buffered in auto-ack mode."""
+        unread: DeliveryBuffer[ReceivedMessage] = DeliveryBuffer()
+        for delivery, _ in () if self._auto_ack else arrived:
+            unread.hold(delivery)
+        with suppress(*TRANSPORT_ERRORS):
+            self._channel.stop_consumer(tag, unread)
+        for delivery, _ in arrived if self._auto_ack else ():
+            self._receive(delivery)
+
+    @property
+    def holds_undecodable(self) -> bool:
+        """Whether a message failed to decode, and stays unacked until `close`."""
+        return bool(self._consumer._buffer._held)
+
+    def close(self) -> None:
+        """Requeue the messages that failed to decode."""
+        if self.holds_undecodable:
+            requeued = run(self._consumer._buffer.requeue(self._channel.current))
+            self._channel.lifecycle.transaction.record_requeue(requeued)

@@ -1,0 +1,139 @@
+"""The blocking client's channel on a shared data directory, whose calls reconnect automatically.
+
+The application has not started the broker process, so it should not have to handle its loss.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from minibroker.wire.amqp import spec
+
+from ..channel import Channel
+from ..exceptions import LeaseLost
+from ..lifecycle.channel import ChannelState
+from ..lifecycle.deliveries import DeliveryBuffer
+from ..message import Message
+from ..protocol.deadlines import current_deadline, time_until
+from ..transport.base import Delivery
+
+if TYPE_CHECKING:
+    from ..connection import Connection, Lifecycle
+
+T = TypeVar("T")
+MAX_RECONNECTS = 10
+"""The number of times that one call reconnects. The call itself may be what ends the broker."""
+logger = logging.getLogger("minibroker_client.reconnecting_channel")
+
+
+def open_channel(connection: Connection, confirm: bool) -> Channel:
+    """Open a `ReconnectingChannel`."""
+    return _with_reconnects(
+        connection,
+        connection.call_lifecycle(),
+        lambda: ReconnectingChannel(connection, connection.transport_connection, confirm),
+    )
+
+
+def _with_reconnects(
+    connection: Connection,
+    lifecycle: Lifecycle,
+    call: Callable[[], T],
+    on: Channel | None = None,
+    timeout: float | None = None,
+) -> T:
+    """Repeat a call on a new transport connection for as long as it fails by losing the old one."""
+    for _ in range(MAX_RECONNECTS):
+        transport, raw = lifecycle.transport, None if on is None else on.current
+        try:
+            return call()
+        except connection.recoverable_connection_errors as error:
+            # The channel is checked too, because another thread may be restoring it.
+            is_lost = transport is None or transport.closed or (raw is not None and raw.lost)
+            if lifecycle.closed or not is_lost:
+                raise
+            logger.info("the connection was lost, reconnecting: %s", error)
+        limit = time_until(current_deadline.get()) if timeout is None else timeout
+        if limit is not None:  # even a short timeout must allow a new broker process to start
+            limit = max(limit, connection.parameters.connect_timeout or 0)
+        connection._reconnect(lifecycle, limit)
+    return call()
+
+
+class ReconnectingChannel(Channel):
+    """A channel that repeats a call if the connection is lost before the call has completed.
+
+    Acks and transactions are not repeated, because they belong to the lost connection.
+    """
+
+    __slots__ = ("_send_once",)
+
+    _send_once: Callable[..., object]
+
+    def _repeating(self, call: Callable[[], T], timeout: float | None = None) -> T:
+        if self.lifecycle.closed:
+            return call()
+        return _with_reconnects(self.client, self._connection_lifecycle, call, self, timeout)
+
+    def _choose_send(self, state: ChannelState) -> Callable[..., object]:
+        self._send_once = super()._choose_send(state)
+        return self._send if self.client.buffer is None else self._send_once
+
+    def _send(self, *message: Any) -> object:
+        if not self.transactional:
+            return self._repeating(lambda: self._send_once(*message), *message[5:])
+        if self.current.lost and not self.lifecycle.closed:  # an earlier call has raised the loss
+            self.client._reconnect(self._connection_lifecycle)
+        return self._send_once(*message)
+
+    def publish_record(self, *message: Any, **options: Any) -> None:
+        """Publish like `Channel.publish_record`."""
+        publish = partial(super().publish_record, *message, **options)
+        return publish() if self.transactional else self._repeating(publish, *message[5:6])
+
+    def _call(self, method: spec.MethodRecord) -> Any:
+        return self._repeating(partial(super()._call, method))
+
+    def purge_queue(self, name: str) -> int:
+        """Purge a queue like `Channel.purge_queue`."""
+        return self._repeating(partial(super().purge_queue, name))
+
+    def get(self, queue: str, no_ack: bool = False) -> Message | None:
+        """Fetch a message like `Channel.get`."""
+        return self._repeating(partial(super().get, queue, no_ack))
+
+    def consume(self, queue: str, callback: Callable[[Delivery], None], **options: Any) -> str:
+        """Start a consumer like `Channel.consume`. A lost ack does not end `drain_events`."""
+
+        def deliver(delivery: Delivery) -> None:
+            raw = self.current
+            try:
+                callback(delivery)
+            except LeaseLost as error:
+                if not raw.lost:
+                    raise
+                logger.warning("%s", error)
+
+        return self._repeating(partial(super().consume, queue, deliver, **options))
+
+    def stop_consumer(
+        self, tag: str, buffer: DeliveryBuffer[Any] | None = None, *, dispatch: bool = False
+    ) -> None:
+        """Cancel a consumer like `Channel.stop_consumer`."""
+        self._unless_lost(partial(super().stop_consumer, tag, buffer, dispatch=dispatch))
+
+    def close(self) -> None:
+        """Close the channel like `Channel.close`."""
+        self._unless_lost(super().close)
+
+    def _unless_lost(self, end: Callable[[], None]) -> None:
+        """Call a function whose effect the loss of the connection also has."""
+        transport = self._connection_lifecycle.transport
+        try:
+            end()
+        except self.client.recoverable_connection_errors:
+            if transport is not None and not transport.closed:
+                raise

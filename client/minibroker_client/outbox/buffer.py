@@ -1,0 +1,308 @@
+"""The publish buffer, which stores messages until they are confirmed and resends them as needed.
+
+A buffer with a directory is called an outbox. All state that belongs to one lifecycle of the
+connection is in a `Sender`. A call that began before `Connection.close` still holds the closed
+lifecycle, so it can reopen neither the directory nor the connection.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Mapping
+from contextlib import closing
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any
+
+from minibroker.wire.properties import FIELDS
+
+from ..exceptions import BufferFull
+from ..lifecycle.reconnect import Backoff
+from ..message import copied
+from ..settings.options import parse_number
+from ..transport.base import PropertyValues
+from .expiry import Clock
+from .refusals import RefusedMessage
+from .sender import Sender
+from .spool import StoredMessage
+from .store import MessageStore
+
+if TYPE_CHECKING:
+    from ..channel import Channel
+    from ..connection import Connection, Lifecycle
+
+logger = logging.getLogger("minibroker_client.resilience.buffering.buffer")
+
+OPTIONS = {"max_messages": 10_000, "max_bytes": 64 << 20, "directory": None, "fsync": "always"}
+MAX_NAME_LENGTH = 255
+"""The maximum length of an exchange name or routing key, in bytes."""
+BLOCKED_TIMEOUT = 1.0
+"""Seconds that `flush` waits at a time while the broker blocks publishers."""
+ATTEMPT_SPACING = 5
+"""After a failed connection attempt that took `t` seconds, `publish` starts the next one no sooner
+than `t` times this factor. That limits the share of a publisher's time that is spent connecting.
+"""
+
+
+class Buffer:
+    """The unconfirmed publishes of a connection. Thread-safe."""
+
+    def __init__(self, connection: Connection, options: Mapping[str, Any] | bool) -> None:
+        """Validate the `buffer` transport option. The directory is opened on first use."""
+        settings = _with_defaults(options)
+        self.max_messages: int = parse_number("max_messages", settings["max_messages"])
+        self.max_bytes: int = parse_number("max_bytes", settings["max_bytes"])
+        self.clock = Clock()
+        self._connection = connection
+        self._open_store = partial(MessageStore, settings["directory"], settings["fsync"])
+        self._sender: Sender | None = None
+        self._backoff = Backoff.for_recovery(connection.transport_options)
+        self._next_attempt = 0.0
+        """The earliest monotonic time for the next connection attempt."""
+        self._next_opportunistic_attempt = 0.0
+        """The earliest monotonic time for an attempt by a caller that is not waiting."""
+        self._id_prefix = os.urandom(8).hex()
+        self._ids = count(1)
+
+    def _sender_for(self, lifecycle: Lifecycle) -> Sender:
+        """Return the sender, opening the store if necessary. The caller must hold the lock."""
+        lifecycle.raise_if_closed()
+        sender = self._sender
+        if sender is None or sender.lifecycle is not lifecycle:
+            self.close()  # the connection is being reused while another thread is still closing it
+            store = self._open_store()
+            sender = self._sender = Sender(self._connection, lifecycle, store, self.clock)
+        return sender
+
+    def __len__(self) -> int:
+        """Return the number of stored messages, including the refused ones."""
+        connection, sender = self._connection, self._sender
+        if sender is not None:
+            return len(sender.store)
+        with connection.lock:
+            lifecycle = connection.lifecycle
+            if self._sender is None and (connection.is_closed or lifecycle.closed):
+                with closing(self._open_store()) as store:  # do not leave the directory locked
+                    return len(store)
+            return len((self._sender or self._sender_for(lifecycle)).store)
+
+    @property
+    def refused(self) -> list[RefusedMessage]:
+        """The messages in the outbox that the broker rejects or cannot route, with the reasons."""
+        with self._connection.lock:
+            sender = self._sender
+            if sender is None:
+                return []
+            sender.settle()
+            return sender.outcomes.refusals.in_publish_order()
+
+    def discard(self, refused: RefusedMessage) -> None:
+        """Delete a message listed in `refused` from the outbox."""
+        with self._connection.lock:
+            if self._sender is not None:
+                self._sender.outcomes.remove(refused.key)
+
+    # -- Publishing
+
+    def send(  # noqa: PLR0913 -- the publisher, and the arguments of `Channel.send`
+        self,
+        channel: Channel,
+        lifecycle: Lifecycle,
+        exchange: str,
+        routing_key: str,
+        body: bytes,
+        properties: PropertyValues,
+        mandatory: bool = False,
+        timeout: float | None = None,
+    ) -> None:
+        """Store a message that was published on `channel`, and send it if the broker is reachable.
+
+        An in-memory buffer also raises the error of an earlier message that the broker rejected,
+        such as `MessageNacked`. That message has been discarded.
+
+        Raises:
+            ValueError: A name is longer than 255 bytes. The message was not stored.
+            BufferFull: The buffer is full. The message was not stored.
+            ConnectionLost: The application has closed `lifecycle`, the channel's connection.
+        """
+        for name in (exchange, routing_key):
+            if len(name.encode()) > MAX_NAME_LENGTH:
+                raise ValueError(f"{name[:60]!r}… is longer than {MAX_NAME_LENGTH} bytes")
+        with self._connection.lock:
+            sender = self._sender_for(lifecycle)
+            store = sender.store
+            sender.read_confirms_if_due()
+            sender.retry_refused()
+            if self._is_full(store, len(body)):
+                self._make_room(sender, len(body), timeout)
+            message = self._new_message(exchange, routing_key, body, properties, mandatory)
+            store.save_topology(lifecycle.topology)
+            key = store.add(message)
+            if mandatory:
+                sender.outcomes.set_publisher(key, channel)
+            try:
+                if not sender.send(key, message, timeout):
+                    resume = partial(self.try_to_send, opportunistic=True)
+                    self._connection.call_in_scope(resume, lifecycle=lifecycle)
+            except (TypeError, ValueError):  # this transport can never encode the message
+                sender.outcomes.remove(key)
+                raise
+        sender.outcomes.report(waited=False)
+
+    def _new_message(
+        self, exchange: str, routing_key: str, body: bytes, record: PropertyValues, mandatory: bool
+    ) -> StoredMessage:
+        values = {name: value for name in FIELDS if (value := getattr(record, name)) is not None}
+        if "headers" in values:
+            values["headers"] = copied(values["headers"])  # the caller may modify its own
+        values.setdefault("message_id", f"{self._id_prefix}-{next(self._ids)}")
+        clock = self.clock
+        times = (clock.time(), clock.monotonic()) if "expiration" in values else (0.0, None)
+        return StoredMessage(exchange, routing_key, bytes(body), values, mandatory, *times)
+
+    def _is_full(self, store: MessageStore, size: int) -> bool:
+        return len(store) >= self.max_messages or store.size + size > self.max_bytes
+
+    def _make_room(self, sender: Sender, size: int, timeout: float | None) -> None:
+        """Wait for confirms, then drop optional messages, until a body of `size` bytes fits."""
+        store, refusals = sender.store, sender.outcomes.refusals
+        if sender.has_channel and sender.in_flight:
+            sender.wait_for_confirms(sender.in_flight // 2, timeout)
+            sender.lifecycle.raise_if_closed()
+        while self._is_full(store, size):
+            optional = refusals.oldest_optional()
+            if optional is None:
+                detail = f" ({len(refusals)} rejected by the broker or unroutable)"
+                raise BufferFull(
+                    f"the publish buffer is full: {len(store)} messages of {store.size} bytes are "
+                    f"unconfirmed{detail if refusals else ''}; the limits are "
+                    f"max_messages={self.max_messages} and max_bytes={self.max_bytes}"
+                )
+            logger.warning(
+                "the outbox is full: dropped an undeliverable message to exchange %r with "
+                "routing key %r", optional.exchange, optional.routing_key,
+            )  # fmt: skip
+            sender.outcomes.remove(optional.key)
+
+    # -- Connecting
+
+    def try_to_send(self, opportunistic: bool = False) -> bool:
+        """Resume sending, with one connection attempt if that is necessary and due.
+
+        Args:
+            opportunistic: The caller is not waiting for the broker, so make fewer attempts.
+
+        Returns:
+            Whether the connection is open.
+
+        Raises:
+            ConnectionLost: The application closed the connection during the call.
+        """
+        connection = self._connection
+        lifecycle = connection.call_lifecycle()
+        with connection.lock:
+            lifecycle.raise_if_closed()
+            if lifecycle.connected:
+                sender = self._sender_for(lifecycle)
+                if not sender.has_channel:
+                    sender.restart()
+                return True
+            due = self._next_opportunistic_attempt if opportunistic else self._next_attempt
+            return self.clock.monotonic() >= due and self._reconnect_once(lifecycle)
+
+    def _reconnect_once(self, lifecycle: Lifecycle) -> bool:
+        connection, started = self._connection, self.clock.monotonic()
+        try:
+            connection.call_in_scope(connection.reconnect_once, lifecycle=lifecycle)
+        except connection.recoverable_connection_errors as error:
+            lifecycle.raise_if_closed()
+            now = self.clock.monotonic()
+            self._next_attempt = now + self._backoff.next_delay(connection.url_count)
+            spaced = started + (now - started) * ATTEMPT_SPACING
+            self._next_opportunistic_attempt = max(self._next_attempt, spaced)
+            logger.info("the broker is unreachable: %s", error)
+            return False
+        self._backoff.reset()
+        return True
+
+    def on_connected(self, lifecycle: Lifecycle) -> None:
+        """Send the stored messages, after the declarations have been restored on a connection."""
+        with self._connection.lock:
+            sender = self._sender_for(lifecycle)
+            sender.store.adopt_unowned()
+            sender.restart(reconnected=True)
+
+    # -- Waiting and closing
+
+    def flush(self, timeout: float | None = None) -> None:
+        """Block until all messages are confirmed or refused, reconnecting as often as necessary.
+
+        The error for a refused message is raised once. Later calls do not wait for that message.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Raises:
+            MessageNacked: The broker nacked a message.
+            MessageReturned: A mandatory message was unroutable and no callback handled it.
+            ChannelException: A message made the broker close the channel.
+            TimeoutError: The timeout expired first. The unconfirmed messages stay in the buffer.
+        """
+        self._connection.call_in_scope(partial(self._flush, timeout), timeout)
+
+    def _flush(self, timeout: float | None) -> None:
+        connection, clock = self._connection, self.clock
+        end = None if timeout is None else clock.monotonic() + timeout
+        with connection.lock:
+            sender = self._sender_for(connection.call_lifecycle())
+            sender.settle()
+            sender.retry_refused()
+        while _expects_confirms(sender):
+            left = None if end is None else end - clock.monotonic()
+            if left is not None and left <= 0:
+                raise TimeoutError(
+                    f"{len(sender.store)} messages were not confirmed within {timeout} seconds"
+                )
+            if not self.try_to_send():
+                delay = max(0.0, self._next_attempt - clock.monotonic())
+                connection.sleep(delay if left is None else min(delay, left))
+                continue
+            with connection.lock:
+                sender.send_unsent(BLOCKED_TIMEOUT if left is None else min(left, BLOCKED_TIMEOUT))
+            sender.wait_for_confirms(0, left)
+        sender.outcomes.report(waited=True)
+
+    def close(self) -> None:
+        """Release the store of a closed connection. An outbox retains its unconfirmed messages."""
+        with self._connection.lock:
+            sender = self._sender
+            if sender is not None and sender.lifecycle.closed:
+                self._sender = None
+                sender.close()
+
+    def forked(self) -> None:
+        """Start afresh in a forked child. The stored messages belong to the parent."""
+        self._sender = None
+        self._id_prefix = os.urandom(8).hex()
+        self._next_attempt = self._next_opportunistic_attempt = 0.0
+
+
+def _expects_confirms(sender: Sender) -> bool:
+    expects = sender.expects_confirms
+    sender.lifecycle.raise_if_closed()  # afterwards, because closing empties an outbox's store
+    return expects
+
+
+def _with_defaults(options: object) -> dict[str, Any]:
+    """Add the defaults to the `buffer` transport option. Raises `ValueError` if it is invalid."""
+    if options is True:
+        return dict(OPTIONS)
+    if not isinstance(options, Mapping):
+        raise ValueError(
+            f"buffer must be True or a dict with keys from {list(OPTIONS)}, got {options!r}"
+        )
+    for name in options:
+        if name not in OPTIONS:
+            raise ValueError(f"unknown buffer option {name!r} (available: {', '.join(OPTIONS)})")
+    return {**OPTIONS, **options}

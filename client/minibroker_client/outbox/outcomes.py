@@ -1,0 +1,140 @@
+"""The handling of buffered messages that the broker has confirmed, rejected or returned.
+
+An in-memory buffer reports a rejected message to the application and discards it. An outbox is
+responsible for a message until it reaches a queue, so a rejected or unroutable message stays in it
+and is retried.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+from ..exceptions import ChannelException, MessageNacked
+from ..transport.base import Returned
+from .expiry import Clock
+from .refusals import Refusals
+from .spool import StoredMessage
+from .store import MessageStore
+
+if TYPE_CHECKING:
+    from ..channel import Channel
+    from ..connection import Connection
+
+
+class Outcomes:
+    """Applies the broker's replies to a store, and reports the failures to the application.
+
+    The caller must hold the connection's lock, except for `report`. A `changes` argument is the
+    value of `Topology.changes` at the time of the publish.
+    """
+
+    def __init__(self, connection: Connection, store: MessageStore, clock: Clock) -> None:
+        self._connection = connection
+        self._store = store
+        self._clock = clock
+        self.refusals = Refusals()
+        self._publishers: dict[int, Channel] = {}
+        """The channel that published each mandatory message, by key."""
+        self._nacked: dict[int, StoredMessage] = {}
+        """The messages whose nack has not been raised yet, by key."""
+        self._errors: dict[int, Exception] = {}
+        """The other errors that have not been raised yet, by key."""
+        self._returns: deque[tuple[int, Channel, Returned]] = deque()
+        """The returned mandatory messages that have not been reported yet."""
+
+    def set_publisher(self, key: int, channel: Channel) -> None:
+        """Record the channel that is notified if a mandatory message is returned."""
+        self._publishers[key] = channel
+
+    def remove(self, key: int) -> None:
+        """Delete a message that was confirmed, passed back to the application, or dropped."""
+        self._store.remove(key)
+        self.refusals.remove(key)
+        self._publishers.pop(key, None)
+        if self._store.is_durable:  # these are obsolete, and would pile up if no caller ever waits
+            self._nacked.pop(key, None)
+            self._errors.pop(key, None)
+
+    def on_rejected(
+        self, key: int, message: StoredMessage, error: Exception | None, changes: int
+    ) -> None:
+        """Handle a message that was rejected with `error`, or nacked if that is `None`."""
+        if self._should_report(key):
+            if error is None:
+                self._nacked[key] = message
+            else:
+                self._errors[key] = error
+        if self._store.is_durable:
+            reason = "the broker rejected the message (basic.nack)" if error is None else str(error)
+            closes = isinstance(error, ChannelException)
+            self.refusals.add(key, message, reason, changes, self._clock.monotonic(), closes=closes)
+        else:
+            self.remove(key)
+
+    def on_returned(
+        self, key: int, message: StoredMessage, returned: Returned, changes: int
+    ) -> None:
+        """Handle a message that the broker could not route to any queue."""
+        channel = self._channel_to_notify(key) if message.mandatory else None
+        is_handled = channel is not None and channel.has_return_callbacks
+        if channel is not None and (is_handled or self._should_report(key)):
+            self._returns.append((key, channel, returned))
+        if self._store.is_durable:
+            reason = f"the message is unroutable ({returned.reply_text})"
+            now = self._clock.monotonic()
+            self.refusals.add(key, message, reason, changes, now, quiet=is_handled)
+        else:
+            self.remove(key)
+
+    def on_missing_exchange(self, exchange: str, reason: str, changes: int) -> None:
+        """Mark all outbox messages for a missing exchange as refused, without publishing each."""
+        if not self._store.is_durable:
+            return
+        now = self._clock.monotonic()
+        for key, message in self._store.pending():
+            if message.exchange == exchange and key not in self.refusals:
+                self.refusals.add(key, message, reason, changes, now, closes=True)
+
+    def _should_report(self, key: int) -> bool:
+        """Return whether this is the first failure of a message that this connection published."""
+        return key not in self.refusals and key not in self._store.adopted
+
+    def _channel_to_notify(self, key: int) -> Channel | None:
+        """Return a message's publisher or, for an adopted one, a channel that handles returns."""
+        if key in self._publishers:
+            return self._publishers[key]
+        handlers = [each for each in self._connection.open_channels() if each.has_return_callbacks]
+        return max(handlers, key=attrgetter("channel_id"), default=None)
+
+    def report(self, waited: bool) -> None:
+        """Run the return callbacks and raise the oldest failure, in an application thread.
+
+        A failed message in an outbox is not lost, so its error is raised only if the caller has
+        `waited` for confirms.
+        """
+        while self._returns:
+            try:
+                key, channel, returned = self._returns.popleft()
+            except IndexError:  # another thread took the last one
+                break
+            error = channel.dispatch_return(returned)
+            with self._connection.lock:
+                if error is None:
+                    self.remove(key)
+                else:
+                    self._errors[key] = error
+        if (self._nacked or self._errors) and (waited or not self._store.is_durable):
+            with self._connection.lock:
+                self._raise_first()
+
+    def _raise_first(self) -> None:
+        nacked, self._nacked = list(self._nacked.values()), {}
+        if nacked:
+            raise MessageNacked(
+                f"the broker rejected {len(nacked)} messages, the first to exchange "
+                f"{nacked[0].exchange!r} with routing key {nacked[0].routing_key!r}"
+            )
+        if self._errors:
+            raise self._errors.pop(next(iter(self._errors)))

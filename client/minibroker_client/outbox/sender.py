@@ -1,0 +1,435 @@
+"""Publishes a buffer's stored messages in order on one confirm channel, and resends them.
+
+The rules follow RabbitMQ's "Reliability Guide": a message that was unconfirmed when the connection
+was lost may have arrived, so it is resent with the same `message_id`. If the broker closes the
+channel, the error does not identify the message that caused it, so the unconfirmed messages are
+resent one at a time.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING
+
+from minibroker.common.real_time import monotonic
+from minibroker.wire.amqp.spec import ConfirmSelect
+
+from ..exceptions import ChannelException, NotFound, PublisherBlocked, PublisherRefused
+from ..lifecycle.publishes import MandatoryPublishes, PublishTracker
+from ..lifecycle.recovery import restore_topology
+from ..lifecycle.steps import as_socket_channel, run
+from ..protocol.shell import SendTimeout
+from ..transport.background import background
+from ..transport.base import Connection as TransportConnection
+from ..transport.base import Listener, Returned
+from .expiry import Clock, with_remaining_ttl
+from .outcomes import Outcomes
+from .refusals import RefusedMessage
+from .spool import StoredMessage
+from .store import MessageStore
+
+if TYPE_CHECKING:
+    from ..connection import Connection, Lifecycle
+
+logger = logging.getLogger("minibroker_client.resilience.buffering.sender")
+DEFAULT_WINDOW = 1000
+"""The number of unconfirmed publishes at which sending waits, unless `confirm_window` is set."""
+READ_CONFIRMS_EVERY = 64
+"""The number of unconfirmed publishes between two non-blocking reads of confirms."""
+POLL_INTERVAL = 0.05
+"""Seconds between the background thread's checks for confirms."""
+
+
+@dataclass(slots=True, eq=False)
+class Attempt:
+    """One publish of a stored message."""
+
+    key: int
+    changes: int
+    """The value of `Topology.changes` at the time of the publish."""
+    mandatory: MandatoryPublishes | None
+    """The tracker's record, if the broker may return the message."""
+
+
+class ConfirmChannel:
+    """A transport channel in confirm mode, and the stored messages in flight on it."""
+
+    def __init__(self, transport: TransportConnection) -> None:
+        self.raw = transport.channel(Listener(self._on_returned, at_once=True))
+        self.tracker = PublishTracker.of(self.raw)
+        self.attempts: dict[int, Attempt] = {}
+        """The publishes whose confirm has not been processed, by sequence number."""
+        self.raw.call(ConfirmSelect())
+
+    def _on_returned(self, returned: Returned) -> None:
+        self.tracker.record_return(returned)
+
+
+class Sender:
+    """Sends the messages of one store during one lifecycle of a connection. It never connects.
+
+    The caller must hold the connection's lock, unless a method is documented as thread-safe.
+    """
+
+    def __init__(
+        self, connection: Connection, lifecycle: Lifecycle, store: MessageStore, clock: Clock
+    ) -> None:
+        self.lifecycle = lifecycle
+        self.store = store
+        self.outcomes = Outcomes(connection, store, clock)
+        self._connection = connection
+        self._connection_errors = connection.recoverable_connection_errors
+        self._clock = clock
+        self._window = connection.confirm_window or DEFAULT_WINDOW
+        self._channel: ConfirmChannel | None = None
+        self._unsent: deque[int] = deque()
+        """The keys of the messages to send next, as soon as the broker accepts publishes."""
+
+    @property
+    def has_channel(self) -> bool:
+        """Whether the confirm channel is open. If it is not, call `restart`."""
+        channel = self._channel
+        return channel is not None and not channel.raw.closed
+
+    @property
+    def in_flight(self) -> int:
+        """The number of publishes whose confirm has not been processed."""
+        channel = self._channel
+        return 0 if channel is None else len(channel.attempts)
+
+    @property
+    def expects_confirms(self) -> bool:
+        """Whether any message is in flight, or is still to be sent and has not been refused."""
+        return len(self.store) > len(self.outcomes.refusals) or self.in_flight > 0
+
+    # -- Publishing
+
+    def send(self, key: int, message: StoredMessage, limit: float | None = None) -> bool:
+        """Publish a newly stored message, or queue it. Return `False` if there is no open channel.
+
+        `limit` is the longest wait for a stalled socket or a full confirm window, in seconds.
+        Raises `TypeError` or `ValueError` if the transport cannot encode the message.
+        """
+        channel = self._channel
+        if channel is None or channel.raw.closed:
+            return False
+        if self._unsent:
+            self._unsent.append(key)
+            self.send_unsent(0, limit)
+            return True
+        try:
+            self._publish(channel, key, message, 0, limit)
+        except PublisherBlocked:
+            self._unsent.append(key)
+        except self._connection_errors as error:
+            self._on_connection_lost(error)
+        except ChannelException as error:
+            self._on_channel_error(error, key)
+        return True
+
+    def send_unsent(self, timeout: float = 0, limit: float | None = None) -> None:
+        """Publish the queued messages, waiting up to `timeout` seconds for a blocked broker."""
+        try:
+            self._publish_unsent(timeout, limit)
+        except self._connection_errors as error:
+            self._on_connection_lost(error)
+        except ChannelException as error:
+            self._on_channel_error(error, self._unsent[0])
+
+    def _publish_unsent(self, timeout: float, limit: float | None = None) -> None:
+        channel, unsent = self._channel, self._unsent
+        while unsent and channel is not None:
+            message = self.store.get(unsent[0])
+            if message is not None:
+                try:
+                    self._publish(channel, unsent[0], message, timeout, limit)
+                except PublisherRefused:  # raised without waiting, so avoid a busy loop
+                    self._connection.sleep(timeout)
+                    return
+                except PublisherBlocked:
+                    return
+                except (TypeError, ValueError) as error:
+                    changes = self.lifecycle.topology.changes
+                    self.outcomes.on_rejected(unsent[0], message, error, changes)
+            unsent.popleft()
+
+    def _publish(
+        self,
+        channel: ConfirmChannel,
+        key: int,
+        message: StoredMessage,
+        timeout: float | None,
+        limit: float | None = None,
+    ) -> None:
+        expires = bool(message.published_at)
+        values = with_remaining_ttl(message, self._clock) if expires else message.properties
+        if values is None:
+            logger.info(
+                "dropped buffered message %r: it expired before it could be sent",
+                message.properties["message_id"],
+            )
+            self.outcomes.remove(key)
+            return
+        if len(channel.attempts) >= self._window and not self._wait_for_window(channel, limit):
+            raise PublisherBlocked("the confirm window is full")
+        raw, tracker = channel.raw, channel.tracker
+        if limit and (socket := as_socket_channel(raw)) is not None and not socket.is_blocked:
+            timeout = limit
+        content = message.exchange, message.routing_key, message.body, raw.properties(values)
+        mandatory = tracker.expect_return(*content) if self._is_mandatory(message) else None
+        attempt = Attempt(key, self.lifecycle.topology.changes, mandatory)
+        try:
+            number = raw.publish(*content, mandatory is not None, timeout)
+        except SendTimeout as error:  # the rest is sent in the background, so do not send it again
+            channel.attempts[error.number] = attempt
+            return
+        except BaseException:
+            if mandatory is not None:
+                tracker.finish(mandatory, confirmed=False)
+            raise
+        channel.attempts[number] = attempt
+        if len(channel.attempts) >= self._window:
+            self._wait_for_window(channel, limit)
+
+    def _wait_for_window(self, channel: ConfirmChannel, limit: float | None) -> bool:
+        """Wait for half of the confirm window. Return `False` if the call's deadline has passed."""
+        try:
+            channel.raw.wait_for_answers(self._window // 2, limit or self._connection.time_left())
+        except TimeoutError:
+            return False
+        self.settle()
+        return True
+
+    def _is_mandatory(self, message: StoredMessage) -> bool:
+        """Return whether to set `mandatory`. An outbox needs it to detect unroutable messages."""
+        if message.mandatory or not self.store.is_durable:
+            return message.mandatory
+        # RabbitMQ's plugin returns every delayed message, although it delivers the message later.
+        is_delayed = "x-delay" in message.properties.get("headers", ())
+        return self._connection.capabilities.returns and not is_delayed
+
+    # -- Confirms
+
+    def read_confirms_if_due(self) -> None:
+        """Read and process confirms without blocking, if enough publishes are in flight."""
+        channel = self._channel
+        if channel is None or (len(channel.attempts) + 1) % READ_CONFIRMS_EVERY:
+            return
+        if not channel.raw.closed:
+            # `TimeoutError` means that confirms are missing. The next publish detects other errors.
+            with suppress(*self._connection_errors, ChannelException):
+                channel.raw.wait_for_answers(0, 0)
+        self.settle()
+
+    def wait_for_confirms(self, outstanding: int, timeout: float | None) -> None:
+        """Wait up to `timeout` until at most `outstanding` publishes are in flight. Thread-safe."""
+        channel = self._channel
+        if channel is None:
+            return
+        try:
+            channel.raw.wait_for_answers(outstanding, timeout)
+        except TimeoutError:
+            pass
+        except self._connection_errors as error:
+            self._on_connection_lost(error)
+        except ChannelException as error:
+            with self._connection.lock:
+                if self._channel is channel:
+                    self._on_channel_error(error)
+        self.settle()
+
+    def settle(self) -> None:
+        """Process the confirms that have already been read. Thread-safe."""
+        with self._connection.lock:
+            if self._channel is not None:
+                self._settle(self._channel)
+
+    def _settle(self, channel: ConfirmChannel) -> None:
+        for number, attempt in list(channel.attempts.items()):
+            try:
+                acked = channel.raw.answer(number)  # this may call a backend, which may be down
+            except self._connection_errors:
+                return  # the next connection resends the rest
+            if acked is None:
+                continue  # confirms may arrive in any order
+            del channel.attempts[number]
+            key, mandatory = attempt.key, attempt.mandatory
+            returned = None if mandatory is None else channel.tracker.finish(mandatory)
+            message = self.store.get(key)
+            if message is None:
+                continue
+            if returned is not None:
+                self.outcomes.on_returned(key, message, returned, attempt.changes)
+            elif acked:
+                self.outcomes.remove(key)
+            else:
+                self.outcomes.on_rejected(key, message, None, attempt.changes)
+
+    # -- Recovery
+
+    def restart(self, reconnected: bool = False) -> None:
+        """Resend the unconfirmed messages on a new channel.
+
+        After a reconnect, the messages that have closed a channel before are retried as well.
+        """
+        channel, self._channel = self._channel, None
+        if channel is not None:  # do not resend messages that were confirmed before the loss
+            self._settle(channel)
+        self._unsent.clear()
+        if not len(self.store):
+            return
+        if self.store.adopted:
+            run(restore_topology(self.store.saved_topology(), self.lifecycle.open_transport()))
+        refused = self.outcomes.refusals.in_publish_order() if reconnected else []
+        try:
+            self._resend()
+            self._retry_in_isolation(refused)
+        except self._connection_errors as error:
+            self._on_connection_lost(error)
+
+    def _resend(self) -> None:
+        """Publish all stored messages on a new channel, except those known to close it."""
+        refused = self.outcomes.refusals.by_key
+        while True:
+            self._channel = self._open_channel()
+            self._unsent = deque(
+                key
+                for key, _ in self.store.pending()
+                if key not in refused or not refused[key].closes
+            )
+            try:
+                self._publish_unsent(0)
+            except ChannelException as error:
+                self._isolate_cause(error, self._unsent[0])
+            else:
+                return
+
+    def _open_channel(self) -> ConfirmChannel:
+        channel = ConfirmChannel(self.lifecycle.open_transport())
+        if self.store.is_durable and self._connection.capabilities.asynchronous:
+            background.add(self)
+        return channel
+
+    def _on_connection_lost(self, error: BaseException) -> None:
+        self.settle()
+        count = len(self.store)
+        if count and not self.lifecycle.closed:
+            logger.warning("%d buffered messages will be sent after reconnecting: %s", count, error)
+
+    def _on_channel_error(self, error: ChannelException, key: int | None = None) -> None:
+        """Identify the message that made the broker close the channel, and resend the others."""
+        try:
+            self._isolate_cause(error, key)
+            self._resend()
+        except self._connection_errors as lost:
+            self._on_connection_lost(lost)
+
+    def _isolate_cause(self, error: ChannelException, key: int | None) -> None:
+        """Resend the unconfirmed messages one at a time, until the broker closes a channel again.
+
+        `key` identifies the message whose publish raised `error`, if a publish raised it.
+        """
+        channel, self._channel = self._channel, None
+        suspects = []
+        if channel is not None:
+            self._settle(channel)
+            suspects = [each.key for each in channel.attempts.values()]
+        if key is not None and key not in suspects:
+            suspects.append(key)
+        if not suspects:
+            raise error
+        self._send_one_by_one(suspects)
+
+    def _send_one_by_one(self, keys: Iterable[int]) -> ChannelException | None:
+        """Publish on a separate channel and await each confirm. Return the error that closed it."""
+        channel = self._open_channel()
+        for key in keys:
+            message = self.store.get(key)
+            if message is None:
+                continue
+            changes = self.lifecycle.topology.changes
+            try:
+                self._publish(channel, key, message, None)
+                channel.raw.wait_for_answers(0)
+            except ChannelException as error:
+                self.outcomes.on_rejected(key, message, error, changes)
+                if isinstance(error, NotFound):
+                    self.outcomes.on_missing_exchange(message.exchange, str(error), changes)
+                return error
+            except (TypeError, ValueError) as error:
+                self.outcomes.on_rejected(key, message, error, changes)
+            self._settle(channel)
+        channel.raw.close()
+        return None
+
+    # -- Retrying refused messages
+
+    def retry_refused(self) -> None:
+        """Resend the refused messages whose retry is due."""
+        channel, refusals = self._channel, self.outcomes.refusals
+        if not refusals.by_key or channel is None or channel.raw.closed:
+            return
+        due = refusals.due(self.lifecycle.topology.changes, self._clock.monotonic())
+        if not due:
+            return
+        queued = {each.key for each in channel.attempts.values()} | set(self._unsent)
+        self._unsent += [each.key for each in due if not each.closes and each.key not in queued]
+        self.send_unsent()
+        try:
+            self._retry_in_isolation(due)
+        except self._connection_errors as error:
+            self._on_connection_lost(error)
+
+    def _retry_in_isolation(self, refused: list[RefusedMessage]) -> None:
+        """Resend the messages in `refused` that have closed a channel, on separate channels."""
+        by_exchange: dict[str, list[int]] = {}
+        for each in refused:
+            if each.closes:
+                by_exchange.setdefault(each.exchange, []).append(each.key)
+        for keys in by_exchange.values():
+            remaining = iter(keys)
+            while (error := self._send_one_by_one(remaining)) and not isinstance(error, NotFound):
+                pass  # continue with the next message, unless the exchange is missing
+
+    def close(self) -> None:
+        """Close the store. An outbox retains the unconfirmed messages."""
+        store, self._channel = self.store, None
+        if store.is_durable:
+            background.remove(self)
+        elif len(store):
+            logger.warning(
+                "%d unconfirmed messages were discarded when the connection closed", len(store)
+            )
+        store.close()
+
+    # -- `PolledConnection`. A message leaves the outbox as soon as it is confirmed, because the
+    # process may exit before the application's next call.
+
+    def poll(self, now: float) -> bool:
+        """Process the confirms that have been read, and return whether there were any."""
+        channel, lock = self._channel, self._connection.lock
+        if channel is None or not channel.attempts or not lock.acquire(blocking=False):
+            return False
+        try:
+            before = len(channel.attempts)
+            self._settle(channel)
+            return len(channel.attempts) < before
+        finally:
+            lock.release()
+
+    def next_poll_time(self) -> float:
+        """Return the monotonic time at which the next poll is due."""
+        return monotonic() + POLL_INTERVAL if self.in_flight else inf
+
+    def flush_at_exit(self) -> None:
+        """Delete the confirmed messages, because the process is exiting."""
+        self.poll(0)
+
+    def forked(self) -> None:
+        """Leave the messages in flight to the parent process."""
+        self._channel = None

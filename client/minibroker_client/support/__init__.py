@@ -1,0 +1,1 @@
+"""Small internal helpers that the blocking client, the asyncio client and the backends share."""

@@ -1,0 +1,172 @@
+"""A database that is dropped or restored from a backup while clients are connected."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker_client import exceptions
+from minibroker_client.backends.core.driver import DriverError
+from minibroker_client.backends.core.topology import entity_key
+from minibroker_client.backends.mongodb import change_history, transport
+
+from ...transport.clients import TransportClient
+from ..drivers import declare
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from minibroker_client.backends.mongodb import MongoDriver
+    from minibroker_client.transport.base import Address
+
+    from .conftest import OpenDriver
+
+    Change = Callable[[MongoDriver, str], None]
+
+LOST = "dropped or restored from a backup"
+MAX_STAMPS = 4
+
+
+@pytest.fixture(autouse=True)
+def short_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(change_history, "MAX_STAMPS", MAX_STAMPS)
+
+
+def topology_collection(driver: MongoDriver) -> Any:
+    return driver._topology_collection._collection
+
+
+def back_up(driver: MongoDriver) -> Callable[[], None]:
+    """Copy the topology, and return a function that restores the copy."""
+    collection = topology_collection(driver)
+    documents = list(collection.find())
+
+    def restore() -> None:
+        collection.delete_many({})
+        if documents:
+            collection.insert_many(documents)
+
+    return restore
+
+
+def add(driver: MongoDriver, name: str) -> None:
+    driver.topology.add(entity_key("q", name), "{}")
+
+
+def add_as_older_client(driver: MongoDriver, name: str) -> None:
+    collection = topology_collection(driver)
+    collection.insert_one({"kind": "fact", "key": entity_key("q", name), "value": "{}"})
+    collection.update_one({"_id": "version"}, {"$inc": {"changes": 1}}, upsert=True)
+
+
+by_each_client = pytest.mark.parametrize("change", [add, add_as_older_client])
+
+
+@pytest.mark.parametrize("operation", ["version", "load", "add", "remove"])
+def test_every_topology_operation_reports_a_dropped_collection(
+    open_driver: OpenDriver, operation: str
+) -> None:
+    driver = open_driver()
+    add(driver, "q")
+    topology_collection(driver).drop()
+    arguments = {"add": ("k", "v"), "remove": (["k"],)}.get(operation, ())
+    with pytest.raises(DriverError, match=LOST):
+        getattr(driver.topology, operation)(*arguments)
+    open_driver().topology.version()
+
+
+@by_each_client
+@pytest.mark.parametrize("in_backup", [0, 1], ids=["emptied", "restored"])
+def test_a_rollback_is_detected_whatever_the_counter_has_reached_since(
+    in_each_format: OpenDriver, change: Change, in_backup: int
+) -> None:
+    writer = in_each_format()
+    for number in range(in_backup):
+        change(writer, f"kept{number}")
+        writer.topology.version()
+    restore = back_up(writer)
+    change(writer, "lost")
+    readers = [in_each_format() for _ in range(3)]
+    for reader in readers:
+        reader.topology.version()
+    restore()
+    writer = in_each_format()
+    for number, reader in enumerate(readers):  # the counter is lower, the same, and higher
+        with pytest.raises(DriverError, match=LOST):
+            reader.topology.version()
+        change(writer, f"new{number}")
+
+
+@by_each_client
+def test_a_dropped_collection_is_detected_after_any_number_of_changes(
+    open_driver: OpenDriver, change: Change
+) -> None:
+    reader, writer = open_driver(), open_driver()
+    change(reader, "lost")
+    reader.topology.version()
+    topology_collection(writer).drop()
+    for number in range(2 * MAX_STAMPS):
+        change(writer, f"new{number}")
+        writer.topology.version()
+    with pytest.raises(DriverError, match=LOST):
+        reader.topology.version()
+
+
+@by_each_client
+def test_ordinary_changes_are_never_reported_as_a_loss(
+    open_driver: OpenDriver, change: Change
+) -> None:
+    reader, writer = open_driver(), open_driver()
+    for count in range(1, MAX_STAMPS + 2):
+        for number in range(count):
+            change(writer, f"q{count}.{number}")
+            writer.topology.version()
+        assert reader.topology.version() == writer.topology.version()
+    writer.topology.remove(list(writer.topology.load()))
+    assert reader.topology.load() == writer.topology.load()
+    assert len(topology_collection(reader).find_one("version")["stamps"]) == MAX_STAMPS
+
+
+def test_readers_of_the_same_older_clients_change_add_only_one_stamp(
+    open_driver: OpenDriver,
+) -> None:
+    readers = [open_driver(), open_driver()]
+    add_as_older_client(readers[0], "q")
+    collection = topology_collection(readers[0])
+    document = collection.find_one("version")
+    for reader in readers:
+        reader._topology_collection.history.observe(document)
+    assert len(collection.find_one("version")["stamps"]) == 1
+
+
+@pytest.mark.parametrize("is_detected", [False, True])
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_messages_published_before_the_loss_is_detected_are_kept(
+    address: Address, is_detected: bool, exclusive: bool
+) -> None:
+    publisher: Any = TransportClient(transport, address)
+    with closing(publisher.connection):
+        driver = publisher.connection.remote.driver
+        driver.features = replace(driver.features, refresh=3600)
+        publisher.channel.declare_queue("q", exclusive=exclusive)
+        topology_collection(driver).drop()
+        publisher.channel.publish("", "q", b"confirmed", publisher.channel.properties({}))
+        if is_detected:
+            with pytest.raises(exceptions.ConnectionForced, match=LOST):
+                publisher.channel.declare_queue("other")
+    consumer = TransportClient(transport, address)
+    with closing(consumer.connection):
+        assert consumer.channel.declare_queue("q").message_count == 1
+
+
+def test_declare_recreates_the_indexes_of_a_dropped_collection(in_each_format: OpenDriver) -> None:
+    driver = in_each_format()
+    declare(driver)
+    indexes = driver.messages.index_information()
+    driver.messages.drop()
+    declare(driver)
+    assert driver.messages.index_information() == indexes
+    assert len(indexes) > 1

@@ -1,0 +1,159 @@
+"""Connecting with a credentials file or an NKey, to servers that are configured for them."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import sys
+from contextlib import closing
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote
+
+import pytest
+
+from minibroker_client import Connection, Queue
+from minibroker_client.backends.core.driver import DriverError
+from minibroker_client.backends.nats import NatsDriver
+
+from .conftest import address_at
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from .conftest import ConfiguredServer
+
+nkeys = pytest.importorskip("nkeys")
+UNLIMITED = {"subs": -1, "data": -1, "payload": -1}
+UNUSED_PORT = 1
+"""For invalid options, which are rejected before the client connects."""
+
+
+class Key:
+    """A key pair that is derived from a name."""
+
+    def __init__(self, name: str, role: int = nkeys.PREFIX_BYTE_USER) -> None:
+        seed = nkeys.encode_seed(hashlib.sha256(name.encode()).digest(), role)
+        self.pair = nkeys.from_seed(seed)
+        self.seed, self.public = seed.decode(), self.pair.public_key.decode()
+
+    def issue(self, subject: Key, kind: str, **claims: Any) -> str:
+        """Return a JWT for `subject`, signed with this key."""
+        header = {"typ": "JWT", "alg": "ed25519-nkey"}
+        nats = {"type": kind, "version": 2, **claims}
+        body = {"iat": 1, "iss": self.public, "sub": subject.public, "nats": nats}
+        signed = ".".join(base64url(json.dumps(part).encode()) for part in (header, body))
+        return f"{signed}.{base64url(self.pair.sign(signed.encode()))}"
+
+
+def base64url(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+def write_credentials(path: Path, jwt: str, seed: str, newline: str = "\n") -> Path:
+    lines = [
+        "-----BEGIN NATS USER JWT-----", jwt, "------END NATS USER JWT------", "",
+        "-----BEGIN USER NKEY SEED-----", seed, "------END USER NKEY SEED------", "",
+    ]  # fmt: skip
+    path.write_bytes(newline.join(lines).encode())
+    return path
+
+
+def assert_delivers(url: str, **options: Any) -> None:
+    with Connection(url, transport_options={"max_retries": 0, **options}) as connection:
+        jobs = Queue("jobs")(connection.default_channel)
+        connection.Producer().publish("job", routing_key="jobs", declare=[jobs])
+        assert jobs.get(no_ack=True).payload == "job"
+
+
+def test_a_credentials_file_authenticates_in_operator_mode(
+    server: ConfiguredServer, tmp_path: Path
+) -> None:
+    operator = Key("operator", nkeys.PREFIX_BYTE_OPERATOR)
+    system, account = (Key(name, nkeys.PREFIX_BYTE_ACCOUNT) for name in ("system", "account"))
+    limits = {**UNLIMITED, "conn": -1, "disk_storage": -1, "streams": -1, "consumer": -1}
+    server.configure(
+        operator=operator.issue(operator, "operator"),
+        system_account=system.public,
+        resolver="MEMORY",
+        resolver_preload={
+            system.public: operator.issue(system, "account"),
+            account.public: operator.issue(account, "account", limits=limits),
+        },
+    )
+    server.start()
+    user = Key("user")
+    jwt = account.issue(user, "user", **UNLIMITED)
+    unix = write_credentials(tmp_path / "unix.creds", jwt, user.seed)
+    windows = write_credentials(tmp_path / "with crlf.creds", jwt, user.seed, "\r\n")
+    assert_delivers(server.url, user_credentials=unix)
+    assert_delivers(f"{server.url}?user_credentials={quote(str(windows))}")
+    wrong = write_credentials(tmp_path / "wrong.creds", jwt, Key("other").seed)
+    with pytest.raises(DriverError, match="Authorization Violation: .* option user_credentials"):
+        NatsDriver(address_at(server.port, user_credentials=wrong))
+    with pytest.raises(DriverError, match="Authorization Violation: .* options user_credentials"):
+        NatsDriver(address_at(server.port))
+
+
+def test_an_nkey_authenticates_from_a_file_or_a_string(
+    server: ConfiguredServer, tmp_path: Path
+) -> None:
+    user, file = Key("user"), tmp_path / "user.nk"
+    server.configure(authorization={"users": [{"nkey": user.public}]})
+    server.start()
+    file.write_text(f"{user.seed}\n")
+    assert_delivers(server.url, nkeys_seed=str(file))
+    assert_delivers(f"{server.url}?nkeys_seed={quote(str(file))}")
+    assert_delivers(server.url, nkeys_seed_str=user.seed)
+    with closing(NatsDriver(address_at(server.port, query="nkeys_seed=missing", nkeys_seed=file))):
+        pass  # the option overrides the URL
+    with pytest.raises(DriverError, match="Authorization Violation: .* option nkeys_seed_str"):
+        NatsDriver(address_at(server.port, nkeys_seed_str=Key("other").seed))
+
+
+@pytest.mark.parametrize("option", ["user_credentials", "nkeys_seed"])
+def test_a_missing_file_is_named(option: str, tmp_path: Path) -> None:
+    with pytest.raises(FileNotFoundError, match=f"option {option}: .*missing' cannot be read"):
+        NatsDriver(address_at(UNUSED_PORT, "", "", **{option: tmp_path / "missing"}))
+
+
+@pytest.mark.parametrize(
+    ("option", "text", "cause"),
+    [
+        ("user_credentials", Key("user").seed, "contains no user JWT"),
+        ("user_credentials", "-----BEGIN NATS USER JWT-----\na.b.c\n", "no NKey user seed"),
+        ("nkeys_seed", Key("user").public, "no NKey user seed"),
+        ("nkeys_seed", Key("account", nkeys.PREFIX_BYTE_ACCOUNT).seed, "no NKey user seed"),
+    ],
+    ids=["only a seed", "only a JWT", "a public key", "an account seed"],
+)
+def test_a_malformed_file_is_named(option: str, text: str, cause: str, tmp_path: Path) -> None:
+    (tmp_path / "file").write_text(text)
+    with pytest.raises(ValueError, match=f"option {option}: .*file' .*{cause}"):
+        NatsDriver(address_at(UNUSED_PORT, "", "", **{option: tmp_path / "file"}))
+
+
+SEED = Key("user").seed
+
+
+@pytest.mark.parametrize(
+    ("arguments", "cause"),
+    [
+        ({"nkeys_seed": SEED}, "must be a file path"),
+        ({"query": f"nkeys_seed_str={SEED}"}, "cannot be part of a URL"),
+        ({"nkeys_seed_str": SEED[:-1]}, "no NKey user seed"),
+        ({"nkeys_seed_str": SEED, "user_credentials": "file"}, "cannot be combined"),
+    ],
+)
+def test_a_misplaced_seed_is_rejected_without_revealing_it(
+    arguments: dict[str, Any], cause: str
+) -> None:
+    with pytest.raises(ValueError, match=cause) as raised:
+        NatsDriver(address_at(UNUSED_PORT, **arguments))
+    assert SEED[:20] not in str(raised.value)
+
+
+def test_a_missing_nkeys_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "nkeys", None)
+    with pytest.raises(ImportError, match=r"package nkeys: pip install 'minibroker\[nats\]'"):
+        NatsDriver(address_at(UNUSED_PORT, nkeys_seed_str=SEED))

@@ -1,0 +1,140 @@
+"""A Redis server at `maxmemory` without eviction rejects new messages but can still be drained."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker_client import Connection, exceptions
+from minibroker_client.backends.core.driver import QueueInfo
+from minibroker_client.backends.core.topology import entity_key
+from minibroker_client.backends.redis import RedisDriver
+from minibroker_client.settings.parameters import Parameters
+
+from ....support.servers.backends import RedisServer
+from ....support.waiting import wait_until
+from ..drivers import bodies, outgoing, put
+from .conftest import lease
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+KINDS: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
+    "stream": ({}, {}),
+    "sorted": ({}, {"x-max-priority": 5}),
+    "kombu": ({"envelope": "kombu"}, {}),
+}
+"""The transport options and queue arguments that select each layout."""
+
+
+@pytest.fixture(scope="module")
+def server(
+    third_party_server: None, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[RedisServer]:
+    with RedisServer(tmp_path_factory.mktemp("full")) as server:
+        if server.service:
+            pytest.skip("a real service is not filled")
+        yield server
+
+
+@pytest.fixture(params=KINDS)
+def driver(server: RedisServer, request: pytest.FixtureRequest) -> Iterator[RedisDriver]:
+    options, arguments = KINDS[request.param]
+    address = Parameters().with_url(server.url).address({"prefix": secrets.token_hex(4), **options})
+    driver = RedisDriver(address)
+    for queue in ("q", "empty", "later"):
+        driver.register_queue(QueueInfo(queue, arguments))
+        driver.declare(QueueInfo(queue, arguments))
+    yield driver
+    driver.client.flushdb()
+    driver.close()
+
+
+@contextmanager
+def full(client: Any) -> Iterator[None]:
+    client.config_set("maxmemory", 1)
+    try:
+        yield
+    finally:
+        client.config_set("maxmemory", 0)
+
+
+def test_stored_messages_can_be_leased_requeued_and_deleted(driver: RedisDriver) -> None:
+    put(driver, b"1", b"2", b"3", b"4")
+    driver.put([outgoing(b"later", delay=1)._replace(queue="later")])
+    with full(driver.client):
+        assert driver.lease([("empty", 1)], 0.01) == []
+        wait_until(lambda: driver.lease([("later", 1)], 1))
+        first = lease(driver, 2)
+        assert driver.renew(first) == []
+        driver.nack(first)
+        driver.nack(lease(driver, 1), 1)
+        driver.interrupt()
+        taken: list[bytes] = []
+        while len(taken) < 3:
+            some = lease(driver, 1)
+            taken += bodies(some)
+            assert driver.ack(some) == []
+        assert driver.size("q") == driver.purge("q") == 1
+        driver.delete("q")
+
+
+def test_a_consumer_can_redeclare_its_queue_and_register(driver: RedisDriver) -> None:
+    with full(driver.client):
+        driver.declare(QueueInfo("q", {}))
+        driver.registry.register("a", "value", 60)
+        assert driver.registry.load() == {"a": "value"}
+        driver.registry.unregister("a")
+
+
+def test_declarations_can_be_removed(driver: RedisDriver) -> None:
+    key = entity_key("q", "q")
+    driver.topology.add(key, "{}")
+    before = driver.topology.version()
+    with full(driver.client):
+        driver.topology.remove([key])
+    assert driver.topology.load() == {}
+    assert driver.topology.version() != before
+
+
+def test_a_put_is_rejected_and_nothing_else_is_lost(driver: RedisDriver) -> None:
+    put(driver, b"1")
+    with full(driver.client):
+        for count in (1, 2):
+            refused = driver.put([outgoing() for _ in range(count)]).refused
+            assert [each.place for each in refused] == list(range(count))
+            assert "Redis is full" in refused[0].reason
+    assert bodies(lease(driver)) == [b"1"]
+
+
+def test_the_publisher_gets_an_error_and_its_consumer_continues(server: RedisServer) -> None:
+    with Connection(server.url) as connection:
+        queue = connection.SimpleQueue("q")
+        queue.put("first")
+        message = queue.get(timeout=10)
+        with full(_client(server)):
+            with pytest.raises(exceptions.PreconditionFailed, match="Redis is full"):
+                connection.Producer(connection.channel()).publish("second", routing_key="q")
+            message.ack()
+
+
+def test_a_dead_letter_that_does_not_fit_stays_in_its_queue(server: RedisServer) -> None:
+    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+    with Connection(server.url, transport_options={"lease": 1}) as connection:
+        connection.SimpleQueue("dead")
+        queue = connection.SimpleQueue("q2", queue_args=arguments)
+        queue.put("x")
+        message = queue.get(timeout=10)
+        with full(_client(server)), pytest.raises(exceptions.ConnectionForced, match="full"):
+            message.reject()
+    with Connection(server.url, transport_options={"lease": 1}) as connection:
+        assert connection.SimpleQueue("dead").qsize() == 0
+        assert connection.SimpleQueue("q2", queue_args=arguments).get(timeout=10).payload == "x"
+
+
+def _client(server: RedisServer) -> Any:
+    redis = pytest.importorskip("redis")
+    return redis.Redis(host=server.host, port=server.port)

@@ -1,0 +1,173 @@
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from minibroker_client.backends.core.driver import DriverError, Outgoing
+from minibroker_client.backends.servicebus import links
+
+from .conftest import bodies_of, message, put
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from minibroker_client.backends.servicebus import ServiceBusDriver
+
+    from .conftest import Sandbox
+
+WAIT = 5.0
+
+
+def test_messages_that_exceed_one_batch_are_sent_in_several(driver: ServiceBusDriver) -> None:
+    bodies = [bytes([number]) * 100_000 for number in range(8)]
+    put(driver, *bodies)
+    assert bodies_of(driver.lease([("q", 10)], WAIT)) == bodies
+
+
+def test_only_an_oversized_message_is_rejected(
+    driver: ServiceBusDriver,
+) -> None:
+    going = [Outgoing("q", message(body)) for body in (b"1", b"x" * 300_000, b"2")]
+    [refused] = driver.put(going).refused
+    assert refused.place == 1
+    assert "message-size-exceeded" in refused.reason
+    assert bodies_of(driver.lease([("q", 10)], WAIT)) == [b"1", b"2"]
+
+
+def test_an_idle_link_is_reopened_for_the_next_message(
+    driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put(driver, b"1")
+    [first] = driver.lease([("q", 1)], WAIT)
+    for link in (driver.namespace.sender("q"), driver.namespace.receiver("q")):
+        links._shutdown_socket(link._endpoint)  # as the service does after ten minutes
+        link.last_used -= 2 * links.IDLE_TIMEOUT
+    put(driver, b"2")
+    [second] = driver.lease([("q", 1)], WAIT)
+    assert second.message.body == b"2"
+    assert driver.renew([first]) == []
+    assert driver.ack([first, second]) == []
+    assert driver.size("q") == 0
+
+
+def test_a_broken_link_is_reopened_by_the_call_after_the_error(
+    driver: ServiceBusDriver,
+) -> None:
+    put(driver, b"1")
+    links._shutdown_socket(driver.namespace.sender("q")._endpoint)
+    with pytest.raises(DriverError):
+        put(driver, b"2")
+    put(driver, b"3")
+    assert bodies_of(driver.lease([("q", 10)], WAIT)) == [b"1", b"3"]
+
+
+def test_a_server_that_is_killed_in_mid_traffic_ends_the_connection(
+    dedicated_sandbox: Callable[..., Sandbox],
+) -> None:
+    sandbox = dedicated_sandbox(lock=30)
+    driver = sandbox.driver()
+    put(driver, b"1", b"2")
+    [first] = driver.lease([("q", 1)], WAIT)
+    sandbox.server.kill()
+    calls: list[Callable[[], Any]] = [
+        lambda: driver.ack([first]),
+        lambda: driver.renew([first]),
+        lambda: driver.nack([first], 5),
+        lambda: driver.lease([("q", 1)], 1),
+        lambda: driver.put([Outgoing("q", message())]),
+        lambda: driver.size("q"),
+        driver.topology.version,
+    ]
+    for call in calls:
+        with pytest.raises(DriverError, match="Service Bus"):
+            call()
+    sandbox.server.start()
+    again = sandbox.driver()
+    assert bodies_of(again.lease([("q", 10)], WAIT)) == [b"2"]
+
+
+def test_an_unresponsive_server_ends_the_connection(
+    dedicated_sandbox: Callable[..., Sandbox], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sandbox = dedicated_sandbox(lock=30)
+    driver = sandbox.driver()
+    put(driver, b"1")
+    [first] = driver.lease([("q", 1)], WAIT)
+    monkeypatch.setattr(links, "REQUEST_TIMEOUT", 0.2)
+    sandbox.server.pause()
+    calls: list[Callable[[], Any]] = [
+        lambda: driver.put([Outgoing("q", message())]),
+        lambda: driver.ack([first]),
+        lambda: driver.lease([("q", 1)], 1),  # opens a new connection
+    ]
+    for call in calls:
+        with pytest.raises(DriverError, match="Service Bus"):
+            call()
+
+
+def test_connecting_fails_without_a_server(dedicated_sandbox: Callable[..., Sandbox]) -> None:
+    sandbox = dedicated_sandbox()
+    sandbox.server.kill()
+    with pytest.raises(DriverError):
+        sandbox.driver().topology.version()
+
+
+def test_an_older_library_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    bus = pytest.importorskip("azure.servicebus")
+    monkeypatch.setattr(bus, "__version__", "7.14.3")
+    with pytest.raises(
+        ImportError, match=r"requires azure-servicebus 7\.15 or later, found 7\.14\.3"
+    ):
+        links.Azure()
+
+
+def test_a_throttled_request_is_retried_after_a_pause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    pauses: list[float] = []
+    monkeypatch.setattr(links.time, "sleep", pauses.append)
+    azure = links.Azure()
+    busy = azure.errors.ServiceBusServerBusyError(message="busy")
+    answers = iter([busy, busy, "done", busy, busy, busy])
+
+    def answer() -> Any:
+        found = next(answers)
+        if isinstance(found, Exception):
+            raise found
+        return found
+
+    assert azure.call(answer) == "done"
+    assert pauses == [2, 4]
+    with pytest.raises(DriverError, match="busy"):
+        azure.call(answer)
+
+
+@pytest.mark.parametrize(
+    ("name", "condition", "full"),
+    [
+        ("ServiceBusQuotaExceededError", None, True),
+        ("MessagingEntityDisabledError", None, True),
+        ("MessageSizeExceededError", None, False),
+        ("ServiceBusError", b"amqp:not-allowed", False),
+        ("ServiceBusError", b"com.microsoft:argument-error", False),
+        ("ServiceBusError", b"com.microsoft:argument-out-of-range", False),
+    ],
+)
+def test_a_rejection_is_reported_as_temporary_or_permanent(
+    driver: ServiceBusDriver,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    condition: bytes | None,
+    full: bool,
+) -> None:
+    put(driver, b"1")
+    sender = driver.namespace.sender("q")
+    error = getattr(sender.azure.errors, name)(message="rejected", condition=condition)
+
+    def send(*_: Any, **__: Any) -> None:
+        raise error
+
+    monkeypatch.setattr(sender._endpoint, "send_messages", send)
+    going = [Outgoing("q", message(b"2")), Outgoing("q", message(b"3"))]
+    assert [(each.place, each.full) for each in driver.put(going).refused] == [(0, full), (1, full)]

@@ -1,0 +1,210 @@
+"""Rules that hold on every backend, so that changing the URL loses nothing."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import ExitStack, suppress
+from importlib import import_module
+
+import pytest
+
+from minibroker_client import Connection, Queue
+from minibroker_client.backends.core.driver import Refused
+from minibroker_client.backends.core.expiry import sweep
+from minibroker_client.exceptions import PreconditionFailed, ResourceLocked
+
+from ...support.servers.shared import shared_server
+from ...support.waiting import TIMEOUT
+from .namespaces import KINDS, address_of, url_of
+
+pytestmark = pytest.mark.integration
+FOLDERS = {"valkey": "redis", "moto": "sqs", "ministack": "sqs", "azureservicebus": "servicebus"}
+DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+RECOVER = {"recover": True, "interval_start": 0.01, "interval_step": 0}
+
+
+class Backend:
+    """A namespace of one backend, with connections to it and an operator's actions."""
+
+    def __init__(self, kind, stack):
+        self.url = url_of(shared_server(kind))
+        self.options = {"prefix": f"t{secrets.token_hex(6)}", "confirm_publish": True}
+        self.address = address_of(self.url, self.options)
+        self.admin = import_module(f"{__package__}.{FOLDERS.get(kind, kind)}.admin")
+        self._stack = stack
+
+    def connect(self, **options):
+        connection = Connection(self.url, transport_options=self.options | options)
+        self._stack.enter_context(connection).connect()
+        return connection
+
+
+@pytest.fixture(params=KINDS)
+def backend(request):
+    with ExitStack() as stack:
+        yield Backend(request.param, stack)
+
+
+def remote_of(connection):
+    return connection.transport_connection.remote
+
+
+def lose(connection):
+    remote_of(connection).on_backend_lost(OSError("connection reset"))
+
+
+def declared(connection, *arguments, **options):
+    queue = Queue(*arguments, **options)(connection.default_channel)
+    queue.declare()
+    return queue
+
+
+def consume(connection, queue):
+    bodies = []
+    consumer = connection.Consumer(queue, callbacks=[lambda body, _: bodies.append(body)])
+    consumer.consume(no_ack=True)
+    return consumer, bodies
+
+
+def drain_until(connection, condition):
+    end = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < end
+        with suppress(TimeoutError):
+            connection.drain_events(timeout=0.05)
+
+
+def queue_names(backend):
+    return set(remote_of(backend.connect()).vhost.queues)
+
+
+def test_a_declaration_recreates_a_queue_that_an_operator_deleted(backend):
+    declared(backend.connect(), "jobs")
+    backend.admin.delete_queue(backend.address, "jobs")
+    connection = backend.connect()
+    jobs = declared(connection, "jobs")
+    connection.Producer().publish("job", routing_key="jobs")
+    assert jobs.get().payload == "job"
+
+
+def test_a_consumer_recovers_after_the_backend_has_lost_everything(backend):
+    worker = backend.connect(**RECOVER)
+    _, bodies = consume(worker, Queue("jobs"))
+    lost = remote_of(worker)
+    backend.admin.erase(backend.address)
+    lost._refreshed_at = 0.0
+    drain_until(worker, lambda: lost.closed and worker.connected)
+    backend.connect().Producer().publish("job", routing_key="jobs")
+    drain_until(worker, lambda: bodies)
+    assert bodies == ["job"]
+
+
+def test_a_named_exclusive_queue_and_its_messages_survive_a_reconnect(backend):
+    caller, server = backend.connect(**RECOVER), backend.connect()
+    _, bodies = consume(caller, Queue("replies", exclusive=True, auto_delete=True, durable=False))
+    lose(caller)
+    server.Producer().publish("reply", routing_key="replies")
+    drain_until(caller, lambda: bodies)
+    assert bodies == ["reply"]
+    with pytest.raises(ResourceLocked):
+        declared(server, "replies", exclusive=True, auto_delete=True, durable=False)
+    caller.close()
+    assert queue_names(backend) == set()
+
+
+def test_a_server_named_queue_is_replaced_after_a_reconnect(backend):
+    caller = backend.connect(**RECOVER)
+    _, bodies = consume(caller, Queue("", exclusive=True, durable=False))
+    [old] = queue_names(backend)
+    lose(caller)
+    drain_until(caller, lambda: caller.connected)
+    [new] = queue_names(backend)
+    assert new != old
+    backend.connect().Producer().publish("reply", routing_key=new)
+    drain_until(caller, lambda: bodies)
+
+
+def die(connection):
+    """End a connection as if its process had been killed and its records had expired."""
+    remote = remote_of(connection)
+    with remote.lock:
+        remote.registration.close()
+        lose(connection)
+
+
+def test_only_the_exclusive_queues_of_a_dead_client_are_deleted(backend):
+    dead, alive = backend.connect(), backend.connect()
+    declared(dead, "abandoned", exclusive=True, durable=False)
+    declared(alive, "owned", exclusive=True, durable=False)
+    die(dead)
+    backend.connect().Producer().publish("reply", routing_key="owned")
+    assert queue_names(backend) == {"owned"}
+
+
+def test_the_name_of_a_dead_clients_exclusive_queue_is_free(backend):
+    dead = backend.connect()
+    declared(dead, "replies", exclusive=True, durable=False)
+    dead.Producer().publish("stale", routing_key="replies")
+    die(dead)
+    assert declared(backend.connect(), "replies", exclusive=True, durable=False).get() is None
+
+
+def test_if_unused_counts_the_consumers_of_other_connections(backend):
+    consumer, _ = consume(backend.connect(), Queue("jobs"))
+    with pytest.raises(PreconditionFailed, match="in use"):
+        Queue("jobs")(backend.connect().default_channel).delete(if_unused=True)
+    consumer.cancel()
+    Queue("jobs")(backend.connect().default_channel).delete(if_unused=True)
+    assert queue_names(backend) == set()
+
+
+def test_if_empty_counts_messages_that_another_connection_requeued(backend):
+    connection = backend.connect()
+    jobs = declared(connection, "jobs")
+    connection.Producer().publish("job", routing_key="jobs")
+    jobs.get().requeue()
+    with pytest.raises(PreconditionFailed, match="not empty"):
+        Queue("jobs")(backend.connect().default_channel).delete(if_empty=True)
+
+
+def test_the_expiry_sweep_does_not_count_as_a_delivery(backend):
+    connection = backend.connect()
+    declared(connection, "dead")
+    arguments = {"x-queue-type": "quorum", "x-message-ttl": 3_600_000, **DEAD}
+    jobs = declared(connection, "jobs", queue_arguments=arguments)
+    connection.Producer().publish("job", routing_key="jobs")
+    for _ in range(2):
+        sweep(remote_of(backend.connect()).vhost.expiring)
+    message = jobs.get()
+    assert not message.delivery_info["redelivered"]
+    assert "x-delivery-count" not in message.headers
+
+
+@pytest.mark.parametrize(("refusals", "found_in"), [(1, "dead"), (2, "jobs")])
+def test_a_rejected_dead_letter_is_not_deleted(backend, monkeypatch, refusals, found_in):
+    connection = backend.connect()
+    queues = {"dead": declared(connection, "dead")}
+    queues["jobs"] = declared(connection, "jobs", queue_arguments=DEAD)
+    connection.Producer().publish("job", routing_key="jobs")
+    driver = remote_of(connection).driver
+    put, too_large = driver.put, [Refused(0, "too large")] * refusals
+
+    def refusing_put(batch):
+        answer = put([] if too_large else batch)
+        answer.refused += [too_large.pop()] if too_large else []
+        return answer
+
+    monkeypatch.setattr(driver, "put", refusing_put)
+    queues["jobs"].get().reject()
+    assert {name for name, queue in queues.items() if queue.get() is not None} == {found_in}
+
+
+def test_a_lease_lasts_as_long_as_its_holder_asked(backend):
+    holder, other = backend.connect(lease=30), backend.connect(lease=1)
+    jobs = declared(holder, "jobs")
+    holder.Producer().publish("job", routing_key="jobs")
+    held = jobs.get()
+    with other.Consumer(Queue("jobs"), callbacks=[print]), pytest.raises(TimeoutError):
+        other.drain_events(timeout=1.5)
+    held.ack()
