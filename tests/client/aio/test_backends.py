@@ -143,7 +143,7 @@ def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
             assert message is not None
             shell = connection.shell
             assert isinstance(shell, ThreadedShell)
-            for entry in shell._inner.remote.held.values():
+            for entry in shell._inner.remote.leases.held.values():
                 entry.deadline = 0.0
             message.ack()
             assert isinstance(await reported.get(), LeaseLost)
@@ -197,7 +197,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             assert late is not None
             shell = connection.shell
             assert isinstance(shell, ThreadedShell)
-            held = list(shell._inner.remote.held.values())
+            held = list(shell._inner.remote.leases.held.values())
             held[-1].deadline = 0.0
             free = threading.Event()
             shell._thread.submit(free.wait, TIMEOUT)
@@ -206,7 +206,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             free.set()
             assert isinstance(await reported.get(), LeaseLost)
             assert (await channel.declare_queue("q", passive=True)).declared.message_count == 0
-            assert not shell._inner.remote.held
+            assert not shell._inner.remote.leases.held
 
     run_async(test)
 

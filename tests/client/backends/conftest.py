@@ -9,7 +9,16 @@ import pytest
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client.backends.core import channel as remote_channel
 from minibroker_client.backends.core import connection as remote_connection
-from minibroker_client.backends.core import expiry, ownership, registration, shared
+from minibroker_client.backends.core import (
+    expiry,
+    fetch_scheduler,
+    lease_table,
+    ownership,
+    registration,
+    shared,
+    topology_cache,
+    write_batch,
+)
 
 from .fake import Clock, FakeBackend, FakeClient, connected
 from .namespaces import HOWTO_KIND, KINDS, clients_in_namespace
@@ -25,7 +34,8 @@ if TYPE_CHECKING:
 def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Install a manual clock for the connections that are opened afterwards."""
     clock = Clock()
-    for module in (remote_connection, shared, remote_channel, registration, ownership, expiry):
+    parts = topology_cache, write_batch, fetch_scheduler, lease_table, registration, ownership
+    for module in (remote_connection, shared, remote_channel, expiry, *parts):
         monkeypatch.setattr(module, "time", clock)
     return clock
 

@@ -275,7 +275,7 @@ class FakeClient(TransportClient):
     def confirm(self) -> None:
         """Enable publisher confirms, as if the connection had just published."""
         self.channel.call(ConfirmSelect())
-        self.remote._put_at = remote_connection.time.monotonic()
+        self.remote.writes._put_at = remote_connection.time.monotonic()
 
     def open_channel(self) -> Any:
         """Open another channel on the connection."""

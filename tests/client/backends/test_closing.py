@@ -14,8 +14,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection, exceptions
-from minibroker_client.backends.core import connection as remote_connection
-from minibroker_client.backends.core import transport
+from minibroker_client.backends.core import fetch_scheduler, transport
 from minibroker_client.remote import RemoteTransport
 from minibroker_client.transport.base import Address
 
@@ -42,7 +41,7 @@ def test_closing_requeues_prefetched_and_unacked_messages(
     client.channel.ack(1)
     client.connection.close()
     assert backend.bodies("q") == [b"1", b"2"]
-    assert client.remote.held == {}
+    assert client.remote.leases.held == {}
     assert client.driver.calls[-1] == ("close",)
     assert client.renewer.calls[-1] == "stop"
 
@@ -148,7 +147,7 @@ def test_a_library_error_during_a_concurrent_close_is_reported_as_closed(
         raise AttributeError("'NoneType' object has no attribute 'recv'")
 
     client.consume()
-    monkeypatch.setattr(remote_connection, "CLOSE_TIMEOUT", 0.01)
+    monkeypatch.setattr(fetch_scheduler, "CLOSE_TIMEOUT", 0.01)
     monkeypatch.setattr(client.driver, "lease", closed_meanwhile)
     with pytest.raises(exceptions.RecoverableConnectionError, match="connection is closed"):
         client.connection.drain(0)
@@ -210,12 +209,14 @@ def test_the_exit_handler_closes_all_connections_even_if_one_fails() -> None:
     assert all(client.connection.closed for client in clients)
 
 
-@pytest.mark.parametrize("step", ["track_leases", "_deliver"])
+@pytest.mark.parametrize("step", ["leases.track", "fetcher._deliver"])
 def test_messages_being_leased_are_requeued_when_another_thread_closes(
     client: FakeClient, backend: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """The backend has returned the message, but no consumer has received it yet."""
-    original = getattr(client.remote, step)
+    part_name, name = step.split(".")
+    part = getattr(client.remote, part_name)
+    original = getattr(part, name)
 
     def closed_before(*arguments: object) -> object:
         other = threading.Thread(target=client.connection.close)
@@ -225,8 +226,8 @@ def test_messages_being_leased_are_requeued_when_another_thread_closes(
 
     client.publish("q", b"1")
     client.consume()
-    monkeypatch.setattr(remote_connection, "CLOSE_TIMEOUT", 0.01)
-    monkeypatch.setattr(client.remote, step, closed_before)
+    monkeypatch.setattr(fetch_scheduler, "CLOSE_TIMEOUT", 0.01)
+    monkeypatch.setattr(part, name, closed_before)
     with pytest.raises(exceptions.RecoverableConnectionError):
         client.connection.drain(0)
     assert backend.bodies("q") == [b"1"]
@@ -240,29 +241,33 @@ def test_a_signal_handler_that_closes_does_not_wait_for_its_own_thread(
     client.consume()
     client.driver.before["lease"] = client.connection.close
     waits: list[object] = []
-    monkeypatch.setattr(client.remote._changed, "wait", waits.append)
-    monkeypatch.setattr(remote_connection, "CLOSE_TIMEOUT", 0.01)
+    monkeypatch.setattr(client.remote.fetcher._changed, "wait", waits.append)
+    monkeypatch.setattr(fetch_scheduler, "CLOSE_TIMEOUT", 0.01)
     with pytest.raises(exceptions.RecoverableConnectionError):
         client.connection.drain(0)
     assert (waits, backend.bodies("q")) == ([], [b"1"])
 
 
-@pytest.mark.parametrize("step", ["_demand", "track_leases", "_deliver", "flush"])
+@pytest.mark.parametrize(
+    "step", ["fetcher._demand", "leases.track", "fetcher._deliver", "writes.flush"]
+)
 def test_a_signal_handlers_close_runs_after_the_current_drain_step(
     client: FakeClient, backend: FakeBackend, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """This thread holds the reentrant lock, so the lock does not protect the half-updated model."""
-    original, closed_within = getattr(client.remote, step), []
+    part_name, name = step.split(".")
+    part = getattr(client.remote, part_name)
+    original, closed_within = getattr(part, name), []
 
     def signalled(*arguments: object) -> object:
-        monkeypatch.setattr(client.remote, step, original)
+        monkeypatch.setattr(part, name, original)
         client.connection.close()
         closed_within.append(client.remote.closed)
         return original(*arguments)
 
     client.publish("q", b"1")
     client.consume()
-    monkeypatch.setattr(client.remote, step, signalled)
+    monkeypatch.setattr(part, name, signalled)
     with pytest.raises(exceptions.RecoverableConnectionError):
         client.connection.drain(60)
     assert (closed_within, client.remote.closed, backend.bodies("q")) == ([False], True, [b"1"])

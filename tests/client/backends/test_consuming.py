@@ -11,11 +11,8 @@ import pytest
 from minibroker.wire.amqp.spec import BasicQos, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
 from minibroker_client.backends.core import queue as remote_queue
-from minibroker_client.backends.core.connection import (
-    MAX_POLL_INTERVAL,
-    MIN_POLL_INTERVAL,
-    TOPOLOGY_REFRESH_INTERVAL,
-)
+from minibroker_client.backends.core.fetch_scheduler import MAX_POLL_INTERVAL, MIN_POLL_INTERVAL
+from minibroker_client.backends.core.topology_cache import TOPOLOGY_REFRESH_INTERVAL
 
 from .fake import FEATURES
 
@@ -128,13 +125,13 @@ def test_without_consumers_draining_waits_for_events_from_other_threads(
 
     thread = threading.Thread(target=consume_and_delete)
     thread.start()
-    before = client.remote._wait_for_credit
+    before = client.remote.fetcher._wait_for_credit
 
     def wait(seconds: float) -> None:
         start_time.set()
         before(10.0)
 
-    monkeypatch.setattr(client.remote, "_wait_for_credit", wait)  # because the clock is manual
+    monkeypatch.setattr(client.remote.fetcher, "_wait_for_credit", wait)  # the clock is manual
     client.connection.drain(1)
     thread.join(10)
     assert client.cancelled == tags
@@ -164,13 +161,13 @@ def test_a_message_leased_from_a_just_deleted_queue_is_requeued(
 
     def delete() -> None:
         other.channel.call(QueueDelete("q"))
-        client.remote.refresh(force=True)
+        client.remote.topology.refresh(force=True)
         client.driver.backend.queues["q"] = kept  # the message was in transit
 
     client.driver.before["lease"] = delete
     assert client.drain_all() == []
     assert client.driver.pop_calls("nack") == [("nack", b"hello")]
-    assert client.remote.held == {}
+    assert client.remote.leases.held == {}
 
 
 def test_taking_events_keeps_deliveries_and_their_order(client: FakeClient) -> None:
@@ -180,7 +177,7 @@ def test_taking_events_keeps_deliveries_and_their_order(client: FakeClient) -> N
     client.consume()
     client.connection.drain(0)
     number = client.publish("q", b"3")
-    client.remote.flush()
+    client.remote.writes.flush()
     link: Any = client.connection
     link.reader.handle_events()
     assert len(client.deliveries) == 1

@@ -278,6 +278,6 @@ def test_a_dead_letters_route_is_checked_under_the_lock(
     client.publish("q")
     client.channel.get("q")
     remote, locked = client.connection.remote, []
-    monkeypatch.setattr(remote, "routes", lambda _: locked.append(remote.lock._is_owned()))
+    monkeypatch.setattr(remote.topology, "routes", lambda _: locked.append(remote.lock._is_owned()))
     client.channel.reject(1, requeue=False)
     assert locked == [True]

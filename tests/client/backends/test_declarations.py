@@ -20,8 +20,8 @@ from minibroker.wire.amqp.spec import (
 )
 from minibroker.wire.properties import PLAIN
 from minibroker_client import exceptions
-from minibroker_client.backends.core.connection import TOPOLOGY_REFRESH_INTERVAL
 from minibroker_client.backends.core.topology import entity_key
+from minibroker_client.backends.core.topology_cache import TOPOLOGY_REFRESH_INTERVAL
 
 from ...support.counting import calls
 from .fake import FEATURES
@@ -47,7 +47,7 @@ def send(client: FakeClient, exchange: str = "e", body: bytes = b"hello", key: s
 
 
 def read(client: FakeClient) -> None:
-    client.remote.refresh(force=True)
+    client.remote.topology.refresh(force=True)
 
 
 def test_another_clients_declarations_are_visible(open_client: OpenClient) -> None:
@@ -332,12 +332,12 @@ def test_a_consumer_refreshes_the_topology_periodically(client: FakeClient, cloc
 def test_the_topology_is_loaded_only_when_its_version_changed(
     client: FakeClient, open_client: OpenClient
 ) -> None:
-    client.remote.refresh(force=True)
+    client.remote.topology.refresh(force=True)
     client.driver.calls.clear()
-    client.remote.refresh(force=True)
+    client.remote.topology.refresh(force=True)
     assert client.driver.pop_calls("version", "load") == [("version",)]
     open_client().channel.call(QueueDeclare("another"))
-    client.remote.refresh(force=True)
+    client.remote.topology.refresh(force=True)
     assert client.driver.pop_calls("version", "load") == [("version",), ("load",)]
 
 
@@ -345,8 +345,8 @@ def test_a_topology_without_a_version_is_loaded_each_time(
     client: FakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client.driver, "version", lambda: None)
-    client.remote.refresh(force=True)
-    client.remote.refresh(force=True)
+    client.remote.topology.refresh(force=True)
+    client.remote.topology.refresh(force=True)
     assert client.driver.pop_calls("load") == [("load",), ("load",)]
 
 
@@ -375,11 +375,11 @@ def test_looking_up_routes_has_no_side_effects(client: FakeClient) -> None:
     )
     client.driver.calls.clear()
     queue = client.remote.vhost.queues["q"]
-    assert client.remote.routes(Message("", "q", PLAIN, b"")) == (queue,)
-    assert client.remote.routes(Message("", "nowhere", PLAIN, b"")) == ()
-    assert client.remote.routes(Message("not there", "q", PLAIN, b"")) == ()
+    assert client.remote.topology.routes(Message("", "q", PLAIN, b"")) == (queue,)
+    assert client.remote.topology.routes(Message("", "nowhere", PLAIN, b"")) == ()
+    assert client.remote.topology.routes(Message("not there", "q", PLAIN, b"")) == ()
     assert client.driver.calls == []
-    assert client.remote.pending_puts == []
+    assert client.remote.writes.puts == []
 
 
 def test_a_queue_just_declared_by_another_client_is_found(open_client: OpenClient) -> None:
@@ -423,7 +423,7 @@ def test_a_clients_own_change_does_not_hide_a_concurrent_change(
     declare_and_bind(client)
     with monkeypatch.context() as patch:  # between the version check and the write
         patch.setattr(
-            client.remote, "refresh", lambda _: other.channel.call(QueueDeclare("theirs"))
+            client.remote.topology, "refresh", lambda _: other.channel.call(QueueDeclare("theirs"))
         )
         client.channel.call(own)
     read(client)

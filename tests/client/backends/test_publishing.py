@@ -164,7 +164,7 @@ def test_publishes_within_the_confirm_window_are_sent_soon(confirming: FakeClien
     assert confirming.renewer.calls == ["send soon"]
     confirming.publish("q", b"2")
     assert confirming.renewer.calls == ["send soon"]  # one flush sends both
-    confirming.remote.flush_or_log()
+    confirming.remote.writes.flush_or_log()
     assert confirming.driver.pop_calls("put") == [("put", ("q", b"1"), ("q", b"2"))]
 
 
@@ -189,7 +189,7 @@ def test_unsent_publishes_are_logged_if_no_caller_can_get_the_error(
             confirming.connection.close()
         else:
             with pytest.raises(ConnectionForced):
-                confirming.remote.flush_or_log()
+                confirming.remote.writes.flush_or_log()
     [record] = caplog.records
     assert record.getMessage() == "2 published messages were not confirmed and may be lost"
     assert "put failed" in caplog.text
@@ -293,14 +293,14 @@ def test_a_message_to_a_missing_exchange_leaves_nothing_behind(
     confirming.publish("q", b"1")
     with pytest.raises(exceptions.NotFound):
         confirming.channel.publish("not there", "", b"2", confirming.channel.properties({}))
-    assert [each.message.body for each in confirming.remote.pending_puts] == [b"1"]
+    assert [each.message.body for each in confirming.remote.writes.puts] == [b"1"]
 
 
 def test_an_invalid_cc_header_leaves_no_pending_put(confirming: FakeClient) -> None:
     record = confirming.channel.properties({"headers": {"CC": "no list"}})
     with pytest.raises(exceptions.PreconditionFailed):
         confirming.channel.publish("", "q", b"1", record)
-    assert confirming.remote.pending_puts == []
+    assert confirming.remote.writes.puts == []
 
 
 def test_a_message_that_one_of_its_queues_rejects_is_in_none(
@@ -318,7 +318,7 @@ def test_a_message_that_one_of_its_queues_rejects_is_in_none(
     monkeypatch.setattr(confirming.remote.vhost.queues["r"], "push", full)
     with pytest.raises(exceptions.PreconditionFailed, match="full"):
         channel.publish("e", "", b"1", channel.properties({}))
-    assert [each.message.body for each in confirming.remote.pending_puts] == [b"before"]
+    assert [each.message.body for each in confirming.remote.writes.puts] == [b"before"]
 
 
 def test_a_delayed_message_is_confirmed_when_the_backend_has_it(

@@ -9,7 +9,7 @@ import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, TxSelect
 from minibroker_client import exceptions
-from minibroker_client.backends.core.channel import check_consumer, check_queue
+from minibroker_client.backends.core.unsupported import check_consumer, check_queue
 from minibroker_client.remote import Features
 
 from .fake import FEATURES

@@ -29,24 +29,24 @@ class BatchedGets:
         self._empty: set[RemoteQueue] = set()
 
     def __enter__(self) -> None:
-        self._connection.batched_gets = self
+        self._connection.fetcher.batched_gets = self
 
     def __exit__(self, *_: object) -> None:
         """Requeue the leased messages that no `get` has taken."""
         connection = self._connection
-        connection.batched_gets = None
+        connection.fetcher.batched_gets = None
         unused = [entry for entries in self._leased.values() for entry in entries]
         if unused:  # a channel was closed during the batch
-            connection.schedule_requeue(unused)
+            connection.leases.schedule_requeue(unused)
             # connection lost: they are redelivered when their leases expire
             with suppress(AMQPError):
-                connection.flush()
+                connection.writes.flush()
 
     def take(self, queue: RemoteQueue) -> RemoteEntry | None:
         """Return the next leased message of `queue`, or `None` if the queue is empty."""
         leased = self._leased.setdefault(queue, deque())
         if not leased and queue not in self._empty:
-            leased += self._connection.take(queue, max(self._remaining[queue.name], 1))
+            leased += self._connection.fetcher.take(queue, max(self._remaining[queue.name], 1))
             if not leased:
                 self._empty.add(queue)
             else:  # one size request gives the remaining count for every leased message

@@ -1,15 +1,14 @@
 """The transport channel and connection for backends.
 
-They extend the `memory://` classes, running on a model with remote queues. They add two things:
-deciding when pending publishes and acks are sent, and rejecting features that a backend cannot
-support.
+They extend the `memory://` classes, running on a model with remote queues. They decide when
+each AMQP method refreshes the topology and flushes the write batch.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, TypeAlias, cast
@@ -21,32 +20,24 @@ from minibroker.model.journal import AbstractCommitter, ChannelJournal
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.wire.amqp import spec
-from minibroker.wire.amqp.spec import QueueDeclare
-from minibroker.wire.properties import PSEUDO_QUEUE, Properties
+from minibroker.wire.properties import Properties
 
 from ... import exceptions
 from ...exceptions import NotPublished
 from ...transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
 from ...transport.memory import MemoryChannel, MemoryConnection, to_client_error
-from .connection import MIN_POLL_INTERVAL, PendingPublish, RemoteConnection
+from .connection import RemoteConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
-from .driver import Features
-from .priority_levels import MAX_PRIORITY, level_names
+from .fetch_scheduler import MIN_POLL_INTERVAL
 from .queue import RemoteEntry
+from .unsupported import check_consumer, check_levels, check_queue
+from .write_batch import PendingPublish
 
 TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
     spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
 )  # fmt: skip
 """The methods that depend on topology that other clients may have changed."""
-UNSUPPORTED_ARGUMENTS = {
-    "x-max-length": "a queue length limit",
-    "x-max-length-bytes": "a queue length limit",
-    "x-overflow": "a queue length limit",
-    "x-single-active-consumer": "a single active consumer",
-    "x-expires": "queue expiry",
-}
-"""Queue arguments that need a central broker that sees every operation on the queue."""
 NOT_PUBLISHED = f"basic.publish: {NO_RESPONSE}, so the message was not published"
 NOT_CONFIRMED = f"basic.publish: {NO_RESPONSE}; unconfirmed messages may still be stored"
 PublishArguments: TypeAlias = tuple[str, str, bytes, Properties, bool]
@@ -164,13 +155,13 @@ class RemoteChannel(MemoryChannel):
     def refresh_topology(self, method: str) -> None:
         """Load topology changes from the backend. `method` is the AMQP method named in errors."""
         if not self.inner.closed:
-            self.call_model(method, self.remote.refresh, True)
+            self.call_model(method, self.remote.topology.refresh, True)
 
     def flush(self, method: str) -> None:
         """Send pending publishes, acks and requeues. Errors name the AMQP `method`."""
         if method != "basic.cancel":
-            self.remote.defer_requeues(False)
-        self.call_model(method, self.remote.flush)
+            self.remote.writes.defer_requeues(False)
+        self.call_model(method, self.remote.writes.flush)
 
     # -- Publishing
 
@@ -201,13 +192,13 @@ class RemoteChannel(MemoryChannel):
         try:
             with remote.vhost.lock:
                 self._refresh_if_unroutable(exchange, routing_key, body, properties)
-                first = len(remote.pending_puts)
+                first = len(remote.writes.puts)
                 number = self._route(exchange, routing_key, body, properties, mandatory)
                 more = remote.more_follows
                 if (
                     number
-                    and first < len(remote.pending_puts) < self._batch
-                    and (remote.published_recently if more is None else more)
+                    and first < len(remote.writes.puts) < self._batch
+                    and (remote.writes.published_recently if more is None else more)
                 ):
                     if not first:
                         remote.renewer.flush_soon()
@@ -222,13 +213,13 @@ class RemoteChannel(MemoryChannel):
     ) -> None:
         """Refresh the topology if the cached copy is stale or the message is unroutable."""
         if self.remote.ownership.is_check_due():
-            self.call_model("basic.publish", self.remote.remove_abandoned_queues)
+            self.call_model("basic.publish", self.remote.ownership.remove_abandoned_queues)
         if self._polls_topology:
-            self.call_model("basic.publish", self.remote.refresh)
+            self.call_model("basic.publish", self.remote.topology.refresh)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.route_cache.get(key):
             return
-        if not self.remote.routes(Message(exchange, key, properties, body)):
+        if not self.remote.topology.routes(Message(exchange, key, properties, body)):
             self.refresh_topology("basic.publish")
 
     def _route(
@@ -236,16 +227,16 @@ class RemoteChannel(MemoryChannel):
     ) -> int:
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
         remote = self.remote
-        first = len(remote.pending_puts)
+        first = len(remote.writes.puts)
         try:
             number = super().publish(exchange, key, body, properties, mandatory)
         except BaseException:  # the message goes to all of its queues or to none
-            del remote.pending_puts[first:]
+            del remote.writes.puts[first:]
             raise
-        end = len(remote.pending_puts)
+        end = len(remote.writes.puts)
         if end > first:
             self._journal.confirms.clear()
-            remote.pending_publishes.append(PendingPublish(self.inner, number, first, end))
+            remote.writes.publishes.append(PendingPublish(self.inner, number, first, end))
         return number
 
     def _publish_until(self, deadline: Deadline, message: PublishArguments) -> int:
@@ -272,23 +263,23 @@ class RemoteChannel(MemoryChannel):
         exchange, key, body, properties, _ = message
         with deadline.holding(remote.lock):
             needs_backend = (
-                len(remote.pending_puts) >= self._batch
-                or (self._polls_topology and remote.topology_is_stale())
+                len(remote.writes.puts) >= self._batch
+                or (self._polls_topology and remote.topology.is_stale())
                 or remote.ownership.is_check_due()
-                or not remote.routes(Message(exchange, key, properties, body))
+                or not remote.topology.routes(Message(exchange, key, properties, body))
             )
         if needs_backend:
             self._timed_calls.run(partial(self._prepare_batch, message), deadline)
         with deadline.holding(remote.lock):
-            first = len(remote.pending_puts)
+            first = len(remote.writes.puts)
             number = self._route(*message)
-            if remote.pending_puts and not first:
+            if remote.writes.puts and not first:
                 remote.renewer.flush_soon()
         return number
 
     def _prepare_batch(self, message: PublishArguments) -> None:
         self._refresh_if_unroutable(*message[:4])
-        if len(self.remote.pending_puts) >= self._batch:
+        if len(self.remote.writes.puts) >= self._batch:
             self.flush("basic.publish")
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
@@ -355,7 +346,7 @@ class RemoteChannel(MemoryChannel):
         self._refresh_if_unknown("basic.get", queue)
         found = self.inner.vhost.queues.get(queue)
         if found is not None and found.settings.dead_letter_exchange is not None:
-            self.call_model("basic.get", self.remote.refresh)  # as for a consumer
+            self.call_model("basic.get", self.remote.topology.refresh)  # as for a consumer
         got = super().get(queue, no_ack)
         self.flush("basic.get")  # send dead letters, acks and surplus leases
         return got
@@ -370,13 +361,13 @@ class RemoteChannel(MemoryChannel):
         remote = self.remote
         if remote.vhost.broker.inherited_by_fork:
             return []
-        remote.defer_requeues(True)
+        remote.writes.defer_requeues(True)
         try:
             prefetched = super().cancel(tag)
             remote.interrupt()
-            remote.wait_for_fetches()
+            remote.fetcher.wait_for_fetches()
         finally:
-            remote.defer_requeues(bool(self.inner.unacked))
+            remote.writes.defer_requeues(bool(self.inner.unacked))
         self.flush("basic.cancel")
         self.call_model("basic.cancel", self._update_registration)
         return prefetched
@@ -397,12 +388,12 @@ class RemoteChannel(MemoryChannel):
         super().ack(tag, multiple)
         remote = self.remote
         if not remote.more_follows:
-            if not remote.held or len(remote.pending_acks) >= self.connection.ack_window:
+            if not remote.leases.held or len(remote.writes.acks) >= self.connection.ack_window:
                 self.flush("basic.ack")
-            elif len(remote.pending_acks) == 1:
+            elif len(remote.writes.acks) == 1:
                 remote.renewer.flush_soon()
             remote.notify_credit()
-        if lost is not None or remote.lost_acks:
+        if lost is not None or remote.leases.lost_acks:
             self._raise_if_lost(lost)
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
@@ -442,7 +433,7 @@ class RemoteChannel(MemoryChannel):
                     key, message = settings.dead_letter_routing_key, entry.message
                     key = message.routing_key if key is None else key
                     letter = Message(settings.dead_letter_exchange, key, message.properties, b"")
-                    if not self.remote.routes(letter):
+                    if not self.remote.topology.routes(letter):
                         return False
         return True
 
@@ -462,8 +453,8 @@ class RemoteChannel(MemoryChannel):
     def _raise_if_lost(self, lost: int | None) -> None:
         if lost is not None:
             raise exceptions.LeaseLost.expired(lost)
-        if self.remote.lost_acks:
-            count = self.remote.take_lost_acks()
+        if self.remote.leases.lost_acks:
+            count = self.remote.leases.take_lost_acks()
             text = (
                 f"{count} deliveries were acked after their leases had expired and will be "
                 "redelivered"
@@ -515,8 +506,8 @@ class RemoteTransportConnection(MemoryConnection):
     def fetch(self, wait: float) -> None:
         """Lease messages up to the consumers' credit, and queue them for `dispatch_one`."""
         try:
-            self.remote.flush()
-            self.remote.fetch(wait)
+            self.remote.writes.flush()
+            self.remote.fetcher.fetch(wait)
         except MiniBrokerError as error:
             raise self.handle_error(error, "") from error
 
@@ -527,69 +518,3 @@ class RemoteTransportConnection(MemoryConnection):
         if self.remote.error is not None and self.remote.closed:
             return to_client_error(self.remote.error, method)
         return super().handle_error(error, method, channel)
-
-
-def check_queue(method: QueueDeclare, features: Features) -> str | None:
-    """Return the reason why a queue declaration is not supported, or `None` if it is."""
-    name, arguments = method.queue, method.arguments
-    for argument, feature in UNSUPPORTED_ARGUMENTS.items():
-        if argument in arguments:
-            return (
-                f"queue {name!r}: {argument} is not supported on this backend: enforcing {feature} "
-                "requires a central broker"
-            )
-    if arguments.get("x-queue-type") == "stream":
-        return f"queue {name!r}: streams are not supported on this backend: use a classic queue"
-    highest = arguments.get("x-max-priority")
-    limit = features.highest_priority if features.priority else MAX_PRIORITY
-    if isinstance(highest, int) and highest > limit:
-        return (
-            f"queue {name!r}: x-max-priority {highest} is not supported on this backend: the "
-            f"maximum is {limit}"
-        )
-    if "x-delivery-limit" in arguments and not features.delivery_count:
-        return (
-            f"queue {name!r}: x-delivery-limit is not supported on this backend, which does not "
-            "count deliveries"
-        )
-    if method.auto_delete and not method.exclusive:
-        return (
-            f"queue {name!r}: auto_delete is not supported on this backend unless the queue "
-            "is exclusive, because a client cannot detect when the last consumer is cancelled"
-        )
-    return None
-
-
-def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Features) -> str | None:
-    """Return an error message if a new queue's name collides with a priority level, else `None`.
-
-    The two queues would share messages in the backend.
-    """
-    name: object = method.queue
-    if not isinstance(name, str) or name in queues:  # the model rejects a name that is not a string
-        return None
-    base = name.rpartition(".")[0]
-    shared = [(name, base)] if base in queues and name in queues[base].levels else []
-    shared += [(at, name) for at in level_names(name, method.arguments, features) if at in queues]
-    if not shared:
-        return None
-    text = (
-        "queue {!r} is not supported on this backend: {!r} would be both a queue and a priority "
-        "level of {!r}. Choose another name"
-    )
-    return text.format(name, *shared[0])
-
-
-def check_consumer(queue: str, exclusive: bool) -> str | None:
-    """Return the reason why a consumer is not supported, or `None` if it is."""
-    if queue == PSEUDO_QUEUE:
-        return (
-            "basic.consume: direct reply-to is not supported on this backend: declare an "
-            "exclusive reply queue"
-        )
-    if exclusive:
-        return (
-            "basic.consume: an exclusive consumer is not supported on this backend: declare "
-            "the queue as exclusive"
-        )
-    return None

@@ -52,9 +52,9 @@ def _retry(
 ) -> None:
     source, routed = letter.source, refused[0].message
     # Hold back the ack, so that an interruption cannot delete a message that is stored nowhere.
-    others = [each for each in connection.pending_acks if each is not source]
-    is_held = len(others) < len(connection.pending_acks)
-    connection.pending_acks = others
+    others = [each for each in connection.writes.acks if each is not source]
+    is_held = len(others) < len(connection.writes.acks)
+    connection.writes.acks = others
     properties = source.message.properties.replace(expiration=None)
     plain = Message(routed.exchange, routed.routing_key, properties, routed.body)
     queues = connection.vhost.backend_queue_names()
@@ -67,7 +67,7 @@ def _retry(
         outcome = "it was stored without a new x-death entry" if each.queue in stored else otherwise
         logger.warning("queue %r rejected a dead letter (%s): %s", each.queue, reason, outcome)
     if is_held and is_saved:
-        connection.pending_acks.append(source)
+        connection.writes.acks.append(source)
     elif is_held:
         connection.call_driver(connection.driver.nack, [source], _retry_delay(letter))
 

@@ -56,15 +56,17 @@ def _expire_level(queue: RemoteQueue, driver: SupportsExpiry, level: str) -> int
     remote = queue.remote
     while True:
         with remote.lock:
-            remote.flush()
+            remote.writes.flush()
             if remote.closed or queue.deleted:
                 return None
             deadline = time.monotonic() + remote.driver.lease_seconds
             now = queue.vhost.now()
             found = remote.call_driver(driver.lease_expired, level, MAX_SWEEP_BATCH, now)
-            entries = remote.track_leases(found.leased, [queue], deadline) if found.leased else []
-            remote.schedule_requeue([each for each in entries if not queue.drop_if_overdue(each)])
-            remote.flush()
+            entries = remote.leases.track(found.leased, [queue], deadline) if found.leased else []
+            remote.leases.schedule_requeue(
+                [each for each in entries if not queue.drop_if_overdue(each)]
+            )
+            remote.writes.flush()
         if len(entries) < MAX_SWEEP_BATCH:
             return found.next_expiry
 
@@ -73,11 +75,11 @@ def _expire_by_leasing(queue: RemoteQueue) -> list[int | None]:
     """Lease until a message is not expired, and return the expiry times of the requeued ones."""
     limit = 1
     while True:
-        entries = queue.remote.take(queue, limit)
+        entries = queue.remote.fetcher.take(queue, limit)
         with queue.vhost.lock:
             unexpired = [entry for entry in entries if not queue.drop_if_overdue(entry)]
-            queue.remote.schedule_requeue(unexpired)
-            queue.remote.flush()
+            queue.remote.leases.schedule_requeue(unexpired)
+            queue.remote.writes.flush()
         if unexpired or len(entries) < limit:
             return [entry.expires for entry in unexpired]
         # Start small and double: each message that is leased and requeued counts as delivered.

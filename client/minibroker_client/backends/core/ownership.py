@@ -23,6 +23,7 @@ from minibroker.model.channel import SERVER_NAMED_PREFIX
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 
 from .driver import DriverError
+from .phase import Phase
 from .queue import RemoteQueue
 from .registration import lists_queue, new_client_id
 
@@ -109,19 +110,26 @@ class Ownership:
         return bool(self._connection.vhost.owned_by_others) and time.monotonic() >= self._next_check
 
     def remove_abandoned_queues(self) -> None:
-        """Delete the exclusive queues of dead clients."""
+        """Delete the exclusive queues of dead clients. Acquires the lock."""
+        with self._connection.lock:
+            if not self._connection.closed and self._connection.phase is Phase.OPEN:
+                self._remove_abandoned_queues()
+
+    def _remove_abandoned_queues(self) -> None:
         self._next_check = time.monotonic() + self._registration.lifetime
-        self._connection.flush()  # pending messages may be for these queues
+        self._connection.writes.flush()  # pending messages may be for these queues
         dead = self._with_dead_owner(list(self._connection.vhost.owned_by_others))
         for queue in dead:
             logger.info("deleting exclusive queue %r: its owner is no longer alive", queue.name)
             # The user may lack the permission, which must not end the connection.
             with suppress(DriverError):
-                self._connection.topology.remove(self._connection.vhost.keys_of_queue(queue.name))
+                self._connection.topology.store.remove(
+                    self._connection.vhost.keys_of_queue(queue.name)
+                )
                 for level in queue.levels:
                     self._connection.driver.delete(level)
         if dead:
-            self._connection.refresh(True)
+            self._connection.topology.refresh(True)
 
     def _with_dead_owner(self, queues: list[RemoteQueue]) -> list[RemoteQueue]:
         """Return the queues whose owner has no record in the registry.
@@ -134,5 +142,5 @@ class Ownership:
         alive = self._registration.load() if owners else None
         dead = [] if alive is None else [each for each in owners if owners[each] not in alive]
         if dead:
-            self._connection.refresh(True)
+            self._connection.topology.refresh(True)
         return [queue for queue in dead if not queue.deleted]

@@ -82,7 +82,8 @@ class RemoteQueue(BaseQueue):
         remote: RemoteConnection,
     ) -> None:
         super().__init__(declaration, settings, remote.vhost, owner)
-        self.remote = self.listener = remote
+        self.remote = remote
+        self.listener = remote.leases
         self.levels = level_names(declaration.name, declaration.arguments, remote.driver.features)
         """The backend queue names: one per priority level if priorities are emulated."""
         self.consumers = RemoteConsumers()
@@ -104,7 +105,7 @@ class RemoteQueue(BaseQueue):
     def push(self, message: Message) -> bool:
         """Add a message to the pending puts. A rejection is only detected when they are flushed."""
         message.position = -1  # defers the confirm, as for a write to the append-only log
-        self.remote.pending_puts.append(self.outgoing(message, self.remote.vhost.delay))
+        self.remote.writes.puts.append(self.outgoing(message, self.remote.vhost.delay))
         return True
 
     def outgoing(self, message: Message, delay: int) -> Outgoing:
@@ -123,10 +124,10 @@ class RemoteQueue(BaseQueue):
         """Dead-letter an entry, and record its lease in case the backend rejects the letter."""
         assert isinstance(entry, RemoteEntry)
         remote = self.remote
-        first = len(remote.pending_puts)
+        first = len(remote.writes.puts)
         super().drop(entry, reason)
-        if puts := remote.pending_puts[first:]:
-            remote.pending_dead_letters.append(PendingDeadLetter(entry.lease, reason, puts))
+        if puts := remote.writes.puts[first:]:
+            remote.writes.dead_letters.append(PendingDeadLetter(entry.lease, reason, puts))
 
     def drop_if_overdue(self, entry: RemoteEntry) -> bool:
         """Dead-letter an entry that is expired or over the delivery limit; return `True` if so."""
@@ -189,15 +190,15 @@ class RemoteQueue(BaseQueue):
         return None
 
     def _take_one(self) -> RemoteEntry | None:
-        if self.remote.batched_gets is not None:
-            return self.remote.batched_gets.take(self)
-        return next(iter(self.remote.take(self, 1)), None)
+        if self.remote.fetcher.batched_gets is not None:
+            return self.remote.fetcher.batched_gets.take(self)
+        return next(iter(self.remote.fetcher.take(self, 1)), None)
 
     # -- Requeueing
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
         """Schedule entries to be requeued in the backend, in order."""
-        self.remote.schedule_requeue(entries)
+        self.remote.leases.schedule_requeue(entries)
         self.dispatch()
 
     def original_message(self, entry: Entry) -> Message:
@@ -214,7 +215,7 @@ class RemoteQueue(BaseQueue):
     def _release_if_unused(self) -> None:
         if not self.consumers.all:
             self.remote.registration.remove_consumer(self.name)
-            self.remote.schedule_requeue(self.ready)
+            self.remote.leases.schedule_requeue(self.ready)
             self.ready.clear()
 
     def purge(self) -> int:
@@ -242,7 +243,7 @@ class RemoteQueue(BaseQueue):
 
     def _sum_over_levels(self, count: Callable[[str], int]) -> int:
         if not self.deleted:
-            self.remote.flush()  # may discover that the queue was deleted
+            self.remote.writes.flush()  # may discover that the queue was deleted
         if self.deleted:
             return 0
         return sum(self.remote.call_driver(count, level) for level in self.levels)

@@ -75,7 +75,7 @@ class RemoteTransport:
         try:
             connection = RemoteConnection(driver, address.virtual_host)
             try:
-                connection.load_topology(connection.call_driver(connection.topology.version))
+                connection.topology.load(connection.call_driver(connection.topology.store.version))
                 with connection.lock:
                     connection.ownership.remove_lost_server_named_queues()
             except AMQPError as error:

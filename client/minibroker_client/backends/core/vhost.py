@@ -217,10 +217,10 @@ class RemoteVHost(VHost):
 
     def _store_entry(self, key: str, value: str) -> str:
         """Add a topology entry, and return the stored value, which may be another client's."""
-        stored = self.connection.call_driver(self.connection.topology.add, key, value)
+        stored = self.connection.call_driver(self.connection.topology.store.add, key, value)
         if key not in self.topology_entries:
             self._index_key(key)
-            self.connection.record_own_change()
+            self.connection.topology.record_own_change()
         self.topology_entries[key] = stored
         return stored
 
@@ -232,8 +232,8 @@ class RemoteVHost(VHost):
             key for key in sorted(self._keys_for_names([name])) if not self._exists_locally(key)
         ]
         if gone:
-            self.connection.call_driver(self.connection.topology.remove, gone)
-            self.connection.record_own_change()
+            self.connection.call_driver(self.connection.topology.store.remove, gone)
+            self.connection.topology.record_own_change()
             for key in gone:
                 del self.topology_entries[key]
                 self._unindex_key(key)

@@ -296,7 +296,7 @@ def test_a_closed_channels_pull_does_not_take_its_requeued_messages(
         client.channel.consume(queue, client.deliveries.append)
     driver.put([outgoing(b"1")])
     client.drain_until(lambda: client.deliveries)
-    thread = threading.Thread(target=client.connection.remote.fetch, args=(60,))
+    thread = threading.Thread(target=client.connection.remote.fetcher.fetch, args=(60,))
     thread.start()
     wait_for_pull(plain_client, driver)
     driver.put([outgoing(b"ends the wait", "other")])

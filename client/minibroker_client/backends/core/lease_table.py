@@ -1,0 +1,119 @@
+"""The leases that a connection holds, from the fetch until they are settled or lost."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from minibroker.model.queues import Entry
+from minibroker.model.queues.listeners import QueueListener
+
+from .driver import (
+    DriverError,
+    Leased,
+)
+from .queue import RemoteEntry, RemoteQueue
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+
+class LeaseTable(QueueListener):
+    """Tracks and renews one connection's leases, and passes settled ones to its write batch."""
+
+    def __init__(self, connection: RemoteConnection) -> None:
+        self._connection = connection
+        self._driver = connection.driver
+        self._writes = connection.writes
+        self.held: dict[int, RemoteEntry] = {}
+        """The leased and unsettled entries, keyed by the `id()` of their lease."""
+        self.abandoned: list[Leased] = []
+        """The leases that were held when the connection to the backend was lost."""
+        self.lost_acks = 0
+        """The number of acks whose lease turned out to be lost."""
+
+    def track(
+        self, leased: list[Leased], wanted: Iterable[RemoteQueue], deadline: float
+    ) -> list[RemoteEntry]:
+        """Create entries for new leases. Requeue messages that are not due or have no queue."""
+        connection = self._connection
+        entries: list[RemoteEntry] = []
+        queues = {level: queue for queue in wanted for level in queue.levels}
+        with connection.lock:
+            if connection.closed:
+                with suppress(DriverError):
+                    self._driver.nack(leased)
+                return []
+            now = connection.vhost.now()
+            for each in leased:
+                queue = queues.get(each.queue)
+                if each.due is not None and each.due > now:
+                    connection.call_driver(self._driver.nack, [each], each.due - now)
+                elif queue is not None and not queue.deleted and not connection.closed:
+                    entry = RemoteEntry(queue, each, deadline)
+                    self.held[id(each)] = entry
+                    entries.append(entry)
+                else:
+                    self._writes.requeues.append(each)
+        connection.renewer.ensure_running()
+        return entries
+
+    def renew(self) -> None:
+        """Renew the leases that have used a third of their duration."""
+        connection = self._connection
+        third = self._driver.lease_seconds / 3
+        begun = time.monotonic()
+        with connection.lock:
+            due = [entry for entry in self.held.values() if entry.deadline - begun < 2 * third]
+        if not due:
+            return
+        lost = connection.call_driver(self._driver.renew, [entry.lease for entry in due])
+        with connection.lock:
+            # Ignore leases that were settled during the call.
+            self.mark_lost([each for each in lost if id(each) in self.held])
+            for entry in due:
+                if not entry.lost:
+                    entry.deadline = begun + self._driver.lease_seconds
+
+    # -- Callbacks from the queues
+
+    def schedule_requeue(self, entries: Iterable[Entry]) -> None:
+        """Schedule entries to be requeued by the next `flush`."""
+        for entry in entries:
+            assert isinstance(entry, RemoteEntry)
+            if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
+                self._writes.requeues.append(entry.lease)
+
+    def on_enqueue(self, entry: Entry) -> None:
+        """Do nothing: a published message is stored in the backend."""
+
+    def on_deliver(self, entry: Entry) -> None:
+        """Do nothing: the entry has been tracked since it was leased."""
+
+    def on_remove(self, entry: Entry) -> None:
+        """Schedule an entry to be acked by the next `flush`."""
+        assert isinstance(entry, RemoteEntry)
+        if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
+            self._writes.acks.append(entry.lease)
+
+    # -- Lost leases
+
+    def mark_lost(self, lost: list[Leased]) -> None:
+        """Mark leases as lost, so that settling them has no effect."""
+        for each in lost:
+            if (entry := self.held.get(id(each))) is not None:
+                entry.lost = True
+            else:  # already settled
+                self.lost_acks += 1
+
+    def take_lost_acks(self) -> int:
+        """Return and reset the number of acks whose lease turned out to be lost."""
+        with self._connection.lock:
+            count, self.lost_acks = self.lost_acks, 0
+            return count
+
+    def abandon(self) -> None:
+        """Record the leases of a lost connection, so that its successor can requeue them."""
+        self.abandoned = [entry.lease for entry in self.held.values() if not entry.lost]

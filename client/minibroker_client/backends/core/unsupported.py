@@ -1,0 +1,87 @@
+"""Checks for the queue and consumer features that a backend cannot support."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from minibroker.wire.amqp.spec import QueueDeclare
+from minibroker.wire.properties import PSEUDO_QUEUE
+
+from .driver import Features
+from .priority_levels import MAX_PRIORITY, level_names
+
+UNSUPPORTED_ARGUMENTS = {
+    "x-max-length": "a queue length limit",
+    "x-max-length-bytes": "a queue length limit",
+    "x-overflow": "a queue length limit",
+    "x-single-active-consumer": "a single active consumer",
+    "x-expires": "queue expiry",
+}
+"""Queue arguments that need a central broker that sees every operation on the queue."""
+
+
+def check_queue(method: QueueDeclare, features: Features) -> str | None:
+    """Return the reason why a queue declaration is not supported, or `None` if it is."""
+    name, arguments = method.queue, method.arguments
+    for argument, feature in UNSUPPORTED_ARGUMENTS.items():
+        if argument in arguments:
+            return (
+                f"queue {name!r}: {argument} is not supported on this backend: enforcing {feature} "
+                "requires a central broker"
+            )
+    if arguments.get("x-queue-type") == "stream":
+        return f"queue {name!r}: streams are not supported on this backend: use a classic queue"
+    highest = arguments.get("x-max-priority")
+    limit = features.highest_priority if features.priority else MAX_PRIORITY
+    if isinstance(highest, int) and highest > limit:
+        return (
+            f"queue {name!r}: x-max-priority {highest} is not supported on this backend: the "
+            f"maximum is {limit}"
+        )
+    if "x-delivery-limit" in arguments and not features.delivery_count:
+        return (
+            f"queue {name!r}: x-delivery-limit is not supported on this backend, which does not "
+            "count deliveries"
+        )
+    if method.auto_delete and not method.exclusive:
+        return (
+            f"queue {name!r}: auto_delete is not supported on this backend unless the queue "
+            "is exclusive, because a client cannot detect when the last consumer is cancelled"
+        )
+    return None
+
+
+def check_levels(method: QueueDeclare, queues: Mapping[str, Any], features: Features) -> str | None:
+    """Return an error message if a new queue's name collides with a priority level, else `None`.
+
+    The two queues would share messages in the backend.
+    """
+    name: object = method.queue
+    if not isinstance(name, str) or name in queues:  # the model rejects a name that is not a string
+        return None
+    base = name.rpartition(".")[0]
+    shared = [(name, base)] if base in queues and name in queues[base].levels else []
+    shared += [(at, name) for at in level_names(name, method.arguments, features) if at in queues]
+    if not shared:
+        return None
+    text = (
+        "queue {!r} is not supported on this backend: {!r} would be both a queue and a priority "
+        "level of {!r}. Choose another name"
+    )
+    return text.format(name, *shared[0])
+
+
+def check_consumer(queue: str, exclusive: bool) -> str | None:
+    """Return the reason why a consumer is not supported, or `None` if it is."""
+    if queue == PSEUDO_QUEUE:
+        return (
+            "basic.consume: direct reply-to is not supported on this backend: declare an "
+            "exclusive reply queue"
+        )
+    if exclusive:
+        return (
+            "basic.consume: an exclusive consumer is not supported on this backend: declare "
+            "the queue as exclusive"
+        )
+    return None

@@ -1,0 +1,225 @@
+"""The publishes, acks and requeues that a connection has not sent to its backend yet.
+
+`flush` sends them together. Puts are sent first, so a dead-lettered message is stored in its new
+queue before it is deleted from the old one.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING, NamedTuple
+
+from minibroker.errors import AMQPError, PreconditionFailed
+from minibroker.model.channel import Channel
+from minibroker.model.events import Confirmed
+
+from .dead_letters import PendingDeadLetter, handle_refusals
+from .driver import (
+    AckWriter,
+    Leased,
+    Outgoing,
+    Put,
+    Refused,
+    SupportsQueueLocation,
+)
+from .queue import RemoteQueue
+from .renewer import BATCH_DELAY
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+logger = logging.getLogger("minibroker_client.remote.remote_connection")
+REQUEUE_BATCH_TIMEOUT = 1.0
+"""Maximum seconds to defer requeues so that a consumer's messages are requeued together."""
+
+
+class PendingPublish(NamedTuple):
+    """An unsent publish. Its outgoing messages are `WriteBatch.puts[first:end]`."""
+
+    channel: Channel
+    number: int
+    """The publish sequence number for the confirm, or 0 without confirms."""
+    first: int
+    end: int
+
+
+class WriteBatch:
+    """The pending writes of one connection. The connection's lock protects the lists."""
+
+    def __init__(self, connection: RemoteConnection) -> None:
+        self._connection = connection
+        self._driver = driver = connection.driver
+        self.puts: list[Outgoing] = []
+        """The messages that the next `flush` stores."""
+        self.dead_letters: list[PendingDeadLetter] = []
+        """The dead letters among `puts`."""
+        self.acks: list[Leased] = []
+        """The leases that the next `flush` acks."""
+        self.requeues: list[Leased] = []
+        """The leases that the next `flush` requeues."""
+        self.publishes: list[PendingPublish] = []
+        """The publishes that `puts` belong to."""
+        self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
+        self._queue_location = (
+            driver.queue_location if isinstance(driver, SupportsQueueLocation) else str
+        )
+        self._put_at = float("-inf")
+        self._defer_requeues_until = float("-inf")
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether any puts, acks or requeues are waiting to be sent."""
+        return bool(self.puts or self.acks or self.requeues)
+
+    @property
+    def published_recently(self) -> bool:
+        """Whether the last put was less than `BATCH_DELAY` seconds ago.
+
+        After a longer pause, the backend may have become unreachable. The next publish is then sent
+        immediately, so that it detects the failure.
+        """
+        return time.monotonic() - self._put_at < BATCH_DELAY
+
+    def defer_requeues(self, more: bool) -> None:
+        """Hold back requeues while `more` are expected, so that one call keeps their order."""
+        self._defer_requeues_until = (
+            time.monotonic() + REQUEUE_BATCH_TIMEOUT if more else float("-inf")
+        )
+
+    def flush_or_log(self) -> None:
+        """Flush outside an application call. On failure, log how many publishes may be lost."""
+        unconfirmed = sum(each.number > 0 for each in self.publishes)
+        try:
+            self.flush()
+        except AMQPError:
+            if unconfirmed:
+                text = "%d published messages were not confirmed and may be lost"
+                logger.exception(text, unconfirmed)
+            raise
+
+    def flush(self) -> None:
+        """Send pending puts, acks and requeues.
+
+        If the backend rejects a message, its publisher receives a nack in confirm mode. For a
+        rejected dead letter, see `dead_letters`.
+
+        Raises:
+            PreconditionFailed: The backend rejected a message that was published without confirms.
+            AMQPError: The connection to the backend was lost.
+        """
+        connection = self._connection
+        with connection.lock:
+            if connection.closed:
+                return
+            refused = self._flush_puts() if self.puts else []
+            if self.acks:
+                settled, self.acks = self.acks, []
+                # Wait for the reply if no lease remains: no later call may report a lost lease.
+                ack = self._write_ack if connection.leases.held else self._driver.ack
+                connection.leases.mark_lost(connection.call_driver(ack, settled))
+            if self.requeues and time.monotonic() > self._defer_requeues_until:
+                self._flush_requeues()
+            if refused:
+                raise PreconditionFailed(refused[0].reason)
+
+    def flush_settlements(self) -> None:
+        """Send the acks and requeues of a connection that has just closed. Raises `DriverError`."""
+        settled, self.acks = self.acks, []
+        returned, self.requeues = self.requeues, []
+        if settled:
+            self._driver.ack(settled)
+        if returned:
+            self._driver.nack(returned)
+
+    def discard(self) -> None:
+        """Drop the pending writes, because the backend is unreachable."""
+        self.puts, self.acks, self.requeues = [], [], []
+
+    def _flush_requeues(self) -> None:
+        returned, self.requeues = self.requeues, []
+        try:
+            self._connection.call_driver(self._driver.nack, returned)
+        except AMQPError:
+            raise
+        except BaseException:  # interrupted: the next flush retries
+            self.requeues[:0] = returned
+            raise
+
+    def _flush_puts(self) -> list[Refused]:
+        """Send the pending messages to the backend, and ack or nack those published in confirm
+        mode.
+
+        Return the rejections of the other publishes.
+        """
+        puts, self.puts = self.puts, []
+        publishes, self.publishes = self.publishes, []
+        letters, self.dead_letters = self.dead_letters, []
+        try:
+            answer = self._connection.call_driver(self._driver.put, puts)
+        except AMQPError:
+            raise
+        except BaseException:  # interrupted: it is unknown which messages were stored
+            if letters or any(each.number for each in publishes):
+                self._restore_pending_puts(puts, publishes)
+                self.dead_letters[:0] = letters
+            raise
+        self._put_at = time.monotonic()
+        self._put_into_new_queues(puts, answer)
+        refused_by_index = {each.place: each for each in answer.refused}
+        refused: list[Refused] = []
+        for each in publishes:
+            rejections = [
+                refused_by_index.pop(index)
+                for index in range(each.first, each.end)
+                if index in refused_by_index
+            ]
+            if each.number:
+                self._connection.send(Confirmed(each.channel, each.number, False, not rejections))
+            else:
+                refused += rejections
+        if refused_by_index:
+            by_put = {id(puts[index]): each for index, each in refused_by_index.items()}
+            handle_refusals(self._connection, letters, by_put)
+        return refused
+
+    def _restore_pending_puts(self, puts: list[Outgoing], publishes: list[PendingPublish]) -> None:
+        """Put a failed batch back in front of newer publishes, for the next `flush` to retry."""
+        count = len(puts)
+        since = [
+            PendingPublish(*each[:2], each.first + count, each.end + count)
+            for each in self.publishes
+        ]
+        self.publishes = [*publishes, *since]
+        self.puts[:0] = puts
+
+    def _put_into_new_queues(self, puts: list[Outgoing], answer: Put) -> None:
+        """Also store the messages in queues that other clients have bound since the last refresh.
+
+        Rejections by these queues are added to `answer`.
+        """
+        connection = self._connection
+        refused = answer.refused
+        indexes = {id(each.message): index for index, each in enumerate(puts)}
+        missing = puts
+        stored: set[tuple[int, str]] = set()
+        while answer.version is not None and answer.version != connection.topology.version:
+            # Before reloading: a queue may have been recreated with another location or levels.
+            stored |= {(id(each.message), self._queue_location(each.queue)) for each in missing}
+            connection.topology.load(answer.version)
+            missing = [
+                queue.outgoing(each.message, each.delay)
+                for each in map(puts.__getitem__, indexes.values())
+                for queue in connection.topology.routes(each.message)
+                if isinstance(queue, RemoteQueue)
+                and stored.isdisjoint(
+                    (id(each.message), self._queue_location(at)) for at in queue.levels
+                )
+            ]
+            if not missing:
+                return
+            answer = connection.call_driver(self._driver.put, missing)
+            refused += [
+                each._replace(place=indexes[id(missing[each.place].message)])
+                for each in answer.refused
+            ]
