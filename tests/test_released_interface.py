@@ -23,12 +23,15 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+import minibroker
 import minibroker_client as client
 from minibroker import Broker, ManualClock, Message, Properties, management, recording
 from minibroker.cli import make_parser
+from minibroker.cli.rabbitmq_tools.commands import COMMANDS
 from minibroker.kombu import serializer
 from minibroker.management.dispatch import RESOURCES
 from minibroker.server import Server
+from minibroker.testcontainers import RabbitMqContainer
 from minibroker.testing import TestBroker, TestVHost
 from minibroker.testing.control import routes
 from minibroker.wire.amqp import spec
@@ -45,6 +48,7 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.filterwarnings("ignore:faults")
 
 LINE = re.compile(r"(?P<path>[^( ]+)(?:\((?P<parameters>.*)\))?(?: is (?P<bases>.+))?")
+LOGGER = re.compile(r'(?:getLogger|get_logger)\(\s*(?:\w+ or )?(?:"([\w.]+)"|__name__)')
 
 
 @dataclass
@@ -169,6 +173,7 @@ class Objects(ExitStack):
     finding = cached_property(lambda self: self.test_broker.lint()[0])
     published = cached_property(lambda self: self.test_broker.published()[0])
     queued = cached_property(lambda self: self.test_broker.messages("jobs")[0])
+    container = cached_property(lambda _: RabbitMqContainer())
 
     @cached_property
     def case(self) -> Any:
@@ -212,6 +217,8 @@ class Objects(ExitStack):
     pooled = cached_property(lambda self: self.pool.acquire())
     compression = cached_property(lambda _: compression.CompressionRegistry())
     health = cached_property(lambda self: self.bridge.health()["up"])
+    worker = cached_property(lambda _: client.Worker("memory://"))
+    remote_error = cached_property(lambda _: client.RemoteError("KeyError", "no such order"))
 
     @cached_property
     def client_channel(self) -> Any:
@@ -275,6 +282,7 @@ class Objects(ExitStack):
 
     aio_queue = cached_property(lambda self: self.result_of(self.aio_channel.declare_queue("jobs")))
     aio_producer = cached_property(lambda self: self.result_of(self.aio.producer("", "jobs")))
+    aio_worker = cached_property(lambda _: aio.Worker("memory://"))
 
     @cached_property
     def aio(self) -> Any:
@@ -357,7 +365,7 @@ def test_each_function_accepts_its_released_arguments(objects: Objects) -> None:
     assert not changed, "\n".join(sorted(changed))
 
 
-# -- Commands, routes and options
+# -- Commands, routes, options and loggers
 
 
 def entries(kind: str) -> list[list[str]]:
@@ -378,6 +386,11 @@ def test_each_command_keeps_its_options() -> None:
                 (commands,) = (each for each in parser._actions if each.nargs == argparse.PARSER)
                 parser = commands.choices[word]
                 parser.load_arguments()
+
+
+def test_each_rabbitmq_tool_keeps_its_commands_and_options() -> None:
+    for tool, name, *options in entries("tool"):
+        assert set(options) <= {f"--{each}" for each in COMMANDS[tool][name].options}, name
 
 
 def test_each_http_route_keeps_its_methods() -> None:
@@ -403,8 +416,23 @@ def test_the_pytest_plugin_keeps_its_options_and_fixtures(request: pytest.Fixtur
             request.config.getoption(name)  # raises for an unknown name, as does getini
         elif name.startswith("minibroker_"):
             request.config.getini(name)
+        elif name.startswith("@"):
+            assert name[1:] in {line.partition("(")[0] for line in request.config.getini("markers")}
         else:
             assert request._fixturemanager.getfixturedefs(name, request.node), name
+
+
+def logger_names(package: Path) -> Iterator[str]:
+    """Yield the logger names in a package's source. Importing it all would need every extra."""
+    for path in package.rglob("*.py"):
+        module = ".".join(path.relative_to(package.parent).with_suffix("").parts)
+        yield from (name or module for name in LOGGER.findall(path.read_text(encoding="utf-8")))
+
+
+def test_each_logger_keeps_its_name() -> None:
+    packages = [Path(each.__file__).parent for each in (minibroker, client)]
+    current = {name for package in packages for name in logger_names(package)}
+    assert {name for (name,) in entries("logger")} - current == set()
 
 
 # -- Calling the released functions
@@ -563,6 +591,7 @@ BEFORE: dict[str, Any] = {
 # Functions that need more than an in-memory broker, or that change process-wide state.
 NOT_CALLED = [
     "<broker>.snapshot",  # needs a data directory
+    "minibroker.shared:*",  # need a data directory, and start or stop its broker process
     "<fault_now>.half_open",  # needs a socket
     "minibroker_client.bridge:Bridge",  # takes no named parameter; `Objects.bridge` calls it
     "minibroker.server.tls:*",  # need certificates
