@@ -191,7 +191,7 @@ class Broker:
             self._open(data, options)
         self.contents = Contents(self.model, self._ensure_open, self._commit_if_backlogged)
         """Operations on queued messages: peek, move, copy, requeue and delete."""
-        on_fork(self)
+        on_fork(self._forked)
 
     def _new_model(self, memory_limit: int | None, blocked_timeout: float | None) -> BrokerModel:
         failed = FailureLog().report
@@ -1256,11 +1256,11 @@ class Broker:
             while True:
                 self._call_and_log(CLOSE_CALLBACK, self._on_close.pop())
 
-    def forked(self, parent: int) -> None:
+    def _forked(self, parent: int) -> None:
         """Disable the broker in a forked child, because it belongs to the parent.
 
         Afterwards `close` does nothing, and all other calls raise `BrokerElsewhere`. See
-        `forks.ForkAware`.
+        `forks.on_fork`.
         """
         reset_lock_after_fork(self._lock)  # Code that still uses the old lock must not deadlock.
         if self.closed:

@@ -8,35 +8,33 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable
+from types import MethodType
 from typing import Protocol
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 
 class ForkAware(Protocol):
     """An object that must be notified when a forked child inherits it."""
 
     def forked(self, parent: int) -> None:
-        """Handle a fork. Called once, in the child, with the parent's process ID.
-
-        Only the thread that forked exists in the child, so any lock may be held by a thread that no
-        longer exists.
-        """
+        """Handle a fork. See `on_fork`."""
 
 
 class _ForkRegistry:
     """The fork listeners of this process, held by weak reference."""
 
     def __init__(self) -> None:
-        self.listeners: WeakSet[ForkAware] = WeakSet()
+        self.listeners: WeakKeyDictionary[object, Callable[..., None]] = WeakKeyDictionary()
         self.process = os.getpid()
 
     def notify_in_child(self) -> None:
         parent, self.process = self.process, os.getpid()
-        inherited, self.listeners = list(self.listeners), WeakSet()
+        inherited, self.listeners = list(self.listeners.items()), WeakKeyDictionary()
         first: Exception | None = None
-        for each in inherited:
+        for owner, function in inherited:
             try:
-                each.forked(parent)
+                function(owner, parent)
             except Exception as error:  # noqa: BLE001 -- raised after all listeners have run
                 first = first or error
         if first is not None:
@@ -46,11 +44,16 @@ class _ForkRegistry:
 _registry = _ForkRegistry()
 
 
-def on_fork(listener: ForkAware) -> None:
-    """Register an object to be notified in the child at the next fork. It is held by weak
-    reference.
+def on_fork(listener: Callable[[int], None] | ForkAware) -> None:
+    """Register a bound method to be called once, in a forked child, with the parent's process ID.
+
+    Only the thread that forked exists in the child, so any lock may be held by a thread that no
+    longer exists. The method's object is held by weak reference, and has at most one listener.
+    Passing a `ForkAware` object registers its `forked` method.
     """
-    _registry.listeners.add(listener)
+    method = getattr(listener, "forked", listener)
+    assert isinstance(method, MethodType)
+    _registry.listeners[method.__self__] = method.__func__
 
 
 def reset_lock_after_fork(lock: threading.RLock) -> None:

@@ -144,12 +144,12 @@ class ChildGuards:
 
     def __init__(self) -> None:
         self._guards: dict[str, ChildGuard] = {}
-        forks.on_fork(self)
+        forks.on_fork(self._forked)
 
-    def forked(self, parent: int) -> None:
+    def _forked(self, parent: int) -> None:
         """Start again in a forked child, which has its own brokers."""
         self._guards = {}
-        forks.on_fork(self)
+        forks.on_fork(self._forked)
 
     def get(self, name: str) -> ChildGuard:
         """Return the guard of a broker."""

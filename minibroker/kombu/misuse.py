@@ -33,13 +33,13 @@ class MisuseDetector:
     def __init__(self) -> None:
         self._warned = False
         self._timer: threading.Timer | None = None
-        forks.on_fork(self)
+        forks.on_fork(self._forked)
 
-    def forked(self, parent: int) -> None:
+    def _forked(self, parent: int) -> None:
         """Start again in a forked child, which has its own brokers and no timer thread."""
         self._warned = False
         self._timer = None
-        forks.on_fork(self)
+        forks.on_fork(self._forked)
 
     def check_celery_command(self, name: str) -> None:
         """Warn if this process is a `celery` command that uses the in-process broker `name`."""

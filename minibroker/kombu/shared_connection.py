@@ -207,7 +207,7 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
         self._changed = threading.Condition()
         self._write_lock = threading.RLock()
         self._wakeup: WakeupPipe | None = None
-        forks.on_fork(self)
+        forks.on_fork(self._forked)
 
     def Transport(self, *_: object, **__: object) -> SocketTransport:  # noqa: N802 -- py-amqp's name
         """Create the framing layer for `connect`."""
@@ -458,7 +458,7 @@ class SharedConnection(pyamqp.Connection):  # type: ignore[misc]  # Kombu has no
         if wakeup is not None:
             wakeup.close()
 
-    def forked(self, parent: int) -> None:
+    def _forked(self, parent: int) -> None:
         """Close a forked child's copy of the socket. Kombu then opens a new connection on demand.
 
         A copy that stayed open would hide the parent's death from the broker, which would not

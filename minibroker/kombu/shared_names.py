@@ -20,7 +20,7 @@ class SharedNames:
     def __init__(self) -> None:
         self._own = _shared_memory()
         self._inherited: dict[int, memoryview] = {}
-        forks.on_fork(self)
+        forks.on_fork(self._forked)
 
     def add(self, name: str) -> None:
         """Record that this process has a broker with this name."""
@@ -50,11 +50,11 @@ class SharedNames:
         """Ignore the ancestors' names, so that this process can create brokers with these names."""
         self._inherited.clear()
 
-    def forked(self, parent: int) -> None:
+    def _forked(self, parent: int) -> None:
         """Switch to new memory in a forked child, and keep the parent's memory for reading."""
         self._inherited[parent] = self._own
         self._own = _shared_memory()
-        forks.on_fork(self)
+        forks.on_fork(self._forked)
 
 
 def fork_error_text(parent: int) -> str:

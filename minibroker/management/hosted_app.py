@@ -99,7 +99,7 @@ class HostedApp:
         self._waker, self._woken = socket.socketpair()
         self._thread = threading.Thread(target=self._run, name="minibroker-http", daemon=True)
         self._thread.start()
-        on_fork(self)
+        on_fork(self._forked)
         if broker is not None:
             broker.on_close(self.close)
 
@@ -158,8 +158,8 @@ class HostedApp:
                 self._waker.send(b"x")
             self._thread.join()
 
-    def forked(self, parent: int) -> None:
-        """Release a forked child's copies of the parent's sockets. See `forks.ForkAware`."""
+    def _forked(self, parent: int) -> None:
+        """Release a forked child's copies of the parent's sockets. See `forks.on_fork`."""
         release_in_child(each.fileno() for each in self._sockets)
 
     def __enter__(self) -> Self:

@@ -151,7 +151,7 @@ class Server:
         self._closing = False
         self.empty = asyncio.Event()
         self._closer: asyncio.Task[None] | None = None
-        on_fork(self)
+        on_fork(self._forked)
 
     @property
     def url(self) -> str:
@@ -399,8 +399,8 @@ class Server:
     def _start_closing(self) -> None:
         self._closer = self.loop.create_task(self.close())
 
-    def forked(self, parent: int) -> None:
-        """Release the parent's sockets in a forked child. See `forks.ForkAware`."""
+    def _forked(self, parent: int) -> None:
+        """Release the parent's sockets in a forked child. See `forks.on_fork`."""
         self._closing = True
         listening = [sock for server in self._servers for sock in server.sockets]
         self._reserved_ports.close()

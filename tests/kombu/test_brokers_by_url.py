@@ -117,7 +117,7 @@ def test_consumer_gets_an_error_when_the_broker_is_replaced() -> None:
 
 def forked(brokers: BrokerRegistry, names: SharedNames) -> BrokerRegistry:
     """Simulate a fork, and return the registry in the state that a child would have."""
-    names.forked(os.getppid())
+    names._forked(os.getppid())
     brokers.forked()
     return brokers
 

@@ -59,7 +59,7 @@ class DirectoryLock:
         path = Path(directory)
         flags = os.O_RDWR | os.O_CREAT | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_BINARY", 0)
         self._descriptor: int | None = os.open(path / name, flags | no_follow_flag(path), 0o600)
-        on_fork(self)
+        on_fork(self._forked)
         try:
             if not os.fstat(self._descriptor).st_size:  # Only a new lock file is empty.
                 adopt_directory_owner(self._descriptor, path)
@@ -97,11 +97,11 @@ class DirectoryLock:
             with suppress(OSError):
                 os.close(descriptor)
 
-    def forked(self, parent: int) -> None:
+    def _forked(self, parent: int) -> None:
         """Close the inherited descriptor in a forked child.
 
         The parent keeps the lock, and the child must not hold it after the parent exits. See
-        `forks.ForkAware`.
+        `forks.on_fork`.
         """
         if self._descriptor is not None:
             _parents.add(b"%d" % parent)

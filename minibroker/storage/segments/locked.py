@@ -67,7 +67,7 @@ class LockedDirectory(DiskFileSystem):
         """The newest segment. It is kept open so that its inode number is not reused."""
         self._descriptor = os.open(self.directory, os.O_RDONLY)
         cleanup.callback(self._close)
-        on_fork(self)
+        on_fork(self._forked)
         self._lock()
         self._itself = str(self.directory), _identity(".", self._descriptor)
         self._watched = self._itself
@@ -86,8 +86,8 @@ class LockedDirectory(DiskFileSystem):
         if self._newest is not None:
             self._newest.close()
 
-    def forked(self, parent: int) -> None:
-        """Close the inherited descriptors in a forked child. See `forks.ForkAware`."""
+    def _forked(self, parent: int) -> None:
+        """Close the inherited descriptors in a forked child. See `forks.on_fork`."""
         self._close()
 
     def verify(self) -> None:
