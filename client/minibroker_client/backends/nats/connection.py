@@ -19,6 +19,7 @@ from ...transport.dialling import masked_url, server_name, tls_context
 from ..core.driver import DriverError
 from ..core.shared import import_optional
 from .credentials import authorization_hint
+from .error_texts import denied_subject, is_login_rejected
 
 Request: TypeAlias = "tuple[str, bytes, dict[str, str] | None]"
 """A request: subject, body and headers."""
@@ -35,7 +36,6 @@ CONFIG_CONFLICT_ERRORS = frozenset({10058, 10148})
 """The error codes for a stream or consumer that already exists with different settings."""
 NO_RESPONDERS = "503"
 """The status of the reply to a request that has no subscriber."""
-VIOLATION = re.compile(r'permissions violation for (?:publish|subscription) to "([^"]*)')
 DOMAIN = re.compile(r"[^\s.*>]*")
 
 
@@ -115,7 +115,7 @@ class NatsConnection:
             raise DriverError(text) from None
         except self._errors as error:
             text = f"NATS: {masked_url(address)}{_error_suffix(self._last_error or error)}"
-            if "authorization violation" in text.lower():
+            if is_login_rejected(self._last_error or error):
                 text += f": {authorization_hint(address)}"
             raise DriverError(text) from error
         # Not `closed_cb`: the library skips it if it cannot write its buffered data.
@@ -132,11 +132,10 @@ class NatsConnection:
         await self.client.subscribe(subject, cb=callback)
 
     async def _on_error(self, error: Exception) -> None:
-        violation = VIOLATION.search(str(error).lower())
-        if violation is None:
+        subject = denied_subject(error)
+        if subject is None:
             self._last_error = error
             return
-        subject = violation[1]
         for pending in {pending for pending, _ in self._pending.values()}:
             # A denied request never gets a reply.
             if not pending.done.done() and subject in (one[0].lower() for one in pending.requests):

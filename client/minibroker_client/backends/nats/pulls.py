@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from ..core.driver import MAX_PREFETCH_BYTES, Leased
 from .connection import REQUEST_TIMEOUT, APIError, NatsConnection, status_of
+from .error_texts import exceeds_byte_limit
 from .messages import Token, decode_message
 
 CONSUMER = "minibroker"
@@ -124,7 +125,7 @@ class Inbox:
         self._on_change()
 
     def _end_pull(self, pull: Pull, status: Any) -> None:
-        if "MaxBytes" in (status.headers or {}).get("Description", ""):
+        if exceeds_byte_limit(status):
             if not pull.received:
                 self._on_oversized(pull.queue)
         elif not pull.ended:  # a status also follows a full batch that had a byte limit

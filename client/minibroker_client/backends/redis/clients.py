@@ -14,6 +14,7 @@ from typing import Any
 from ...transport.base import Address
 from ...transport.dialling import tls_files
 from ..core.driver import DriverError
+from .errors import moved_to
 
 PORT = 6379
 SENTINEL_PORT = 26379
@@ -70,13 +71,10 @@ def slot_owner(redis: Any, client: Any, key: str, address: Address) -> Address:
     try:
         client.get(key)
     except redis.exceptions.ResponseError as error:
-        moved = error
-        # redis-py 5 raises MovedError only in its cluster client
-        if str(error).startswith("MOVED "):
-            moved = redis.exceptions.MovedError(str(error).removeprefix("MOVED "))
-        if not isinstance(moved, redis.exceptions.MovedError):
+        if (moved := moved_to(error)) is None:
             raise
-        return replace(address, hostname=moved.host or address.hostname, port=moved.port)
+        host, port = moved
+        return replace(address, hostname=host or address.hostname, port=port)
     return address
 
 

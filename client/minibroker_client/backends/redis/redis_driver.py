@@ -32,7 +32,7 @@ from ..core.topology import entity_key
 from ..core.transport import RemoteTransport
 from .acks import AckConnection, AckTarget
 from .clients import PORT, create_client, is_in_cluster, slot_owner, with_hash_tag
-from .errors import OUT_OF_MEMORY_REASON, is_denied, is_full, is_unusable_key
+from .errors import OUT_OF_MEMORY_REASON, is_denied, is_full, is_missing_group, is_unusable_key
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import Layout, StreamLayout, choose_layout
 from .registry import RedisRegistry
@@ -139,7 +139,7 @@ class RedisDriver:
         try:
             return self._call_after_acks(script, layout.keys, arguments)
         except DriverError as error:
-            if "NOGROUP" not in str(error):
+            if not is_missing_group(error):
                 raise
         self._on_missing_stream(layout.queue)
         self._call(self._script(layout.scripts["declare"]), layout.keys)
