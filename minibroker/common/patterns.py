@@ -86,8 +86,8 @@ def _compile_with_engine(translated: str, ignore_case: bool) -> regex.Pattern[st
     try:
         return regex.compile(translated, flags, cache_pattern=False)
     except regex.error as error:
-        reason, _, _ = str(error).partition(" at position")  # a position in the translation
-        raise ValueError(reason[:100]) from None
+        # `msg` omits the position, which refers to the translated pattern.
+        raise ValueError(error.msg[:100]) from None
 
 
 class _Reserve:

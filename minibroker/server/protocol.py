@@ -38,6 +38,8 @@ MAX_QUEUED_EVENTS = 1000
 """A longer delivery queue is encoded immediately, even if the frames cannot be written yet."""
 BUSY_UNACKED = 100
 """A consumer with this many unacked deliveries stays busy for longer than a server pause."""
+MISSED_HEARTBEATS = "missed heartbeats"
+"""The reason that the server gives when it drops a client without notifying it."""
 
 
 class State(Enum):
@@ -425,7 +427,7 @@ class ServerConnection(AbstractServerConnection):
         self.owner.wake()
 
     def _on_heartbeat_timeout(self) -> None:
-        self.abort("missed heartbeats")
+        self.abort(MISSED_HEARTBEATS)
 
     # -- Closing
 

@@ -127,6 +127,7 @@ def server_context(
         context.load_cert_chain(chain, key, password=password or _no_password)
     except (OSError, ssl.SSLError) as error:
         where = certificate if key is None else f"{certificate} and {key}"
+        # Python has no `reason` for this OpenSSL error, so only the text identifies it.
         hint = "; check the key's password" if password and "PEM lib" in str(error) else ""
         raise ValueError(
             f"cannot load a certificate and its key from {where}: {error}{hint}"

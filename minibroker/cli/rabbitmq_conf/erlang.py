@@ -103,9 +103,8 @@ def read_arguments(text: str, variable: str) -> tuple[list[Setting], list[str]]:
             pairs = reversed(list(zip(words[::2], words[1::2], strict=True)))
             settings += [(flag[1:], name, parse_term(value)) for name, value in pairs]
         except ValueError as error:
-            reason = str(error).removeprefix("line 1: ")
             raise OptionError(
-                f"{variable}: {flag}: {reason}; a path needs double quotes, as in Erlang"
+                f"{variable}: {flag}: {error}; a path needs double quotes, as in Erlang"
             ) from None
     return settings, flags
 

@@ -31,7 +31,7 @@ _ESCAPED = dict(zip("bdefnrstv", "\b\x7f\x1b\f\n\r \t\v", strict=True))
 
 def parse_term(text: str) -> Term:
     """Parse one term without a final period. Raises `ValueError`, which quotes no input."""
-    parser = _Parser(text)
+    parser = _Parser(text, is_file=False)
     term = parser.term(0)
     parser.expect("", "the end of the value")
     return term
@@ -43,7 +43,7 @@ def parse_file(text: str) -> Term:
     Raises:
         ValueError: The syntax is invalid. The message has the line, but quotes no input.
     """
-    parser = _Parser(text)
+    parser = _Parser(text, is_file=True)
     if parser.accept(""):
         return []
     term = parser.term(0)
@@ -55,8 +55,9 @@ def parse_file(text: str) -> Term:
 class _Parser:
     """A recursive-descent parser that reads one token ahead."""
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, *, is_file: bool) -> None:
         self._text = text
+        self._is_file = is_file
         self._kind, self._token, self._end = "mark", "", 0
         self._advance()
 
@@ -70,7 +71,7 @@ class _Parser:
 
     def _error(self, text: str) -> ValueError:
         line = self._text.count("\n", 0, self._end - len(self._token)) + 1
-        return ValueError(f"line {line}: {text}")
+        return ValueError(f"line {line}: {text}" if self._is_file else text)
 
     def accept(self, mark: str) -> bool:
         found = self._token == mark

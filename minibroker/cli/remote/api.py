@@ -199,12 +199,13 @@ class Api:
             return found
         reason = found.get("reason", "") if isinstance(found, dict) else ""
         message = reason if isinstance(reason, str) else json.dumps(reason)
+        # RabbitMQ also responds with 401 to a missing permission. Only the text differs.
         if status == 401 and message.lower().replace("_", " ") in LOGIN_FAILURE_REASONS:
             raise Unreachable(
                 f"{self.address} rejected the login of user {self.user!r}; check the user name and "
                 "password"
             )
-        # An AMQP reply text, which names the missing object.
+        # An AMQP reply text names the missing object. RabbitMQ gives it no code of its own.
         if status == 404 and message.startswith("no "):
             raise NotFound(f"there is {message}")
         # RabbitMQ responds with 405 to a request that it does not support.

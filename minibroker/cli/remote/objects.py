@@ -127,6 +127,7 @@ def _type_choices(options: Namespace, reason: str) -> str:
 
     given = getattr(options, "type", None)
     known = arguments.KINDS if options.object == "queue" else exchanges.TYPES
+    # RabbitMQ's HTTP API has one code for all invalid requests, so only the text names the cause.
     is_wrong = given and given not in known and f"type '{given}'" in reason
     return list_choices(options.type, known) if is_wrong else ""
 

@@ -19,7 +19,15 @@ from ...wire import mqtt
 from ...wire.amqp.frames import Piece
 from ...wire.mqtt import MQTT5, Connect, MQTTError, PropertyValues, Publish, Reader, Reason
 from ..incomplete import UNCOUNTED_BYTES
-from ..protocol import CLOSED, DELIVERY_WINDOW, GREETING, OPEN, OPENING, ServerConnection
+from ..protocol import (
+    CLOSED,
+    DELIVERY_WINDOW,
+    GREETING,
+    MISSED_HEARTBEATS,
+    OPEN,
+    OPENING,
+    ServerConnection,
+)
 from ..sasl import LoginRefused
 from .clients import clients_of
 from .conversion import MAX_TOPIC_SIZE, is_valid_filter, key_of, to_amqp
@@ -420,7 +428,7 @@ class MQTTConnection(ServerConnection):
     # -- Closing
 
     def _on_heartbeat_timeout(self) -> None:
-        self.fail(MQTTError(Reason.KEEP_ALIVE_TIMEOUT, "missed heartbeats"))
+        self.fail(MQTTError(Reason.KEEP_ALIVE_TIMEOUT, MISSED_HEARTBEATS))
 
     def send_closing(self, error: AMQPError, class_id: int, method_id: int) -> None:
         """Close the connection, first sending DISCONNECT if the client uses MQTT 5."""

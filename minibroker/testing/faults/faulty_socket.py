@@ -11,16 +11,14 @@ from itertools import count
 from typing import Any, cast
 from weakref import WeakSet
 
-from ...errors import ConnectionForced
+from ...errors import AccessRefused, ConnectionForced
 from ...model.connection import Connection
 from ...model.naming import describe_connection
 from ...server.listener import Server, _Socket
-from ...server.protocol import server_connection_of
+from ...server.protocol import MISSED_HEARTBEATS, server_connection_of
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
 
-MISSED_HEARTBEATS = "missed heartbeats"
-"""The reason that the server gives when it drops a client without notifying it."""
 MAX_RANDOM_PIECE = 40
 """Maximum size of a piece, in bytes, when writes are split at random."""
 
@@ -225,7 +223,7 @@ class FaultySocket(_Socket):
             # is recorded elsewhere.
             if connection is not None:
                 errors.sent_by_server(connection, reason, connection.name)
-            elif not reason.startswith("ACCESS_REFUSED"):  # already recorded as a refused login
+            elif not reason.startswith(AccessRefused.reply_name):  # recorded as a refused login
                 errors.sent_by_server(None, reason, f"a client of user {fields['user']!r}")
         elif event == "closed" and connection is not None and reason == MISSED_HEARTBEATS:
             errors.lost(connection, reason, injected=self.half_open)

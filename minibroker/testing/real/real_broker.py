@@ -120,7 +120,8 @@ class RealBroker(Assertions):
             ) from None
         except ChannelException as error:
             locked = "the queue is exclusive, so only its own connection can inspect it"
-            is_locked = isinstance(error, ResourceLocked) and "exclusive" in str(error)
+            # A single active consumer also locks a queue, but only against basic.get.
+            is_locked = isinstance(error, ResourceLocked) and error.method == "queue.declare"
             skip(
                 f"queue {queue!r}",
                 locked if is_locked else f"the broker rejected the request: {error}",

@@ -174,6 +174,16 @@ def test_exclusive_queue_skips_the_test(broker: RealBroker, connect: Connect) ->
     assert broker.dead_letters() == []
 
 
+def test_a_locked_queue_is_not_called_exclusive_because_of_its_name(broker, connect) -> None:
+    arguments = {"x-queue-type": "quorum", "x-single-active-consumer": True}
+    channel = connect().channel()
+    channel.declare_queue("exclusive-offers", durable=True, arguments=arguments)
+    channel.basic_publish(channel.prepare_message(b"1"), routing_key="exclusive-offers")
+    broker.assert_queue("exclusive-offers", ready=1)
+    with pytest.raises(pytest.skip.Exception, match="single active consumer"):
+        broker.messages("exclusive-offers")
+
+
 def test_an_assertion_of_a_queue_may_take_a_moment_to_come_true(
     upstream: Broker, server: RealServer
 ) -> None:
