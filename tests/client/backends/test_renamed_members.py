@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
-from minibroker_client import backends as remote
+from minibroker_client import remote
 from minibroker_client.backends.core import fields
 from minibroker_client.backends.mongodb import MongoDriver
 from minibroker_client.backends.nats import NatsDriver
