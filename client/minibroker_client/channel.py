@@ -93,8 +93,8 @@ class Channel:
         self.in_callback = False
         """Whether a consumer's callbacks are processing a message."""
         self._window = 0
-        self._connection_lifecycle = connection.lifecycle
-        self.lifecycle = ChannelLifecycle(self, connection.lifecycle, confirming=False)
+        self._connection_lifecycle = connection._engine.lifecycle
+        self.lifecycle = ChannelLifecycle(self, connection._engine.lifecycle, confirming=False)
         self.consumers = self.lifecycle.consumers.active
         """The channel's consumers by tag. Read-only."""
         run(self.lifecycle.open(transport))
@@ -162,7 +162,7 @@ class Channel:
     def _reopen(self) -> None:
         """Reopen the channel if an error has closed it. Raises that error if no call has yet."""
         lifecycle = self.lifecycle
-        with self.client.lock:
+        with self.client._engine.lock:
             if lifecycle.state is not _FAILED:
                 return
             with suppress(RecoverableConnectionError):
@@ -198,7 +198,7 @@ class Channel:
         while state is not lifecycle.state:  # repeat if another thread has changed it meanwhile
             state = lifecycle.state
             raw = self.current = cast("TransportChannel", lifecycle.transport)
-            self._window = lifecycle.batch_size or self.client.confirm_window
+            self._window = lifecycle.batch_size or self.client._engine.confirm_window
             self.send = self._choose_send(state)
             if state is _FAILED:
                 self.ack = partial(self._reopen_and_call, "ack")
@@ -460,7 +460,7 @@ class Channel:
         try:
             raw.publish(*message)
         except BaseException:
-            if raw.lost and not self.client._is_retrying():
+            if raw.lost and not self.client._engine.is_retrying():
                 transaction.discard()
             raise
         transaction.record_publish(raw)
@@ -601,7 +601,7 @@ class Channel:
         """
         if self.client.buffer is not None:
             flush = partial(self.client.buffer.flush, timeout)
-            self.client.call_in_scope(flush, lifecycle=self._connection_lifecycle)
+            self.client._engine.call_in_scope(flush, lifecycle=self._connection_lifecycle)
             return
         if self.lifecycle.state is _FAILED:
             self._reopen_within(timeout)

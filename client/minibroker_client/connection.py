@@ -1,14 +1,12 @@
 """The Kombu-compatible `Connection` of the blocking client.
 
 A `Connection` opens a transport connection on first use, and again after a connection loss, at the
-same URL or an alternate. Its state is in a `ConnectionLifecycle`, which also restores its channels.
-This module adds the lock and the blocking waits.
+same URL or an alternate. `blocking.engine` does the connecting and reconnecting.
 """
 
 from __future__ import annotations
 
 import logging
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -16,43 +14,34 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self
 
-from minibroker.common import forks
 from minibroker.common.real_time import monotonic
 from minibroker.common.urls import is_url
 
 from .blocking.attributes import Parameter, default_port, default_user
 from .blocking.connection_pool import ChannelPool, ConnectionPool
-from .blocking.ensuring import call_with_retries
+from .blocking.engine import Engine, Lifecycle, is_open
 from .blocking.reconnecting_channel import open_channel
 from .blocking.retry import RetryPolicy
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
-from .exceptions import ConnectionLost, MiniBrokerClientError, OperationalError
-from .lifecycle.connection import ConnectionLifecycle, ConnectionState
+from .exceptions import ConnectionLost, MiniBrokerClientError
+from .lifecycle.connection import ConnectionState
 from .lifecycle.policy import BLOCKING
 from .lifecycle.reconnect import (
     FAILOVER_STRATEGIES,
-    MIN_ATTEMPT_TIMEOUT,
-    Backoff,
-    Connector,
-    ReconnectPolicy,
-    reconnect,
 )
 from .lifecycle.steps import run
-from .lifecycle.topology import Topology
 from .outbox.offline import OFFLINE
 from .producer import Producer
-from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .settings.options import checked_options, with_shared_defaults
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
 from .settings.spelling import suggest_keywords
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
-from .transport.base import Address, Capabilities, EmbeddedBroker, Transport
-from .transport.base import Connection as TransportConnection
+from .transport.base import Capabilities, EmbeddedBroker, Transport
 from .transport.kombu import KombuTransport, transport_class
 
 if TYPE_CHECKING:
@@ -69,9 +58,6 @@ SLEEP_SLICE = 0.1
 """Seconds between checks for `close` during a delay. Polling, unlike a lock, is safe if a signal
 handler closes the connection.
 """
-FAILOVER_OPTIONS = (
-    "max_retries", "interval_start", "interval_step", "interval_max", "errback", "callback",
-)  # fmt: skip
 GLOBAL_PREFETCH = (3, 3), (4, 0)
 """The range of RabbitMQ versions in which the `global` flag of `basic.qos` has RabbitMQ's own
 meaning for classic queues. Source: its documentation of consumer prefetch."""
@@ -80,37 +66,6 @@ meaning for classic queues. Source: its documentation of consumer prefetch."""
 def roundrobin_failover(urls: list[str]) -> Iterator[str]:
     """Yield the URLs in turn, indefinitely. This is the `"round-robin"` failover strategy."""
     return FAILOVER_STRATEGIES["round-robin"](urls)
-
-
-class Lifecycle(ConnectionLifecycle[TransportConnection]):
-    """The state of a blocking connection, which wakes a `Watcher` when it has work to do."""
-
-    watcher: Watcher | None = None
-
-    def wake_watcher(self) -> None:
-        """Have the watcher, if there is one, check the state in its event loop."""
-        if (watcher := self.watcher) is not None:
-            watcher._wake()
-
-    def on_consumers_interrupted(self) -> None:
-        """Record that consumers are to be restarted, which the watcher then does."""
-        super().on_consumers_interrupted()
-        self.wake_watcher()
-
-    def close(self) -> TransportConnection | None:
-        """End the lifecycle and its watcher, and return the transport for the caller to close."""
-        if (watcher := self.watcher) is not None:
-            watcher._stop()
-        return super().close()
-
-
-class _CallScope(threading.local):
-    """The limits on connecting within the current thread's call. See `Connection.call_in_scope`."""
-
-    lifecycle: Lifecycle | None = None
-    policy: RetryPolicy | None = None
-    end: float | None = None
-    """The deadline, on the clock `Connection.monotonic`."""
 
 
 class Connection:
@@ -229,18 +184,9 @@ class Connection:
         self.failover_strategy = failover_strategy or "round-robin"
         self._transport: Transport = self._transport_for(self.parameters)
         self.cycle = self._failover_order(places) if self.alt else None
-        self.confirm_window = int(options.get("confirm_window") or 0)
-        """The number of publishes per channel that may be unconfirmed. 0 waits for each."""
-        self.recovers = bool(options.get("recover"))
-        """Whether `drain_events` reconnects after a connection loss."""
-        self.lock = threading.RLock()
-        """Held during a connection attempt, and while a channel is reopened."""
-        self._scope = _CallScope()
-        forks.on_fork(self)
+        self._engine = Engine(self)
         self.declared_entities: set[int] = set()
         """The hashes of the entities that `maybe_declare` has declared since the last connect."""
-        self.lifecycle = Lifecycle(BLOCKING)
-        """The connection's state. `close` ends it, and creates another for any later use."""
         if options.get("buffer"):
             from .outbox.buffer import Buffer  # noqa: PLC0415 -- slow to import
 
@@ -270,29 +216,14 @@ class Connection:
         return urls if in_use else chain((first,), urls)
 
     @property
-    def transport_connection(self) -> TransportConnection:
-        """The open transport connection. Raises `RecoverableConnectionError` if there is none."""
-        return self.call_lifecycle().open_transport()
-
-    @property
     def connected(self) -> bool:
         """Whether the connection is currently open."""
-        return self.lifecycle.connected
+        return self._engine.lifecycle.connected
 
     @property
     def is_closed(self) -> bool:
         """Whether the application has closed the connection and not reopened it since."""
-        return self._was_closed and self.lifecycle.state is ConnectionState.NEW
-
-    @property
-    def topology(self) -> Topology:
-        """The declarations that are restored after a reconnect."""
-        return self.lifecycle.topology
-
-    @property
-    def url_count(self) -> int:
-        """The number of URLs in one round of failover."""
-        return max(1, len(self.alt))
+        return self._was_closed and self._engine.lifecycle.state is ConnectionState.NEW
 
     def connect(self) -> Self:
         """Connect if not already connected, trying each URL once.
@@ -341,27 +272,16 @@ class Connection:
             OperationalError: `max_retries` or `timeout` was reached.
             ConnectionLost: Another thread or a signal handler closed the connection.
         """
-        scope, lifecycle = self._scope, self.call_lifecycle()
-        self.notice_loss()
-        if lifecycle.connected and lifecycle.state is not ConnectionState.RESTORING:
-            return self
-        if scope.end is not None:
-            left = max(MIN_ATTEMPT_TIMEOUT, scope.end - self.monotonic())
-            timeout = min(timeout, left) if timeout else left
-        jitter = scope.policy.jitter if scope.policy else self.transport_options.get("jitter", 0)
-        backoff = Backoff(interval_start, interval_step, interval_max, jitter)
-        errors = self.recoverable_connection_errors
-        connector = Connector(
-            partial(self._attempt, lifecycle), self.maybe_switch_next, self.url_count,
-            lifecycle.raise_if_closed, self.sleep, self.monotonic,
-        )  # fmt: skip
-        policy = ReconnectPolicy(backoff, errors, max_retries, timeout, errback, callback)
-        try:
-            run(reconnect(connector, policy))
-        except errors as error:
-            if reraise_as_library_errors and not lifecycle.closed:
-                raise OperationalError(str(error)) from error
-            raise
+        self._engine.ensure_connection(
+            errback,
+            max_retries,
+            interval_start,
+            interval_step,
+            interval_max,
+            callback,
+            reraise_as_library_errors,
+            timeout,
+        )
         return self
 
     def sleep(self, seconds: float) -> None:
@@ -370,129 +290,10 @@ class Connection:
         Args:
             seconds: The delay.
         """
-        lifecycle = self.call_lifecycle()
+        lifecycle = self._engine.call_lifecycle()
         while seconds > 0 and not lifecycle.closed:
             time.sleep(min(seconds, SLEEP_SLICE))
             seconds -= SLEEP_SLICE
-
-    def reconnect_once(self) -> None:
-        """Make one attempt with a new transport connection. A failure selects the next URL."""
-        lifecycle = self.call_lifecycle()
-        lifecycle.raise_if_closed()
-        self._drop()
-        try:
-            self._attempt(lifecycle)
-        except self.recoverable_connection_errors:
-            lifecycle.raise_if_closed()
-            self.maybe_switch_next()
-            raise
-
-    def _attempt(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
-        """Connect to the current URL and restore all state, unless another thread has done so."""
-        with self.lock:  # not held between attempts, so that other threads can use the outbox
-            lifecycle.raise_if_closed()
-            if lifecycle.connected:
-                return
-            if not (self.recovers or self.buffer is not None or self._is_retrying()):
-                lifecycle.discard_transactions()
-            self.declared_entities.clear()
-            self._establish(lifecycle, self._dial(timeout))
-
-    def _dial(self, timeout: float | None = None) -> TransportConnection:
-        """Open a transport connection to the current URL. Changes no state, so it needs no lock."""
-        return self._transport.connect(self._address(timeout))
-
-    def _adopt(self, lifecycle: Lifecycle, transport: TransportConnection) -> None:
-        """Restore all state on a transport from `_dial`, unless another call has reconnected."""
-        with self.lock:
-            if lifecycle.connected or lifecycle.closed:
-                self._close_transport(transport)
-            else:
-                self._drop()
-                self._establish(lifecycle, transport)
-
-    def _establish(self, lifecycle: Lifecycle, transport: TransportConnection) -> None:
-        default = self._default_channel
-        if default is not None and not default.lifecycle.needs_reopening():
-            self._default_channel = None
-        resume = None if self.buffer is None else partial(self.buffer.on_connected, lifecycle)
-        with ReplyDeadline(None):  # an interrupted recovery would have to start again
-            run(lifecycle.establish(transport, self.monotonic(), resume))
-        lifecycle.wake_watcher()
-
-    def _address(self, timeout: float | None) -> Address:
-        """Build the address of the current URL, with a connect timeout of at most `timeout`."""
-        options = self.transport_options
-        if self.login_method is not None:
-            options = {"login_method": self.login_method, **options}
-        address = self.parameters.address(options)
-        configured = address.connect_timeout
-        if timeout is not None and (configured is None or timeout < configured):
-            return replace(address, connect_timeout=timeout)
-        return address
-
-    def _retry_options(self) -> dict[str, Any]:
-        """Return the transport options that are arguments of `ensure_connection`."""
-        given = self.transport_options
-        return {name: given[name] for name in FAILOVER_OPTIONS if name in given}
-
-    def _failover_options(self) -> dict[str, Any]:
-        """Return the arguments of `ensure_connection` for `default_channel`."""
-        options = self._retry_options()
-        policy = self._scope.policy
-        if policy is not None:
-            errback = policy.errback or options.get("errback")
-            options |= {
-                "errback": errback, "max_retries": policy.max_retries,
-                "interval_start": policy.interval_start, "interval_step": policy.interval_step,
-                "interval_max": policy.interval_max,
-            }  # fmt: skip
-        timeout = self.transport_options.get("connect_retries_timeout")
-        if timeout is None and options.get("max_retries") is None and self._scope.end is None:
-            each = self.parameters.connect_timeout
-            timeout = each and each * self.url_count
-        return {**options, "timeout": timeout}
-
-    # -- the scope of one call
-
-    def call_in_scope(
-        self,
-        call: Callable[[], Any],
-        timeout: float | None = None,
-        policy: RetryPolicy | None = None,
-        lifecycle: Lifecycle | None = None,
-    ) -> Any:
-        """Make a call that may connect, but that must not reopen the connection after `close`.
-
-        Args:
-            call: The function to call.
-            timeout: The time limit for all connection attempts within the call, in seconds.
-            policy: The retry settings to use instead of the transport options.
-            lifecycle: The lifecycle that the call belongs to, if it began earlier.
-        """
-        scope = self._scope
-        outer_lifecycle, outer_policy, outer_end = scope.lifecycle, scope.policy, scope.end
-        try:
-            scope.lifecycle = lifecycle or outer_lifecycle or self.lifecycle
-            scope.policy = policy or outer_policy
-            if timeout is not None:
-                end = self.monotonic() + timeout
-                scope.end = end if outer_end is None else min(end, outer_end)
-            return call()
-        finally:
-            scope.lifecycle, scope.policy, scope.end = outer_lifecycle, outer_policy, outer_end
-
-    def call_lifecycle(self) -> Lifecycle:
-        """Return the lifecycle in which this thread's current call began. It may be closed."""
-        return self._scope.lifecycle or self.lifecycle
-
-    def _is_retrying(self) -> bool:
-        """Return whether this thread's current call is retried if it fails."""
-        return self._scope.policy is not None
-
-    def time_left(self) -> float | None:
-        """Return the seconds until the deadline of this thread's current call, if it has one."""
-        return None if self._scope.end is None else max(0.0, self._scope.end - self.monotonic())
 
     # -- waiting for events
 
@@ -510,20 +311,24 @@ class Connection:
             TimeoutError: No event arrived in time. `socket.timeout` is the same class.
             RecoverableConnectionError: The connection was closed, before or during the call.
         """
-        lifecycle = self.lifecycle
+        lifecycle = self._engine.lifecycle
         transport = lifecycle.transport
         if transport is None and self.is_closed and not lifecycle.channels():
             raise ConnectionLost("the connection is closed")
         try:
             if transport is None or lifecycle.has_interrupted_consumers:
-                transport = self._prepare_to_drain(lifecycle, timeout)
+                transport = self._engine.prepare_to_drain(lifecycle, timeout)
             transport.drain(timeout)
         except TimeoutError:
             raise
         except self.recoverable_connection_errors as error:
-            if not self.recovers or lifecycle.closed or _is_open(transport or lifecycle.transport):
+            if (
+                not self._engine.recovers
+                or lifecycle.closed
+                or is_open(transport or lifecycle.transport)
+            ):
                 raise
-            self._recover_and_drain(lifecycle, error, timeout)
+            self._engine.recover_and_drain(lifecycle, error, timeout)
 
     def watch(self, schedule: Callable[[Callable[[], None]], object] | None = None) -> Watcher:
         """Let an event loop, such as a GUI's, receive this connection's events without polling.
@@ -561,55 +366,10 @@ class Connection:
         """
         from .watcher import Watcher  # noqa: PLC0415 -- most programs never need it
 
-        with self.lock:
-            if self.lifecycle.watcher is not None:
+        with self._engine.lock:
+            if self._engine.lifecycle.watcher is not None:
                 raise RuntimeError("the connection already has a watcher: close that one first")
             return Watcher(self.connect(), schedule)
-
-    def _prepare_to_drain(
-        self, lifecycle: Lifecycle, timeout: float | None = None
-    ) -> TransportConnection:
-        """Connect if there is no transport, and restart the consumers of failed channels."""
-        if lifecycle.transport is None:
-            self.call_in_scope(self.connect, lifecycle=lifecycle)
-        lifecycle.restart_interrupted_consumers(
-            lambda each: cast("Channel", each.facade)._reopen_within(timeout)
-        )
-        return lifecycle.transport or lifecycle.open_transport()  # a lost one raises its own error
-
-    def _recover_and_drain(
-        self, lifecycle: Lifecycle, lost: BaseException, timeout: float | None
-    ) -> None:
-        """Reconnect and wait for an event, again after each further loss, within `timeout`."""
-        end = None if timeout is None else monotonic() + timeout
-        errors: tuple[type[Exception], ...] = OperationalError, *self.recoverable_connection_errors
-        while True:
-            logger.warning("the connection was lost, reconnecting: %s", lost)
-            left, transport = None if end is None else max(0.001, end - monotonic()), None
-            try:
-                self._reconnect(lifecycle, left)
-                transport = lifecycle.transport
-                self._prepare_to_drain(lifecycle, left).drain(left)
-                return
-            except TimeoutError:
-                raise
-            except errors as error:
-                is_exhausted = end is None and isinstance(error, OperationalError)
-                if is_exhausted or lifecycle.closed or _is_open(transport):
-                    raise
-                lost = error
-            if end is not None and monotonic() >= end:
-                raise TimeoutError(
-                    f"could not reconnect to the broker within {timeout} seconds"
-                ) from lost
-
-    def _reconnect(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
-        """Replace a lost transport connection, unless another thread has done so."""
-        with self.lock:
-            if not (lifecycle.connected or lifecycle.closed):
-                self.collect()
-        connect = partial(self.ensure_connection, **self._retry_options(), timeout=timeout)
-        self.call_in_scope(connect, lifecycle=lifecycle)
 
     # -- channels
 
@@ -622,9 +382,9 @@ class Connection:
         if offline:
             return Channel(self, OFFLINE)
         confirm = bool(self.transport_options.get("confirm_publish"))
-        if self.recovers and self.parameters.is_shared_directory:
+        if self._engine.recovers and self.parameters.is_shared_directory:
             return open_channel(self, confirm)
-        return Channel(self, self.transport_connection, confirm)
+        return Channel(self, self._engine.transport_connection, confirm)
 
     @property
     def default_channel(self) -> Channel:
@@ -636,16 +396,16 @@ class Connection:
         most `connect_retries_timeout` seconds. If neither that option nor `max_retries` is set,
         they stop after `connect_timeout`.
         """
-        self.call_lifecycle().raise_if_closed()
+        self._engine.call_lifecycle().raise_if_closed()
         channel = self._default_channel
         if channel is not None and channel.is_open and self.connected:
             return channel
         if not self.connected:
             if self.buffer is not None and not self.buffer.try_to_send(opportunistic=True):
-                with self.lock:
+                with self._engine.lock:
                     return self._offline_channel()
-            self.ensure_connection(**self._failover_options())
-        with self.lock:
+            self.ensure_connection(**self._engine.failover_options())
+        with self._engine.lock:
             channel = self._default_channel
             if channel is None or not channel.is_open:
                 channel = self._default_channel = self._new_channel()
@@ -653,15 +413,11 @@ class Connection:
 
     def _offline_channel(self) -> Channel:
         """Return the default channel while the broker is unreachable and publishes are buffered."""
-        for channel in self.lifecycle.interrupted_channels():
+        for channel in self._engine.lifecycle.interrupted_channels():
             run(channel.attach(OFFLINE))
         if self._default_channel is None or self._default_channel.closed:
             self._default_channel = self._new_channel(offline=True)
         return self._default_channel
-
-    def open_channels(self) -> list[Channel]:
-        """Return the channels that the application has opened and not closed."""
-        return [cast("Channel", each.facade) for each in self.lifecycle.channels()]
 
     def wait_for_confirms(self, timeout: float | None = None) -> None:
         """Block until the broker has confirmed every message published on this connection.
@@ -683,7 +439,7 @@ class Connection:
             self.buffer.flush(timeout)
             return
         end = None if timeout is None else monotonic() + timeout
-        for channel in self.open_channels():
+        for channel in self._engine.open_channels():
             if channel.confirming:
                 channel.wait_for_confirms(0, timeout)
                 timeout = None if end is None else max(0.0, end - monotonic())
@@ -697,16 +453,9 @@ class Connection:
         Args:
             rate: Ignored.
         """
-        transport = self.lifecycle.transport
+        transport = self._engine.lifecycle.transport
         if transport is not None:
             transport.heartbeat_check()
-
-    def notice_loss(self) -> None:
-        """Check whether the connection was lost, so that the next use reconnects."""
-        transport = self.lifecycle.transport
-        if transport is not None:
-            with suppress(*self.connection_errors):
-                transport.heartbeat_check()
 
     def maybe_switch_next(self) -> None:
         """Switch to the next failover URL, if there is one, without connecting."""
@@ -727,7 +476,7 @@ class Connection:
         known = self.base if is_url(conn_str) else self._first  # completes a bare host name
         parameters = known.with_url(conn_str)
         transport = self._transport_for(parameters)  # an error changes nothing
-        self._drop()
+        self._engine.drop()
         self.parameters, self._transport = parameters, transport
         self.scheme = _scheme(conn_str) or self.scheme
 
@@ -989,13 +738,15 @@ class Connection:
         Raises:
             RecoverableConnectionError: The connection is not open.
         """
-        interval: float = getattr(self.transport_connection, "heartbeat", 0.0)
+        interval: float = getattr(self._engine.transport_connection, "heartbeat", 0.0)
         return interval
 
     @property
     def server_properties(self) -> Mapping[str, Any]:
         """The properties that an AMQP broker announced, such as `product` and `version`."""
-        said: Mapping[str, Any] = getattr(self.transport_connection, "server_properties", {})
+        said: Mapping[str, Any] = getattr(
+            self._engine.transport_connection, "server_properties", {}
+        )
         return said
 
     @property
@@ -1082,16 +833,11 @@ class Connection:
         )  # fmt: skip
 
         def ensured(*args: Any, **kwargs: Any) -> Any:
-            return self.call_by_policy(obj, partial(fun, *args, **kwargs), policy)
+            return self._engine.call_by_policy(obj, partial(fun, *args, **kwargs), policy)
 
         ensured.__name__ = f"{getattr(fun, '__name__', 'call')}(ensured)"
         ensured.__doc__ = fun.__doc__
         return ensured
-
-    def call_by_policy(self, obj: Any, call: Callable[[], Any], policy: RetryPolicy) -> Any:
-        """Make a call, and retry it according to a policy. See `ensure`."""
-        retried = partial(call_with_retries, self, obj, call, policy)
-        return self.call_in_scope(retried, policy.timeout, policy)
 
     def autoretry(
         self, fun: Callable[..., Any], channel: Channel | None = None, **ensure_options: Any
@@ -1149,22 +895,7 @@ class Connection:
         Args:
             socket_timeout: Ignored.
         """
-        self.declared_entities.clear()
-        self._close_transport(self.lifecycle.disconnect())
-
-    _drop = collect  # for internal use, which must not run a subclass's `collect`
-
-    def _close_transport(self, transport: TransportConnection | None) -> None:
-        if transport is not None:
-            with suppress(*self.connection_errors):  # it was already lost
-                transport.close()
-
-    def forked(self, parent: int) -> None:
-        """Reset the lock and the outbox in a forked child. Both belong to the parent."""
-        forks.on_fork(self)  # for the child's own forks
-        self.lock = threading.RLock()
-        if self.buffer is not None:
-            self.buffer.forked()
+        self._engine.drop()
 
     def _close(self) -> None:
         """Close the connection, even a pooled one, and discard the state needed to recover."""
@@ -1172,12 +903,14 @@ class Connection:
             self._flush_buffer()
         finally:
             self._was_closed = True
-            ended, self.lifecycle = self.lifecycle, Lifecycle(BLOCKING)
+            ended, self._engine.lifecycle = self._engine.lifecycle, Lifecycle(BLOCKING)
             transport = ended.close()
             self._default_channel = None
             self.declared_entities.clear()
             try:
-                self._close_transport(transport)  # first, to wake a publisher that has the lock
+                self._engine.close_transport(
+                    transport
+                )  # first, to wake a publisher that has the lock
             finally:
                 if self.buffer is not None:
                     self.buffer.close()
@@ -1186,7 +919,7 @@ class Connection:
         """Wait up to `connect_timeout` for the confirms of buffered messages."""
         if self.buffer is None or not self.connected:
             return
-        timeout, lock = self.parameters.connect_timeout, self.lock
+        timeout, lock = self.parameters.connect_timeout, self._engine.lock
         if not lock.acquire(timeout=-1 if timeout is None else timeout):
             logger.warning("closing the connection while a publish is waiting for the broker")
             return
@@ -1252,10 +985,6 @@ class Connection:
 
 
 BrokerConnection = Connection
-
-
-def _is_open(transport: TransportConnection | None) -> bool:
-    return transport is not None and not transport.closed
 
 
 def _scheme(url: str | None) -> str | None:

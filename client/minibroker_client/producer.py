@@ -378,9 +378,13 @@ class Producer:
             given, last = {"timeout": request.timeout, **retry_policy}, self._policy
             if last is None or last[0] != given:
                 last = self._policy = given, RetryPolicy(**given)
-            connection.call_by_policy(self, partial(self._declare_and_publish, request), last[1])
+            connection._engine.call_by_policy(
+                self, partial(self._declare_and_publish, request), last[1]
+            )
         elif request.timeout is not None and connection is not None:
-            connection.call_in_scope(partial(self._declare_and_publish, request), request.timeout)
+            connection._engine.call_in_scope(
+                partial(self._declare_and_publish, request), request.timeout
+            )
         else:
             self._declare_and_publish(request)
 
@@ -391,7 +395,7 @@ class Producer:
         else:
             with ReplyDeadline(request.timeout):
                 channel, record = self._declare_for(request)
-            timeout = channel.client.time_left()
+            timeout = channel.client._engine.time_left()
         channel.publish_record(
             request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
             request.confirm_timeout,

@@ -45,7 +45,7 @@ class Watcher:
         schedule: Callable[[Callable[[], None]], object] | None = None,
     ) -> None:
         self._connection = connection
-        self._lifecycle = connection.lifecycle
+        self._lifecycle = connection._engine.lifecycle
         self._source: LocalSource | SocketSource | None = None
         """`None` while the connection is lost."""
         self._redialler: Redialler | None = None
@@ -156,7 +156,7 @@ class Watcher:
     def _dispatch_one(self, source: LocalSource | SocketSource) -> bool:
         try:
             if self._lifecycle.has_interrupted_consumers and not source.transport.closed:
-                self._connection._prepare_to_drain(self._lifecycle)
+                self._connection._engine.prepare_to_drain(self._lifecycle)
             if not source.pending():
                 return False
             source.transport.drain(0)
@@ -172,12 +172,13 @@ class Watcher:
         self._detach()
         if self._stopped:
             return
-        if connection.recovers:
+        if connection._engine.recovers:
             logger.warning("the connection was lost, reconnecting: %s", error)
-            adopt = partial(connection._adopt, self._lifecycle)
-            self._redialler = Redialler(connection, connection._dial, adopt, self._wake)
+            adopt = partial(connection._engine.adopt, self._lifecycle)
+            self._redialler = Redialler(connection, connection._engine.dial, adopt, self._wake)
         if not (
-            connection.recovers and isinstance(error, connection.recoverable_connection_errors)
+            connection._engine.recovers
+            and isinstance(error, connection.recoverable_connection_errors)
         ):
             raise error
 

@@ -83,7 +83,7 @@ class Target:
         self._channel = self._open_channel()
 
     def _open_channel(self) -> TransportChannel:
-        channel = self.connection.transport_connection.channel(
+        channel = self.connection._engine.transport_connection.channel(
             Listener(self._returned, lambda _: None)
         )
         if self._capabilities.confirms:

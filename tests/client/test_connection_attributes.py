@@ -76,9 +76,9 @@ def test_qos_semantics_depend_on_the_broker_version(
     connection: Connection, version: str, matches: bool
 ) -> None:
     connection.connect()
-    connection.lifecycle.transport = SimpleNamespace(
+    connection._engine.lifecycle.transport = SimpleNamespace(
         server_properties={"product": "RabbitMQ", "version": version}, closed=False,
-        close=connection.transport_connection.close,
+        close=connection._engine.transport_connection.close,
     )  # fmt: skip
     assert connection.qos_semantics_matches_spec is matches
 

@@ -176,7 +176,7 @@ def test_retry_reconnects_after_a_connection_loss(connection: Connection) -> Non
     publisher = Producer(connection, Exchange("e"))
     revived: list[Channel] = []
     publisher.publish(b"1", **RAW)
-    connection.lifecycle.transport.close()  # without notifying the connection
+    connection._engine.lifecycle.transport.close()  # without notifying the connection
     with pytest.raises(RecoverableConnectionError):
         publisher.publish(b"2", **RAW)
     publisher.publish(b"3", retry=True, retry_policy={"on_revive": revived.append}, **RAW)

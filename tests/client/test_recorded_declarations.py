@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def test_declarations_are_recorded_and_deletions_remove_them(
     connection: Connection, channel: Channel
 ) -> None:
-    topology = connection.topology
+    topology = connection._engine.lifecycle.topology
     channel.declare_exchange("a", "topic")
     channel.declare_exchange("b", "fanout", auto_delete=True)
     channel.declare_queue("q", arguments={"x-max-length": 5})
@@ -39,8 +39,8 @@ def test_passive_declarations_are_not_recorded(connection: Connection, channel: 
     channel.declare_exchange("amq.topic", "topic", passive=True)
     with pytest.raises(NotFound):
         channel.declare_queue("q", passive=True)
-    assert not connection.topology.exchanges
-    assert not connection.topology.queues
+    assert not connection._engine.lifecycle.topology.exchanges
+    assert not connection._engine.lifecycle.topology.queues
 
 
 def test_a_binding_of_the_queue_declared_last_is_not_recorded(
@@ -48,23 +48,23 @@ def test_a_binding_of_the_queue_declared_last_is_not_recorded(
 ) -> None:
     channel.declare_queue("q")
     channel.bind_queue("", "amq.topic", "k")
-    assert not connection.topology.bindings
+    assert not connection._engine.lifecycle.topology.bindings
     assert channel.purge_queue("q") == 0
 
 
 def test_closing_the_connection_forgets_everything(connection: Connection) -> None:
     connection.default_channel.declare_queue("q")
     connection.close()
-    assert not connection.topology.queues
+    assert not connection._engine.lifecycle.topology.queues
 
 
 def test_an_auto_delete_queue_is_forgotten_with_its_last_consumer(connection: Connection) -> None:
     one, other = connection.channel(), connection.channel()
     one.declare_queue("q", auto_delete=True)
     for channel, tag in [(each, each.consume("q", print)) for each in (one, one, other)]:
-        assert "q" in connection.topology.queues
+        assert "q" in connection._engine.lifecycle.topology.queues
         channel.cancel(tag)
-    assert not connection.topology.queues
+    assert not connection._engine.lifecycle.topology.queues
 
 
 def test_cancelling_on_a_non_auto_delete_queue_does_not_scan_other_consumers(

@@ -352,7 +352,7 @@ def test_without_recover_a_loss_is_raised_once_until_the_application_reconnects(
 @on_sockets
 def test_an_aborted_connection_is_recovered(start: Any, broker: Broker) -> None:
     app = start(RECOVER)
-    lost = app.connection.transport_connection
+    lost = app.connection._engine.transport_connection
     lost.abort()
     app.run_until(lambda: app.connection.connected)
     publish(broker, b"m")
@@ -365,17 +365,17 @@ def test_a_slow_connection_attempt_does_not_block_the_loop(
     start: Any, broker: Broker, then: str
 ) -> None:
     app, before = start(RECOVER), set(threading.enumerate())
-    dial, dialling, proceed = app.connection._dial, threading.Event(), threading.Event()
+    dial, dialling, proceed = app.connection._engine.dial, threading.Event(), threading.Event()
 
     def slow_dial() -> Any:
-        del app.connection._dial
+        del app.connection._engine.dial
         dialling.set()
         assert proceed.wait(TIMEOUT)
         dialled.append(dial())
         return dialled[0]
 
     dialled: list[Any] = []
-    app.connection._dial = slow_dial
+    app.connection._engine.dial = slow_dial
     disconnect(broker)
     app.run_until(lambda: app.watcher._redialler)
     assert dialling.wait(TIMEOUT)
@@ -403,7 +403,7 @@ def test_reconnecting_reports_failures_and_stops_at_max_retries(start: Any, brok
     def refuse() -> None:
         raise ConnectionRefusedError("refused")
 
-    app.connection._dial = refuse
+    app.connection._engine.dial = refuse
     disconnect(broker)
     with pytest.raises(OperationalError, match="refused"):
         app.run_until(lambda: False)
@@ -435,7 +435,7 @@ def test_reconnecting_fails_over(broker: Broker) -> None:
 def test_the_broker_process_of_a_shared_directory_is_replaced(start: Any, tmp_path: Path) -> None:
     url = f"{tmp_path.as_uri()}?shared=true"
     app = start(url=url)
-    lost = app.connection.transport_connection
+    lost = app.connection._engine.transport_connection
     try:
         take_over(tmp_path).release()  # ends the broker process
         app.run_until(lambda: lost.closed and app.connection.connected)
@@ -500,7 +500,9 @@ def test_a_forked_child_does_not_disturb_the_parent(start: Any, broker: Broker) 
 def test_a_transport_that_cannot_wake_a_loop_is_rejected(
     connection: Connection, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.delattr(type(connection.connect().transport_connection), "add_wake_callback")
+    monkeypatch.delattr(
+        type(connection.connect()._engine.transport_connection), "add_wake_callback"
+    )
     for _ in range(2):
         with pytest.raises(NotImplementedError, match="drain_events in a worker thread"):
             connection.watch()

@@ -42,7 +42,7 @@ def closes_its_connection(connection, ack, random):
 
 def is_closed_by_another_thread(connection, ack, random):
     connection.Consumer(QUEUES, on_message=lambda _: None).consume()
-    link = connection.transport_connection
+    link = connection._engine.transport_connection
     closing = threading.Timer(random.random() * 0.02, connection.close)
     closing.start()
     with suppress(*connection.recoverable_connection_errors):

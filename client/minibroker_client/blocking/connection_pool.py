@@ -36,12 +36,12 @@ class ConnectionPool(Resource["Connection"]):
 
     def prepare(self, resource: Connection) -> Connection:
         """Check whether the connection was lost while idle, so that it reconnects on first use."""
-        resource.notice_loss()
+        resource._engine.notice_loss()
         return resource
 
     def release(self, resource: Connection) -> None:
         """Cancel the connection's consumers and return it to the pool."""
-        _stop_consumers(self, resource, resource.open_channels())
+        _stop_consumers(self, resource, resource._engine.open_channels())
         super().release(resource)
 
     def close_resource(self, resource: Connection) -> None:

@@ -37,7 +37,7 @@ def call_with_retries(
             *connection.recoverable_connection_errors,
             *connection.recoverable_channel_errors,
         ) as error:
-            connection.call_lifecycle().raise_if_closed()
+            connection._engine.call_lifecycle().raise_if_closed()
             if retries >= max_retries or connection.monotonic() >= end:
                 if isinstance(error, policy.retry_errors):
                     raise
@@ -82,7 +82,7 @@ def _recover(
         connection.sleep(delay)
     channel = connection.default_channel
     own: Channel | None = getattr(obj, "_channel", None)
-    if own is not None and own in connection.open_channels():
+    if own is not None and own in connection._engine.open_channels():
         channel = own if own.confirming or own.transactional else channel  # keep the mode
     obj.revive(channel)
     if policy.on_revive is not None:

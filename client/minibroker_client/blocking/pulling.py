@@ -139,7 +139,7 @@ class Puller:
         channel, raw = self._channel, self._channel.current
         if channel.lifecycle.closed or not raw.closed:
             return False
-        return channel.client.recovers or not raw.lost
+        return channel.client._engine.recovers or not raw.lost
 
     def _wait(self, end: float | None) -> list[Delivery]:
         """Wait for a message with a temporary consumer.

@@ -21,7 +21,8 @@ from ..protocol.deadlines import current_deadline, time_until
 from ..transport.base import Delivery
 
 if TYPE_CHECKING:
-    from ..connection import Connection, Lifecycle
+    from ..blocking.engine import Lifecycle
+    from ..connection import Connection
 
 T = TypeVar("T")
 MAX_RECONNECTS = 10
@@ -33,8 +34,8 @@ def open_channel(connection: Connection, confirm: bool) -> Channel:
     """Open a `ReconnectingChannel`."""
     return _with_reconnects(
         connection,
-        connection.call_lifecycle(),
-        lambda: ReconnectingChannel(connection, connection.transport_connection, confirm),
+        connection._engine.call_lifecycle(),
+        lambda: ReconnectingChannel(connection, connection._engine.transport_connection, confirm),
     )
 
 
@@ -59,7 +60,7 @@ def _with_reconnects(
         limit = time_until(current_deadline.get()) if timeout is None else timeout
         if limit is not None:  # even a short timeout must allow a new broker process to start
             limit = max(limit, connection.parameters.connect_timeout or 0)
-        connection._reconnect(lifecycle, limit)
+        connection._engine.reconnect(lifecycle, limit)
     return call()
 
 
@@ -86,7 +87,7 @@ class ReconnectingChannel(Channel):
         if not self.transactional:
             return self._repeating(lambda: self._send_once(*message), *message[5:])
         if self.current.lost and not self.lifecycle.closed:  # an earlier call has raised the loss
-            self.client._reconnect(self._connection_lifecycle)
+            self.client._engine.reconnect(self._connection_lifecycle)
         return self._send_once(*message)
 
     def publish_record(self, *message: Any, **options: Any) -> None:

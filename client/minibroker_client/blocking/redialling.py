@@ -91,7 +91,7 @@ class Redialler:
                 result.close()
 
     def _retry(self, error: Exception) -> None:
-        options, urls = self._connection.transport_options, self._connection.url_count
+        options, urls = self._connection.transport_options, self._connection._engine.url_count
         limit = options.get("max_retries")
         if limit is not None and self._backoff.failures >= max(limit, urls - 1):
             raise OperationalError(str(error)) from error

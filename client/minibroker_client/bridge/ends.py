@@ -166,10 +166,12 @@ class End(ABC):
         try:
             self._connect()
             if not is_end(self.connection.parameters.transport):
-                declare(self.connection.transport_connection, self._link, self.side)
-                reject_self_loop(self.connection.transport_connection, self._link, self.side)
+                declare(self.connection._engine.transport_connection, self._link, self.side)
+                reject_self_loop(
+                    self.connection._engine.transport_connection, self._link, self.side
+                )
             self.url = self.connection.as_uri()
-            self._transport = self.connection.transport_connection
+            self._transport = self.connection._engine.transport_connection
             self.raw = self._open_channel(self._transport)
         # ValueError: the transport rejected an option
         except (*ERRORS, ValueError, ImportError) as error:
@@ -178,7 +180,7 @@ class End(ABC):
 
     def _connect(self) -> None:
         try:
-            self.connection.reconnect_once()
+            self.connection._engine.reconnect_once()
         except self.connection.recoverable_connection_errors as error:
             raise EndUnreachable(self, error) from error
         self.backoff.reset()

@@ -491,7 +491,7 @@ class Forwarder:
             if isinstance(error.__cause__, connection.recoverable_connection_errors):
                 # A lost connection is retried at the same URL, so it is not part of the round.
                 backoff = error.end.backoff if isinstance(error, EndUnreachable) else self._backoff
-                return backoff.next_delay(connection.url_count)
+                return backoff.next_delay(connection._engine.url_count)
         return self._backoff.next_delay()
 
     def _close_end(self, failed: EndFailed) -> bool:

@@ -29,8 +29,9 @@ from .spool import StoredMessage
 from .store import MessageStore
 
 if TYPE_CHECKING:
+    from ..blocking.engine import Lifecycle
     from ..channel import Channel
-    from ..connection import Connection, Lifecycle
+    from ..connection import Connection
 
 logger = logging.getLogger("minibroker_client.resilience.buffering.buffer")
 
@@ -80,8 +81,8 @@ class Buffer:
         connection, sender = self._connection, self._sender
         if sender is not None:
             return len(sender.store)
-        with connection.lock:
-            lifecycle = connection.lifecycle
+        with connection._engine.lock:
+            lifecycle = connection._engine.lifecycle
             if self._sender is None and (connection.is_closed or lifecycle.closed):
                 with closing(self._open_store()) as store:  # do not leave the directory locked
                     return len(store)
@@ -90,7 +91,7 @@ class Buffer:
     @property
     def refused(self) -> list[RefusedMessage]:
         """The messages in the outbox that the broker rejects or cannot route, with the reasons."""
-        with self._connection.lock:
+        with self._connection._engine.lock:
             sender = self._sender
             if sender is None:
                 return []
@@ -99,7 +100,7 @@ class Buffer:
 
     def discard(self, refused: RefusedMessage) -> None:
         """Delete a message listed in `refused` from the outbox."""
-        with self._connection.lock:
+        with self._connection._engine.lock:
             if self._sender is not None:
                 self._sender.outcomes.remove(refused.key)
 
@@ -129,7 +130,7 @@ class Buffer:
         for name in (exchange, routing_key):
             if len(name.encode()) > MAX_NAME_LENGTH:
                 raise ValueError(f"{name[:60]!r}… is longer than {MAX_NAME_LENGTH} bytes")
-        with self._connection.lock:
+        with self._connection._engine.lock:
             sender = self._sender_for(lifecycle)
             store = sender.store
             sender.read_confirms_if_due()
@@ -144,7 +145,7 @@ class Buffer:
             try:
                 if not sender.send(key, message, timeout):
                     resume = partial(self.try_to_send, opportunistic=True)
-                    self._connection.call_in_scope(resume, lifecycle=lifecycle)
+                    self._connection._engine.call_in_scope(resume, lifecycle=lifecycle)
             except (TypeError, ValueError):  # this transport can never encode the message
                 sender.outcomes.remove(key)
                 raise
@@ -200,8 +201,8 @@ class Buffer:
             ConnectionLost: The application closed the connection during the call.
         """
         connection = self._connection
-        lifecycle = connection.call_lifecycle()
-        with connection.lock:
+        lifecycle = connection._engine.call_lifecycle()
+        with connection._engine.lock:
             lifecycle.raise_if_closed()
             if lifecycle.connected:
                 sender = self._sender_for(lifecycle)
@@ -214,11 +215,11 @@ class Buffer:
     def _reconnect_once(self, lifecycle: Lifecycle) -> bool:
         connection, started = self._connection, self.clock.monotonic()
         try:
-            connection.call_in_scope(connection.reconnect_once, lifecycle=lifecycle)
+            connection._engine.call_in_scope(connection._engine.reconnect_once, lifecycle=lifecycle)
         except connection.recoverable_connection_errors as error:
             lifecycle.raise_if_closed()
             now = self.clock.monotonic()
-            self._next_attempt = now + self._backoff.next_delay(connection.url_count)
+            self._next_attempt = now + self._backoff.next_delay(connection._engine.url_count)
             spaced = started + (now - started) * ATTEMPT_SPACING
             self._next_opportunistic_attempt = max(self._next_attempt, spaced)
             logger.info("the broker is unreachable: %s", error)
@@ -228,7 +229,7 @@ class Buffer:
 
     def on_connected(self, lifecycle: Lifecycle) -> None:
         """Send the stored messages, after the declarations have been restored on a connection."""
-        with self._connection.lock:
+        with self._connection._engine.lock:
             sender = self._sender_for(lifecycle)
             sender.store.adopt_unowned()
             sender.restart(reconnected=True)
@@ -249,13 +250,13 @@ class Buffer:
             ChannelException: A message made the broker close the channel.
             TimeoutError: The timeout expired first. The unconfirmed messages stay in the buffer.
         """
-        self._connection.call_in_scope(partial(self._flush, timeout), timeout)
+        self._connection._engine.call_in_scope(partial(self._flush, timeout), timeout)
 
     def _flush(self, timeout: float | None) -> None:
         connection, clock = self._connection, self.clock
         end = None if timeout is None else clock.monotonic() + timeout
-        with connection.lock:
-            sender = self._sender_for(connection.call_lifecycle())
+        with connection._engine.lock:
+            sender = self._sender_for(connection._engine.call_lifecycle())
             sender.settle()
             sender.retry_refused()
         while _expects_confirms(sender):
@@ -268,14 +269,14 @@ class Buffer:
                 delay = max(0.0, self._next_attempt - clock.monotonic())
                 connection.sleep(delay if left is None else min(delay, left))
                 continue
-            with connection.lock:
+            with connection._engine.lock:
                 sender.send_unsent(BLOCKED_TIMEOUT if left is None else min(left, BLOCKED_TIMEOUT))
             sender.wait_for_confirms(0, left)
         sender.outcomes.report(waited=True)
 
     def close(self) -> None:
         """Release the store of a closed connection. An outbox retains its unconfirmed messages."""
-        with self._connection.lock:
+        with self._connection._engine.lock:
             sender = self._sender
             if sender is not None and sender.lifecycle.closed:
                 self._sender = None

@@ -105,7 +105,9 @@ class Outcomes:
         """Return a message's publisher or, for an adopted one, a channel that handles returns."""
         if key in self._publishers:
             return self._publishers[key]
-        handlers = [each for each in self._connection.open_channels() if each.has_return_callbacks]
+        handlers = [
+            each for each in self._connection._engine.open_channels() if each.has_return_callbacks
+        ]
         return max(handlers, key=attrgetter("channel_id"), default=None)
 
     def report(self, waited: bool) -> None:
@@ -120,13 +122,13 @@ class Outcomes:
             except IndexError:  # another thread took the last one
                 break
             error = channel.dispatch_return(returned)
-            with self._connection.lock:
+            with self._connection._engine.lock:
                 if error is None:
                     self.remove(key)
                 else:
                     self._errors[key] = error
         if (self._nacked or self._errors) and (waited or not self._store.is_durable):
-            with self._connection.lock:
+            with self._connection._engine.lock:
                 self._raise_first()
 
     def _raise_first(self) -> None:

@@ -34,7 +34,8 @@ from .spool import StoredMessage
 from .store import MessageStore
 
 if TYPE_CHECKING:
-    from ..connection import Connection, Lifecycle
+    from ..blocking.engine import Lifecycle
+    from ..connection import Connection
 
 logger = logging.getLogger("minibroker_client.resilience.buffering.sender")
 DEFAULT_WINDOW = 1000
@@ -85,7 +86,7 @@ class Sender:
         self._connection = connection
         self._connection_errors = connection.recoverable_connection_errors
         self._clock = clock
-        self._window = connection.confirm_window or DEFAULT_WINDOW
+        self._window = connection._engine.confirm_window or DEFAULT_WINDOW
         self._channel: ConfirmChannel | None = None
         self._unsent: deque[int] = deque()
         """The keys of the messages to send next, as soon as the broker accepts publishes."""
@@ -199,7 +200,9 @@ class Sender:
     def _wait_for_window(self, channel: ConfirmChannel, limit: float | None) -> bool:
         """Wait for half of the confirm window. Return `False` if the call's deadline has passed."""
         try:
-            channel.raw.wait_for_answers(self._window // 2, limit or self._connection.time_left())
+            channel.raw.wait_for_answers(
+                self._window // 2, limit or self._connection._engine.time_left()
+            )
         except TimeoutError:
             return False
         self.settle()
@@ -238,14 +241,14 @@ class Sender:
         except self._connection_errors as error:
             self._on_connection_lost(error)
         except ChannelException as error:
-            with self._connection.lock:
+            with self._connection._engine.lock:
                 if self._channel is channel:
                     self._on_channel_error(error)
         self.settle()
 
     def settle(self) -> None:
         """Process the confirms that have already been read. Thread-safe."""
-        with self._connection.lock:
+        with self._connection._engine.lock:
             if self._channel is not None:
                 self._settle(self._channel)
 
@@ -412,7 +415,7 @@ class Sender:
 
     def poll(self, now: float) -> bool:
         """Process the confirms that have been read, and return whether there were any."""
-        channel, lock = self._channel, self._connection.lock
+        channel, lock = self._channel, self._connection._engine.lock
         if channel is None or not channel.attempts or not lock.acquire(blocking=False):
             return False
         try:

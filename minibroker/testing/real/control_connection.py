@@ -63,7 +63,7 @@ class ControlConnection:
         except MiniBrokerClientError as error:  # such as a rejected login
             raise OSError(str(error)) from None
         if self._channel is None or self._channel.closed:
-            self._channel = self._connection.transport_connection.channel(Listener())
+            self._channel = self._connection._engine.transport_connection.channel(Listener())
         return self._channel
 
     def product(self) -> str:

@@ -47,7 +47,7 @@ def backend(request):
 
 
 def remote_of(connection):
-    return connection.transport_connection.remote
+    return connection._engine.transport_connection.remote
 
 
 def lose(connection):
@@ -93,7 +93,7 @@ def test_a_consumer_recovers_after_the_backend_has_lost_everything(backend):
     _, bodies = consume(worker, Queue("jobs"))
     lost = remote_of(worker)
     backend.admin.erase(backend.address)
-    lost._refreshed_at = 0.0
+    lost.topology._refreshed_at = 0.0
     drain_until(worker, lambda: lost.closed and worker.connected)
     backend.connect().Producer().publish("job", routing_key="jobs")
     drain_until(worker, lambda: bodies)

@@ -309,7 +309,7 @@ def test_the_return_of_a_forgotten_message_is_ignored(far, link):
 
 @pytest.mark.parametrize("wrap", [lambda inner: inner, Proxy], ids=["built-in", "third-party"])
 def test_optional_operations_are_found_through_wrappers(near, wrap):
-    connection = wrap(near.connection.transport_connection)
+    connection = wrap(near.connection._engine.transport_connection)
     assert extension_of(connection, SendBudget) is connection
     assert extension_of(connection, Abortable) is None
     assert extension_of(wrap(near.raw), NackReasons) is None

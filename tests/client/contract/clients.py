@@ -251,6 +251,10 @@ class BlockingClient(Client):
 
 
 class BlockingConnection(ConnectionAdapter):
+    @property
+    def lifecycle(self):
+        return self.real._engine.lifecycle
+
     def channel(self, confirm=False):
         channel = self.real.channel()
         if confirm:
@@ -266,7 +270,7 @@ class BlockingConnection(ConnectionAdapter):
 
     def wait_for_loss(self):
         def is_lost():
-            self.real.notice_loss()
+            self.real._engine.notice_loss()
             return not self.connected
 
         self.client.run_until(is_lost)

@@ -135,7 +135,9 @@ def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
         Queue("q")(connection.default_channel).declare()
         call = prepare(connection, retry)
         endpoint.go_down()
-        wait_until(lambda: connection.notice_loss() or not connection.connected, timeout=TIMEOUT)
+        wait_until(
+            lambda: connection._engine.notice_loss() or not connection.connected, timeout=TIMEOUT
+        )
         if prepare is wait_for_confirms:
             connection.Producer().publish(1, "q")
         earlier_attempts = endpoint.attempts

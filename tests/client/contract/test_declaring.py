@@ -11,7 +11,7 @@ pytestmark = pytest.mark.also_on("redis", "nats")
 
 @pytest.mark.core
 def test_declarations_take_effect_and_are_recorded(connection):
-    channel, topology = connection.channel(confirm=True), connection.real.topology
+    channel, topology = connection.channel(confirm=True), connection.lifecycle.topology
     channel.declare_exchange("e", "topic", durable=True)
     channel.declare_queue("q", arguments={"x-message-ttl": 60_000})
     channel.bind_queue("q", "e", "a.#")
@@ -27,7 +27,7 @@ def test_declarations_take_effect_and_are_recorded(connection):
 
 @pytest.mark.needs("exchange_bindings")
 def test_exchanges_are_bound_to_exchanges_and_everything_is_undone(connection, channel):
-    topology = connection.real.topology
+    topology = connection.lifecycle.topology
     channel.declare_exchange("e", "topic")
     channel.declare_exchange("f", "fanout")
     channel.bind_exchange("f", "e", "a.#")

@@ -96,7 +96,7 @@ def test_a_server_named_queue_gets_a_new_name_and_keeps_its_consumer(recovering)
     channel.bind_queue(name, "amq.fanout")
     tag = channel.consume(name, got.append)
     recovering.reconnect()
-    [new_name] = recovering.real.topology.queues
+    [new_name] = recovering.lifecycle.topology.queues
     assert name != new_name == channel.lifecycle.consumers.active[tag].queue
     channel.publish("amq.fanout", "", b"x")
     recovering.run_until(lambda: got)
@@ -112,7 +112,7 @@ def test_an_auto_delete_queue_is_restored_while_it_has_a_consumer(recovering):
     channel.publish("", "q", b"x", mandatory=True)
     recovering.run_until(lambda: got)
     channel.cancel(tag)
-    assert not recovering.real.topology.queues
+    assert not recovering.lifecycle.topology.queues
 
 
 @pytest.mark.needs(lease=False)

@@ -169,7 +169,7 @@ class Harness(RuleBasedStateMachine):
         """Wrap an in-process call, which never suspends, so that recovery can be cut before it."""
 
         def call(*args, **kwargs):
-            is_restoring = self.connection.lifecycle.state is ConnectionState.RESTORING
+            is_restoring = self.engine.lifecycle.state is ConnectionState.RESTORING
             if is_restoring and self.calls_until_cut is not None:
                 self.calls_until_cut -= 1
                 if self.calls_until_cut == -1:
@@ -182,7 +182,7 @@ class Harness(RuleBasedStateMachine):
         url = self.broker if self.scheme == "memory" else f"{self.scheme}://simulated.invalid"
         endpoint = SimpleNamespace(url=url, options=NO_DELAYS)
         self.connection = self.client.connect(endpoint, recover).real
-        self.lifecycle = self.connection.lifecycle
+        self.lifecycle = self.engine.lifecycle
 
     def cut_now(self):
         self.disruptions += 1
@@ -222,7 +222,7 @@ class Harness(RuleBasedStateMachine):
     def _drain(self, iterations):
         for _ in range(1000 if iterations is None else iterations):
             try:
-                if not (self.connection.recovers or self.connection.connected):
+                if not (self.engine.recovers or self.connection.connected):
                     self.connection.ensure_connection(**NO_DELAYS)
                 # Reconnecting counts toward the timeout, so it must not depend on real time.
                 with mock.patch("minibroker_client.connection.monotonic", new=lambda: 0):  # noqa: PT008 -- creating a Mock per call is slow
@@ -272,10 +272,14 @@ class ClientMachine(Harness):
 
     @property
     def is_usable(self):
-        return not self.is_closed and (self.connection.recovers or self.connection.connected)
+        return not self.is_closed and (self.engine.recovers or self.connection.connected)
+
+    @property
+    def engine(self):
+        return self.connection if self.is_async else self.connection._engine
 
     def on_channel(self, channel, work, pace):
-        is_reopened = self.connection.recovers or not self.is_async
+        is_reopened = self.engine.recovers or not self.is_async
         is_usable = not channel.closed and (is_reopened or not channel.had_error)
         self.perform(work, pace, must_succeed=self.is_usable and is_usable)
 

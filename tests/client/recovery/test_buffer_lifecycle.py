@@ -192,7 +192,7 @@ def test_closing_ends_a_publish_that_waits_for_a_silent_broker(real_broker, prox
     proxy.discarding = True
     publisher = threading.Thread(target=channel.publish, args=("", "q", b"1"), daemon=True)
     closer = threading.Thread(target=connection.close, daemon=True)
-    lifecycle = connection.lifecycle
+    lifecycle = connection._engine.lifecycle
     publisher.start()
     wait_until(lambda: connection.buffer._sender.in_flight)
     closer.start()

@@ -205,7 +205,7 @@ def test_an_error_while_closing_a_lost_connection_is_ignored(connection: Connect
             raise RecoverableConnectionError("lost")
 
     connection.connect()
-    real, connection.lifecycle.transport = connection.lifecycle.transport, Lost()
+    real, connection._engine.lifecycle.transport = connection._engine.lifecycle.transport, Lost()
     connection.close()
     assert not connection.connected
     assert real is not None

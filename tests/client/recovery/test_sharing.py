@@ -374,5 +374,5 @@ def test_a_channel_may_be_opened_while_the_connection_iterates_its_channels() ->
         opened = [connection.channel() for _ in range(3)]
         for channel in opened:
             channel.lifecycle.consumers.active = Opening()
-        assert not connection.lifecycle.is_consumed("q")
+        assert not connection._engine.lifecycle.is_consumed("q")
         assert len(opened) == 6

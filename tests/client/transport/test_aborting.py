@@ -70,7 +70,7 @@ def proxied(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[St
     [
         lambda channel, _: channel.publish("", "q", bytes(64 << 20), channel.properties({})),
         lambda channel, _: channel.call(QueueDeclare("q")),
-        lambda _, connection: connection.transport_connection.drain(),
+        lambda _, connection: connection._engine.transport_connection.drain(),
     ],
     ids=["sending", "an answer", "a message"],
 )
@@ -79,7 +79,7 @@ def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
 ) -> None:
     proxy, connection = proxied
     raw = connection.channel().raw
-    link: Any = connection.transport_connection
+    link: Any = connection._engine.transport_connection
     errors: list[BaseException] = []
 
     def waits() -> None:
@@ -104,7 +104,7 @@ def test_aborting_logs_the_publishes_that_may_be_lost(
 ) -> None:
     proxy, connection = proxied
     raw = connection.channel().raw
-    link: Any = connection.transport_connection
+    link: Any = connection._engine.transport_connection
     proxy.stopped = True
     raw.publish("", "q", b"1", raw.properties({}))
     link.abort()
@@ -118,7 +118,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing(
 ) -> None:
     proxy, connection = proxied
     raw = connection.channel().raw
-    link: Any = connection.transport_connection
+    link: Any = connection._engine.transport_connection
     monkeypatch.setattr(socket_connection, "CLOSE_TIMEOUT", 0.1)
 
     def sends() -> None:

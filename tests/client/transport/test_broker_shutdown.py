@@ -60,7 +60,7 @@ def test_the_reason_is_reported_after_a_heartbeat_went_to_the_closed_socket(
     with Connection(url) as connection:
         channel = connection.channel()
         server.close(timeout=NEVER)
-        transport: Any = connection.transport_connection
+        transport: Any = connection._engine.transport_connection
         for _ in range(2):  # over TCP, only the second write fails
             transport.protocol.send_heartbeat()
             with transport.guard:

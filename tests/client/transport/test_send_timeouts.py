@@ -182,7 +182,7 @@ def test_a_timeout_of_zero_waits_for_the_socket(link):
 def test_confirm_timeout_does_not_limit_the_wait_for_flow_control(link):
     with link.connect(CONFIRM) as connection:
         channel = connection.channel()
-        protocol = connection.transport_connection.protocol
+        protocol = connection._engine.transport_connection.protocol
         protocol.blocked = "low on memory"
         waits = []
 
@@ -227,7 +227,7 @@ def test_the_outbox_sends_a_message_once_although_waiting_for_it_timed_out(link)
         producer = connection.Producer(routing_key="q")
         producer.publish(b"before")
         connection.wait_for_confirms()
-        protocol = connection.transport_connection.protocol
+        protocol = connection._engine.transport_connection.protocol
         protocol.blocked = "low on memory"  # so that the messages stay in the outbox
         producer.publish(LARGE)
         producer.publish(b"after")
@@ -303,7 +303,7 @@ def test_asyncio_slow_link_may_take_longer_than_the_timeout(link, confirm):
 def test_a_thread_does_not_wait_for_a_reply_that_another_thread_has_read(link, monkeypatch):
     with link.connect() as connection:
         channel = connection.channel()
-        shell = connection.transport_connection
+        shell = connection._engine.transport_connection
         wait = shell._wait
         waits = []
 
