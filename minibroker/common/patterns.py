@@ -87,7 +87,8 @@ def _compile_with_engine(translated: str, ignore_case: bool) -> regex.Pattern[st
         return regex.compile(translated, flags, cache_pattern=False)
     except regex.error as error:
         # `msg` omits the position, which refers to the translated pattern.
-        raise ValueError(error.msg[:100]) from None
+        reason = error.msg  # type: ignore[attr-defined]  # missing from the stubs
+        raise ValueError(reason[:100]) from None
 
 
 class _Reserve:
