@@ -68,14 +68,14 @@ class Clock(Protocol):
 class Driver(Protocol):
     """An object with timers that a `ManualClock` runs, such as a broker."""
 
-    def next_deadline(self) -> int | None:
+    def _next_deadline(self) -> int | None:
         """Return when the next timer is due, in milliseconds since the epoch, or `None` without
         one.
         """
         ...
 
-    def run_due(self, now: int) -> None:
-        """Run all timers that are due at `now`, so that `next_deadline` becomes later or `None`."""
+    def _run_due(self, now: int) -> None:
+        """Run all timers that are due at `now`, so that `_next_deadline` is later or `None`."""
         ...
 
 
@@ -147,14 +147,14 @@ class ManualClock:
     """
 
     __slots__ = (
+        "_advancing_thread",
+        "_before_advance",
+        "_drive",
         "_drivers",
         "_lock",
         "_now",
-        "advancing_thread",
-        "before_advance",
-        "drive",
-        "settle_hooks",
-        "time_listeners",
+        "_settle_hooks",
+        "_time_listeners",
     )
 
     def __init__(self, start: float = 1_767_225_600_000) -> None:
@@ -163,36 +163,36 @@ class ManualClock:
                 f"start must not be negative, got {start}: AMQP has no timestamps before 1970"
             )
         self._now = round(start)
-        self.before_advance: list[Callable[[], object]] = []
+        self._before_advance: list[Callable[[], object]] = []
         """Hooks that `advance` calls before it moves the time, so that work in flight
         can finish.
         """
-        self.settle_hooks: list[Callable[[], bool]] = []
+        self._settle_hooks: list[Callable[[], bool]] = []
         """Hooks that `advance` calls at each point where it stops, after the due timers have run.
 
         Each hook blocks until clients have reacted, and returns whether there was any work to wait
         for.
         """
-        self.drive: Callable[[], object] | None = None
-        """The `drive` argument of the running `advance` call, for use by `settle_hooks`."""
-        self.time_listeners: list[Callable[[int], object]] = []
+        self._drive: Callable[[], object] | None = None
+        """The `drive` argument of the running `advance` call, for use by `_settle_hooks`."""
+        self._time_listeners: list[Callable[[int], object]] = []
         """Callbacks that receive the new time, in milliseconds since the epoch, whenever it
         changes.
         """
         self._drivers: list[Driver] = []
         self._lock = threading.Lock()
-        self.advancing_thread: int | None = None
+        self._advancing_thread: int | None = None
         """The identifier of the thread that is running `advance`, if any. Read-only."""
 
     def now(self) -> int:
         """Return the current time, in milliseconds since the epoch."""
         return self._now
 
-    def attach(self, driver: Driver) -> None:
+    def _attach(self, driver: Driver) -> None:
         """Register a driver, so that `advance` runs its timers."""
         self._drivers.append(driver)
 
-    def detach(self, driver: Driver) -> None:
+    def _detach(self, driver: Driver) -> None:
         """Unregister a driver, if it is attached."""
         if driver in self._drivers:
             self._drivers.remove(driver)
@@ -220,19 +220,19 @@ class ManualClock:
             RuntimeError: `advance` was called from code that `advance` is running.
         """
         milliseconds = parse_duration(duration)
-        if self.advancing_thread == threading.get_ident():
+        if self._advancing_thread == threading.get_ident():
             raise RuntimeError(
                 "ManualClock.advance was called from code that ManualClock.advance is "
                 "running: schedule the call instead, or make it after the outer call returns"
             )
         with self._lock:
-            self.advancing_thread, self.drive = threading.get_ident(), drive
+            self._advancing_thread, self._drive = threading.get_ident(), drive
             try:
-                for prepare in tuple(self.before_advance):
+                for prepare in tuple(self._before_advance):
                     prepare()
-                self._advance_to(self._now + milliseconds, tuple(self.settle_hooks))
+                self._advance_to(self._now + milliseconds, tuple(self._settle_hooks))
             finally:
-                self.advancing_thread = self.drive = None
+                self._advancing_thread = self._drive = None
 
     async def advance_async(self, duration: Duration) -> None:
         """Move the clock forward without blocking the event loop, so that its consumers keep
@@ -250,7 +250,7 @@ class ManualClock:
 
         await asyncio.to_thread(self.advance, duration)
 
-    def run_due_now(self) -> None:
+    def _run_due_now(self) -> None:
         """Run the timers that are due now, without waiting for clients.
 
         Does nothing if a thread is running `advance`, which runs them anyway.
@@ -270,17 +270,17 @@ class ManualClock:
             earliest: int | None = None
             first: Driver | None = None
             for driver in tuple(self._drivers):
-                deadline = driver.next_deadline()
+                deadline = driver._next_deadline()
                 if deadline is not None and (earliest is None or deadline < earliest):
                     earliest, first = deadline, driver
             if first is None or earliest is None or earliest > target:
                 break
             self._move_to(max(self._now, earliest))
-            first.run_due(self._now)
+            first._run_due(self._now)
         self._move_to(target)
 
     def _move_to(self, now: int) -> None:
         if now != self._now:
             self._now = now
-            for follow in self.time_listeners:
+            for follow in self._time_listeners:
                 follow(now)

@@ -162,9 +162,9 @@ class Broker:
         """A phrase that identifies this broker in the error that a forked child receives."""
         self.started_at = self.clock.now()
         """The time at which the broker was created, in milliseconds since the epoch."""
-        self.listeners: list[Listener] = []
+        self._listeners: list[Listener] = []
         """The network listeners of all protocols."""
-        self.mqtt_clients: dict[str, VHostClients] = {}
+        self._mqtt_clients: dict[str, VHostClients] = {}
         """The MQTT state that all servers share, by virtual host name. The servers create it."""
         self._on_close: list[Callable[[], None]] = []
         self._lock = threading.RLock()
@@ -173,23 +173,23 @@ class Broker:
         self._ticker: Ticker | None = None
         self._clock_offset = 0
         """The number of milliseconds by which the timers' time is ahead of `clock`."""
-        self.model = self._new_model(memory_limit, blocked_timeout)
+        self._model = self._new_model(memory_limit, blocked_timeout)
         """The virtual hosts and broker-wide state, for use by servers and storage."""
-        self.message_history = self._new_history(history, memory_limit) if history else None
+        self._message_history = self._new_history(history, memory_limit) if history else None
         """The most recent messages with their journeys, or `None` if the history is disabled."""
         self._prepare()
-        if self.message_history is not None:
-            self.model.observer = self.message_history.observer
-        self.users = self.model.users
-        self.vhosts = self.model.vhosts
-        self.timers = self.model.timers
+        if self._message_history is not None:
+            self._model.observer = self._message_history.observer
+        self.users = self._model.users
+        self.vhosts = self._model.vhosts
+        self.timers = self._model.timers
         if isinstance(self.clock, ManualClock):
-            self.clock.attach(self)
+            self.clock._attach(self)
         if data is None:
-            self.model.add_vhost("/")
+            self._model.add_vhost("/")
         else:
             self._open(data, options)
-        self.contents = Contents(self.model, self._ensure_open, self._commit_if_backlogged)
+        self.contents = Contents(self._model, self._ensure_open, self._commit_if_backlogged)
         """Operations on queued messages: peek, move, copy, requeue and delete."""
         on_fork(self._forked)
 
@@ -232,7 +232,7 @@ class Broker:
         return history
 
     def _prepare(self) -> None:
-        """Hook for the test kit to extend `model` before the first virtual host is created."""
+        """Hook for the test kit to extend `_model` before the first virtual host is created."""
 
     def _open(
         self, data: str | bytes | os.PathLike[str] | FileSystem, options: DurabilityOptions
@@ -259,7 +259,7 @@ class Broker:
         self, data: str | bytes | os.PathLike[str] | FileSystem, options: DurabilityOptions
     ) -> Durability:
         try:
-            return Durability(data, options, self.model, self._lock)
+            return Durability(data, options, self._model, self._lock)
         except LogLocked as locked:
             from ..shared import stop_if_idle  # noqa: PLC0415 -- rarely needed
 
@@ -270,7 +270,7 @@ class Broker:
                 url = f"{file_url(self.directory)}?shared=true"
                 locked.args = (f"{locked}. To share it between processes, use {url} in each",)
                 raise
-        return Durability(data, options, self.model, self._lock)
+        return Durability(data, options, self._model, self._lock)
 
     # -- Connections
 
@@ -298,7 +298,7 @@ class Broker:
 
     def _admit(self, vhost: str, user: str, client_id: str | None = None) -> tuple[VHost, Access]:
         self._ensure_open()
-        return self.model.admit(vhost, user, client_id)
+        return self._model.admit(vhost, user, client_id)
 
     def _register(self, connection: Connection) -> None:
         connection.may_impersonate = self.users.may_impersonate(connection.user)
@@ -319,7 +319,7 @@ class Broker:
             KeyError: The virtual host does not exist.
         """
         with self._lock:
-            hosts = self.vhosts.values() if vhost is None else (self.model.vhost(vhost),)
+            hosts = self.vhosts.values() if vhost is None else (self._model.vhost(vhost),)
             found = [each for host in hosts for each in host.connections if each.listed]
         return sorted(found, key=lambda each: each.number)
 
@@ -337,7 +337,7 @@ class Broker:
         found = [each for each in self.connections() if name in {each.address, each.name}]
         if not found:
             raise KeyError(f"no connection {name!r}")
-        self.model.close_connections(found, ConnectionForced(reason))
+        self._model.close_connections(found, ConnectionForced(reason))
 
     # -- Network servers
 
@@ -387,7 +387,7 @@ class Broker:
             from ..management import serve  # noqa: PLC0415 -- an optional extra
 
             try:
-                server.management = serve(self, host, management, settings=settings)
+                server._management = serve(self, host, management, settings=settings)
             except BaseException:
                 server.close()
                 raise
@@ -483,19 +483,19 @@ class Broker:
 
     # -- Interface for servers
 
-    def remove_close_callback(self, callback: Callable[[], None]) -> None:
+    def _remove_close_callback(self, callback: Callable[[], None]) -> None:
         """Unregister a callback that was passed to `on_close`, if it is still registered."""
         with suppress(ValueError):
             self._on_close.remove(callback)
 
-    def new_socket(self, server: Server) -> _Socket | None:
+    def _new_socket(self, server: Server) -> _Socket | None:
         """Return a custom socket handler for a server's new client, or `None` to use the default.
 
         The test kit overrides this to inject faults.
         """
         return None
 
-    def attach(
+    def _attach(
         self,
         vhost: str,
         user: str,
@@ -513,7 +513,7 @@ class Broker:
             self._register(connection)
             return connection
 
-    def refresh_access(self, connection: Connection) -> None:
+    def _refresh_access(self, connection: Connection) -> None:
         """Reload a connection's permissions, and cancel consumers that have lost read access.
 
         Source: RabbitMQ's `rabbit_channel`, for `connection.update-secret` (14).
@@ -540,7 +540,7 @@ class Broker:
             self._ensure_open()
             check_name("virtual host name", name)
             if name not in self.vhosts:
-                self.model.add_vhost(name)
+                self._model.add_vhost(name)
                 self._persist(journal_records.make_record(kinds.VHOST_ADDED, name))
 
     def describe_vhost(
@@ -581,7 +581,7 @@ class Broker:
             changes["default_queue_type"] = default_queue_type
         with self._lock:
             self._ensure_open()
-            self._set_parameter(name, *METADATA, {**self.model.vhost(name).metadata, **changes})
+            self._set_parameter(name, *METADATA, {**self._model.vhost(name).metadata, **changes})
 
     def delete_vhost(self, name: str) -> None:
         """Delete a virtual host and everything in it, and close its connections.
@@ -594,12 +594,12 @@ class Broker:
             PreconditionFailed: The virtual host is protected from deletion.
         """
         with self._lock:
-            host = self.model.vhost(name)
+            host = self._model.vhost(name)
             if host.metadata.get(PROTECTED):
                 raise PreconditionFailed(f"vhost '{name}' is protected from deletion")
             connections, queues = list(host.connections), list(host.queues.values())
         error = ConnectionForced(f"vhost '{name}' is deleted")
-        self.model.close_connections(connections, error)
+        self._model.close_connections(connections, error)
 
         def remove_next() -> bool:
             queue = queues.pop() if queues else None
@@ -610,10 +610,10 @@ class Broker:
         run_in_slices(self._lock, remove_next)
         with self._lock:
             if self.vhosts.get(name) is host:  # Another thread may have deleted it already.
-                self.model.remove_vhost(
+                self._model.remove_vhost(
                     host, error
                 )  # Also removes objects created in the meantime.
-                self.mqtt_clients.pop(name, None)
+                self._mqtt_clients.pop(name, None)
                 self._persist(journal_records.make_record(kinds.VHOST_REMOVED, name))
 
     def set_limits(
@@ -645,7 +645,7 @@ class Broker:
         check_limit("connections", connections)
         with self._lock:
             self._ensure_open()
-            limits = self.model.limits if vhost is None else self.model.vhost(vhost).limits
+            limits = self._model.limits if vhost is None else self._model.vhost(vhost).limits
             limits.queues, limits.exchanges, limits.connections = queues, exchanges, connections
             self._persist(journal_records.limits_set(vhost, limits))
 
@@ -702,7 +702,7 @@ class Broker:
             self.users.add(name, tags, connections)
             self._persist(journal_records.user_added(self.users.get(name)))
             limits = None if channels is None else {"max-channels": channels}
-            if limits != self.model.parameters.get((None, USER_LIMITS, name)):
+            if limits != self._model.parameters.get((None, USER_LIMITS, name)):
                 self._set_parameter(None, USER_LIMITS, name, limits)
             if hashed is not None:
                 self._set_password(name, hashed)
@@ -719,7 +719,7 @@ class Broker:
                 return [self.users.by_name[name] for name in sorted(self.users.by_name)]
             return [_default_guest(self.vhosts)]
 
-    def materialize_guest(self) -> None:
+    def _materialize_guest(self) -> None:
         """Turn the default `guest` into a regular user, so that it remains when other users are
         added.
 
@@ -742,7 +742,7 @@ class Broker:
             The limits that are set, under RabbitMQ's names "max-connections" and "max-channels".
         """
         with self._lock:
-            limits = dict(self.model.parameters.get((None, USER_LIMITS, name), {}))
+            limits = dict(self._model.parameters.get((None, USER_LIMITS, name), {}))
             connections = self.users.max_connections(name)
             return limits if connections is None else {"max-connections": connections, **limits}
 
@@ -782,10 +782,12 @@ class Broker:
             self._ensure_open()
             self.users.remove(name)
             self._persist(journal_records.make_record(kinds.USER_REMOVED, name))
-            if (None, USER_LIMITS, name) in self.model.parameters:
+            if (None, USER_LIMITS, name) in self._model.parameters:
                 self._set_parameter(None, USER_LIMITS, name, None)
-            connections = [each for each in self.model.connections() if each.user == name]
-            self.model.close_connections(connections, ConnectionForced(f"user '{name}' is deleted"))
+            connections = [each for each in self._model.connections() if each.user == name]
+            self._model.close_connections(
+                connections, ConnectionForced(f"user '{name}' is deleted")
+            )
 
     def set_permissions(
         self,
@@ -823,7 +825,7 @@ class Broker:
         record = journal_records.permissions_set(user, vhost, permissions, allowed)
         with self._lock:
             self._ensure_open()
-            self.model.vhost(vhost)
+            self._model.vhost(vhost)
             account = self.users.get(user)
             account.permissions[vhost] = permissions
             account.topics[vhost] = allowed
@@ -878,7 +880,7 @@ class Broker:
 
     def _set_topics(self, user: str, vhost: str, topics: list[TopicPermissions]) -> None:
         self._ensure_open()
-        self.model.vhost(vhost)
+        self._model.vhost(vhost)
         account = self.users.get(user)
         record = journal_records.permissions_set(
             user, vhost, account.permissions.get(vhost), topics
@@ -898,7 +900,7 @@ class Broker:
         """
         with self._lock:
             self._ensure_open()
-            self.model.vhost(vhost)
+            self._model.vhost(vhost)
             account = self.users.get(user)
             account.permissions.pop(vhost, None)
             account.topics.pop(vhost, None)
@@ -935,14 +937,14 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: The pattern, the definition or `apply_to` is invalid.
         """
-        changed = self.store_policy(
+        changed = self._store_policy(
             name, pattern, definition, vhost=vhost, priority=priority, apply_to=apply_to,
             operator=operator,
         )  # fmt: skip
         if (host := self.vhosts.get(vhost)) is not None:  # Another thread may have deleted it.
             run_in_slices(self._lock, partial(next, host.apply_policies(*changed), False))
 
-    def store_policy(  # noqa: PLR0913 -- one parameter per policy field
+    def _store_policy(  # noqa: PLR0913 -- one parameter per policy field
         self,
         name: str,
         pattern: str,
@@ -971,7 +973,7 @@ class Broker:
         record = journal_records.policy_set(vhost, policy, operator)
         with self._lock:
             self._ensure_open()
-            host = self.model.vhost(vhost)
+            host = self._model.vhost(vhost)
             policy.check(host.profile, operator)
             replaced = host.policies.delete(name, operator)
             host.policies.set(policy, operator)
@@ -994,7 +996,7 @@ class Broker:
         """
         with self._lock:
             self._ensure_open()
-            host = self.model.vhost(vhost)
+            host = self._model.vhost(vhost)
             policy = host.policies.delete(name, operator)
             if policy is None:
                 return False
@@ -1028,7 +1030,7 @@ class Broker:
         with self._lock:
             self._ensure_open()
             if vhost is not None:
-                self.model.vhost(vhost)
+                self._model.vhost(vhost)
             self._set_parameter(vhost, component, name, value)
 
     def parameters(
@@ -1044,7 +1046,7 @@ class Broker:
             The parameter values, keyed by (component, name).
         """
         with self._lock:
-            stored = self.model.parameters
+            stored = self._model.parameters
             return {
                 (kind, name): stored[vhost, kind, name]
                 for _, kind, name in stored.select(vhost_of, vhost)
@@ -1054,9 +1056,9 @@ class Broker:
     def _set_parameter(self, vhost: str | None, component: str, name: str, value: object) -> None:
         record = journal_records.make_record(kinds.PARAMETER_SET, vhost, component, name, value)
         if value is None:
-            self.model.parameters.pop((vhost, component, name), None)
+            self._model.parameters.pop((vhost, component, name), None)
         else:  # Decode the record: this copies the value, or raises the error that a restart would.
-            self.model.parameters[vhost, component, name] = journal_records.decode_values(*record)[
+            self._model.parameters[vhost, component, name] = journal_records.decode_values(*record)[
                 -1
             ]
         self._persist(record)
@@ -1071,17 +1073,17 @@ class Broker:
         not affected.
         """
         with self._lock:
-            flow_control = self.model.flow_control
+            flow_control = self._model.flow_control
             return flow_control.detail if flow_control.blocked_reason else None
 
     @property
     def memory_used(self) -> int | None:
         """The number of bytes that count towards `memory_limit`, or `None` without a limit."""
-        return None if self.model.alarm is None else self.model.alarm.used
+        return None if self._model.alarm is None else self._model.alarm.used
 
     # -- Timers
 
-    def next_deadline(self) -> int | None:
+    def _next_deadline(self) -> int | None:
         """Return when the next timer is due, in milliseconds since the epoch on
         `clock`, or `None`.
         """
@@ -1089,7 +1091,7 @@ class Broker:
             when = self.timers.next
             return None if when is None else when - self._clock_offset
 
-    def run_due(self, now: int) -> None:
+    def _run_due(self, now: int) -> None:
         """Run the timers that are due at `now`, releasing the lock periodically.
         Called by clocks.
         """
@@ -1112,7 +1114,7 @@ class Broker:
             self._durability.committer.commit_if_backlogged()
 
     def _timer_failed(self, timer: Timer, error: Exception) -> None:
-        self.model.on_error(f"timer {timer.description} (will be retried)", error)
+        self._model.on_error(f"timer {timer.description} (will be retried)", error)
 
     # -- Storage
 
@@ -1207,12 +1209,12 @@ class Broker:
             )
         return self._durability.read_snapshot()
 
-    def dry_run_copy(self) -> Broker:
+    def _dry_run_copy(self) -> Broker:
         """Return an in-memory broker with the same definitions, on which changes can be tried
         first.
         """
         copied = Broker(clock=ManualClock(), profile=self.profile)
-        copy_definitions(self.model, copied.model)
+        copy_definitions(self._model, copied._model)
         return copied
 
     # -- Closing
@@ -1227,20 +1229,20 @@ class Broker:
         Raises:
             LogError: Some changes could not be written to disk. The broker is closed anyway.
         """
-        if self.model.inherited_by_fork:
+        if self._model.inherited_by_fork:
             self.closed = True
             return
-        self.model.stop_deliveries(self.model.connections())
+        self._model.stop_deliveries(self._model.connections())
         self._run_close_callbacks()
         with self._lock:
             if self.closed:
                 return
             # Stop deliveries again, for connections that were opened in the meantime.
-            for connection in self.model.stop_deliveries(self.model.connections()):
+            for connection in self._model.stop_deliveries(self._model.connections()):
                 self._call_and_log(f"closing {connection.name or 'a connection'}", connection.close)
             self.closed = True
             # A move may be blocked there, without a connection.
-            self.model.flow_control.interrupt()
+            self._model.flow_control.interrupt()
         self._run_close_callbacks()  # Run callbacks that another thread has added in the meantime.
         self._stop_clock()
         try:
@@ -1272,12 +1274,12 @@ class Broker:
             f"the broker {self.location} belongs to the parent process {parent} and cannot be "
             f"used after a fork: open it after forking, or serve it from one process with {serve}"
         )
-        self.model.disable_after_fork(lock)
+        self._model.disable_after_fork(lock)
         self._lock = cast("threading.RLock", lock)
         if self._ticker is not None:
             self._ticker.forked()
         if isinstance(self.clock, ManualClock):
-            self.clock.detach(self)
+            self.clock._detach(self)
         if self._durability is not None:
             self._durability.forked()
 
@@ -1285,7 +1287,7 @@ class Broker:
         try:
             call()
         except Exception as error:  # noqa: BLE001 -- logged below
-            self.model.on_error(operation, error)
+            self._model.on_error(operation, error)
 
     def _ensure_open(self) -> None:
         with self._lock:
@@ -1301,7 +1303,7 @@ class Broker:
         if self._ticker is not None:
             self._ticker.stop()
         if isinstance(self.clock, ManualClock):
-            self.clock.detach(self)
+            self.clock._detach(self)
 
     def __enter__(self) -> Self:
         return self
@@ -1320,7 +1322,7 @@ class Broker:
     def _check(self) -> None:
         """Assert the invariants of the whole model. Used by tests."""
         with self._lock:
-            self.model._check()
+            self._model._check()
 
 
 def _check_number(name: str, value: object, unit: str) -> None:

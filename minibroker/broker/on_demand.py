@@ -63,7 +63,7 @@ class OnDemandBroker:
 
     def run(self) -> None:
         """Serve until the broker is idle or asked to stop, then close it."""
-        while self._owns_directory() and not self._server.call_in_loop(self._close_if_idle):
+        while self._owns_directory() and not self._server._call_in_loop(self._close_if_idle):
             with suppress(Empty):
                 self._stop_requests.get(timeout=CHECK_INTERVAL)
                 break

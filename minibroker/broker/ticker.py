@@ -92,6 +92,6 @@ class Ticker:
         driver = self._driver()
         if driver is None:
             return None
-        driver.run_due(self._clock.now())
-        deadline = driver.next_deadline()
+        driver._run_due(self._clock.now())
+        deadline = driver._next_deadline()
         return None if deadline is None else (deadline - self._clock.now()) / 1000

@@ -102,7 +102,7 @@ class BrokerUnderTest:
     def open_control(self, server: Server) -> Endpoint:
         """Open the control endpoint. Call in the server's event loop. Raises `OptionError`."""
         borrowed = BorrowedServer(server)
-        self.broker.hosted.append(borrowed)
+        self.broker._hosted.append(borrowed)
         send_heartbeats(server)
         on_clock_moved = None if self._data is None else self._data.save_time
         target = Target(self.broker, borrowed, self._values["vhost"], on_clock_moved)

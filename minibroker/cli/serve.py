@@ -293,10 +293,10 @@ class BrokerProcess:
     async def listen(self) -> None:
         """Open all ports. Raises `OptionError`, after which `stop_listening` must be called."""
         broker, kit = self.broker, self.kit
-        report_loop_errors(asyncio.get_running_loop(), broker.model.on_error)
-        self._while_open.enter_context(self._memory.enforce(broker.model))
-        if broker.message_history is not None and kit is None:
-            broker.message_history.fit_into(self._memory.process_limit)
+        report_loop_errors(asyncio.get_running_loop(), broker._model.on_error)
+        self._while_open.enter_context(self._memory.enforce(broker._model))
+        if broker._message_history is not None and kit is None:
+            broker._message_history.fit_into(self._memory.process_limit)
         self.server = server = Server(broker, server_settings_of(self.values), own_loop=True)
         await self.listeners.open(server)
         self.urls = {"control": None}

@@ -25,7 +25,7 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
         users.implicit_guest, users.guest_returns = default_user.is_implicit, False
         earlier_users.discard(default_user.name)
     users.hashing = values["password-hashing"]
-    broker.model.default_queue_type = values["default-queue-type"]
+    broker._model.default_queue_type = values["default-queue-type"]
     accounts = accounts_of(values)
     is_new = not users.by_name and set(broker.vhosts) == {"/"}
     # As on RabbitMQ, configured definitions replace the default virtual host.
@@ -41,7 +41,7 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
     if is_new and not values["test"]:
         _delete_default_vhosts(broker, values, defined_vhosts, accounts)
     # Apply the limits even if none are set: the data directory holds those of the previous run.
-    limits = broker.model.limits
+    limits = broker._model.limits
     queues, connections = values["max-queues"], values["max-connections"]
     if (queues, connections) != (limits.queues, limits.connections):
         broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)

@@ -43,7 +43,7 @@ class _Summary:
 def _destinations(broker: Broker) -> dict[Destination, bool]:
     """Return the destinations that have a consumer, and whether its queue never had a message."""
     found: dict[Destination, bool] = {}
-    with broker.model.lock:
+    with broker._model.lock:
         for vhost in broker.vhosts.values():
             unused: dict[object, bool] = {}
             for name, queue in vhost.queues.items():

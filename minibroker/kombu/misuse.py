@@ -79,7 +79,7 @@ def _is_celery_command() -> bool:
 
 def _unconsumed_queue(broker: Broker) -> str | None:
     """Return the name of a queue with messages, unless any queue has delivered a message."""
-    with broker.model.lock:
+    with broker._model.lock:
         queues = [queue for vhost in broker.vhosts.values() for queue in vhost.queues.values()]
         if any(each.delivered_manual_ack or each.delivered_auto_ack for each in queues):
             return None

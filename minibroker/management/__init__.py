@@ -89,10 +89,10 @@ def serve(  # noqa: PLR0913 -- an address and keyword options
     def application() -> Starlette:
         from .application import make, mount_under  # noqa: PLC0415 -- an optional dependency
 
-        found = make(node, origins, control, lambda: hosted.closing)
+        found = make(node, origins, control, lambda: hosted._closing)
         return mount_under(prefix, found) if prefix else found
 
-    failed, sample = broker.model.on_error, node.samples.sample
+    failed, sample = broker._model.on_error, node.samples.sample
     hosted = HostedApp(
         application, failed, host, port, beat=sample, broker=broker, settings=settings, tls=tls
     )
@@ -137,7 +137,7 @@ def serve_metrics(
 
         return app(broker, per_object)
 
-    failed = broker.model.on_error
+    failed = broker._model.on_error
     return HostedApp(
         make, failed, host, port, "http/prometheus", broker=broker, settings=settings, tls=tls
     )

@@ -67,7 +67,7 @@ def method_not_allowed(resource: Resource, method: str) -> ApiError:
 
 def report_bug(node: Node, operation: str, error: Exception) -> ApiError:
     """Report an unexpected exception to the broker, and return the 500 error for the client."""
-    node.broker.model.on_error(f"handling {operation}", error)
+    node.broker._model.on_error(f"handling {operation}", error)
     return ApiError(500, "internal_error", "internal error; see the broker's log")
 
 

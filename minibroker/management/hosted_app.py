@@ -92,9 +92,9 @@ class HostedApp:
         ]
         self._broker = broker
         if broker is not None:
-            broker.listeners += self.listeners
+            broker._listeners += self.listeners
         self._server: uvicorn.Server | None = None
-        self.closing = False
+        self._closing = False
         """Whether the server is closed or closing."""
         self._waker, self._woken = socket.socketpair()
         self._thread = threading.Thread(target=self._run, name="minibroker-http", daemon=True)
@@ -116,7 +116,7 @@ class HostedApp:
                     waiting.register(each, selectors.EVENT_READ)
                 while not waiting.select(BEAT_INTERVAL):
                     self._beat()
-            if not self.closing:
+            if not self._closing:
                 self._serve()
         except Exception as error:  # noqa: BLE001 -- reported below
             self._failed(f"serving {self.url}", error)
@@ -125,14 +125,14 @@ class HostedApp:
                 each.close()
             if self._broker is not None:
                 for listener in self.listeners:
-                    self._broker.listeners.remove(listener)
-                self._broker.remove_close_callback(self.close)
+                    self._broker._listeners.remove(listener)
+                self._broker._remove_close_callback(self.close)
 
     def _serve(self) -> None:
         from .http_server import HttpServer  # noqa: PLC0415 -- an optional dependency
 
         self._server = HttpServer(self._make(), self._settings.handshake_timeout, self._tls)
-        self._server.should_exit = self.closing
+        self._server.should_exit = self._closing
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
             runner.run(self._serve_until_closed(self._server))
 
@@ -150,7 +150,7 @@ class HostedApp:
 
     def close(self) -> None:
         """Stop the server and wait for its thread to finish. Closing again has no effect."""
-        self.closing = True
+        self._closing = True
         if self._server is not None:
             self._server.should_exit = True
         if self._thread.is_alive() and self._thread is not threading.current_thread():

@@ -123,7 +123,7 @@ def _sorted(request: ApiRequest, found: Sequence[T], fields: Fields[T] | None) -
     step = -1 if request.query_flag("sort_reverse") else 1
     if not first:
         return found[::step]
-    values: list[Any] = map_under_lock(request.broker.model.lock, found, _field(fields, first))
+    values: list[Any] = map_under_lock(request.broker._model.lock, found, _field(fields, first))
     if inner or set(map(type, values)) != {int}:  # plain integers need no sort key
         values = [_rank(value, inner) for value in values]
     order = sorted(range(len(found)), key=values.__getitem__)
@@ -145,7 +145,7 @@ def _rows(request: ApiRequest, found: Sequence[Any], fields: Fields[Any] | None)
     columns = _columns(request.query.get("columns", ""))
     if fields is not None:
         wanted = {name: fields[name] for name in columns or fields if name in fields}
-        found = map_under_lock(request.broker.model.lock, found, partial(row_of, wanted))
+        found = map_under_lock(request.broker._model.lock, found, partial(row_of, wanted))
     return [_select_columns(row, columns) for row in found] if columns else list(found)
 
 

@@ -74,7 +74,7 @@ def credentials(header: str | None) -> tuple[str, bytes]:
 def log_in(broker: ServedBroker, name: str, password: bytes, is_local: bool) -> Login:
     """Authenticate a user. Loopback-only users need a local request. Raises `ApiError`."""
     users = broker.users
-    with broker.model.lock:
+    with broker._model.lock:
         verified = users.verify(name, password)
         allowed = is_local or name not in users.loopback
         users.attempts["http", verified and allowed] += 1

@@ -31,7 +31,7 @@ class UserAdministration(Protocol):
         """List the users, or the default `guest` if there are none."""
         ...
 
-    def materialize_guest(self) -> None:
+    def _materialize_guest(self) -> None:
         """Turn the default `guest` into a regular user."""
 
     def add_user(
@@ -123,7 +123,7 @@ class VHostAdministration(Protocol):
     ) -> None:
         """Create or replace a policy, and apply it."""
 
-    def store_policy(  # noqa: PLR0913 -- one parameter per policy field
+    def _store_policy(  # noqa: PLR0913 -- one parameter per policy field
         self,
         name: str,
         pattern: str,
@@ -235,7 +235,7 @@ class ManagedBroker(ServedBroker, UserAdministration, VHostAdministration, Proto
 
     clock: Clock
     directory: str | None
-    message_history: MessageHistory | None
+    _message_history: MessageHistory | None
     started_at: int
 
     @property
@@ -263,6 +263,6 @@ class ManagedBroker(ServedBroker, UserAdministration, VHostAdministration, Proto
     def write_out(self) -> str | None:
         """Write all durable changes to the operating system."""
 
-    def dry_run_copy(self) -> AbstractContextManager[ManagedBroker]:
+    def _dry_run_copy(self) -> AbstractContextManager[ManagedBroker]:
         """Return an in-memory broker with the same definitions, which closes on exit."""
         ...

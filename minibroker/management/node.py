@@ -65,7 +65,7 @@ class Node:
                 "port": str(each.port),
                 "ssl_opts": [],
             }
-            for each in self.broker.listeners
+            for each in self.broker._listeners
             if each.protocol in {"http", "https"}
         ]
 

@@ -92,7 +92,7 @@ class Samples:
                 snapshot.values[identity] = before if before == row else row  # saves memory
                 return True
 
-            run_in_slices(self._broker.model.lock, read_next)
+            run_in_slices(self._broker._model.lock, read_next)
             self._snapshots.append(snapshot)
 
     def clear(self) -> None:

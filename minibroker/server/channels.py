@@ -197,7 +197,7 @@ class MethodConnection(ServerConnection):
         channel.model.defers_publishes = True
 
     def _was_in_flight(self, publish: PublishDeferred) -> bool:
-        journal = self.broker.model.journal
+        journal = self.broker._model.journal
         return (
             journal is not None
             and publish.is_persistent
@@ -238,7 +238,7 @@ class MethodConnection(ServerConnection):
             self.hang_up("")  # connection.close-ok
         elif self.state is OPEN and isinstance(method, spec.ConnectionUpdateSecret):
             assert self.model is not None
-            self.broker.refresh_access(self.model)
+            self.broker._refresh_access(self.model)
             self.send(0, spec.ConnectionUpdateSecretOk())
         elif not self.handshake_method(method):
             raise ChannelInvalid(f"unexpected method in connection state {self.state.value}")

@@ -172,7 +172,7 @@ class HostedServer:
         self._stop = asyncio.Event()
         self._started: Future[Server] = Future()
         self._close_timeout = CLOSE_TIMEOUT
-        self.management: ManagementServer | None = None
+        self._management: ManagementServer | None = None
         """The HTTP API started together with this server, if any. It is closed with the server."""
         self._thread = threading.Thread(
             target=self._run,
@@ -229,9 +229,9 @@ class HostedServer:
     @property
     def management_url(self) -> str | None:
         """The URL of the HTTP API, such as `http://127.0.0.1:15672`, or `None` without one."""
-        return None if self.management is None else self.management.url
+        return None if self._management is None else self._management.url
 
-    def call_in_loop(self, function: Callable[[Server], T], timeout: float = math.inf) -> T:
+    def _call_in_loop(self, function: Callable[[Server], T], timeout: float = math.inf) -> T:
         """Call `function(server)` in the server's event loop and return its result.
 
         Do not call this from that loop. Exceptions from the function propagate. Raises
@@ -270,8 +270,8 @@ class HostedServer:
             timeout: Time in seconds that clients have to acknowledge the close before they are
                 disconnected.
         """
-        if self.management is not None:
-            self.management.close()
+        if self._management is not None:
+            self._management.close()
         if self._thread.is_alive():
             self._close_timeout = timeout
             with suppress(RuntimeError):  # the loop is already closed and its thread is exiting
@@ -282,9 +282,9 @@ class HostedServer:
         self, broker: ServedBroker, address: Endpoint, settings: ServerSettings | None
     ) -> None:
         try:
-            run_to_end(self._loop, self._main(broker, address, settings), broker.model.on_error)
+            run_to_end(self._loop, self._main(broker, address, settings), broker._model.on_error)
         finally:
-            broker.remove_close_callback(self.close)
+            broker._remove_close_callback(self.close)
             if not self._started.done():
                 self._started.set_exception(RuntimeError("the server's event loop failed to start"))
 
@@ -337,7 +337,7 @@ class Serving:
     async def __aenter__(self) -> Server:
         server = self._server = Server(self._broker, self._settings)
         await self._address.listen(server)
-        self._broker.on_close(server.close_soon)
+        self._broker.on_close(server._close_soon)
         return server
 
     async def __aexit__(self, *_: object) -> None:

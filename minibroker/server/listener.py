@@ -138,7 +138,7 @@ class Server:
         """The URLs of the MQTT listeners; empty if there are none."""
         self.loop = asyncio.get_running_loop()
         self.connections: set[_Socket] = set()
-        self.buffer = memoryview(bytearray(READ_SIZE))
+        self._buffer = memoryview(bytearray(READ_SIZE))
         """The shared read buffer. Each read is fully handled before the next one starts."""
         self._thread = threading.get_ident()
         self._servers: list[Accepting] = []
@@ -223,7 +223,7 @@ class Server:
         self._endpoints.append((sock.getsockname(), sock.family, tls, mqtt))
         listener = Listener.of(sock, "mqtt" if mqtt else "amqp", tls)
         self._listeners.append(listener)
-        self.broker.listeners.append(listener)
+        self.broker._listeners.append(listener)
         if mqtt:
             self.mqtt_urls.append(url_of(sock, tls is not None, "mqtt"))
             return
@@ -235,7 +235,7 @@ class Server:
         timeout = self.settings.handshake_timeout if tls is not None else None
         server: Acceptor | asyncio.Server
         try:
-            failed = self.broker.model.on_error
+            failed = self.broker._model.on_error
             server = Acceptor(
                 sock, connect, self._accept_outage, tls, timeout, failed, self._pending_logins
             )
@@ -251,22 +251,22 @@ class Server:
         self._servers.append(server)
 
     def _new_socket(self, mqtt: bool, via_directory: bool = False) -> _Socket:
-        sock = self.broker.new_socket(self) or _Socket(self)
+        sock = self.broker._new_socket(self) or _Socket(self)
         sock.is_mqtt, sock.via_directory = mqtt, via_directory
         return sock
 
-    def add_acceptor(self, acceptor: Accepting) -> None:
+    def _add_acceptor(self, acceptor: Accepting) -> None:
         """Close an acceptor when the server closes."""
         self._servers.append(acceptor)
 
-    async def serve_directory_client(self, sock: socket.socket) -> None:
+    async def _serve_directory_client(self, sock: socket.socket) -> None:
         """Serve a client that has proved its write access to the broker's data directory."""
         await self.loop.connect_accepted_socket(partial(self._new_socket, False, True), sock)
 
-    def abort_all(self) -> None:
+    def _abort_all(self) -> None:
         """Stop listening and abort all connections without notice.
 
-        The ports stay reserved until `listen_again` reopens them, or until the server closes.
+        The ports stay reserved until `_listen_again` reopens them, or until the server closes.
         """
         for server in self._servers:
             server.close()
@@ -277,23 +277,23 @@ class Server:
         for each in list(self.connections):
             each.transport.abort()
 
-    async def listen_again(self) -> None:
-        """Listen on the previous addresses again after `abort_all`. Raises `OSError`."""
+    async def _listen_again(self) -> None:
+        """Listen on the previous addresses again after `_abort_all`. Raises `OSError`."""
         self._reserved_ports.close()
         for address, family, tls, mqtt in [] if self._servers else self._endpoints:
             await self._accept(listen_at(address, family), tls, mqtt)
 
     # -- Event-loop iterations
 
-    def wake(self, connection: _Socket) -> None:
+    def _wake(self, connection: _Socket) -> None:
         """Schedule a flush of a connection that has output. Callable from any thread."""
         if threading.get_ident() == self._thread:
-            self.mark_dirty(connection)
+            self._mark_dirty(connection)
         else:
             with suppress(RuntimeError):  # the loop is closed, so the connection is too
-                self.loop.call_soon_threadsafe(self.mark_dirty, connection)
+                self.loop.call_soon_threadsafe(self._mark_dirty, connection)
 
-    def mark_dirty(self, connection: _Socket) -> None:
+    def _mark_dirty(self, connection: _Socket) -> None:
         """Schedule a flush of the connection at the end of this event-loop iteration."""
         if not connection.dirty:
             connection.dirty = True
@@ -303,7 +303,7 @@ class Server:
 
     def _flush_dirty(self) -> None:
         dirty, self._dirty = self._dirty, []
-        model = self.broker.model
+        model = self.broker._model
         if model.journal is not None and model.journal.confirms:
             try:
                 model.journal.committer.request_commit()
@@ -345,9 +345,9 @@ class Server:
             server.close()
         self._reserved_ports.close()
         self._remove_paths()
-        self.broker.remove_close_callback(self.close_soon)
+        self.broker._remove_close_callback(self._close_soon)
         for listener in self._listeners:
-            self.broker.listeners.remove(listener)
+            self.broker._listeners.remove(listener)
         self._fail_all(ConnectionForced(f"broker forced connection closure with reason '{reason}'"))
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
@@ -377,21 +377,21 @@ class Server:
 
     def _fail_all(self, error: ConnectionForced) -> None:
         opened = (each.protocol.model for each in self.connections)
-        self.broker.model.stop_deliveries(filter(None, opened))
+        self.broker._model.stop_deliveries(filter(None, opened))
         for each in list(self.connections):
             try:
                 each.protocol.fail(error)
             except Exception as failure:  # noqa: BLE001 -- logged; the other clients are still closed
-                self.broker.model.on_error(f"closing the connection of {each.name}", failure)
+                self.broker._model.on_error(f"closing the connection of {each.name}", failure)
                 each.transport.abort()
-            self.mark_dirty(each)
+            self._mark_dirty(each)
 
     def _remove_paths(self) -> None:
         for path, family, *_ in self._endpoints:
             if family == AF_UNIX:
                 Path(path).unlink(missing_ok=True)
 
-    def close_soon(self) -> None:
+    def _close_soon(self) -> None:
         """Start closing the server without waiting. Callable from any thread."""
         with suppress(RuntimeError):  # the loop is closed, so the server is too
             self.loop.call_soon_threadsafe(self._start_closing)
@@ -408,7 +408,7 @@ class Server:
         # uvloop returns None for a closed socket.
         release_in_child(sock.fileno() for sock in (*listening, *clients) if sock is not None)
 
-    def remove_connection(self, connection: _Socket) -> None:
+    def _remove_connection(self, connection: _Socket) -> None:
         """Unregister a connection whose socket has closed."""
         self.connections.discard(connection)
         self._pending_logins.discard(connection)
@@ -476,7 +476,7 @@ class _Socket(asyncio.BufferedProtocol):
         )
         self._first_bytes = None if self.is_mqtt else b""
         protocol = _load_mqtt() if self.is_mqtt else AMQPConnection
-        with server.broker.model.lock:  # the constructor sets a timer
+        with server.broker._model.lock:  # the constructor sets a timer
             self.protocol = protocol(server.broker, server.settings, client, self)
         self._lost = False
         server.connections.add(self)
@@ -493,7 +493,7 @@ class _Socket(asyncio.BufferedProtocol):
         # The view is not stored: the read may never complete (see `LargeBody.next_buffer`).
         direct_buffer = self.protocol.direct_buffer()
         self._reads_directly = direct_buffer is not None
-        return self.server.buffer if direct_buffer is None else direct_buffer[:BULK_SIZE]
+        return self.server._buffer if direct_buffer is None else direct_buffer[:BULK_SIZE]
 
     def buffer_updated(self, nbytes: int) -> None:
         """Pass the bytes just read to the protocol, and schedule a flush."""
@@ -504,7 +504,7 @@ class _Socket(asyncio.BufferedProtocol):
             self._reads_directly = False
             self._handle(self.protocol.direct_buffer_updated, nbytes)
         else:
-            data = bytes(self.server.buffer[:nbytes])
+            data = bytes(self.server._buffer[:nbytes])
             if self._first_bytes is not None:
                 data = self._detect_protocol(self._first_bytes + data)
             self._handle(self.protocol.receive, data)
@@ -520,14 +520,14 @@ class _Socket(asyncio.BufferedProtocol):
         self._reads += 1
         if self._reads >= MAX_READS_PER_ITERATION or not self.protocol.reading:
             self._pause_reading()
-        self.server.mark_dirty(self)
+        self.server._mark_dirty(self)
 
     def _handle(self, handler: Callable[[Received], None], argument: Received) -> None:
         try:
             handler(argument)
         except Exception as error:  # noqa: BLE001 -- logged below
             activity = f"internal error: serving {self.name}"
-            self.server.broker.model.on_error(activity, error)
+            self.server.broker._model.on_error(activity, error)
             self.protocol.fail(
                 InternalError("internal broker error; see the broker's log for details")
             )
@@ -553,7 +553,7 @@ class _Socket(asyncio.BufferedProtocol):
     def resume_writing(self) -> None:
         """Resume output now that the write buffer has drained."""
         self._writing_paused = False
-        self.server.mark_dirty(self)
+        self.server._mark_dirty(self)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Clean up after the socket has closed. May be called twice."""
@@ -568,9 +568,9 @@ class _Socket(asyncio.BufferedProtocol):
                 self._read_rest()
             self.protocol.lost()
         except Exception as error:  # noqa: BLE001 -- logged below
-            self.server.broker.model.on_error(f"cleaning up the connection of {self.name}", error)
+            self.server.broker._model.on_error(f"cleaning up the connection of {self.name}", error)
         finally:
-            self.server.remove_connection(self)
+            self.server._remove_connection(self)
 
     def _read_rest(self) -> None:
         """Read and process the input left in the socket after a write has failed.
@@ -589,7 +589,7 @@ class _Socket(asyncio.BufferedProtocol):
 
     def wake(self) -> None:
         """Schedule a flush. See `SocketOwner`."""
-        self.server.wake(self)
+        self.server._wake(self)
 
     def log(self, event: str, **fields: object) -> None:
         """Log a connection event. See `SocketOwner`."""
@@ -660,7 +660,7 @@ class _Socket(asyncio.BufferedProtocol):
             may_drop = protocol.is_blocked and (self.via_directory or holds_messages)
             if may_drop and has_hung_up(self.transport.get_extra_info("socket")):
                 protocol.abort("the client disconnected while it was blocked")
-        self.server.mark_dirty(self)
+        self.server._mark_dirty(self)
 
     def _linger(self) -> None:
         """Schedule the end of the output, for a client that waits for it after `close-ok`.

@@ -97,7 +97,7 @@ class ServerConnection(AbstractServerConnection):
         self.peer = peer
         self.owner = owner
         self.authenticator = Authenticator(broker, settings, peer, owner.log)
-        shared = broker.model
+        shared = broker._model
         self.lock, self.flow_control, self.now = shared.lock, shared.flow_control, shared.now
         self.publish_batch = shared.publish_batch
         self.state: State = GREETING
@@ -273,7 +273,7 @@ class ServerConnection(AbstractServerConnection):
 
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Open the model connection to a virtual host. Raises `NotAllowed`."""
-        self.model = model = self.broker.attach(vhost, self.user, client_id, self)
+        self.model = model = self.broker._attach(vhost, self.user, client_id, self)
         model.send_budget = self.delivery_capacity()
         properties = self.client_properties
         library = f"{properties.get('product', 'unknown')} {properties.get('version', '')}".rstrip()
@@ -364,10 +364,10 @@ class ServerConnection(AbstractServerConnection):
 
     def _could_deadlock(self) -> bool:
         """Return whether memory that only blocked clients can release could sustain the alarm."""
-        alarm = self.broker.model.alarm
+        alarm = self.broker._model.alarm
         if alarm is None or not alarm.active:
             return False
-        clients = map(server_connection_of, self.broker.model.connections())
+        clients = map(server_connection_of, self.broker._model.connections())
         held = sum(each.incomplete.reserved for each in clients if each and each._blocked)
         return held + alarm.uncommitted > alarm.limit * MAX_BLOCKED_SHARE
 

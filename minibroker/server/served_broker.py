@@ -20,26 +20,26 @@ if TYPE_CHECKING:
 class ServedBroker(Protocol):
     """The part of `Broker` that servers use. `Broker` documents the members in full."""
 
-    model: BrokerModel
+    _model: BrokerModel
     profile: Profile
     users: Users
     vhosts: dict[str, VHost]
     closed: bool
-    listeners: list[Listener]
+    _listeners: list[Listener]
     """The listeners of all servers. Each server adds and removes its own."""
-    mqtt_clients: dict[str, VHostClients]
+    _mqtt_clients: dict[str, VHostClients]
     """The MQTT state that all servers share, by virtual host name. See `mqtt.clients`."""
 
-    def attach(
+    def _attach(
         self, vhost: str, user: str, client_id: str | None, served: AbstractServerConnection
     ) -> Connection:
         """Open the model connection for a network client."""
         ...
 
-    def refresh_access(self, connection: Connection) -> None:
+    def _refresh_access(self, connection: Connection) -> None:
         """Reload a connection's permissions."""
 
-    def new_socket(self, server: Server) -> _Socket | None:
+    def _new_socket(self, server: Server) -> _Socket | None:
         """Return a custom socket handler for a new client, or `None` to use the default."""
 
     def directory_is_in_place(self) -> bool:
@@ -52,5 +52,5 @@ class ServedBroker(Protocol):
     def on_close(self, callback: Callable[[], None]) -> None:
         """Register a callback to run once when the broker closes."""
 
-    def remove_close_callback(self, callback: Callable[[], None]) -> None:
+    def _remove_close_callback(self, callback: Callable[[], None]) -> None:
         """Unregister a callback that was passed to `on_close`."""

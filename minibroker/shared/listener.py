@@ -66,10 +66,10 @@ class Host(Protocol):
     loop: asyncio.AbstractEventLoop
     settings: ServerSettings
 
-    def add_acceptor(self, acceptor: Accepting) -> None:
+    def _add_acceptor(self, acceptor: Accepting) -> None:
         """Close an acceptor when the server closes."""
 
-    async def serve_directory_client(self, sock: socket.socket) -> None:
+    async def _serve_directory_client(self, sock: socket.socket) -> None:
         """Serve a client that has requested the "broker" service."""
 
 
@@ -112,7 +112,7 @@ class DirectoryListener:
         self._server = server
         self._accept_on(self.address.publish())
         self._timer = server.loop.call_later(RESTORE_INTERVAL, self._check_files)
-        server.add_acceptor(self)
+        server._add_acceptor(self)
 
     def _accept_on(self, sock: socket.socket) -> None:
         self.sockets = (sock,)
@@ -202,7 +202,7 @@ class DirectoryListener:
         self._clients = {sock, *self._open_clients()}
         await loop.sock_sendall(sock, handshake.encode({"applied": handshake.DISK_LIMITS}))
         if service == "broker":
-            await self._server.serve_directory_client(sock)
+            await self._server._serve_directory_client(sock)
         elif service == "backup":
             assert self._storage is not None
             job = sock, self._storage.read_snapshot()

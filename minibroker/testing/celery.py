@@ -85,10 +85,10 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         steps: set[type] = app.steps["consumer"]
         steps.add(step)
         stack.callback(steps.discard, step)
-        clock.attach(waiting)
-        stack.callback(clock.detach, waiting)
-        clock.settle_hooks.append(pause)
-        stack.callback(clock.settle_hooks.remove, pause)
+        clock._attach(waiting)
+        stack.callback(clock._detach, waiting)
+        clock._settle_hooks.append(pause)
+        stack.callback(clock._settle_hooks.remove, pause)
         stack.enter_context(
             broker.settler.customized(waiting.is_scheduled, lambda: _running_tasks(app))
         )
@@ -210,14 +210,14 @@ class ScheduledTasks:
             del self._by_id[task.id]
         return task
 
-    def next_deadline(self) -> int | None:
+    def _next_deadline(self) -> int | None:
         """Return the time at which the next task is due, or `None` if there is none."""
         with self._lock:
             while self._tasks and self._tasks[0][2].canceled():
                 self._pop_first()
             return self._tasks[0][0] if self._tasks else None
 
-    def run_due(self, now: int) -> None:
+    def _run_due(self, now: int) -> None:
         """Start the tasks that are due at `now`."""
         with self._lock:
             while self._tasks and self._tasks[0][0] <= now:
@@ -255,7 +255,7 @@ def _wait_for_tasks(
     deadline, waited = Deadline(timeout), False
     while True:
         before = broker.recorder.changes  # a task may start or be sent between the checks
-        reasons = _unacked_tasks(broker, waiting) + _running_tasks(app) + unread_by(broker.hosted)
+        reasons = _unacked_tasks(broker, waiting) + _running_tasks(app) + unread_by(broker._hosted)
         if not reasons and (broker.recorder.changes == before or not deadline.remaining):
             return waited
         if reasons and not deadline.pause(TASK_POLL_INTERVAL):
@@ -267,7 +267,7 @@ def _wait_for_tasks(
 
 
 def _unacked_tasks(broker: TestBroker, waiting: ScheduledTasks) -> list[str]:
-    with broker.model.lock:
+    with broker._model.lock:
         return [
             f"task {entry.message.headers['task']!r} is unacked"
             for vhost in broker.vhosts.values()

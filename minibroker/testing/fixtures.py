@@ -52,8 +52,8 @@ def fresh_broker(
     time: Clock = clock
     if kind == "system":
         time = SystemClock()
-        clock.before_advance.append(_reject_advance)
-        request.addfinalizer(lambda: clock.before_advance.remove(_reject_advance))
+        clock._before_advance.append(_reject_advance)
+        request.addfinalizer(lambda: clock._before_advance.remove(_reject_advance))
     if topology is not None and "data" not in settings:
         settings["state"] = _topology_snapshot(topology, request.config, settings)
     moving = share_clock(clock) if kind == "shared" else nullcontext()
@@ -146,7 +146,7 @@ class SharedBroker:
         self.settings = _settings(config)
         self.clock = ManualClock()
         if self.settings["clock"] == "system":
-            self.clock.before_advance.append(_reject_advance)
+            self.clock._before_advance.append(_reject_advance)
         self.serves_localhost = False
         self._brokers: list[TestBroker] = []
         """The first one is used. Threads may race to create it, and a lock could be unpatched."""
@@ -209,7 +209,7 @@ def shared_broker(request: pytest.FixtureRequest) -> Iterator[TestBroker]:
     with share_clock(shared.clock) if shared.settings["clock"] == "shared" else nullcontext():
         yield broker
     if shared.serves_localhost:  # fixtures that are torn down later may still connect
-        broker.report_unused(broker.faults.take_unused())
+        broker._report_unused(broker.faults._take_unused())
     else:
         shared.close()
 
@@ -237,14 +237,14 @@ def check_after_test(
     left behind.
     """
     broker = target._broker
-    unused = broker.faults.take_unused()
+    unused = broker.faults._take_unused()
     if not has_passed:
         return
     problems = [_lint(request, target)]
     if broker.strict:
         problems.append(describe_unused(unused))
     else:
-        broker.report_unused(unused)
+        broker._report_unused(unused)
     if any(problems):
         pytest.fail("\n".join(each for each in problems if each), pytrace=False)
 

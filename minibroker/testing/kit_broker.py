@@ -101,7 +101,7 @@ class TestBroker(Broker, VHostInspector):
 
     clock: ManualClock  # pyright: ignore[reportIncompatibleVariableOverride]  # never reassigned
     """The broker's clock: a `ManualClock`, unless another kind was passed to the constructor."""
-    log_needs_reopen = False
+    _log_needs_reopen = False
     """Whether the broker was killed and has not yet recovered from its data directory."""
 
     def __init__(  # noqa: PLR0913 -- keyword-only settings
@@ -126,10 +126,10 @@ class TestBroker(Broker, VHostInspector):
         self.data = data
         self.strict = strict
         self.plugins = frozenset(require_list("plugins", plugins))
-        self.hosted: list[HostedServer] = []
+        self._hosted: list[HostedServer] = []
         """The broker's servers that run in background threads."""
         clock = ManualClock() if clock is None else clock
-        self.ignores_missed_heartbeats = isinstance(clock, ManualClock)
+        self._ignores_missed_heartbeats = isinstance(clock, ManualClock)
         """Whether clients count as alive regardless of how far the clock jumps."""
         super().__init__(
             clock=clock,
@@ -148,12 +148,12 @@ class TestBroker(Broker, VHostInspector):
 
     def _prepare(self) -> None:
         self.recorder = Recorder(self.clock.now, self._lock)
-        self.message_history = self.recorder
+        self._message_history = self.recorder
         self.lifecycle_lock = threading.RLock()
         """Held while the broker is being killed or restarted, or its server is starting."""
         self.faults = Faults(self)
         """The broker's fault injection interface and fault history."""
-        self.model.users = RefusingUsers(self.faults.refuses_login)
+        self._model.users = RefusingUsers(self.faults._refuses_login)
 
     # -- connections
 
@@ -174,7 +174,7 @@ class TestBroker(Broker, VHostInspector):
             AMQPError: A `connect` fault closed the connection, or `Broker.connect` failed.
         """
         with self._lock:
-            if self.faults.refuses_login(user):
+            if self.faults._refuses_login(user):
                 raise AccessRefused(
                     f"the login of user '{user}' was refused by {DEFAULT_REPLY_TEXT}"
                 )
@@ -192,10 +192,10 @@ class TestBroker(Broker, VHostInspector):
         connection.delivery_queue = FaultyDeliveryQueue(self.faults, connection)
         connection.channel_type = FaultyChannel
         self.recorder.errors.connected(connection)
-        self.faults.on_connect(connection)
+        self.faults._on_connect(connection)
         super()._register(connection)
 
-    def check_plugins(self, kind: str, arguments: Mapping[str, object]) -> None:
+    def _check_plugins(self, kind: str, arguments: Mapping[str, object]) -> None:
         """In strict mode, reject an exchange type that requires a plugin not listed in `plugins`.
 
         Raises the profile's error for an unknown exchange type.
@@ -207,7 +207,7 @@ class TestBroker(Broker, VHostInspector):
                 f"{missing[1]} for it; {plugin_advice(missing[0], self.profile)}"
             )
 
-    def new_socket(self, server: Server) -> FaultySocket:
+    def _new_socket(self, server: Server) -> FaultySocket:
         """Create a socket for a new client that supports fault injection."""
         return FaultySocket(server, self.faults.clients, self.recorder.errors)
 
@@ -275,18 +275,18 @@ class TestBroker(Broker, VHostInspector):
             host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt
         )
         server.call_soon(send_heartbeats)
-        self.hosted.append(server)
+        self._hosted.append(server)
         return server
 
     @property
     def server(self) -> HostedServer:
         """The server that `url` points to, started on first access on a free port of 127.0.0.1."""
         track_connections()
-        if not self.hosted:
+        if not self._hosted:
             with self.lifecycle_lock:  # a server that fails to start needs the broker's lock
-                if not self.hosted:
+                if not self._hosted:
                     self.listen()
-        return self.hosted[0]
+        return self._hosted[0]
 
     @contextmanager
     def instead_of(self, url: str = "amqp://localhost") -> Iterator[None]:
@@ -329,16 +329,16 @@ class TestBroker(Broker, VHostInspector):
 
     # -- time
 
-    def next_deadline(self) -> int | None:
+    def _next_deadline(self) -> int | None:
         """Return the time of the broker's next deadline. The clock calls this before each step.
 
         Clients send heartbeats in real time, so with a `ManualClock` this also marks every
         connected client as alive. With the system clock, clients that miss heartbeats are
         disconnected as usual.
         """
-        for server in self.hosted if self.ignores_missed_heartbeats else ():
+        for server in self._hosted if self._ignores_missed_heartbeats else ():
             mark_clients_alive(server)
-        return super().next_deadline()
+        return super()._next_deadline()
 
     # -- snapshots
 
@@ -440,21 +440,21 @@ class TestBroker(Broker, VHostInspector):
             self.faults.deferred.finish_all()
         if self.killed:
             self.restart()
-        unused = self.faults.take_unused()
+        unused = self.faults._take_unused()
         with self._lock, self.recorder.paused():
             self.faults.clear()
-            self.faults.forget()
+            self.faults._forget()
             self.faults.lost_consumers.clear()
             self.settler.ignored_queues.clear()
             self.faults.clients.abort_half_open()
-            close_all(self.model, ConnectionForced("the broker was reset by the test"))
+            close_all(self._model, ConnectionForced("the broker was reset by the test"))
             for vhost in list(self.vhosts):
                 self._clear(self.vhosts[vhost])
                 if vhost != "/":
                     self.describe_vhost(vhost, protected=False)
                     self.delete_vhost(vhost)
             self.recorder.clear()
-        self.report_unused(unused)
+        self._report_unused(unused)
 
     def _clear(self, vhost: VHost) -> None:
         for queue in list(vhost.queues.values()):
@@ -477,14 +477,14 @@ class TestBroker(Broker, VHostInspector):
         self.faults.deferred.discard_all()
         if self._clock_waits is not None:
             self._clock_waits.close()
-        for server in self.hosted:
+        for server in self._hosted:
             server.close(CLOSE_TIMEOUT)
         close_loops(CLOSE_TIMEOUT)
-        unused = self.faults.take_unused()
+        unused = self.faults._take_unused()
         super().close()
-        self.report_unused(unused)
+        self._report_unused(unused)
 
-    def report_unused(self, unused: list[UnusedFault]) -> None:
+    def _report_unused(self, unused: list[UnusedFault]) -> None:
         """Warn about faults that never fired, or raise AssertionError in strict mode."""
         __tracebackhide__ = True
         if unused and self.strict:
@@ -499,5 +499,5 @@ class TestBroker(Broker, VHostInspector):
         traceback: TracebackType | None,
     ) -> None:
         if kind is not None:
-            self.faults.take_unused()  # the test failed before it could trigger them
+            self.faults._take_unused()  # the test failed before it could trigger them
         super().__exit__(kind, error, traceback)

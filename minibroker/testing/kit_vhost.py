@@ -54,7 +54,7 @@ class VHostInspector(Assertions):
         socket when the test makes its assertion.
         """
         self._broker.settler.catch_up()
-        with self._broker.model.lock:
+        with self._broker._model.lock:
             yield self._broker.vhosts[self._vhost_name]
 
     def _all_published(self) -> list[PublishedMessage]:
@@ -209,7 +209,7 @@ class VHostInspector(Assertions):
             TypeError: There is no argument, or one is not a string.
         """
         ignored, name = self._broker.settler.ignored_queues, self._vhost_name
-        with self._broker.model.lock:
+        with self._broker._model.lock:
             ignored[name] = tuple({*ignored.get(name, ()), *checked_patterns(queues)})
 
     def _settle_request(self, consumed: Collection[str], wait_for_reconnect: bool) -> SettleRequest:
@@ -231,7 +231,7 @@ class VHostInspector(Assertions):
         Returns:
             A `Consumers` object for this virtual host.
         """
-        return Consumers(VHostClients(self._broker.model, self._vhost_name))
+        return Consumers(VHostClients(self._broker._model, self._vhost_name))
 
     # -- between tests
 
@@ -255,15 +255,15 @@ class VHostInspector(Assertions):
         """
         __tracebackhide__ = True
         broker = self._broker
-        unused = broker.faults.take_unused(self._vhost_name)
+        unused = broker.faults._take_unused(self._vhost_name)
         broker.faults.clear(self._vhost_name)
         self._purge()
         self.settle(timeout, wait_for_reconnect=False)
         self._purge()  # consumers may have published while they finished
-        broker.faults.forget(self._vhost_name)
-        with broker.model.lock:
+        broker.faults._forget(self._vhost_name)
+        with broker._model.lock:
             broker.recorder.forget(self._vhost_name)
-        broker.report_unused(unused)
+        broker._report_unused(unused)
 
     def _purge(self) -> None:
         with self._current() as vhost, self._broker.recorder.paused():
@@ -359,7 +359,7 @@ class VHostInspector(Assertions):
         found = self._matching_published(
             build_criteria(ANYTHING, ANYTHING, ANYTHING, None, criteria)
         )
-        with self._broker.model.lock:
+        with self._broker._model.lock:
             return journeys(self._broker.recorder, self._vhost_name, found, criteria)
 
 
@@ -405,12 +405,12 @@ class TestVHost(VHostInspector):
     def close(self) -> None:
         """Delete the virtual host and its contents, and close its connections."""
         self.faults.clear(self.name)
-        with self.broker.model.lock:
+        with self.broker._model.lock:
             self.faults.lost_consumers.clear(self.name)
             self.broker.settler.ignored_queues.pop(self.name, None)
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)
-            with self.broker.model.lock:
+            with self.broker._model.lock:
                 self.broker.recorder.forget(self.name)
 
     def __enter__(self) -> Self:

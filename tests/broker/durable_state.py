@@ -25,7 +25,7 @@ __all__ = ["assert_usage_counts", "durable_state", "message_values"]
 
 def durable_state(broker: Broker) -> dict[str, Any]:
     """Return all durable state, including the persistent messages in delivery order."""
-    found: dict[str, Any] = {"limits": _limits(broker.model.limits), "users": _users(broker)}
+    found: dict[str, Any] = {"limits": _limits(broker._model.limits), "users": _users(broker)}
     for name, vhost in broker.vhosts.items():
         found[f"vhost {name}"] = {
             "limits": _limits(vhost.limits),

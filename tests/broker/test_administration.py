@@ -170,7 +170,7 @@ def test_refreshed_connection_loses_consumers_without_read_access(
         channel.declare_queue(name)
         channel.consume(name, tag=name)
     broker.set_permissions("ada", read="^kept$")
-    broker.refresh_access(connection)
+    broker._refresh_access(connection)
     event = connection.drain(0)
     assert isinstance(event, Cancelled)
     assert event.consumer_tag == "lost"
@@ -178,4 +178,4 @@ def test_refreshed_connection_loses_consumers_without_read_access(
         channel.consume("lost")
     broker.clear_permissions("ada")
     with pytest.raises(NotAllowed):
-        broker.refresh_access(connection)
+        broker._refresh_access(connection)

@@ -103,8 +103,8 @@ def test_no_new_blocked_notification_within_rabbitmqs_monitor_interval(
 ) -> None:
     broker = make_broker()
     connection = broker.connect()
-    gate = broker.model.flow_control
-    with broker.model.lock:
+    gate = broker._model.flow_control
+    with broker._model.lock:
         for _ in range(1000):
             gate.block(MEMORY, lambda: "")
             gate.unblock(MEMORY)

@@ -89,7 +89,7 @@ def test_deleting_a_vhost_closes_its_connections_and_drops_its_contents(
     channel.declare_exchange("late", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
     broker.delete_vhost("other")
     assert connection.closed
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
     clock.advance("1m")
     with pytest.raises(NotAllowed, match="vhost other not found"):
         broker.connect("other")

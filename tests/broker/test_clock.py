@@ -31,12 +31,12 @@ class TimerDriver:
     def __init__(self, clock: ManualClock) -> None:
         self.timers = Timers()
         self.clock = clock
-        clock.attach(self)
+        clock._attach(self)
 
-    def next_deadline(self) -> int | None:
+    def _next_deadline(self) -> int | None:
         return self.timers.next
 
-    def run_due(self, now: int) -> None:
+    def _run_due(self, now: int) -> None:
         assert self.clock.now() == now
         run_due(self.timers, now)
 
@@ -179,8 +179,8 @@ def test_detached_driver_is_not_run() -> None:
     clock = ManualClock(START)
     driven, seen = TimerDriver(clock), list[int]()
     driven.at(START + 1, seen.append)
-    clock.detach(driven)
-    clock.detach(driven)
+    clock._detach(driven)
+    clock._detach(driven)
     clock.advance("1s")
     assert seen == []
 

@@ -14,7 +14,7 @@ CLIENTS = 6
 
 
 def end_the_consumers_of_the_test(broker, _server):
-    clients = VHostClients(broker.model, "/")
+    clients = VHostClients(broker._model, "/")
     clients.close_connections(clients.connections())
 
 

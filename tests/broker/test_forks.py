@@ -41,7 +41,7 @@ CALLS: dict[str, Callable[[Broker, LocalConnection, Channel], object]] = {
     "Broker.sync": lambda broker, _, __: broker.sync(),
     "Broker.snapshot": lambda broker, _, __: broker.snapshot("nowhere"),
     "Broker.listen": lambda broker, _, __: broker.listen(),
-    "Broker.run_due": lambda broker, _, __: broker.run_due(0),
+    "Broker._run_due": lambda broker, _, __: broker._run_due(0),
 }
 
 

@@ -126,7 +126,7 @@ def test_failing_wake_callback_does_not_affect_the_publisher(logged: RecordingHa
         consumer.add_wake_callback(fail)
         for _ in range(3):
             channel.publish("", "q", b"m")
-        broker.model.flow_control.block("memory", lambda: "")
+        broker._model.flow_control.block("memory", lambda: "")
         assert len(consumer.delivery_queue) == 4
         assert len(connection.delivery_queue) == 1
         consumer.close()

@@ -36,7 +36,7 @@ def with_batch_size(broker: Broker, most: int = BATCH_SIZE) -> Broker:
 
 def server_channel(broker: Broker) -> Channel:
     """Open a channel on a connection that cannot block, as a server's connections cannot."""
-    return broker.attach("/", "guest").channel()
+    return broker._attach("/", "guest").channel()
 
 
 def counts(broker: Broker) -> dict[str, int]:
@@ -216,7 +216,7 @@ def test_transaction_is_logged_atomically(world: RestartableBroker, after: int) 
     world.broker.sync()
     channel.begin_commit(send_event=True)
     for _ in range(after):
-        world.broker.model.atomic_jobs.step()
+        world.broker._model.atomic_jobs.step()
     if after % 4:
         other = world.channel()
         other.declare_queue("other", durable=True)
@@ -229,7 +229,7 @@ def test_transaction_is_logged_atomically(world: RestartableBroker, after: int) 
 def test_network_tx_commit_is_answered_after_it_is_logged(world: RestartableBroker) -> None:
     channel = transaction(server_channel(with_batch_size(world.broker)))
     channel.begin_commit(send_event=True)
-    while world.broker.model.atomic_jobs.step():
+    while world.broker._model.atomic_jobs.step():
         pass
     assert not channel.connection.delivery_queue
     world.broker.sync()
@@ -311,7 +311,7 @@ def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = filled(server_channel(with_batch_size(broker)), 20, **{"x-message-ttl": 1000})
-    clock.detach(broker)
+    clock._detach(broker)
     clock.advance("2s")
     channel.publish("", "q", b"20", PERSISTENT)
     channel.consume("q", no_ack=True)
@@ -319,7 +319,7 @@ def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
     assert not outbox
     channel.publish("", "q", b"21", PERSISTENT)
     assert not outbox  # a new message does not overtake queued ones
-    clock.attach(broker)
+    clock._attach(broker)
     clock.advance(0)
     assert [int(entry.message.body) for entry in outbox] == [20, 21]
     assert drained(broker.connect().channel(), "dead") == list(range(20))
@@ -327,13 +327,13 @@ def test_expired_message_is_not_delivered_while_it_awaits_dead_lettering(
 
 def test_get_skips_all_expired_messages(broker: Broker, clock: ManualClock) -> None:
     channel = filled(with_batch_size(broker).connect().channel(), 20, **{"x-message-ttl": 1000})
-    clock.detach(broker)
+    clock._detach(broker)
     clock.advance("2s")
     channel.publish("", "q", b"20", PERSISTENT)
     answer = channel.get("q")
     assert answer is not None
     assert answer.entry.message.body == b"20"
-    clock.attach(broker)
+    clock._attach(broker)
     clock.advance(0)
     assert counts(broker) == {"dead": 20, "q": 0}
 

@@ -219,7 +219,7 @@ def test_direct_replies_count_while_their_client_is_not_reading(broker, channel,
         channel.publish("", caller.reply_queue.name, bytes(LIMIT // 2))
     assert broker.blocked
     if ending == "reads":
-        with broker.model.lock:
+        with broker._model.lock:
             caller.connection.refill_send_budget(1000)
     else:
         caller.connection.close()
@@ -255,9 +255,9 @@ def test_a_commit_in_batches_hands_over_every_byte(broker, channel):
     commit = channel.begin_commit()
     while not commit.done:
         broker._check()
-        broker.model.atomic_jobs.step()
+        broker._model.atomic_jobs.step()
     assert broker.memory_used == used
-    assert broker.model.alarm.uncommitted == 0
+    assert broker._model.alarm.uncommitted == 0
 
 
 def test_transactions_that_fill_the_limit_fail_instead_of_blocking(broker, channel):

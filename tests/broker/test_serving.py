@@ -14,38 +14,38 @@ if TYPE_CHECKING:
 
 def test_a_server_attaches_clients_to_a_virtual_host(broker: Broker) -> None:
     broker.add_vhost("v")
-    connection = broker.attach("v", "bob")
+    connection = broker._attach("v", "bob")
     assert (connection.vhost.name, connection.user) == ("v", "bob")
     assert connection in broker.vhosts["v"].connections
     connection.close()
     with pytest.raises(NotAllowed, match="vhost w not found"):
-        broker.attach("w", "bob")
+        broker._attach("w", "bob")
 
 
 def test_attach_fails_on_a_closed_broker(broker: Broker) -> None:
     broker.close()
     with pytest.raises(ConnectionForced, match="the broker is closed"):
-        broker.attach("/", "guest")
+        broker._attach("/", "guest")
 
 
 def test_impersonator_tag_is_applied_on_connect(broker: Broker) -> None:
     for name, tags in (("boss", ("impersonator",)), ("bob", ())):
         broker.add_user(name, tags)
         broker.set_permissions(name)
-    assert broker.attach("/", "boss").may_impersonate
-    assert not broker.attach("/", "bob").may_impersonate
+    assert broker._attach("/", "boss").may_impersonate
+    assert not broker._attach("/", "bob").may_impersonate
 
 
 def test_refreshing_a_connection_reloads_its_permissions(broker: Broker) -> None:
     broker.add_user("bob")
     broker.set_permissions("bob")
-    connection = broker.attach("/", "bob")
+    connection = broker._attach("/", "bob")
     channel = connection.channel()
     channel.declare_queue("q", durable=True)
     channel.consume("q")
     broker.set_permissions("bob", read="x")
     assert channel.consumers
-    broker.refresh_access(connection)
+    broker._refresh_access(connection)
     assert not channel.consumers
 
 
@@ -58,4 +58,4 @@ def test_on_close_callback_runs_once(broker: Broker) -> None:
 
 
 def test_all_vhosts_share_one_model(broker: Broker) -> None:
-    assert broker.model is broker.vhosts["/"].broker
+    assert broker._model is broker.vhosts["/"].broker

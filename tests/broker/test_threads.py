@@ -206,7 +206,7 @@ def test_closing_a_channel_disturbs_no_thread_that_drains_the_connection(
 
 def publishers_waiting(broker: Broker) -> bool:
     """Return whether a thread is blocked by the memory alarm."""
-    return bool(broker.model.flow_control._unblocked._waiters)  # type: ignore[attr-defined]  # of the Condition
+    return bool(broker._model.flow_control._unblocked._waiters)  # type: ignore[attr-defined]  # of the Condition
 
 
 @pytest.fixture

@@ -33,13 +33,13 @@ class FakeDriver:
         self.ran: list[int] = []
         self.idle = threading.Event()
 
-    def next_deadline(self) -> int | None:
+    def _next_deadline(self) -> int | None:
         if not self.deadlines:
             self.idle.set()
             return None
         return self.deadlines[0]
 
-    def run_due(self, now: int) -> None:
+    def _run_due(self, now: int) -> None:
         """Record the deadlines that have passed."""
         while self.deadlines and self.deadlines[0] <= now:
             self.ran.append(self.deadlines.pop(0))
@@ -109,8 +109,8 @@ def test_thread_exits_when_its_driver_is_collected() -> None:
 
 def test_stopping_from_its_own_thread_does_not_wait_for_itself() -> None:
     class SelfStopping(FakeDriver):
-        def run_due(self, now: int) -> None:
-            super().run_due(now)
+        def _run_due(self, now: int) -> None:
+            super()._run_due(now)
             ticker.stop()
 
     driver = SelfStopping(900)
@@ -126,11 +126,11 @@ def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch)
     class Failing(FakeDriver):
         failures = 2
 
-        def next_deadline(self) -> int | None:
+        def _next_deadline(self) -> int | None:
             if self.failures:
                 self.failures -= 1
                 raise LookupError(self.failures)
-            return super().next_deadline()
+            return super()._next_deadline()
 
     monkeypatch.setattr(ticker_module, "RETRY_DELAY", 0.001)
     driver, failures = Failing(900), list[str]()

@@ -24,7 +24,7 @@ def test_history_is_on_by_default_with_the_web_ui(given, limit):
     given = {"memory_limit": "off", **given}
     process = BrokerProcess(given, collect(given, {}))
     process.open_broker()
-    history = process.broker.message_history
+    history = process.broker._message_history
     process.close_broker()
     assert (history and history.limit) == limit
 

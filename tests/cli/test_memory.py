@@ -23,7 +23,7 @@ class Process:
         self.broker = broker
         self.size = self.time = 0
         self.watcher = MemoryWatcher(
-            broker.model, LIMIT, AVAILABLE, lambda: self.size, lambda: self.time
+            broker._model, LIMIT, AVAILABLE, lambda: self.size, lambda: self.time
         )
         self.channel = broker.connect().channel()
 
@@ -97,10 +97,10 @@ def test_a_backlog_on_disk_does_not_block_publishers(make_broker, tmp_path):
 
 
 def test_reserved_bytes_are_part_of_the_backlog(process):
-    process.broker.model.alarm.reserve(MB)
+    process.broker._model.alarm.reserve(MB)
     assert process.blocks_at(LIMIT - MB + 1)
-    with process.broker.model.lock:
-        process.broker.model.alarm.release(MB)
+    with process.broker._model.lock:
+        process.broker._model.alarm.release(MB)
     assert process.broker.blocked is None
 
 
@@ -143,7 +143,7 @@ def test_queues_do_no_work_for_the_process_limit(process):
 
 def test_checks_become_more_frequent_near_the_limit(make_broker):
     sizes = [(6 << 30) - 1, 0]
-    watcher = MemoryWatcher(make_broker().model, 6 << 30, 10 << 30, sizes.pop)
+    watcher = MemoryWatcher(make_broker()._model, 6 << 30, 10 << 30, sizes.pop)
     assert watcher.check() == MAX_INTERVAL
     assert watcher.check() == pytest.approx(0.25)
 
@@ -180,7 +180,7 @@ def test_the_setting_selects_the_kind_of_limit(
     caplog.set_level(logging.INFO, "minibroker.serve")
     resolved = MemoryLimit(setting)
     assert resolved.counted == counted
-    model = make_broker(memory_limit=counted).model
+    model = make_broker(memory_limit=counted)._model
     with resolved.enforce(model):
         assert (model.alarm and model.alarm.limit) == limit
         resolved.log()

@@ -113,7 +113,7 @@ def test_deleting_the_last_user_restores_guest_only_without_a_rabbitmq_configura
     start, text, returns
 ):
     with start(text) as broker:
-        broker.materialize_guest()
+        broker._materialize_guest()
         broker.delete_user(*broker.users.by_name)
         assert broker.users.verify("guest", b"guest") is returns
 

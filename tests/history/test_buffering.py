@@ -50,7 +50,7 @@ class Program:
         actions = [self.publish] * 4 + [self.settle] * 5 + [self.get, self.get, self.consume]
         actions += [self.administer, self.reopen, self.publish_many]
         for _ in range(60):
-            with self.broker.model.publish_batch:  # as a server does for each socket read
+            with self.broker._model.publish_batch:  # as a server does for each socket read
                 for _ in range(4):
                     self.random.choice(actions)()
             after_each()
@@ -110,7 +110,7 @@ class Program:
 
 
 def journeys(broker):
-    history = broker.message_history
+    history = broker._message_history
     history.catch_up()
     return [
         (
@@ -147,16 +147,16 @@ def test_discarding_events_keeps_the_same_messages_as_evicting_trails(seed, monk
         Broker(clock=ManualClock(), history=20) as read,
     ):
         Program(unread, seed).run()
-        Program(read, seed).run(after_each=read.message_history.catch_up)
+        Program(read, seed).run(after_each=read._message_history.catch_up)
         assert [each[::3] for each in journeys(unread)] == [each[::3] for each in journeys(read)]
-        assert len(unread.message_history.trails) == 20
-        assert unread.message_history.evicted == read.message_history.evicted
-        assert unread.message_history.last_number == read.message_history.last_number
+        assert len(unread._message_history.trails) == 20
+        assert unread._message_history.evicted == read._message_history.evicted
+        assert unread._message_history.last_number == read._message_history.last_number
 
 
 def test_reader_catches_up_with_a_faster_publisher():
     with Broker(history=1000) as broker:
-        history, channel = broker.message_history, broker.connect().channel()
+        history, channel = broker._message_history, broker.connect().channel()
         channel.declare_queue("q")
 
         def publish(count):
@@ -181,7 +181,7 @@ def test_messages_that_were_paged_out_keep_their_trails(tmp_path):
             channel.publish("", "q", b"%d" % number, Properties(delivery_mode=2))
         broker.write_out()
         queue = broker.vhosts["/"].queues["q"]
-        with broker.model.lock:
+        with broker._model.lock:
             while queue.page_out(1 << 60):
                 pass
             assert len(list(queue.ready.pieces())) < 3000

@@ -37,13 +37,13 @@ def traced():
 
 
 def trails(broker):
-    broker.message_history.catch_up()
-    return list(broker.message_history.trails.values())
+    broker._message_history.catch_up()
+    return list(broker._message_history.trails.values())
 
 
 def test_history_is_off_by_default():
     with Broker() as broker:
-        assert broker.message_history is None
+        assert broker._message_history is None
 
 
 @pytest.mark.parametrize(
@@ -59,7 +59,7 @@ def test_only_the_most_recent_messages_are_stored(broker, channel):
         channel.publish("", "q", b"%d" % number)
     assert [int(each.message.body) for each in trails(broker)] == list(range(4900, 5000))
     assert [each.number for each in trails(broker)] == list(range(4901, 5001))
-    assert broker.message_history.evicted == 4900
+    assert broker._message_history.evicted == 4900
     assert trails(broker)[0].steps[0].number > 4900
 
 
@@ -70,7 +70,7 @@ def test_memory_use_stays_near_the_size_limit(kind, reads, traced):
     headers = {f"header-{number}": f"value {number}" for number in range(20)}
     encoded = encode_properties(Properties(headers=headers if kind == "headers" else None))
     with Broker(history=10_000, memory_limit=16 * MIB) as broker:
-        history, channel = broker.message_history, broker.connect().channel()
+        history, channel = broker._message_history, broker.connect().channel()
         assert history.max_bytes == MIB
         channel.declare_queue("q")
         before = traced()
@@ -101,7 +101,7 @@ def test_requeue_loop_is_bounded_and_does_not_displace_other_messages(broker, ch
     channel.publish("", "q", b"poison")
     for _ in range(5000):
         channel.reject(channel.get("q").entry.tag)
-    assert references(broker.message_history)["tuple"] < 6000
+    assert references(broker._message_history)["tuple"] < 6000
     other, poison = trails(broker)
     assert other.message.body == b"other"
     assert poison.count("requeued") == 5000
@@ -118,7 +118,7 @@ def test_body_that_would_displace_the_history_is_truncated(broker, channel):
     assert not small.truncated
     assert (large.truncated, large.payload_bytes, large.letters) == (True, 12 * MIB, (letter,))
     assert [step.what for step in letter.steps] == ["dead-lettered", "entered"]
-    assert broker.message_history.size < MIB
+    assert broker._message_history.size < MIB
 
 
 @pytest.mark.parametrize("reads", [False, True])
@@ -130,8 +130,8 @@ def test_closed_connections_and_deleted_queues_are_not_retained(broker, reads):
         channel.publish("", name, b"")
         channel.ack(1)
     if reads:
-        broker.message_history.catch_up()
-    kept = references(broker.message_history)
+        broker._message_history.catch_up()
+    kept = references(broker._message_history)
     assert not {"Queue", "Channel", "LocalConnection", "Consumer", "Entry"} & set(kept)
 
 
@@ -159,11 +159,11 @@ def test_messages_published_in_one_batch_are_stored_like_any_others(size):
         channel.declare_queue("q")
         channel.consume("q", no_ack=True)
         bodies = [bytes([number]) * (size + number) for number in range(14)]
-        with broker.model.publish_batch:
+        with broker._model.publish_batch:
             for body in bodies:
                 channel.publish("", "q", body)
-            assert broker.message_history.observer.run is not None
-        assert broker.message_history.observer.run is None
+            assert broker._message_history.observer.run is not None
+        assert broker._message_history.observer.run is None
         for trail, body in zip(trails(broker)[-6:], bodies[-6:], strict=True):
             assert trail.payload_bytes == len(body)
             assert trail.message.body == (body if size < 300_000 else body[: 64 << 10])

@@ -66,7 +66,7 @@ OPERATIONS: dict[str, Any] = {
 @pytest.mark.parametrize("name", OPERATIONS)
 def test_timeout_holds_during_a_stall_and_the_channel_recovers(host, jobs, name):
     operation, error = OPERATIONS[name]
-    with host.model.lock:
+    with host._model.lock:
         for _ in range(2):
             with pytest.raises(error):
                 operation(jobs)
@@ -78,7 +78,7 @@ def test_timeout_holds_during_a_stall_and_the_channel_recovers(host, jobs, name)
 @pytest.mark.integration
 def test_timeout_holds_for_a_message_that_fills_the_socket(host, jobs):
     jobs.put("a")
-    with host.model.lock, pytest.raises((OSError, exceptions.AMQPError), match="timed out"):
+    with host._model.lock, pytest.raises((OSError, exceptions.AMQPError), match="timed out"):
         jobs.put(LARGE, timeout=SHORT)
     jobs.put(LARGE, retry=True)
     assert jobs.producer.channel.queue_purge("jobs") == 2
@@ -86,7 +86,7 @@ def test_timeout_holds_for_a_message_that_fills_the_socket(host, jobs):
 
 def test_close_returns_during_a_stall(host, connection, jobs):
     jobs.consumer.consume()
-    with host.model.lock:
+    with host._model.lock:
         jobs.close()
         connection.close()
     wait_until(lambda: not host.connections())
@@ -96,7 +96,7 @@ def test_late_confirm_does_not_confirm_the_next_message(host, connection, jobs):
     arguments = {"x-max-length": 0, "x-overflow": "reject-publish"}
     full = connection.SimpleQueue("full", queue_args=arguments)
     jobs.put("a")
-    with host.model.lock, pytest.raises(TimeoutError):
+    with host._model.lock, pytest.raises(TimeoutError):
         jobs.put("b", timeout=SHORT)
     confirms = connection.transport_options["confirm_publish"]
     with pytest.raises(exceptions.MessageNacked) if confirms else nullcontext():
@@ -105,12 +105,12 @@ def test_late_confirm_does_not_confirm_the_next_message(host, connection, jobs):
 
 @pytest.mark.parametrize("size", [1, pytest.param(len(LARGE), marks=pytest.mark.integration)])
 def test_blocked_publish_fails_with_the_reason_and_is_not_retried(host, connection, jobs, size):
-    with host.model.lock:
-        host.model.flow_control.block(MEMORY, lambda: "full")
+    with host._model.lock:
+        host._model.flow_control.block(MEMORY, lambda: "full")
     with pytest.raises(OperationalError, match=r"blocked publishing.*memory"):
         jobs.put(LARGE[:size], retry=True)
-    with host.model.lock:
-        host.model.flow_control.unblock(MEMORY)
+    with host._model.lock:
+        host._model.flow_control.unblock(MEMORY)
     if size == 1:
         connection.drain_events(timeout=TIMEOUT)  # `connection.unblocked`
     jobs.put("a", retry=True)
@@ -136,7 +136,7 @@ def test_storage_error_is_raised_and_not_retried(host, jobs, error, closed, oper
     jobs.put("a")
     message = jobs.get_nowait()
     [served] = host.connections()
-    with host.model.lock:
+    with host._model.lock:
         close = served.close if closed == "connection" else served.channels[0].close_with_error
         close(error("no space left"))
     with pytest.raises(exceptions.AMQPError, match="no space left"):
@@ -149,5 +149,5 @@ def test_task_timeout_holds_while_celery_declares_its_reply_queue(host, tmp_path
     url = f"minibroker+{tmp_path.as_uri()}?fsync=never"
     with celery.Celery(broker=url, backend="rpc://", set_as_current=False) as app:
         app.send_task("add")
-        with host.model.lock, pytest.raises(OperationalError, match="did not answer"):
+        with host._model.lock, pytest.raises(OperationalError, match="did not answer"):
             app.send_task("add", timeout=SHORT)

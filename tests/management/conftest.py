@@ -52,7 +52,7 @@ def hosted() -> Iterator[tuple[DelegatingApp, HostedApp]]:
 def url(broker: Broker, hosted: tuple[DelegatingApp, HostedApp]) -> str:
     delegator, server = hosted
     delegator.current = app(broker)
-    broker.listeners += server.listeners
+    broker._listeners += server.listeners
     return server.url
 
 

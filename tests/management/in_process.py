@@ -95,7 +95,7 @@ def strict_json(content):
 @contextmanager
 def populated_node():
     with Broker(clock=ManualClock()) as broker:
-        broker.materialize_guest()
+        broker._materialize_guest()
         broker.add_user("ann", "management", password="pw")
         broker.set_permissions("ann", "/")
         broker.set_policy("p", "^q$", {"max-length": 9})

@@ -126,7 +126,7 @@ def port(broker, stack):
 def flood(broker, stack):
     """Return a port whose responses are larger than the kernel's socket buffers."""
     large = Response(bytes(32 << 20))
-    return Port(HostedApp(lambda: large, broker.model.on_error, settings=SETTINGS), stack)
+    return Port(HostedApp(lambda: large, broker._model.on_error, settings=SETTINGS), stack)
 
 
 # -- Time
@@ -160,7 +160,7 @@ def test_a_body_that_stops_is_a_timeout(port, path, more):
 
 
 def test_a_slow_handler_is_not_a_timeout(broker, port):
-    with broker.model.lock:
+    with broker._model.lock:
         client = port.connect(head("GET /api/overview", LOGIN))
         port.run_until(lambda: any(each._running for each in port.connections.all))
         port.advance(5 * HANDSHAKE_TIMEOUT)

@@ -86,8 +86,8 @@ def test_users_see_and_close_their_own_connections(broker, as_user):
 
 def test_the_connections_of_a_user_are_closed_together(broker, api):
     connections = [broker.connect() for _ in range(3)]
-    model = type(broker.model)
-    with patch.object(model, "close_connections", wraps=broker.model.close_connections) as closing:
+    model = type(broker._model)
+    with patch.object(model, "close_connections", wraps=broker._model.close_connections) as closing:
         assert api("DELETE", "/connections/username/guest", X_Reason="bye").status == 204
     assert closing.call_count == 1
     assert {str(each.error) for each in connections} == {"bye"}

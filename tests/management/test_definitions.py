@@ -88,7 +88,7 @@ def test_an_import_with_one_mistake_changes_nothing(broker: Broker) -> None:
 def test_a_declaration_made_during_validation_is_taken_into_account(
     broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rehearsal, copies = broker.dry_run_copy, []
+    rehearsal, copies = broker._dry_run_copy, []
 
     def declared_meanwhile() -> Broker:
         copies.append(rehearsal())
@@ -96,7 +96,7 @@ def test_a_declaration_made_during_validation_is_taken_into_account(
         broker.connect().channel().declare_queue("jobs", durable=True, arguments=arguments)
         return copies[-1]
 
-    monkeypatch.setattr(broker, "dry_run_copy", declared_meanwhile)
+    monkeypatch.setattr(broker, "_dry_run_copy", declared_meanwhile)
     changes = import_definitions(broker, {"queues": [queue("jobs")]})
     assert (len(copies), len(changes.left_out)) == (1, 1)
 
@@ -105,7 +105,7 @@ def test_a_declaration_made_during_validation_is_taken_into_account(
 def test_a_validated_import_completes_despite_concurrent_changes(
     broker: Broker, monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
-    rehearsal, channel = broker.dry_run_copy, broker.connect().channel()
+    rehearsal, channel = broker._dry_run_copy, broker.connect().channel()
     channel.declare_exchange("logs", "fanout")
 
     def changed_meanwhile() -> Broker:
@@ -115,7 +115,7 @@ def test_a_validated_import_completes_despite_concurrent_changes(
             channel.declare_exchange("logs", "x-consistent-hash")
         return copy
 
-    monkeypatch.setattr(broker, "dry_run_copy", changed_meanwhile)
+    monkeypatch.setattr(broker, "_dry_run_copy", changed_meanwhile)
     bindings = [
         {"vhost": "/", "source": source, "destination": "jobs", "routing_key": "all"}
         for source in ("logs", "amq.direct")

@@ -102,7 +102,7 @@ def test_a_parameter_must_be_valid_json(broker):
 
 def test_values_that_an_older_version_stored_are_exported_as_valid_json(broker):
     for vhost in (None, "/"):
-        broker.model.parameters[vhost, "", "old"] = [float("inf"), b"\xff"]
+        broker._model.parameters[vhost, "", "old"] = [float("inf"), b"\xff"]
     exported = json.dumps(export_definitions(broker), allow_nan=False)
     assert import_definitions(broker, read_definitions(exported)).left_out == []
 

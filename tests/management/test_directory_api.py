@@ -95,7 +95,7 @@ def test_an_error_has_a_reason_and_keeps_the_connection(client, method, path, st
 
 def test_a_bug_in_a_handler_is_reported(broker, client, monkeypatch):
     reported = []
-    monkeypatch.setattr(broker.model, "on_error", lambda what, _: reported.append(what))
+    monkeypatch.setattr(broker._model, "on_error", lambda what, _: reported.append(what))
     monkeypatch.setattr(overview, "exchange_types", lambda: 1 / 0)
     assert call_api(client, "GET", "/api/overview")[0] == 500
     assert reported == ["handling GET /api/overview"]

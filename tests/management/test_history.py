@@ -380,7 +380,7 @@ def test_the_event_stream_carries_the_history_and_survives_a_binary_body(api, ch
 
 
 def test_a_partly_stored_body_cannot_be_downloaded_or_resent(api, channel, broker):
-    size = broker.message_history.max_bytes // 4 + 1
+    size = broker._message_history.max_bytes // 4 + 1
     channel.publish("", "q", b"x" * size)
     found = details(api)
     assert (found["payload_bytes"], found["resendable"]) == (size, False)

@@ -10,7 +10,7 @@ from minibroker import Broker, Properties
 @pytest.fixture
 def broker(clock):
     with Broker(clock=clock, history=20) as broker:
-        broker.materialize_guest()
+        broker._materialize_guest()
         yield broker
 
 

@@ -270,8 +270,8 @@ def test_system_statistics_are_not_read_under_the_lock(
             return int(other.submit(is_free).result())
 
     def is_free() -> bool:
-        if found := broker.model.lock.acquire(False):
-            broker.model.lock.release()
+        if found := broker._model.lock.acquire(False):
+            broker._model.lock.release()
         return found
 
     monkeypatch.setattr("minibroker.management.routes.nodes.open_files", open_files)

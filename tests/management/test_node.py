@@ -71,12 +71,12 @@ def test_a_working_broker_passes_the_health_checks(api, path):
 
 
 def test_an_alarm_and_a_missing_listener_are_failures(api, broker):
-    with broker.model.lock:
-        broker.model.flow_control.block("memory", lambda: "full")
+    with broker._model.lock:
+        broker._model.flow_control.block("memory", lambda: "full")
     answer = api("GET", "/health/checks/alarms")
     assert (answer.status, answer.json["status"]) == (503, "failed")
-    with broker.model.lock:
-        broker.model.flow_control.unblock("memory")
+    with broker._model.lock:
+        broker._model.flow_control.unblock("memory")
     port = int(api.url.rpartition(":")[2])
     assert api("GET", f"/health/checks/port-listener/{port}").status == 200
     assert api("GET", "/health/checks/port-listener/1").json["missing"] == 1
@@ -84,8 +84,8 @@ def test_an_alarm_and_a_missing_listener_are_failures(api, broker):
 
 
 def test_the_aliveness_test_fails_while_publishers_are_blocked(api, broker):
-    with broker.model.lock:
-        broker.model.flow_control.block("memory", lambda: "full")
+    with broker._model.lock:
+        broker._model.flow_control.block("memory", lambda: "full")
     answer = api("GET", "/aliveness-test/%2F")
     assert (answer.status, answer.json["status"]) == (503, "failed")
 

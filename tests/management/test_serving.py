@@ -77,7 +77,7 @@ def test_a_port_in_use_raises_and_leaves_nothing_behind():
         port = int(api.url.rpartition(":")[2])
         with pytest.raises(OSError, match="in use"):
             broker.listen("127.0.0.1", management=port)
-        assert [each.protocol for each in broker.listeners] == ["http"]
+        assert [each.protocol for each in broker._listeners] == ["http"]
 
 
 def test_a_closed_api_is_removed_from_the_listeners():
@@ -108,7 +108,7 @@ def test_the_api_closes_after_a_test_has_frozen_the_time(monkeypatch):
 
 def test_it_can_be_mounted_in_another_application(broker):
     program = Starlette(routes=[Mount("/mq", app(broker))])
-    with HostedApp(lambda: program, broker.model.on_error, "127.0.0.1") as hosted:
+    with HostedApp(lambda: program, broker._model.on_error, "127.0.0.1") as hosted:
         api = ApiClient(f"{hosted.url}/mq")
         assert api("PUT", "/queues/%2F/a%2Fb", {}).status == 201
         assert api.get("/queues/%2F/a%2Fb")["name"] == "a/b"

@@ -117,7 +117,7 @@ def test_changes_made_through_the_api_survive_a_restart(tmp_path):
         assert [api.get(path) for path in paths] == before
         assert api.get("/vhosts/v")["metadata"]["default_queue_type"] == "quorum"
         assert api.get("/cluster-name") == {"name": "c"}
-        assert {key[0] for key in broker.model.parameters} == {None, "v"}
+        assert {key[0] for key in broker._model.parameters} == {None, "v"}
 
 
 def test_permissions_are_listed_on_a_broker_without_the_default_virtual_host(api):
@@ -153,7 +153,7 @@ def test_a_rejected_user_is_not_created(api, wrong):
 
 
 def test_tags_keep_their_order(broker, api, as_user):
-    broker.materialize_guest()
+    broker._materialize_guest()
     tags = ["policymaker", "z", "management", "a"]
     user = as_user("ann", ",".join(tags))
     api("PUT", "/user-limits/ann/max-channels", {"value": 1})

@@ -141,12 +141,12 @@ def test_a_callback_that_raises_holds_up_no_other_and_is_called_again(broker) ->
     timers.new(failing(1, ran)).set(10)
     timers.new(ran.append).set(11)
     with pytest.raises(LookupError, match="20"):
-        broker.run_due(20)
+        broker._run_due(20)
     timers._check()
     assert ran == [20]
     with pytest.raises(LookupError, match="1020"):
-        broker.run_due(20 + RETRY_DELAY)
-    broker.run_due(20 + 2 * RETRY_DELAY)
+        broker._run_due(20 + RETRY_DELAY)
+    broker._run_due(20 + 2 * RETRY_DELAY)
     assert ran == [20, 20 + RETRY_DELAY, 20 + 2 * RETRY_DELAY]
 
 

@@ -66,7 +66,7 @@ def test_deleting_a_virtual_host_deletes_its_contents(broker: Broker) -> None:
     broker.delete_vhost("v")
     assert connection.closed
     assert "v" not in broker.vhosts
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
     with pytest.raises(ConnectionForced):
         connection.channel()
     with pytest.raises(NotAllowed, match="vhost v not found"):

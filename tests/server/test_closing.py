@@ -78,7 +78,7 @@ def test_closing_completes_while_a_client_is_being_set_up(
 
 def test_abort_all_drops_clients_that_are_still_being_set_up(realtime_broker: Broker) -> None:
     async def hang_up(server: Server) -> None:
-        server.abort_all()
+        server._abort_all()
         for _ in range(10):
             await asyncio.sleep(0)
         assert not server.connections
@@ -99,7 +99,7 @@ def test_a_server_that_cannot_listen_everywhere_listens_nowhere(
             listen = realtime_broker.listen if threaded else realtime_broker.serve
             with pytest.raises(OSError, match="in use"):
                 await listen("127.0.0.1", port, mqtt=mqtt)  # type: ignore[misc]  # one of them
-            assert realtime_broker.listeners == []
+            assert realtime_broker._listeners == []
             socket.create_server(("127.0.0.1", port)).close()
 
         asyncio.run(application())
@@ -122,7 +122,7 @@ def test_an_error_from_a_call_in_the_loop_propagates_even_if_it_is_a_timeout(
         raise TimeoutError("on purpose")
 
     with pytest.raises(TimeoutError, match="on purpose"):
-        serve(realtime_broker).call_in_loop(late)
+        serve(realtime_broker)._call_in_loop(late)
 
 
 def test_a_server_that_starts_while_its_broker_closes_is_closed_too(

@@ -278,10 +278,10 @@ def test_waking_a_connection_after_the_loop_is_closed_is_harmless(realtime_broke
             return server
 
     server = asyncio.run(application())
-    gone = threading.Thread(target=server.wake, args=(_Socket(server),))
+    gone = threading.Thread(target=server._wake, args=(_Socket(server),))
     gone.start()
     gone.join()
-    server.close_soon()
+    server._close_soon()
 
 
 def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
@@ -306,7 +306,7 @@ def test_closing_waits_for_a_client_that_connected_after_the_server_was_empty(
 def test_input_from_a_killed_client_is_read_after_a_write_to_it_fails() -> None:
     ours, theirs = socket.socketpair()
     received: list[bytes] = []
-    connection = _Socket(cast("Any", SimpleNamespace(remove_connection=lambda _: None)))
+    connection = _Socket(cast("Any", SimpleNamespace(_remove_connection=lambda _: None)))
     connection._first_bytes, connection._lost = None, False
     connection.protocol = cast("Any", SimpleNamespace(receive=received.append, lost=lambda: None))
     connection.transport = cast(

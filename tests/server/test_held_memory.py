@@ -80,7 +80,7 @@ def test_incomplete_messages_block_new_ones_until_their_connections_close(limite
     assert not other.server.reading
     for each in stalled:
         each.server.lost()
-    assert limited.model.alarm.reserved == 0
+    assert limited._model.alarm.reserved == 0
     other.replies()
     assert ready(limited) == 1
 
@@ -96,10 +96,10 @@ def test_a_message_that_raised_the_alarm_may_finish(limited, publisher):
     first, second = publisher(limited, 1), publisher(limited, 1)
     first.begin(1, 6 * MIB)
     second.begin(1, 12 * MIB)
-    assert limited.model.flow_control.blocked
+    assert limited._model.flow_control.blocked
     first.body(1, 6 * MIB)
     second.body(1, 12 * MIB)
-    assert (ready(limited), limited.model.alarm.reserved) == (2, 0)
+    assert (ready(limited), limited._model.alarm.reserved) == (2, 0)
     first.begin(1, 1)
     assert not first.server.reading
 
@@ -110,7 +110,7 @@ def test_interleaved_messages_cannot_block_the_broker_permanently(limited, publi
     client.begin(2, 12 * MIB)
     (close,) = [each for each in client.replies() if isinstance(each, spec.ConnectionClose)]
     assert close.reply_code == 506
-    assert not limited.model.flow_control.blocked
+    assert not limited._model.flow_control.blocked
 
 
 def test_interleaved_messages_wait_for_consumers_if_those_can_clear_the_alarm(limited, publisher):
@@ -126,20 +126,20 @@ def test_interleaved_messages_wait_for_consumers_if_those_can_clear_the_alarm(li
 
 
 def test_interleaved_messages_wait_for_the_disk_unless_memory_runs_out_too(limited, publisher):
-    client, flow_control = publisher(limited, 1, 2), limited.model.flow_control
+    client, flow_control = publisher(limited, 1, 2), limited._model.flow_control
     client.begin(1, 6 * MIB)
-    with limited.model.lock:
+    with limited._model.lock:
         flow_control.block(LOG_BEHIND, str)
     client.begin(2, 0)
     assert client.replies() == []
-    with limited.model.lock:
-        limited.model.alarm.reserve(6 * MIB)
+    with limited._model.lock:
+        limited._model.alarm.reserve(6 * MIB)
     assert client.replies()[-1].reply_code == 506
 
 
 def test_small_incomplete_messages_do_not_affect_the_alarm(limited, publisher):
     publisher(limited, 1).begin(1, 500_000)
-    assert limited.model.alarm.reserved == 0
+    assert limited._model.alarm.reserved == 0
 
 
 def test_a_channel_error_releases_the_incomplete_message(limited, publisher):
@@ -147,7 +147,7 @@ def test_a_channel_error_releases_the_incomplete_message(limited, publisher):
     client.begin(1, 4 * MIB, Properties(user_id="another"))
     client.body(1, 4 * MIB)
     assert [each.reply_code for each in client.replies()] == [406]
-    assert limited.model.alarm.reserved == 0
+    assert limited._model.alarm.reserved == 0
 
 
 def test_a_user_who_may_not_publish_cannot_raise_the_alarm(limited, publisher):
@@ -156,7 +156,7 @@ def test_a_user_who_may_not_publish_cannot_raise_the_alarm(limited, publisher):
     client = publisher(limited, 1)
     client.begin(1, 12 * MIB)
     assert [each.reply_code for each in client.replies()] == [403]
-    assert not limited.model.flow_control.blocked
+    assert not limited._model.flow_control.blocked
 
 
 def test_an_announced_size_alone_allocates_nothing(broker, publisher):

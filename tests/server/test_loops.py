@@ -65,7 +65,7 @@ def test_a_delivery_does_not_wait_for_the_tcp_ack_of_earlier_output(uvloop: bool
         Connection(hosted.url) as connection,
     ):
         connection.connect()
-        [client] = hosted.call_in_loop(lambda server: list(server.connections))
+        [client] = hosted._call_in_loop(lambda server: list(server.connections))
         sock = client.transport.get_extra_info("socket")
         assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 

@@ -105,7 +105,7 @@ def test_a_client_that_publishes_a_lot_before_reading_deliveries_is_still_read(
     channel.declare_queue("q", durable=True)
     for _ in range(16):
         channel.publish("", "q", bytes(MIB))
-    server, model = serve(realtime_broker), realtime_broker.model
+    server, model = serve(realtime_broker), realtime_broker._model
     message = publish_frames(1, bytes(50_000), key="nowhere")
     with RawClient(server.url, receive_buffer=64 << 10) as slow:
         slow.open(1)

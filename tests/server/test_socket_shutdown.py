@@ -126,7 +126,7 @@ def test_close_ok_together_with_the_end_of_tls_logs_no_error(
             with suppress(ssl.SSLWantReadError):
                 client.socket.unwrap()
 
-        server.call_in_loop(reply_and_end)
+        server._call_in_loop(reply_and_end)
         server.close()
     assert not [each for each in caplog.records if each.levelname == "ERROR"]
 

@@ -49,8 +49,8 @@ def test_missed_heartbeats_close_a_connection_unless_the_clock_is_manual() -> No
                     clock.advance("1s")
                 else:
                     clock.time += 1000
-                    broker.next_deadline()
-                    broker.run_due(clock.now())
+                    broker._next_deadline()
+                    broker._run_due(clock.now())
             if is_gone:
                 with pytest.raises(pika.exceptions.AMQPConnectionError):
                     connection.channel()
@@ -61,9 +61,9 @@ def test_missed_heartbeats_close_a_connection_unless_the_clock_is_manual() -> No
 
 def test_no_socket_is_opened_until_a_url_is_requested() -> None:
     with TestBroker() as broker:
-        assert broker.hosted == []
+        assert broker._hosted == []
         first = broker.url
-        assert len(broker.hosted) == 1
+        assert len(broker._hosted) == 1
         assert broker.url == first
         assert first.startswith("amqp://guest:guest@127.0.0.1:")
         assert broker.native_url.startswith("minibroker://guest:guest@127.0.0.1:")

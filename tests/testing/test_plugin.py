@@ -37,7 +37,7 @@ def test_each_test_gets_its_own_broker_and_clock(
         def test_no_socket(broker, broker_connection):
             broker_connection.SimpleQueue("q").put({"a": 1})
             broker.assert_published(body={"a": 1})
-            assert not broker.hosted
+            assert not broker._hosted
         """,
     )
     result.assert_outcomes(passed=3)

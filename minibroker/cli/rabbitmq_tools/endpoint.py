@@ -51,10 +51,10 @@ class Endpoint:
         """Start accepting clients. Raises `OSError`."""
         await self._listener.listen(self)
 
-    def add_acceptor(self, acceptor: Accepting) -> None:
+    def _add_acceptor(self, acceptor: Accepting) -> None:
         """Do nothing, because `close` closes the only acceptor."""
 
-    async def serve_directory_client(self, sock: socket.socket) -> None:
+    async def _serve_directory_client(self, sock: socket.socket) -> None:
         """Perform one operation for a client that has completed the handshake."""
         line = b""
         with sock, suppress(OSError):

@@ -118,7 +118,7 @@ class ManagedNode:
 
     def _remember_ports(self) -> None:
         process = self._process
-        process.values = values = with_bound_ports(process.values, process.broker.listeners)
+        process.values = values = with_bound_ports(process.values, process.broker._listeners)
         if control := process.urls["control"]:
             values["control"] = values["control"][0], urlsplit(control).port
         # After `rabbitmqctl stop`, `rabbitmq-server` must start the same broker again.
@@ -164,7 +164,7 @@ class ManagedNode:
     async def _materialize_guest(self, _: Request) -> None:
         """Make `guest` a regular user, which has no access to new vhosts and can be deleted."""
         self._process.broker.users.guest_returns = False
-        self._process.broker.materialize_guest()
+        self._process.broker._materialize_guest()
 
     async def _change_plugins(self, request: Request) -> bool:
         needs_restart = await self._plugins.change(set(request["enabled"]))

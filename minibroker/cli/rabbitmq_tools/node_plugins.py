@@ -71,7 +71,7 @@ class NodePlugins:
         return needs_restart and process.server is not None
 
     def _is_listening(self, plugin: str) -> bool:
-        return any(each.protocol in PROTOCOLS[plugin] for each in self._process.broker.listeners)
+        return any(each.protocol in PROTOCOLS[plugin] for each in self._process.broker._listeners)
 
     async def _enable(self, plugin: str, plugins: set[str]) -> bool:
         process = self._process

@@ -52,8 +52,8 @@ def export_definitions(
         "product_version": version,
     }
     # The lock is held only while one user or one virtual host's objects are listed.
-    with broker.model.lock:
-        vhosts = list(broker.vhosts.values()) if vhost is None else [broker.model.vhost(vhost)]
+    with broker._model.lock:
+        vhosts = list(broker.vhosts.values()) if vhost is None else [broker._model.vhost(vhost)]
     if vhost is None:
         found |= _broker_wide(broker, vhosts)
     sections: dict[str, list[Row]] = {name: [] for name in VHOST_SECTIONS}
@@ -67,11 +67,11 @@ def export_definitions(
 
 
 def _broker_wide(broker: ManagedBroker, vhosts: list[VHost]) -> dict[str, list[Row]]:
-    with broker.model.lock:
+    with broker._model.lock:
         accounts = list(broker.users.by_name.values()) or broker.accounts()  # the implicit `guest`
     users = []
     for account in accounts:
-        with broker.model.lock:
+        with broker._model.lock:
             users.append(account.copy())
     names = {each.name for each in vhosts}  # an import would reject a newer one's permissions
     return {
@@ -88,7 +88,7 @@ def _broker_wide(broker: ManagedBroker, vhosts: list[VHost]) -> dict[str, list[R
 
 def _contents(broker: ManagedBroker, vhost: VHost, transient: bool) -> list[Iterable[Row]]:
     """Return the rows of each of `VHOST_SECTIONS` for one virtual host."""
-    with broker.model.lock:
+    with broker._model.lock:
         parameters, policies = parameter_rows(broker, vhost), policy_rows([vhost])
         queues, exchanges = list(vhost.queues.values()), list(vhost.exchanges.values())
         # Bindings to the default exchange are implicit.

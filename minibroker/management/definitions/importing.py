@@ -84,11 +84,11 @@ def import_definitions(
     if vhost is not None and vhost not in broker.vhosts:
         raise DefinitionsError(safe_message(f"no vhost {vhost!r}"))
     guest_stays = guest_stays and vhost is None and bool(definitions.get("users"))
-    with broker.dry_run_copy() as copy:
+    with broker._dry_run_copy() as copy:
         copy.users.hashing = broker.users.hashing
         before = export_definitions(copy, transient=True)
         if guest_stays:
-            copy.materialize_guest()
+            copy._materialize_guest()
         tried = _Importer(copy, vhost)
         deque(tried.steps(definitions), maxlen=0)
         changes = difference(before, export_definitions(copy, transient=True))
@@ -102,13 +102,13 @@ def _apply(
     broker: ManagedBroker, vhost: str | None, definitions: Mapping[str, Any], guest_stays: bool
 ) -> list[str]:
     """Apply validated definitions in steps, sharing the broker's lock. Return the skipped items."""
-    importing, commits = _Importer(broker, vhost, validated=True), broker.model.atomic_jobs
+    importing, commits = _Importer(broker, vhost, validated=True), broker._model.atomic_jobs
     work = AtomicJob(importing.steps(definitions))
-    with broker.model.lock:
+    with broker._model.lock:
         if guest_stays:
-            broker.materialize_guest()
+            broker._materialize_guest()
         commits.add(work)
-    run_in_slices(broker.model.lock, lambda: not work.done and commits.step())
+    run_in_slices(broker._model.lock, lambda: not work.done and commits.step())
     if work.error is not None:
         raise work.error
     return importing.left_out
@@ -275,7 +275,7 @@ class _Importer:
     ) -> None:
         user = self.broker.users.get(name)
         merged = {each.exchange: each for each in (*user.topics.get(vhost, ()), *topics)}
-        self.broker.model.vhost(vhost)  # raises if it does not exist
+        self.broker._model.vhost(vhost)  # raises if it does not exist
         # Setting the last one stores all of them, in one journal record.
         *user.topics[vhost], last = merged.values()
         self.broker.set_topic_permissions(
@@ -309,7 +309,7 @@ class _Importer:
         for key in sorted(PLUGIN_KEYS & definition.keys()):
             self._skip(item, f"{key} requires a RabbitMQ plugin")
         vhost = self._vhost_of(item)
-        changed = self.broker.store_policy(
+        changed = self.broker._store_policy(
             item.text("name") if name is None else name,
             item.text("pattern"),
             {key: value for key, value in definition.items() if key not in PLUGIN_KEYS},

@@ -167,7 +167,7 @@ def _close(request: ApiRequest) -> None:
     found = _of_user(request) if "user" in request.names else [_find(request)]
     if any(each.user != request.login.name for each in found):
         request.login.ensure("administrator")
-    request.broker.model.close_connections(found, ConnectionForced(reason))
+    request.broker._model.close_connections(found, ConnectionForced(reason))
 
 
 def _sessions(request: ApiRequest) -> object:

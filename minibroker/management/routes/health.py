@@ -45,7 +45,7 @@ def _alarms(request: ApiRequest) -> object:
 
 
 def _connections(request: ApiRequest) -> object:
-    model = request.broker.model
+    model = request.broker._model
     with model.lock:
         limit, is_reached = model.limits.connections, is_node_connection_limit_reached(model)
     return _failed("node connection limit is reached", limit=limit) if is_reached else OK
@@ -56,7 +56,7 @@ def _port(request: ApiRequest) -> object:
     if not is_number(text):
         raise bad_request("Invalid port")
     port = int(text)
-    ports = sorted({listener.port for listener in request.broker.listeners})
+    ports = sorted({listener.port for listener in request.broker._listeners})
     if port in ports:
         return {**OK, "port": port}
     return _failed("No active listener", missing=port, ports=ports)
@@ -66,7 +66,7 @@ def _protocol(request: ApiRequest) -> object:
     """Check that each protocol in a comma-separated list has a listener."""
     names = [each.strip().lower() for each in request.names["protocol"].split(",")]
     wanted = [PROTOCOLS.get(name, name) for name in names]
-    protocols = sorted({listener.protocol for listener in request.broker.listeners})
+    protocols = sorted({listener.protocol for listener in request.broker._listeners})
     if missing := [each for each in wanted if each not in protocols]:
         return _failed("No active listener", missing=missing, protocols=protocols)
     return {**OK, "protocol": ",".join(wanted), "protocols": protocols}
@@ -82,7 +82,7 @@ def _certificates(request: ApiRequest) -> object:
     latest = time.time() + int(within) * SECONDS[unit]
     expired = [
         {"node": request.node.name, "protocol": each.protocol, "port": each.port}
-        for each in request.broker.listeners
+        for each in request.broker._listeners
         if isinstance(each.context, ServerContext) and each.context.expires() <= latest
     ]
     return OK if not expired else _failed("Certificates expiring", expired=expired)

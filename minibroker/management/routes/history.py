@@ -46,7 +46,7 @@ def _snapshot(request: ApiRequest, history: MessageHistory | None) -> Snapshot:
     if history is None:
         return Snapshot([])
     history.catch_up()
-    with request.broker.model.lock:
+    with request.broker._model.lock:
         return Snapshot(list(history.trails.values()), history.changes, history.evicted)
 
 
@@ -66,7 +66,7 @@ def _viewers(request: ApiRequest) -> dict[str, Viewer]:
 
 
 def _list(request: ApiRequest) -> object:
-    viewers, query, history = _viewers(request), _query(request), request.broker.message_history
+    viewers, query, history = _viewers(request), _query(request), request.broker._message_history
     count, before, after, since = (
         _number(request, name) for name in ("count", "before", "after", "since")
     )
@@ -186,7 +186,7 @@ def _start_time(journey: Journey) -> int:
 def _journey(request: ApiRequest) -> Journey:
     """Return the journey that the path names. A hidden one is reported like an evicted one."""
     viewer, text = _viewers(request)[request.names["vhost"]], request.names["id"]
-    history = request.broker.message_history
+    history = request.broker._message_history
     if history is None:
         raise ApiError(404, "not_found", "the message history is off")
     number = int(text) if is_number(text) else None

@@ -194,7 +194,7 @@ class Metrics:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._broker = node.broker
-        self._lock = node.broker.model.lock
+        self._lock = node.broker._model.lock
         self._last: Counter[tuple[str, str]] = Counter()
         """The last value of each counter in `aggregated`, by name and labels."""
         self._offsets: Counter[tuple[str, str]] = Counter()
@@ -287,7 +287,7 @@ class Metrics:
                 yield Sample(f"{name}_total", row[name], {"protocol": row["protocol"]})
         yield from _by_protocol(vhosts, channels_of(broker.connections()), counts)
         yield from _deaths(broker)
-        yield from _sizes(broker.model.size_histogram)
+        yield from _sizes(broker._model.size_histogram)
 
     def _groups(
         self, vhosts: list[VHost], queues: list[BaseQueue], families: Collection[str] | None = None
@@ -352,11 +352,11 @@ def _deaths(broker: ManagedBroker) -> Iterator[Sample]:
         for reason in reasons:
             for strategy in strategies:
                 labels = {"queue_type": f"rabbit_{kind}_queue", "dead_letter_strategy": strategy}
-                count = broker.model.deaths[kind, reason, STRATEGIES[strategy]]
+                count = broker._model.deaths[kind, reason, STRATEGIES[strategy]]
                 yield Sample(f"global_messages_dead_lettered_{reason}_total", count, labels)
     # A dead-lettered message reaches its target queues immediately, so all count as confirmed.
     reasons, _ = DEATHS["quorum"]
-    confirmed = sum(broker.model.deaths["quorum", reason, "at-least-once"] for reason in reasons)
+    confirmed = sum(broker._model.deaths["quorum", reason, "at-least-once"] for reason in reasons)
     labels = {"queue_type": "rabbit_quorum_queue", "dead_letter_strategy": "at_least_once"}
     yield Sample("global_messages_dead_lettered_confirmed_total", confirmed, labels)
 

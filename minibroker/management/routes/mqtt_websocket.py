@@ -39,7 +39,7 @@ class MQTTWebSocket:
     """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `SocketOwner`."""
 
     def __init__(self, broker: ServedBroker, settings: ServerSettings, socket: WebSocket) -> None:
-        self._model = broker.model
+        self._model = broker._model
         self._socket = socket
         self._loop = asyncio.get_running_loop()
         client, own = socket.client, socket.scope.get("server")

@@ -41,7 +41,7 @@ MEMORY_PARTS = (
 def node_row(node: Node) -> Row:
     """Return the JSON representation of the node."""
     broker, max_files = node.broker, max_open_files() or 0
-    alarm, alarms = broker.model.alarm, broker.model.flow_control.blocked_reason or ""
+    alarm, alarms = broker._model.alarm, broker._model.flow_control.blocked_reason or ""
     mechanisms = node.settings.auth_mechanisms
     numbers = {
         "mem_used": memory_used(),
@@ -49,9 +49,9 @@ def node_row(node: Node) -> Row:
         "fd_used": open_files(),
         "sockets_used": sum(each.server_connection is not None for each in broker.connections()),
         "proc_used": threading.active_count(),
-        **asdict(broker.model.churn),
+        **asdict(broker._model.churn),
     }
-    with broker.model.lock:
+    with broker._model.lock:
         with_rates = node.rates.of("node", numbers)
     return {
         "name": node.name,

@@ -46,16 +46,16 @@ def _overview(request: ApiRequest) -> object:
         "crypto_lib_version": ssl.OPENSSL_VERSION,
         "cluster_tags": {},
         "node_tags": {},
-        "default_queue_type": request.broker.model.default_queue_type or "classic",
+        "default_queue_type": request.broker._model.default_queue_type or "classic",
         "is_op_policy_updating_enabled": True,
         "disable_stats": False,
         "enable_queue_totals": False,
         "statistics_db_event_queue": 0,
     }
-    with request.broker.model.lock:
+    with request.broker._model.lock:
         identity, counts = (OVERVIEW, len(vhosts)), sum_counts(map(vhost_counts, vhosts))
         row["message_stats"] = node.message_stats(identity, counts, none={})
-        row["churn_rates"] = node.rates.of("churn", asdict(request.broker.model.churn))
+        row["churn_rates"] = node.rates.of("churn", asdict(request.broker._model.churn))
         row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
         row["object_totals"] = object_totals(vhosts)
     if not request.login.has("monitoring"):
@@ -68,7 +68,7 @@ def _overview(request: ApiRequest) -> object:
             "port": it.port,
             "tls": it.context is not None,
         }
-        for it in request.broker.listeners
+        for it in request.broker._listeners
     ]
     row |= {"node": node.name, "listeners": listeners, "contexts": node.contexts()}
     fields = {name: itemgetter(name) for name in row}
@@ -114,18 +114,18 @@ def _effective_config(request: ApiRequest) -> ApiResponse:
     broker = request.broker
     settings: dict[str, object] = {}
     count: Counter[str] = Counter()
-    for each in broker.listeners:
+    for each in broker._listeners:
         if key := LISTENER_KEYS.get(each.protocol):
             count[key] += 1
             host = f"[{each.address}]" if ":" in each.address else each.address
             settings[f"{key}.{count[key]}"] = f"{host}:{each.port}"
-    for each in broker.listeners:
+    for each in broker._listeners:
         if key := PORT_KEYS.get(each.protocol):
             settings[key] = each.port
     settings["max_message_size"] = broker.profile.max_message_size
     settings["consumer_timeout"] = broker.profile.consumer_timeout
-    if broker.model.alarm is not None:
-        settings["vm_memory_high_watermark.absolute"] = broker.model.alarm.limit
+    if broker._model.alarm is not None:
+        settings["vm_memory_high_watermark.absolute"] = broker._model.alarm.limit
     loopback = {f"loopback_users.{name}": "true" for name in sorted(broker.users.loopback)}
     settings |= loopback or {"loopback_users": "none"}
     text = "".join(f"{key} = {value}\n" for key, value in settings.items())
@@ -134,7 +134,7 @@ def _effective_config(request: ApiRequest) -> ApiResponse:
 
 def _reset(request: ApiRequest) -> None:
     """Discard the readings from which rates and chart samples are computed."""
-    with request.broker.model.lock:
+    with request.broker._model.lock:
         request.node.rates.clear()
     request.node.samples.clear()
 

@@ -67,9 +67,9 @@ def _file(path: str, content: bytes, kind: str) -> Route:
 
 def allows_auto_login(broker: ServedBroker) -> bool:
     """Return whether `guest` has the default password and all listeners are local-only."""
-    with broker.model.lock:
+    with broker._model.lock:
         return broker.users.verify("guest", b"guest") and all(
-            each.port == 0 or each.address in {"127.0.0.1", "::1"} for each in broker.listeners
+            each.port == 0 or each.address in {"127.0.0.1", "::1"} for each in broker._listeners
         )
 
 

@@ -56,7 +56,7 @@ def _put(request: ApiRequest) -> object:
     granted = {
         each: _patterns(request, each, permissions.inner(each)) for each in permissions.fields
     }
-    broker.materialize_guest()
+    broker._materialize_guest()
     existed = name in broker.users.by_name
     _save_user(
         broker,
@@ -75,7 +75,7 @@ def _put(request: ApiRequest) -> object:
 
 def _delete(request: ApiRequest) -> None:
     (user,) = _users_of(request)
-    request.broker.materialize_guest()
+    request.broker._materialize_guest()
     request.broker.delete_user(user.name)
 
 
@@ -83,7 +83,7 @@ def _delete_several(request: ApiRequest) -> None:
     names = request.body.fields.get("users")
     if not isinstance(names, list):
         raise bad_request("users: expected a list of user names")
-    request.broker.materialize_guest()
+    request.broker._materialize_guest()
     for name in names:
         if name in request.broker.users.by_name:
             request.broker.delete_user(name)
@@ -105,7 +105,7 @@ def _put_limit(request: ApiRequest) -> None:
 
 def _set_limit(request: ApiRequest, value: int | None = None) -> None:
     (user,), name = _users_of(request), _limit_name(request.names["limit"])
-    request.broker.materialize_guest()
+    request.broker._materialize_guest()
     _save_user(request.broker, user.name, user.tags, {name: value})
 
 
@@ -142,7 +142,7 @@ def _granted(request: ApiRequest, rows_of: Callable[[list[User]], list[Row]]) ->
 
 
 def _user_to_change(request: ApiRequest) -> User:
-    request.broker.materialize_guest()
+    request.broker._materialize_guest()
     user = request.broker.users.by_name.get(request.names["user"])
     if user is None or request.names["vhost"] not in request.broker.vhosts:
         raise bad_request("vhost_or_user_not_found")
@@ -184,7 +184,7 @@ def _grant(broker: UserAdministration, name: str, vhost: str, patterns: dict[str
 
 def _delete_permission(request: ApiRequest) -> None:
     _permission(request)  # raises 404 if it does not exist
-    request.broker.materialize_guest()
+    request.broker._materialize_guest()
     request.broker.clear_permissions(request.names["user"], request.names["vhost"])
 
 

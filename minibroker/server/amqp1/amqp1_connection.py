@@ -151,7 +151,7 @@ class AMQP1Connection(ServerConnection):
 
     def reserve_input(self, size: int) -> None:
         """Count `size` more bytes of an incomplete message. Raises `ResourceError`."""
-        limit, alarm = self.buffer_limit, self.broker.model.alarm
+        limit, alarm = self.buffer_limit, self.broker._model.alarm
         if self.incomplete.size + size > limit:
             raise ResourceError(f"incomplete messages on this connection exceed {limit} bytes")
         # Transfers announce no size, so the messages that may finish need a common bound.

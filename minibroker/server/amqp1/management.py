@@ -323,7 +323,7 @@ def _put_token(request: Request) -> tuple[int, Any]:
         raise CommandInvalid("bad token: the request body must be binary")
     connection = request.channel.connection
     try:
-        request.broker.refresh_access(connection)
+        request.broker._refresh_access(connection)
     except NotAllowed as error:  # the user has lost access to the virtual host
         connection.close(AccessRefused(str(error)))
     return 204, None

@@ -24,9 +24,9 @@ class VHostClients:
 
 def clients_of(broker: ServedBroker, vhost: VHost) -> VHostClients:
     """Return the shared MQTT state of a virtual host, creating it on first use."""
-    clients = broker.mqtt_clients.get(vhost.name)
+    clients = broker._mqtt_clients.get(vhost.name)
     # The test kit replaces virtual hosts when it restarts a broker or restores a snapshot.
     if clients is None or clients.vhost is not vhost:
         retained = RetainedMessages(broker, vhost)
-        clients = broker.mqtt_clients[vhost.name] = VHostClients(vhost, retained)
+        clients = broker._mqtt_clients[vhost.name] = VHostClients(vhost, retained)
     return clients

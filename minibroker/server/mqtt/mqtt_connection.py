@@ -172,7 +172,7 @@ class MQTTConnection(ServerConnection):
                 raise MQTTError(
                     Reason.CLIENT_ID_NOT_VALID, "a persistent session requires a client identifier"
                 )
-            packet.client_id = self.broker.model.unique_name()
+            packet.client_id = self.broker._model.unique_name()
         client_id = packet.client_id
         if len(queue_name(SESSION_QUEUES[0], client_id).encode()) > MAX_NAME_BYTES:
             raise MQTTError(Reason.CLIENT_ID_NOT_VALID, "the client identifier is too long")
@@ -257,7 +257,7 @@ class MQTTConnection(ServerConnection):
         return True
 
     def _may_clear_retained(self, reader: Reader, flags: int) -> bool:
-        alarm = self.broker.model.alarm
+        alarm = self.broker._model.alarm
         if not (flags & 1 and alarm is not None and alarm.active and has_headroom(alarm)):
             return False
         return not mqtt.read_publish(reader, flags, self.version == MQTT5).body

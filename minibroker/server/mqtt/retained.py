@@ -89,7 +89,7 @@ class RetainedMessages:
             timer.clear()
         self._expiry_timers.clear()
         self._entries.clear()
-        self._broker.remove_close_callback(self._persist_transient)
+        self._broker._remove_close_callback(self._persist_transient)
         self._persists_on_close = False
         if channel is not None:
             channel.connection.close()

@@ -35,7 +35,7 @@ def _queues(target: Target, request: Request) -> object:
 
 
 def _queue(target: Target, request: Request) -> object:
-    with target.broker.model.lock:
+    with target.broker._model.lock:
         queue = target.queue(request.vhost, request.name)
         consumers = [views.consumer_view(each) for each in queue.consumers.all]
         return {**views.queue_view(queue), "consumer_details": consumers}
@@ -43,7 +43,7 @@ def _queue(target: Target, request: Request) -> object:
 
 def _messages(target: Target, request: Request) -> object:
     limit = request.integer("limit", DEFAULT_LIMIT)
-    with target.broker.model.lock:
+    with target.broker._model.lock:
         test_vhost, name = target.at(request.vhost), target.queue(request.vhost, request.name).name
         ready, unacked = test_vhost.messages(name), test_vhost.unacked(name)
         return {
@@ -55,7 +55,7 @@ def _messages(target: Target, request: Request) -> object:
 
 
 def _purge(target: Target, request: Request) -> object:
-    with target.broker.model.lock:
+    with target.broker._model.lock:
         return {"purged": target.queue(request.vhost, request.name).purge()}
 
 
@@ -73,7 +73,7 @@ def _bindings(target: Target, request: Request) -> object:
 
 def _connections(target: Target, request: Request) -> object:
     names = [request.vhost] if request.has("vhost") else list(target.broker.vhosts)
-    with target.broker.model.lock:
+    with target.broker._model.lock:
         found = [each for name in names for each in target.vhost(name).connections]
         found.sort(key=connection_number)
         listed = [
@@ -83,7 +83,7 @@ def _connections(target: Target, request: Request) -> object:
 
 
 def _close_connection(target: Target, request: Request) -> object:
-    with target.broker.model.lock:
+    with target.broker._model.lock:
         connection = target.connection(request.name)
     target.broker.close_connection(connection.address, "closed by the test")
     return {"closed": connection.name}
@@ -347,13 +347,13 @@ def _advance_by(target: Target, request: Request, by: str | float) -> object:
     try:
         if clock.now() + parse_duration(by) > MAX_TIME_MS:
             raise ValueError(f"{by!r} would advance the clock beyond the year 9999")
-        target.broker.ignores_missed_heartbeats = not heartbeats
+        target.broker._ignores_missed_heartbeats = not heartbeats
         with nullcontext() if heartbeats else heartbeat_checks_suspended(target.server):
             clock.advance(by)
     except ValueError as error:
         raise HttpError(400, f"invalid field 'by': {error}") from None
     finally:
-        target.broker.ignores_missed_heartbeats = True
+        target.broker._ignores_missed_heartbeats = True
     if target.on_clock_advance is not None:
         target.on_clock_advance(clock.now())
     return _clock_view(target, request)

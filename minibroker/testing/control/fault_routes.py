@@ -154,7 +154,7 @@ def _split_writes(target: Target, request: Request) -> object:
 
 def _clear(target: Target, request: Request) -> object:
     target.broker.faults.clear()
-    target.broker.faults.forget()
+    target.broker.faults._forget()
     return _faults(target, request)
 
 

@@ -71,7 +71,7 @@ class Target:
 
     def connection(self, name: str) -> Connection:
         """Return the connection with this name or number. The caller holds the broker's lock."""
-        connections = list(self.broker.model.connections())
+        connections = list(self.broker._model.connections())
         for each in connections:
             if name == str(connection_number(each)):
                 return each
@@ -95,7 +95,7 @@ class Target:
     @property
     def deadline(self) -> int | None:
         """The time of the next timer in milliseconds since the epoch, or `None`."""
-        deadline = self.broker.next_deadline()
+        deadline = self.broker._next_deadline()
         if deadline is None or deadline - self.broker.clock.now() > DEADLINE_HORIZON_MS:
             return None  # a handshake timeout, which effectively never expires
         return deadline
@@ -106,7 +106,7 @@ class Target:
         This covers one event-loop iteration, which reads up to half a megabyte per connection.
         """
         for _ in range(2):  # within an iteration, scheduled calls run before sockets are read
-            self.server.call_in_loop(lambda _: None, CLOSE_TIMEOUT)
+            self.server._call_in_loop(lambda _: None, CLOSE_TIMEOUT)
 
     # -- Virtual hosts
 
@@ -152,7 +152,7 @@ class Target:
 
     def take_unused_faults(self, vhost: str | None = None) -> list[str]:
         """Take the faults that never fired, and describe each with its closest miss."""
-        return [each.text for each in self.broker.faults.take_unused(vhost)]
+        return [each.text for each in self.broker.faults._take_unused(vhost)]
 
     def reset(self) -> None:
         """Restore the broker's initial state, except for the time; see `TestBroker.reset`."""

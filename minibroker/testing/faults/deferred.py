@@ -129,7 +129,7 @@ class DeferredFaults:
 
     def _watch(self, fault: DeferredFault) -> None:
         """Finish a fault whose consumer does not settle the message. Runs in its own thread."""
-        model, is_due = self._broker.model, False
+        model, is_due = self._broker._model, False
         while True:
             with model.lock:
                 if is_due or fault.is_abandoned:
@@ -144,7 +144,7 @@ class DeferredFaults:
         try:
             self._finish(fault)
         except Exception as error:  # noqa: BLE001 -- from a `Fault.call` callback; logged
-            self._broker.model.on_error(f"applying a fault at the {fault.case}", error)
+            self._broker._model.on_error(f"applying a fault at the {fault.case}", error)
 
     def _has_reached_handler(self, fault: DeferredFault) -> bool:
         waited = monotonic() - fault.progress_at
@@ -157,7 +157,7 @@ class DeferredFaults:
         return (
             not connection.delivery_queue
             and (socket is None or socket.is_flushed)
-            and connection not in unread_by_clients(self._broker.hosted)
+            and connection not in unread_by_clients(self._broker._hosted)
             and wait_until_idle(0)
             and not (fault.earlier and busy_positions())
         )

@@ -375,7 +375,7 @@ class Fault:
         Raises:
             ValueError: The trigger is not a requeue, or the broker has a data directory.
         """
-        if self._faults.broker.model.journal is not None:
+        if self._faults.broker._model.journal is not None:
             raise ValueError(
                 "out_of_order() is not supported with a data directory (data=...), because "
                 "storage identifies each message by its position in the queue: use an "

@@ -80,11 +80,11 @@ class Faults:
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self.lock = broker.model.lock
+        self.lock = broker._model.lock
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """The faults that can still fire, by kind of event."""
         self.clients = ClientSockets()
-        self.delayed_confirms = DelayedConfirms(broker.model)
+        self.delayed_confirms = DelayedConfirms(broker._model)
         self.deferred = DeferredFaults(broker)
         self.lost_consumers = LostConsumers()
         self.copies: set[tuple[BaseQueue, Message]] = set()
@@ -97,7 +97,7 @@ class Faults:
         self.awaited: dict[Fault | LoginRefusal, None] = {}
         """The faults that are expected to fire and have not fired yet."""
         self._refusals: list[LoginRefusal] = []
-        self._block = PublisherBlock(broker.model)
+        self._block = PublisherBlock(broker._model)
 
     def _synced_lock(self) -> BrokerLock:
         """Read pending client data, then return the broker's lock.
@@ -352,7 +352,7 @@ class Faults:
         with self._synced_lock():
             return [text for each in self.awaited if (text := self._unused_reason(each))]
 
-    def take_unused(self, vhost: str | None = None) -> list[UnusedFault]:
+    def _take_unused(self, vhost: str | None = None) -> list[UnusedFault]:
         """Return the faults that never fired, and stop tracking them.
 
         If `vhost` is given, faults whose filter names another virtual host are left alone.
@@ -381,9 +381,9 @@ class Faults:
             return f"{awaited} had no effect: it requires {needs[0]}"
         if trigger.chance < 1 and trigger.seen:
             return ""  # a random fault is allowed to miss every time
-        return f"{awaited} never fired: {explain_unused(trigger, self.broker.model.vhosts)}"
+        return f"{awaited} never fired: {explain_unused(trigger, self.broker._model.vhosts)}"
 
-    def forget(self, vhost: str | None = None) -> None:
+    def _forget(self, vhost: str | None = None) -> None:
         """Clear `happened`. If `vhost` is given, keep the records of other virtual hosts."""
         with self.lock:
             others = self._other_vhosts(vhost)
@@ -392,9 +392,9 @@ class Faults:
             )
             self.count = len(self._happened)
 
-    def record(self, name: str, text: str, vhost: str | None = None) -> None:
+    def _record(self, name: str, text: str, vhost: str | None = None) -> None:
         """Append a record to `happened`. Call with the broker's lock held."""
-        self._happened.append(FaultRecord(self.broker.model.now(), name, text, vhost))
+        self._happened.append(FaultRecord(self.broker._model.now(), name, text, vhost))
         self.count += 1
 
     def __str__(self) -> str:
@@ -406,7 +406,7 @@ class Faults:
 
     # -- hooks for channels, delivery queues and actions
 
-    def hit(self, case: Case) -> Case:
+    def _hit(self, case: Case) -> Case:
         """Apply the actions of all triggered faults to an event that is about to happen.
 
         No fault fires while the broker is killed. Call with the broker's lock held.
@@ -422,7 +422,7 @@ class Faults:
             if fault.trigger.remaining == 0:
                 faults.remove(fault)
         for action in case.actions:
-            self.record(action.name, f"{action.text} at {case}", case.connection.vhost.name)
+            self._record(action.name, f"{action.text} at {case}", case.connection.vhost.name)
         if case.actions and case.message is not None:
             done = ", ".join(action.text for action in case.actions)
             text = f"fault injected at {case.kind}: {done}"
@@ -430,22 +430,22 @@ class Faults:
             self.broker.recorder.note(message, case.connection.vhost.name, "fault", text)
         return case.prepare()
 
-    def on_kill(self, keep: bool) -> None:
+    def _on_kill(self, keep: bool) -> None:
         """Discard duplicates and delays after a kill, and record it. Call with the lock held."""
         self.copies.clear()
         self.deferred.discard_all()
         self.release()
         data = "keeping" if keep else "discarding"
-        self.record("kill", f"killed the broker, {data} its data")
+        self._record("kill", f"killed the broker, {data} its data")
 
-    def on_connect(self, connection: Connection) -> None:
+    def _on_connect(self, connection: Connection) -> None:
         """Apply faults to a new connection, and raise the error that they produce, if any.
 
         Call with the broker's lock held.
         """
-        self.hit(Case("connect", connection)).finish()
+        self._hit(Case("connect", connection)).finish()
 
-    def refuses_login(self, user: str) -> bool:
+    def _refuses_login(self, user: str) -> bool:
         """Return whether a fault rejects this login, and count it. Call with the lock held."""
         for refusal in self._refusals:
             if matches(refusal.user, user):
@@ -454,7 +454,7 @@ class Faults:
                 if refusal.remaining == 0:
                     self._refusals.remove(refusal)
                 self.awaited.pop(refusal, None)
-                self.record("refuse_logins", f"refused a login of user {user!r}")
+                self._record("refuse_logins", f"refused a login of user {user!r}")
                 return True
         return False
 
@@ -474,12 +474,12 @@ class ChosenConnections:
         error = error_for_code("connection", code, text)
         with self._faults._synced_lock():
             chosen = self._select(f"close_connection({code})")
-            self._faults.broker.model.close_connections(chosen, error)
+            self._faults.broker._model.close_connections(chosen, error)
 
     def abort(self) -> None:
         """Drop the connections' sockets without a close handshake."""
         with self._faults._synced_lock():
-            for each in self._faults.broker.model.stop_deliveries(self._select("abort()")):
+            for each in self._faults.broker._model.stop_deliveries(self._select("abort()")):
                 abort_connection(each)
 
     def half_open(self) -> None:
@@ -493,7 +493,7 @@ class ChosenConnections:
                 self._faults.clients.freeze(each)
 
     def _select(self, text: str) -> list[Connection]:
-        all_connections = list(self._faults.broker.model.connections())
+        all_connections = list(self._faults.broker._model.connections())
         found = [each for each in all_connections if connection_matches(self._filter, each)]
         if not found:
             names = ", ".join(sorted(map(describe_connection, all_connections))) or "none"
@@ -503,7 +503,7 @@ class ChosenConnections:
         action = text.partition("(")[0]
         for each in found:
             self._faults.lost_consumers.add(each.channels)
-            self._faults.record(action, f"{text} of {describe_connection(each)}", each.vhost.name)
+            self._faults._record(action, f"{text} of {describe_connection(each)}", each.vhost.name)
         return found
 
 

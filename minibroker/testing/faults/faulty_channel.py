@@ -118,7 +118,7 @@ class FaultyChannel(Channel):
             return None
         names = tuple(queue.name for queue in queues)
         route = message.exchange, message.routing_key
-        case = self.faults.hit(Case("publish", self.connection, self, *route, names, message))
+        case = self.faults._hit(Case("publish", self.connection, self, *route, names, message))
         if case.dropped:
             how = "nacked" if case.confirm_outcome is ConfirmOutcome.NACKED else "dropped"
             self.observer.on_fault_drop(message, self.vhost.name, how)
@@ -170,7 +170,7 @@ class FaultyChannel(Channel):
         with self.lock:
             got = super().get(queue, no_ack)
             if got is not None and self.faults.at["get"]:
-                self.faults.hit(self._case_for("get", got.entry)).finish()
+                self.faults._hit(self._case_for("get", got.entry)).finish()
             return got
 
     def _subscribe(self, consumer: Consumer) -> None:
@@ -216,7 +216,7 @@ class FaultyChannel(Channel):
         if entry is None or not self.faults.at["ack"]:
             settle()
             return
-        case = self.faults.hit(self._case_for("ack", entry))
+        case = self.faults._hit(self._case_for("ack", entry))
         if not case.dropped:
             settle()
         case.finish()
@@ -260,7 +260,7 @@ class FaultyChannel(Channel):
             case.finish()
 
     def _requeue_case(self, queue: BaseQueue, entries: list[Entry]) -> Case:
-        case = self.faults.hit(Case("requeue", self.connection, self, queues=(queue.name,)))
+        case = self.faults._hit(Case("requeue", self.connection, self, queues=(queue.name,)))
         if case.shuffle is not None and isinstance(queue, Queue):
             entries[:] = reordered(queue, entries, case.shuffle(len(entries)))
         return case
@@ -276,15 +276,15 @@ class FaultyChannel(Channel):
         """Declare an exchange, checking for required plugins, and apply `declare` faults."""
         with self.lock:
             if not fields.get("passive"):
-                self.faults.broker.check_plugins(type, fields.get("arguments") or {})
+                self.faults.broker._check_plugins(type, fields.get("arguments") or {})
             super().declare_exchange(name, type, **fields)
-            self.faults.hit(Case("declare", self.connection, self, name)).finish()
+            self.faults._hit(Case("declare", self.connection, self, name)).finish()
 
     def declare_queue(self, name: str = "", **fields: Any) -> DeclareOk:
         """Declare a queue, and apply `declare` faults."""
         with self.lock:
             done = super().declare_queue(name, **fields)
-            self.faults.hit(Case("declare", self.connection, self, queues=(done.queue,))).finish()
+            self.faults._hit(Case("declare", self.connection, self, queues=(done.queue,))).finish()
             return done
 
 
@@ -331,7 +331,7 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
         channel = cast("FaultyChannel", consumer.channel)
         case = channel._case_for("delivery", entry)
         case.is_duplicate = (entry.queue, original_of(entry)) in self.faults.copies
-        if not self.faults.hit(case).actions:
+        if not self.faults._hit(case).actions:
             return
         if case.duplicate and not consumer.no_ack:
             channel.duplicate_tags.add(entry.tag)

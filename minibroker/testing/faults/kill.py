@@ -25,7 +25,7 @@ SERVER_REPLY_TIMEOUT = 5.0
 
 def check_kill(broker: TestBroker, keep: bool) -> None:
     """Raise ValueError for `keep=False` on a broker with a data directory."""
-    if broker.model.journal is not None and not keep:
+    if broker._model.journal is not None and not keep:
         raise ValueError(
             "kill(keep=False) is not supported with a data directory (data=...): close the "
             "broker and create a new one with an empty directory"
@@ -37,11 +37,11 @@ def kill(broker: TestBroker, keep: bool) -> None:
     check_kill(broker, keep)
     broker.settler.read_pending()
     kill_nowait(broker, keep)
-    for server in list(broker.hosted):
+    for server in list(broker._hosted):
         with suppress(RuntimeError):  # the server is closed
-            while server.call_in_loop(lambda asked: bool(asked.connections), SERVER_REPLY_TIMEOUT):
+            while server._call_in_loop(lambda asked: bool(asked.connections), SERVER_REPLY_TIMEOUT):
                 pass  # a transport reports its closure one loop iteration later
-    if broker.log_needs_reopen:
+    if broker._log_needs_reopen:
         _reopen(broker)
 
 
@@ -50,25 +50,25 @@ def kill_nowait(broker: TestBroker, keep: bool) -> None:
 
     With a data directory, non-durable state remains until `kill` or `restart` finishes the job.
     """
-    with broker.model.lock:
+    with broker._model.lock:
         if broker.killed:
             return
-        logged = broker.model.journal is not None
+        logged = broker._model.journal is not None
         snapshot = None
         if not logged:
             snapshot = after_restart(take(broker)) if keep else take(broker).emptied()
         broker.faults.clients.down = True
-        for connection in list(broker.model.connections()):
+        for connection in list(broker._model.connections()):
             broker.faults.lost_consumers.add(connection.channels)
             abort_connection(connection, KILLED)
-        broker.faults.on_kill(keep)
+        broker.faults._on_kill(keep)
         if snapshot is not None:
             with recording_net_changes(broker, broker.recorder, KILLED):
                 apply(broker, snapshot)
-        broker.log_needs_reopen = logged
-        for server in broker.hosted:
+        broker._log_needs_reopen = logged
+        for server in broker._hosted:
             with suppress(RuntimeError):  # the server is closed
-                server.call_soon(lambda asked: asked.abort_all())
+                server.call_soon(lambda asked: asked._abort_all())
 
 
 def restart(broker: TestBroker) -> None:
@@ -76,19 +76,19 @@ def restart(broker: TestBroker) -> None:
     kill(broker, keep=True)
     broker.faults.clients.down = False
     try:
-        for hosted in list(broker.hosted):
+        for hosted in list(broker._hosted):
             _listen_again(hosted)
     except OSError:
         kill_nowait(broker, keep=True)
         raise
-    with broker.model.lock:
-        broker.faults.record("restart", "restarted the broker")
+    with broker._model.lock:
+        broker.faults._record("restart", "restarted the broker")
 
 
 def _listen_again(hosted: HostedServer) -> None:
     with suppress(RuntimeError):  # the server is closed
-        server = hosted.call_in_loop(lambda asked: asked, SERVER_REPLY_TIMEOUT)
-        asyncio.run_coroutine_threadsafe(server.listen_again(), server.loop).result(
+        server = hosted._call_in_loop(lambda asked: asked, SERVER_REPLY_TIMEOUT)
+        asyncio.run_coroutine_threadsafe(server._listen_again(), server.loop).result(
             SERVER_REPLY_TIMEOUT
         )
 
@@ -98,11 +98,11 @@ def _reopen(broker: TestBroker) -> None:
     assert broker._durability is not None
     assert broker.data is not None
     broker._durability.close()
-    model = broker.model
+    model = broker._model
     with model.lock, recording_net_changes(broker, broker.recorder, KILLED):
         model.journal = None
         for vhost in list(broker.vhosts.values()):
             model.remove_vhost(vhost, ConnectionForced(KILLED))  # even if it is protected
         model.add_vhost("/")
         broker._open(broker.data, DURABILITY)
-        broker.log_needs_reopen = False
+        broker._log_needs_reopen = False

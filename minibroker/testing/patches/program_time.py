@@ -32,11 +32,11 @@ def share_clock(clock: ManualClock) -> Iterator[None]:
         ImportError: Neither time-machine nor freezegun is installed.
     """
     with _frozen(clock.now()) as move_to:
-        clock.time_listeners.append(move_to)
+        clock._time_listeners.append(move_to)
         try:
             yield
         finally:
-            clock.time_listeners.remove(move_to)
+            clock._time_listeners.remove(move_to)
 
 
 move_program = share_clock

@@ -30,10 +30,9 @@ from .server import RealServer
 from .skips import RealClock, skip
 
 TEST_BROKER_ATTRIBUTES = frozenset({
-    "clock", "closed", "contents", "data", "directory", "faults", "hosted",
-    "ignores_missed_heartbeats", "lifecycle_lock", "listeners", "location", "message_history",
-    "model", "mqtt_clients", "plugins", "profile", "recorder", "settler", "started_at", "strict",
-    "timers", "users", "vhosts",
+    "clock", "closed", "contents", "data", "directory", "faults", "lifecycle_lock", "location",
+    "plugins", "profile", "recorder", "settler", "started_at", "strict", "timers", "users",
+    "vhosts",
 })  # fmt: skip
 """The instance attributes of `TestBroker`, which `hasattr` on the class does not find."""
 ASSERTION_TIMEOUT = 1.0

@@ -49,7 +49,7 @@ def take(
     Raises:
         InternalError: The broker's data directory cannot be read.
     """
-    model = broker.model
+    model = broker._model
     with model.lock:
         builder = _SnapshotBuilder(model.now(), map_message)
         vhosts = [builder.vhost(vhost) for vhost in model.vhosts.values()]

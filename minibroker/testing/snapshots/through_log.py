@@ -43,9 +43,9 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
     with opened(None) as broker:
         apply(broker, snapshot)
         at_rest = take(broker, for_the_log)
-    with opened(files) as broker, broker.model.lock:
+    with opened(files) as broker, broker._model.lock:
         broker.delete_vhost("/")  # without a journal record, closing would write no checkpoint
-        fill(broker.model, at_rest, {})
+        fill(broker._model, at_rest, {})
         for vhost in broker.vhosts.values():
             _write_messages(vhost, originals)
     by_position = {copy.position: message for copy, message in originals.items()}

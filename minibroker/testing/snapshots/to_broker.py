@@ -35,11 +35,11 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
             be kept consistent with the snapshot. Nothing is changed.
         ConnectionForced: The broker is closed.
     """
-    with broker.model.lock:
+    with broker._model.lock:
         if broker.closed:
             raise ConnectionForced("the broker is closed")
         _check_compatible(broker, snapshot)
-        fill(broker.model, snapshot, _clear(broker))
+        fill(broker._model, snapshot, _clear(broker))
 
 
 def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> None:
@@ -60,7 +60,7 @@ def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> No
 
 
 def _check_compatible(broker: Broker, snapshot: Snapshot) -> None:
-    if broker.model.journal is not None:
+    if broker._model.journal is not None:
         raise ValueError(
             "cannot restore a snapshot into a broker with a data directory (data=...): use "
             "an in-memory broker, or open a copy of the directory made with Broker.snapshot"
@@ -75,11 +75,11 @@ def _check_compatible(broker: Broker, snapshot: Snapshot) -> None:
 def _clear(broker: Broker) -> dict[str, VHost]:
     """Delete all virtual hosts, and return the pristine ones for reuse."""
     error = ConnectionForced("the broker is being restored from a snapshot")
-    close_all(broker.model, error)
-    vhosts = broker.model.vhosts
+    close_all(broker._model, error)
+    vhosts = broker._model.vhosts
     unused = {name: vhosts.pop(name) for name in list(vhosts) if _is_pristine(vhosts[name])}
     for vhost in list(vhosts.values()):
-        broker.model.remove_vhost(vhost, error)  # even if it is protected
+        broker._model.remove_vhost(vhost, error)  # even if it is protected
     return unused
 
 

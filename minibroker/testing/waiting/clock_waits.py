@@ -58,17 +58,17 @@ class ClockWaits:
         """Channels that are not waited for until they have settled the given delivery."""
         self._checked_count: int | None = None
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
-        broker.clock.before_advance.append(self._before_advance)
-        broker.clock.settle_hooks.append(self._after_step)
-        broker.clock.time_listeners.append(self._warn_about_blocked_loop)
+        broker.clock._before_advance.append(self._before_advance)
+        broker.clock._settle_hooks.append(self._after_step)
+        broker.clock._time_listeners.append(self._warn_about_blocked_loop)
 
     def close(self) -> None:
         """Remove the hooks from the clock. Calling this again has no effect."""
         clock = self._broker.clock
         with suppress(ValueError):
-            clock.before_advance.remove(self._before_advance)
-            clock.settle_hooks.remove(self._after_step)
-            clock.time_listeners.remove(self._warn_about_blocked_loop)
+            clock._before_advance.remove(self._before_advance)
+            clock._settle_hooks.remove(self._after_step)
+            clock._time_listeners.remove(self._warn_about_blocked_loop)
 
     def _before_advance(self) -> None:
         """Read pending client data before the clock advances, and note whether clients are idle."""
@@ -105,7 +105,7 @@ class ClockWaits:
         hint = blocked_loop_hint("advance()", "advance_async()")
         if not hint:
             return
-        unread = unread_by_clients(self._broker.hosted)
+        unread = unread_by_clients(self._broker._hosted)
         task_pending = has_unstarted_task()  # a task may be about to process data that was read
         held = [each for each in self._held() if task_pending or each.connection in unread]
         if held:
@@ -153,7 +153,7 @@ class ClockWaits:
         """Return whether deliveries may still be in progress even though all threads are idle."""
         if not held:
             return False
-        outside = external_connections(self._broker.hosted)
+        outside = external_connections(self._broker._hosted)
         if any(channel.connection in outside for channel in held):
             if grace.remaining or (not CAN_LIST_SOCKETS and self._is_working(held)):
                 return True
@@ -171,7 +171,7 @@ class ClockWaits:
 
     def _run_drive(self, deadline: Deadline) -> bool:
         """Call the clock's `drive` function until it has no effect. Return whether it had any."""
-        drive, recorder = self._broker.clock.drive, self._broker.recorder
+        drive, recorder = self._broker.clock._drive, self._broker.recorder
         if drive is None:
             return False
         before = last = recorder.changes

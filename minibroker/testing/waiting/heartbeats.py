@@ -28,7 +28,7 @@ def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> Non
     Connections that are still in the handshake are skipped, because aiormq accepts only the
     expected reply there. Call in the server's event loop.
     """
-    with server.broker.model.lock:
+    with server.broker._model.lock:
         for each in server.connections:
             if each.protocol.heartbeats._half_interval and each.protocol.model is not None:
                 each.protocol._send_heartbeat()
@@ -45,7 +45,7 @@ def mark_clients_alive(server: HostedServer) -> None:
 @contextmanager
 def heartbeat_checks_suspended(server: HostedServer) -> Iterator[None]:
     """Suspend heartbeat timeouts within a `with` block. Do not call in the server's event loop."""
-    connections = server.call_in_loop(lambda asked: list(asked.connections), SERVER_REPLY_TIMEOUT)
+    connections = server._call_in_loop(lambda asked: list(asked.connections), SERVER_REPLY_TIMEOUT)
     protocols = [each.protocol for each in connections if not is_half_open(each)]
     suspended = [each for each in protocols if not each.heartbeats.paused]
     for each in suspended:

@@ -135,13 +135,13 @@ class Settler:
         """
         if self.holds_lock():
             return False
-        advancing = getattr(self.broker.clock, "advancing_thread", None)
+        advancing = getattr(self.broker.clock, "_advancing_thread", None)
         if advancing not in {None, threading.get_ident()}:
             idle = False  # the thread that advances the clock is waiting for this one
         else:
             idle = has_no_other_threads() or wait_until_idle(self._busy_timeout)
             self._busy_timeout = BUSY_THREAD_TIMEOUT if idle else self._busy_timeout / 2
-        changes, hosted = self.broker.recorder.changes, self.broker.hosted
+        changes, hosted = self.broker.recorder.changes, self.broker._hosted
         # With all threads idle, split data has fully arrived, unless its sender is another process.
         wait_until_read(
             hosted, quiet=1 if idle and not external_connections(hosted) else QUIET_ITERATIONS
@@ -152,8 +152,8 @@ class Settler:
         """Let the servers read the data that clients have already sent, without waiting for
         threads.
         """
-        if self.broker.hosted and not self.holds_lock():
-            read_pending(self.broker.hosted)
+        if self.broker._hosted and not self.holds_lock():
+            read_pending(self.broker._hosted)
 
     def holds_lock(self) -> bool:
         """Return whether the calling thread holds the broker's lock."""
@@ -244,10 +244,10 @@ class Settler:
 
     def _is_settled(self, request: SettleRequest) -> bool:
         if isinstance(self.broker.clock, ManualClock):
-            self.broker.clock.run_due_now()
+            self.broker.clock._run_due_now()
         before = self.broker.recorder.changes
         is_busy = self._has_deliveries_in_flight(request.vhosts()) or self._reasons(request)
-        if is_busy or unread_by(self.broker.hosted):
+        if is_busy or unread_by(self.broker._hosted):
             return False
         return not self._reasons(request) and self.broker.recorder.changes == before
 
@@ -312,11 +312,11 @@ class Settler:
 
     def _not_settled(self, request: SettleRequest, deadline: Deadline, hint: str) -> NotSettled:
         vhosts = request.vhosts()
-        reasons = [*self._reasons(request), *unread_by(self.broker.hosted)]
+        reasons = [*self._reasons(request), *unread_by(self.broker._hosted)]
         if not reasons:
             reasons.append("messages are circulating endlessly, or new activity keeps occurring")
         lines: list[str] = []
-        due = self.broker.next_deadline()
+        due = self.broker._next_deadline()
         if due is not None:
             now = format_time(self.broker.clock.now())
             lines.append(f"next deadline: {format_time(due)}; current clock time: {now}")

@@ -88,7 +88,7 @@ def read_pending(servers: Iterable[HostedServer]) -> None:
 
 
 def _is_behind(server: HostedServer, timeout: float) -> bool:
-    return any(server.call_in_loop(has_unread, timeout) for _ in range(CHECKS))
+    return any(server._call_in_loop(has_unread, timeout) for _ in range(CHECKS))
 
 
 def has_unread(server: Server) -> bool:
@@ -182,7 +182,7 @@ def unread_by(servers: Iterable[HostedServer]) -> list[str]:
     for server in servers:
         with suppress(RuntimeError):  # the server is closed
             try:
-                found += server.call_in_loop(_unread, SERVER_REPLY_TIMEOUT)
+                found += server._call_in_loop(_unread, SERVER_REPLY_TIMEOUT)
             except TimeoutError:
                 found.append(
                     f"the server on {server.url} is not responding: it may be waiting for a lock"

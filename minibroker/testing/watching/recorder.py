@@ -213,7 +213,7 @@ def recording_net_changes(broker: Broker, recorder: Recorder, reason: str) -> It
     Use this while a broker is emptied and refilled. The intermediate steps are artifacts of the
     test kit, so only the net changes are recorded, each with `reason`.
     """
-    with broker.model.lock:
+    with broker._model.lock:
         vhosts = broker.vhosts.values()
         unacked = _queued_trails(
             recorder, (entry for vhost in vhosts for entry in vhost.unacked_entries())
@@ -221,7 +221,7 @@ def recording_net_changes(broker: Broker, recorder: Recorder, reason: str) -> It
         ready = _queued_trails(recorder, _ready(broker))
     with recorder.paused():
         yield
-    with broker.model.lock:
+    with broker._model.lock:
         after = _queued_trails(recorder, _ready(broker))
         for trail, queue in {**unacked, **ready}:
             if (trail, queue) not in after:

@@ -362,7 +362,7 @@ def test_expiry_still_applies_to_moved_and_remaining_messages(
         channel.publish("", "from", b"%d" % number, Properties(expiration=ttl))
     broker.contents.move("from", "to", numbers=[1])
     broker._check()
-    assert broker.next_deadline() == clock.now() + 1000  # the moved message's TTL
+    assert broker._next_deadline() == clock.now() + 1000  # the moved message's TTL
     clock.advance("3s")
     assert (bodies(broker, "from"), bodies(broker, "to")) == (["2"], [])
     broker._check()
@@ -469,9 +469,9 @@ def test_move_blocked_by_the_disk_ends_when_the_broker_closes() -> None:
             for name in ("from", "to"):
                 channel.declare_queue(name)
             fill(channel, "from", 3)
-        gate, waits = broker.model.flow_control, Event()
+        gate, waits = broker._model.flow_control, Event()
         gate._make_room = waits.set  # runs under the lock, which the wait releases
-        with broker.model.lock:
+        with broker._model.lock:
             gate.block(DISK, lambda: "the disk is full")
         moving = thread.submit(broker.contents.move, "from", "to")
         assert waits.wait(60)

@@ -85,7 +85,7 @@ def test_named_memory_brokers_are_shared_with_other_connections() -> None:
 def test_an_alarm_blocks_publishers_but_not_the_loop(
     real_broker: Broker,
 ) -> None:
-    gate, guard = real_broker.model.flow_control, real_broker.model.lock
+    gate, guard = real_broker._model.flow_control, real_broker._model.lock
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
@@ -109,7 +109,7 @@ def test_an_alarm_blocks_publishers_but_not_the_loop(
 
 
 def test_a_blocked_publisher_fails_when_the_connection_closes(real_broker: Broker) -> None:
-    gate, guard = real_broker.model.flow_control, real_broker.model.lock
+    gate, guard = real_broker._model.flow_control, real_broker._model.lock
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
@@ -129,7 +129,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(real_broker: Broke
 
 
 def test_publishers_fail_immediately_when_blocked_permanently(real_broker: Broker) -> None:
-    gate, guard = real_broker.model.flow_control, real_broker.model.lock
+    gate, guard = real_broker._model.flow_control, real_broker._model.lock
 
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:

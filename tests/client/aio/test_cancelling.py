@@ -158,7 +158,7 @@ def counts(real_broker: Broker) -> Callable[[], tuple[int, int]]:
     """Return a function that counts the broker's connections and channels."""
 
     def counted() -> tuple[int, int]:
-        with real_broker.model.lock:
+        with real_broker._model.lock:
             connections = list(real_broker.vhosts["/"].connections)
             return len(connections), sum(len(each.channels) for each in connections)
 

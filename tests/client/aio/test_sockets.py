@@ -73,7 +73,7 @@ def test_a_blocked_publisher_waits_or_times_out(
         async with aio.connect(proxy.url(scheme)) as connection:
             channel = await connection.channel()
             await channel.declare_queue("q")
-            gate, guard = real_broker.model.flow_control, real_broker.model.lock
+            gate, guard = real_broker._model.flow_control, real_broker._model.lock
             with guard:
                 gate.block(MEMORY, lambda: "")
             first = asyncio.ensure_future(channel.publish("", "q", b"1"))
@@ -170,7 +170,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
     monkeypatch.setattr(sockets, "CLOSE_TIMEOUT", 0.1)
 
     async def test() -> None:
-        gate, guard = real_broker.model.flow_control, real_broker.model.lock
+        gate, guard = real_broker._model.flow_control, real_broker._model.lock
         for close_it in (True, False):
             connection = await aio.connect(proxy.url(scheme))
             channel = await connection.channel()

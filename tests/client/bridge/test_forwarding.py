@@ -233,13 +233,13 @@ def test_a_message_confirmed_after_a_nacked_one_is_not_republished(
 def test_the_link_waits_for_a_blocked_target(
     near: BrokerEnd, far: BrokerEnd, link: MakeLink
 ) -> None:
-    with far.where.model.lock:
-        far.where.model.flow_control.block(MEMORY, lambda: "")
+    with far.where._model.lock:
+        far.where._model.flow_control.block(MEMORY, lambda: "")
     near.publish(b"1")
     with running(link()) as forwarder:
         wait_until(lambda: "memory" in str(forwarder.health().last_error))
-        with far.where.model.lock:
-            far.where.model.flow_control.unblock(MEMORY)
+        with far.where._model.lock:
+            far.where._model.flow_control.unblock(MEMORY)
         wait_until(lambda: forwarder.health().forwarded == 1)
     assert far.bodies() == [b"1"]
 

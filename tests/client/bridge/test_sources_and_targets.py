@@ -183,14 +183,14 @@ def test_an_invalid_transport_option_is_reported(tmp_path: Any, link: MakeLink) 
 def test_nothing_is_published_to_a_blocked_target(far: BrokerEnd, link: MakeLink) -> None:
     target = TargetEnd(link())
     target.open()
-    with far.where.model.lock:
-        far.where.model.flow_control.block(MEMORY, lambda: "")
+    with far.where._model.lock:
+        far.where._model.flow_control.block(MEMORY, lambda: "")
     message = outgoing()
     with pytest.raises(TargetBusy, match="memory"):
         target.publish(message)
     assert (message.number, target.unconfirmed, far.count()) == (0, 0, 0)
-    with far.where.model.lock:
-        far.where.model.flow_control.unblock(MEMORY)
+    with far.where._model.lock:
+        far.where._model.flow_control.unblock(MEMORY)
     target.publish(message)
     target.close()
     assert far.count() == 1

@@ -235,7 +235,7 @@ def test_long_names_and_unencodable_values_are_rejected_by_the_client(
 def test_publish_waits_while_the_broker_is_blocking(
     pair: Pair, channel: ProtocolChannel, broker: Broker
 ) -> None:
-    gate, guard = broker.model.flow_control, broker.model.lock
+    gate, guard = broker._model.flow_control, broker._model.lock
     with guard:
         gate.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")
@@ -253,8 +253,8 @@ def test_publish_waits_while_the_broker_is_blocking(
 def test_publishers_that_time_out_while_blocked_are_not_retained(
     pair: Pair, channel: ProtocolChannel, broker: Broker
 ) -> None:
-    with broker.model.lock:
-        broker.model.flow_control.block(MEMORY, lambda: "")
+    with broker._model.lock:
+        broker._model.flow_control.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")
     pair.run_until_idle()
     sizes = []
@@ -273,7 +273,7 @@ def test_blocked_and_unblocked_callbacks_are_called(
     pair = connect(options=options).open()
     channel = pair.channel()
     channel.call(QueueDeclare("q"))
-    gate, guard = broker.model.flow_control, broker.model.lock
+    gate, guard = broker._model.flow_control, broker._model.lock
     with guard:
         gate.block(MEMORY, lambda: "")
     pair.publish(channel, b"1")

@@ -196,8 +196,8 @@ def test_the_number_of_hanging_calls_is_limited(pair):
 
 def test_refreshing_continues_while_a_blocked_broker_does_not_reply(broker, pair, channel):
     driver = Driver(pair, jwt(exp=60))
-    with broker.model.lock:
-        broker.model.flow_control.block(MEMORY, lambda: "")
+    with broker._model.lock:
+        broker._model.flow_control.block(MEMORY, lambda: "")
     pair.publish(channel, b"blocked")
     pair.run_until_idle()
     assert pair.client.blocked is not None
@@ -206,8 +206,8 @@ def test_refreshing_continues_while_a_blocked_broker_does_not_reply(broker, pair
     output = pair.take()
     assert output.index(jwt(exp=120).encode()) < output.index(jwt(exp=180).encode())
     pair.server.receive(output)
-    with broker.model.lock:
-        broker.model.flow_control.unblock(MEMORY)
+    with broker._model.lock:
+        broker._model.flow_control.unblock(MEMORY)
     pair.run_until_idle()
     assert channel.call(spec.QueueDeclare("q")).message_count == 1
 

@@ -197,20 +197,20 @@ def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
         producer.publish(b"0", routing_key="q")
         connection.wait_for_confirms(timeout=TIMEOUT)
         with durable._lock:
-            durable.model.flow_control.block(MEMORY, lambda: "for the test")
+            durable._model.flow_control.block(MEMORY, lambda: "for the test")
         connection.default_channel.declare_queue("q", passive=True)  # reads connection.blocked
         for number in range(1, 5):
             producer.publish(b"%d" % number, routing_key="q")
         with pytest.raises(TimeoutError, match="4 messages"):
             connection.wait_for_confirms(timeout=0.01)
         with durable._lock:
-            durable.model.flow_control.unblock(MEMORY)
+            durable._model.flow_control.unblock(MEMORY)
         connection.wait_for_confirms(timeout=TIMEOUT)
     assert [body for _, body in take_messages(durable)] == [b"0", b"1", b"2", b"3", b"4"]
 
 
 def test_a_permanently_blocked_broker_is_retried_after_a_delay(durable: Broker) -> None:
-    gate, slept = durable.model.flow_control, list[float]()
+    gate, slept = durable._model.flow_control, list[float]()
 
     def sleep(seconds: float) -> None:
         slept.append(seconds)

@@ -198,7 +198,7 @@ def test_a_blocked_publisher_waits_or_times_out(
         producer = connection.Producer()
         channel = connection.default_channel
         channel.declare_queue("q")
-        gate, guard = real_broker.model.flow_control, real_broker.model.lock
+        gate, guard = real_broker._model.flow_control, real_broker._model.lock
         with guard:
             gate.block(MEMORY, lambda: "")
         producer.publish("goes into the socket", routing_key="q")

@@ -59,7 +59,7 @@ def provider(monkeypatch, real_broker):
     provider = Provider()
     real_broker.add_user("me", password=FIRST)
     real_broker.set_permissions("me", "/")
-    monkeypatch.setattr(real_broker, "refresh_access", provider.updates.put)
+    monkeypatch.setattr(real_broker, "_refresh_access", provider.updates.put)
     monkeypatch.setattr(password_calls, "time", lambda: provider.now)
     monkeypatch.setattr(token_refresh, "MAX_DELAY", 0.005)  # how often the clock is checked
     return provider

@@ -223,7 +223,7 @@ def call_control(data):
         respond = control_handler(ControlTarget(broker, broker.server))
         handler.server = SimpleNamespace(handler=respond, server_port=1, waiting={})
         handler.handle_one_request()
-        broker.faults.take_unused()
+        broker.faults._take_unused()
     if content := handler.wfile.getvalue().rpartition(b"\r\n\r\n")[2]:
         in_process.strict_json(content)
 

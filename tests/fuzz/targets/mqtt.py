@@ -100,7 +100,7 @@ def serve(data):
         device.drop()
         clock.advance("101s")
         watcher.bodies()
-        if not broker.model.flow_control.blocked:
+        if not broker._model.flow_control.blocked:
             assert [each.body for each in watcher.publish("check/new", b"ok", 0)] == [b"ok"]
         assert not watcher.server.ending
         broker._check()

@@ -90,7 +90,7 @@ QUERY_TOKENS = [b"&page=", b"&sort=", b"&columns=", b".", b",", b"a,", b"9", b"-
 
 def list_rows(data):
     query = dict(parse_qsl(data.decode(errors="replace")))
-    broker = SimpleNamespace(model=SimpleNamespace(lock=NullLock()))
+    broker = SimpleNamespace(_model=SimpleNamespace(lock=NullLock()))
     json.dumps(paged(SimpleNamespace(query=query, query_flag=query.get, broker=broker), ROWS))
 
 

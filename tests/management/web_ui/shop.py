@@ -229,7 +229,7 @@ def running_shop(minutes=10):
         while clock.behind:
             shop.run_for(rates.INTERVAL / 1000)
             clock.behind -= rates.INTERVAL
-            broker.run_due(clock.now())
+            broker._run_due(clock.now())
             get(url, "overview?lengths_age=5&lengths_incr=5")  # makes the broker take a sample
             if clock.behind <= 2 * rates.INTERVAL:  # a rate requires an earlier request
                 for path in ("queues", "exchanges", "connections", "channels"):

@@ -63,7 +63,7 @@ def test_the_keyboard_opens_a_message_which_stays_after_its_eviction(page, publi
 
 
 def test_the_tail_reports_skipped_messages(page, publish, broker):
-    with broker.model.lock:  # the web UI must receive all of them in one update
+    with broker._model.lock:  # the web UI must receive all of them in one update
         for _ in range(120):
             publish("jobs", b"burst")
     expect(page.get_by_text("Skipping messages")).to_be_visible()

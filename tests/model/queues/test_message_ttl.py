@@ -348,11 +348,11 @@ def test_a_queue_has_one_timer_for_its_head(
     channel.publish("", "q", b"1", Properties(expiration="5000"))
     channel.publish("", "q", b"2", Properties(expiration="1000"))
     assert len(broker.timers) == 1
-    assert broker.next_deadline() == clock.now() + 5000
+    assert broker._next_deadline() == clock.now() + 5000
     channel.get("q", no_ack=True)
-    assert broker.next_deadline() == clock.now() + 1000
+    assert broker._next_deadline() == clock.now() + 1000
     clock.advance("1s")
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
     assert not queue_of(broker).expiring
 
 
@@ -374,7 +374,7 @@ def test_purge_clears_the_timer_and_returns_the_count(broker: Broker, channel: C
     for _ in range(3):
         channel.publish("", "q", b"body")
     assert channel.purge_queue("q") == 3
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
     assert queue_of(broker).ready_bytes == 0
 
 

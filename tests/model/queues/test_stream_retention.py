@@ -226,7 +226,7 @@ def test_max_age_removes_entries_without_any_client_call(
     assert (stream.offsets.first, stream.message_count) == (1, 1)
     clock.advance("30m")
     assert stream.message_count == 0
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
 
 
 def test_a_stream_restores_another_streams_entries_at_their_offsets(

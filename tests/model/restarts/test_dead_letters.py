@@ -155,7 +155,7 @@ def test_after_a_crash_a_message_is_in_its_queue_or_in_the_dead_letter_queue(
 
 def after_power_cut(world: RestartableBroker, seed: int) -> RestartableBroker:
     """Return a new broker on the files that survive a power cut, without closing the old one."""
-    world.clock.detach(world.broker)
+    world.clock._detach(world.broker)
     return RestartableBroker(world.clock, world.files.after_power_cut(seed))
 
 

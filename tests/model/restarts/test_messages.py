@@ -437,7 +437,7 @@ def test_an_in_memory_queue_can_be_refilled_from_another(
     back = ExtendedEntry(queue, message, 2, clock.now() + 500, redelivered=True)
     queue.refill({0: [entry(queue, 4)], 3: [entry(queue, 5, 3)]}, [back], 8)
     assert (queue.seq, queue.message_count, queue.ready_bytes) == (8, 3, 6)
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
     assert taken(queue) == [5, 2, 4]
 
 
@@ -457,4 +457,4 @@ def test_an_explicit_head_timer_fires_at_the_given_time(
     clock.advance("100ms")
     assert queue.message_count == 1
     queue.set_head_timer(clock.now() + 100)
-    assert broker.next_deadline() == clock.now() + 100
+    assert broker._next_deadline() == clock.now() + 100

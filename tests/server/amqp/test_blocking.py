@@ -32,7 +32,7 @@ def full_broker(make_broker: Callable[..., Broker]) -> Broker:
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", bytes(2 * LIMIT))
-    assert broker.model.flow_control.blocked
+    assert broker._model.flow_control.blocked
     return broker
 
 
@@ -43,17 +43,17 @@ def ready_count(broker: Broker) -> int:
 def free_memory(broker: Broker) -> None:
     """Purge the queue, which clears the memory alarm."""
     broker.connect().channel().purge_queue("q")
-    assert not broker.model.flow_control.blocked
+    assert not broker._model.flow_control.blocked
 
 
 def raise_alarm(broker: Broker, reason: str) -> None:
-    with broker.model.lock:
-        broker.model.flow_control.block(reason, lambda: "")
+    with broker._model.lock:
+        broker._model.flow_control.block(reason, lambda: "")
 
 
 def clear_alarm(broker: Broker, reason: str) -> None:
-    with broker.model.lock:
-        broker.model.flow_control.unblock(reason)
+    with broker._model.lock:
+        broker._model.flow_control.unblock(reason)
 
 
 @pytest.mark.semantics(16)
@@ -141,8 +141,8 @@ def test_if_waiting_cannot_help_a_publish_closes_its_channel_and_consumers_conti
     assert client.publish(1, b"held", key="q") == [
         Received(0, spec.ConnectionBlocked("low on disk"))
     ]
-    with broker.model.lock:
-        broker.model.flow_control.block(DISK, lambda: "the log has ended", permanent=True)
+    with broker._model.lock:
+        broker._model.flow_control.block(DISK, lambda: "the log has ended", permanent=True)
     unblocked, closed = client.read()
     assert unblocked == UNBLOCKED
     reason = "PRECONDITION_FAILED - low on disk: the log has ended"

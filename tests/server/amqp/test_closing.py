@@ -111,7 +111,7 @@ def test_an_aborted_client_is_sent_nothing_more(broker: Broker, client: Client) 
     assert client.raw() == b""
     assert reasons(client) == ["why not"]
     assert broker.vhosts["/"].connections == set()
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
     assert client.feed(publish_frames(1, b"m", key="q")) == []
 
 

@@ -478,7 +478,7 @@ def test_a_disconnect_during_the_handshake_leaks_nothing(
     client.server.lost()
     clock.advance("1m")
     assert client.server.state is CLOSED
-    assert broker.next_deadline() is None
+    assert broker._next_deadline() is None
 
 
 def test_a_client_may_close_during_the_handshake(broker: Broker) -> None:

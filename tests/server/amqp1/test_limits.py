@@ -145,7 +145,7 @@ def test_incomplete_messages_on_many_connections_share_one_limit(small_buffers):
         send_parts(client, 11 * PART, more=True)
     for client in clients:
         send_parts(client, 9 * PART, more=True)
-    assert 5_000_000 < broker.model.alarm.used < 5_000_000 + 8_000_000 + 2 * len(PART)
+    assert 5_000_000 < broker._model.alarm.used < 5_000_000 + 8_000_000 + 2 * len(PART)
     assert any("link closed" in dict(client.outlet.events) for client in clients)
 
 
@@ -155,9 +155,9 @@ def test_an_incomplete_message_counts_until_it_is_discarded(small_buffers, end):
     client = Client(broker).login()
     client.sender("/queues/q")
     send_parts(client, 19 * PART, more=True)
-    assert broker.model.alarm.active
+    assert broker._model.alarm.active
     client.send_records(end) if end else client.server.lost()
-    assert broker.model.alarm.used == 0
+    assert broker._model.alarm.used == 0
 
 
 def test_a_message_that_raises_the_alarm_by_itself_can_be_finished(small_buffers):
@@ -216,7 +216,7 @@ def test_direct_replies_are_dropped_when_the_backlog_is_full(small_buffers):
     client = Client(broker).login()
     converse(client, CONVERSATIONS["dynamic"][3:4])
     client.send_records(Flow(0, 0, 0, 0, 1, 0, 1000))
-    (address,) = broker.model.vhosts["/"].replies
+    (address,) = broker._model.vhosts["/"].replies
     for _ in range(20):
         channel.publish("", address, 10 * PART)
         client.read()

@@ -82,11 +82,11 @@ class Harness:
         host = self.broker.vhosts["/"]
         assert len(host.connections) == 1, "a disconnected client's connection leaked"
         self.clock.advance(1)
-        if self.broker.model.flow_control.blocked:
-            with self.broker.model.lock:
+        if self.broker._model.flow_control.blocked:
+            with self.broker._model.lock:
                 for queue in list(host.queues.values()):
                     host.remove_queue(queue)
-            assert not self.broker.model.flow_control.blocked
+            assert not self.broker._model.flow_control.blocked
         self.bystander.read()
         self.bystander.declare(1, "bystander", durable=False, exclusive=True)
         self.bystander.publish(1, b"still here", key="bystander")

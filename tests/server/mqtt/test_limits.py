@@ -269,7 +269,7 @@ def test_an_alarm_caused_by_retained_messages_can_be_ended(make_broker, clock, h
     else:
         broker.connect().channel().delete_queue("mqtt-retained")
     assert [each.kind for each in publisher.read()] == [mqtt.PUBACK]
-    assert broker.model.alarm.used < 20_000
+    assert broker._model.alarm.used < 20_000
 
 
 def test_the_expiry_of_a_replaced_retained_message_does_not_remove_its_successor(
@@ -284,7 +284,7 @@ def test_the_expiry_of_a_replaced_retained_message_does_not_remove_its_successor
 
 def test_sessions_count_towards_the_memory_limit_until_they_expire(make_broker, clock):
     broker = make_broker(memory_limit=1 << 20)
-    alarm, will = broker.model.alarm, {"will": ("a", b"", 0, False)}
+    alarm, will = broker._model.alarm, {"will": ("a", b"", 0, False)}
     device = connected(broker, session_expiry=100, will_values={"will_delay": 10}, **will)
     device.subscribe("a")
     small = alarm.used
@@ -308,7 +308,7 @@ def test_subscriptions_are_accepted_during_an_alarm_until_the_headroom_is_used(
     assert [len(each.body) for each in device.subscribe("a")[1:]] == [10_000]
     codes = device.subscribe(*map(str, range(100)))[0].codes
     assert (codes[0], codes[-1]) == (1, Reason.QUOTA_EXCEEDED)
-    assert broker.model.alarm.used < 65_000
+    assert broker._model.alarm.used < 65_000
 
 
 @pytest.mark.parametrize("delay", [0, 10])
@@ -319,7 +319,7 @@ def test_wills_cannot_fill_the_memory(make_broker, monkeypatch, delay):
         will = {"will": (name, bytes(10_000), 1, True), "will_values": {"will_delay": delay}}
         device = connected(broker, name, session_expiry=100, **will)
         device.drop()
-    assert 60_000 < broker.model.alarm.used < 100_000
+    assert 60_000 < broker._model.alarm.used < 100_000
     assert ("dropped", {"will": "19", "reason": session.NO_HEADROOM}) in device.outlet.events
 
 
@@ -335,6 +335,6 @@ def test_a_large_packet_counts_from_its_start_and_may_then_finish(make_broker):
     device = connected(broker)
     packet = mqtt.publish(b"a", bytes(2 << 20), 1, b"\0")
     device.server.receive(packet[:1000])
-    assert broker.model.alarm.active
+    assert broker._model.alarm.active
     device.server.receive(packet[1000:])
-    assert ([each.kind for each in device.read()], broker.model.alarm.used) == ([mqtt.PUBACK], 0)
+    assert ([each.kind for each in device.read()], broker._model.alarm.used) == ([mqtt.PUBACK], 0)

@@ -17,7 +17,7 @@ def test_all_listeners_are_served_and_share_client_identifiers(realtime_broker):
         server, streams = Server(realtime_broker), []
         for _ in range(2):
             await server.listen_mqtt("127.0.0.1", 0)
-        assert [each.protocol for each in realtime_broker.listeners] == ["mqtt", "mqtt"]
+        assert [each.protocol for each in realtime_broker._listeners] == ["mqtt", "mqtt"]
         for url in server.mqtt_urls:
             reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(url).port)
             streams.append((reader, writer))

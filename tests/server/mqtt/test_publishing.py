@@ -285,11 +285,11 @@ def test_a_new_message_does_not_overtake_the_retained_one_of_its_topic(
 
 def test_a_client_that_is_blocked_again_is_woken_at_the_next_unblock(make_broker):
     broker = make_broker()
-    device, gate = Device(broker), broker.model.flow_control
+    device, gate = Device(broker), broker._model.flow_control
     device.connect()
     woken = []
     device.outlet.wake = lambda: woken.append(True)
-    with broker.model.lock:
+    with broker._model.lock:
         gate.block(LOG_BEHIND, str)
         assert not device.publish("a")
         gate.unblock(LOG_BEHIND)

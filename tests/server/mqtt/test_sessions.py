@@ -74,9 +74,9 @@ def test_a_changed_session_expiry_survives_a_restart(
     assert "mqtt-subscription-deviceqos1" in broker.vhosts["/"].queues
     clock.advance("1s")
     assert "mqtt-subscription-deviceqos1" not in broker.vhosts["/"].queues
-    assert not broker.model.parameters
+    assert not broker._model.parameters
     broker.close()
-    assert not make_broker(data=tmp_path).model.parameters
+    assert not make_broker(data=tmp_path)._model.parameters
 
 
 def test_a_session_made_non_persistent_does_not_survive_a_restart(

@@ -27,7 +27,7 @@ def test_a_killed_test_broker_serves_mqtt_again() -> None:
     with TestBroker() as broker:
         server = broker.listen(mqtt=0)
         assert connack(server.mqtt_url) == b"\x20\2\0\0"
-        assert [each.protocol for each in broker.listeners] == ["amqp", "mqtt"]
+        assert [each.protocol for each in broker._listeners] == ["amqp", "mqtt"]
         broker.kill()
         with pytest.raises(OSError, match="refused"):
             connack(server.mqtt_url)

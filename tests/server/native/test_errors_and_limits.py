@@ -151,7 +151,7 @@ def test_heartbeats_go_both_ways(broker: Broker, clock: ManualClock) -> None:
 def test_a_publisher_over_the_limit_is_notified_blocked_and_later_resumed(
     native: NativeClient, broker: Broker
 ) -> None:
-    gate, guard = broker.model.flow_control, broker.model.lock
+    gate, guard = broker._model.flow_control, broker._model.lock
     with guard:
         gate.block(DISK, lambda: "")
     assert native.publish(1, b"1", b"2") == [[METHOD, 0, spec.ConnectionBlocked("low on disk")]]
@@ -166,7 +166,7 @@ def test_a_publisher_over_the_limit_is_notified_blocked_and_later_resumed(
 def test_if_waiting_cannot_help_a_publish_closes_its_channel(
     native: NativeClient, broker: Broker
 ) -> None:
-    gate, guard = broker.model.flow_control, broker.model.lock
+    gate, guard = broker._model.flow_control, broker._model.lock
     with guard:
         gate.block(DISK, lambda: "")
     assert native.publish(1, b"1") == [[METHOD, 0, spec.ConnectionBlocked("low on disk")]]

@@ -221,11 +221,11 @@ def test_a_directly_read_body_is_blocked_if_flow_control_started_meanwhile(make_
     assert client.server.direct_buffer() is None  # two bytes do not justify the whole buffer
     client.raw(start[2:])
     client.server.direct_buffer()[:] = b"y" * (size - len(start))
-    with broker.model.lock:
-        broker.model.flow_control.block(LOG_BEHIND, str)  # by another thread
+    with broker._model.lock:
+        broker._model.flow_control.block(LOG_BEHIND, str)  # by another thread
         client.server.direct_buffer_updated(size - len(start))
         assert not client.server.reading
-        broker.model.flow_control.unblock(LOG_BEHIND)
+        broker._model.flow_control.unblock(LOG_BEHIND)
     assert not client.read()
     got = broker.connect().channel().get("q")
     assert got.entry.message.body == start + b"y" * (size - len(start))

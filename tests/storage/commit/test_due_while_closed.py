@@ -56,7 +56,7 @@ def test_overdue_messages_have_expired_after_opening(
         clock.advance("1m")
         world.broker  # noqa: B018 -- opens it
     else:
-        clock.detach(world.broker)
+        clock._detach(world.broker)
         clock.advance("1m")
         world.crash()
     assert ready(world) == {"dead": 1}

@@ -275,7 +275,7 @@ def test_directory_path_may_be_bytes(tmp_path: Path, clock: ManualClock) -> None
 def test_publishers_are_blocked_while_a_fork_waits_for_a_commit(
     world: RestartableBroker, channel: Channel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    gate, log = world.broker.model.flow_control, world.committer.log
+    gate, log = world.broker._model.flow_control, world.committer.log
     waited: list[bool] = []
     sync = log.sync
     monkeypatch.setattr(log, "sync", lambda end: (waited.append(gate.blocked), sync(end)))

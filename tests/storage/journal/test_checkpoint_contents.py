@@ -24,7 +24,7 @@ def captured(world: RestartableBroker) -> State:
     """Return the state that a checkpoint written now would restore."""
     world.broker.sync()
     state = State()
-    for kind, payload in capture(world.broker.model):
+    for kind, payload in capture(world.broker._model):
         apply(state, kind, payload)
     return state
 
@@ -55,7 +55,7 @@ def taken(channel: Channel) -> int:
 
 def positions(world: RestartableBroker) -> list[int]:
     log = world.committer.log
-    return list(live_positions(world.broker.model, world.committer.journal, 0, log.end))
+    return list(live_positions(world.broker._model, world.committer.journal, 0, log.end))
 
 
 # -- topology
@@ -116,7 +116,7 @@ def test_pages_may_have_gaps_and_span_several_records(
         channel.publish("", "q", b"fleeting", Properties(delivery_mode=1))
     for _ in range(2):
         world.broker.sync()
-    records = capture(world.broker.model)
+    records = capture(world.broker._model)
     assert sum(kind == kinds.PAGES for kind, _ in records) > 2
     before = durable_state(world.broker)
     world.restart()
@@ -267,7 +267,7 @@ def test_live_positions_are_limited_to_the_range_and_sorted(
     world.broker.sync()
     every = positions(world)
     assert every == sorted(every)
-    host, journal = world.broker.model, world.committer.journal
+    host, journal = world.broker._model, world.committer.journal
     base, end = every[300], every[1700]
     assert list(live_positions(host, journal, base, end)) == every[300:1700]
     assert list(live_positions(host, journal, end, end)) == []
@@ -279,7 +279,7 @@ def test_live_positions_reflect_the_time_of_the_call(world: RestartableBroker) -
     world.broker.sync()
     tag = taken(channel)
     before = positions(world)
-    later = live_positions(world.broker.model, world.committer.journal, 0, world.committer.log.end)
+    later = live_positions(world.broker._model, world.committer.journal, 0, world.committer.log.end)
     channel.ack(tag)
     channel.purge_queue("q")
     publish(channel, 5)

@@ -55,6 +55,6 @@ def test_each_queue_reads_its_own_reference_for_any_order_and_cache_size(
         for name in NAMES:
             its = [exchange for exchange, names in bound.items() if name in names]
             assert taken(broker, name) == [f"{e}{number}" for number in range(3) for e in its]
-        assert broker.model.journal.reader._size <= kept
+        assert broker._model.journal.reader._size <= kept
     with Broker(data=tmp_path, clock=ManualClock()) as broker:
         assert not any(taken(broker, name) for name in NAMES)

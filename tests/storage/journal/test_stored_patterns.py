@@ -25,7 +25,7 @@ def test_python_syntax_keeps_its_meaning(broker):
     assert [allows("write", name) for name in ("jobs", "jobs\n", "größe")] == [True, False, False]
     keys = ("ann.größe", "ann.a\n")
     assert [topic.allows("write", key, {"username": "ann"}) for key in keys] == [True, False]
-    assert broker.model.vhost("/").policies.match_queue("éää", "classic").name == "python"
+    assert broker._model.vhost("/").policies.match_queue("éää", "classic").name == "python"
 
 
 def test_a_posix_class_gets_the_meaning_that_its_author_intended(broker):
@@ -38,5 +38,5 @@ def test_a_pattern_that_is_now_rejected_is_kept_and_matches_nothing(broker):
     assert bob.configure == "(a{9999}){9999}|.*"
     assert (bob.allows("configure", "b"), bob.allows("write", "b")) == (False, True)
     assert not broker.users.get("ann").topics["/"][0].allows("read", "key", {})
-    assert broker.model.vhost("/").policies.match_queue("other", "classic") is None
+    assert broker._model.vhost("/").policies.match_queue("other", "classic") is None
     assert broker.delete_policy("huge")

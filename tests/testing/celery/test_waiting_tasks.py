@@ -8,7 +8,7 @@ from minibroker.testing.celery import ScheduledTask, ScheduledTasks
 
 def test_tasks_start_by_eta_and_then_in_insertion_order() -> None:
     clock, waiting = ManualClock(0), ScheduledTasks()
-    clock.attach(waiting)
+    clock._attach(waiting)
     begun: list[tuple[str, int]] = []
 
     def add(name: str, due: int) -> None:
@@ -19,12 +19,12 @@ def test_tasks_start_by_eta_and_then_in_insertion_order() -> None:
     add("b", 2000)
     add("a", 1000)
     add("c", 2000)
-    assert waiting.next_deadline() == 1000
+    assert waiting._next_deadline() == 1000
     clock.advance("1.5s")
     assert begun == [("a", 1000)]
     clock.advance("1m")
     assert begun == [("a", 1000), ("b", 2000), ("c", 2000)]
-    assert waiting.next_deadline() is None
+    assert waiting._next_deadline() is None
 
 
 def test_cancelled_task_does_not_start_and_has_no_deadline() -> None:
@@ -32,8 +32,8 @@ def test_cancelled_task_does_not_start_and_has_no_deadline() -> None:
     waiting.add(1, ScheduledTask("a", lambda: begun.append("a"), lambda: canceled))
     waiting.add(2, ScheduledTask("b", lambda: begun.append("b"), lambda: False))
     canceled = True
-    assert waiting.next_deadline() == 2
-    waiting.run_due(2)
+    assert waiting._next_deadline() == 2
+    waiting._run_due(2)
     assert begun == ["b"]
 
 
@@ -48,7 +48,7 @@ def test_delivery_is_matched_to_its_task_by_id() -> None:
         assert [waiting.is_scheduled(entry) for entry in entries] == [False, False]
         waiting.add(1, ScheduledTask("1", lambda: None, lambda: False))
         assert [waiting.is_scheduled(entry) for entry in entries] == [True, False]
-        waiting.run_due(1)
+        waiting._run_due(1)
         assert [waiting.is_scheduled(entry) for entry in entries] == [False, False]
 
 

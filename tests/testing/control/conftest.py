@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 def broker() -> Iterator[TestBroker]:
     with TestBroker() as broker:
         yield broker
-        broker.faults.take_unused()  # many tests inspect a fault without triggering it
+        broker.faults._take_unused()  # many tests inspect a fault without triggering it
 
 
 @pytest.fixture

@@ -173,7 +173,7 @@ def test_invalid_publish_reports_the_reason(
 def test_publish_fails_immediately_while_publishers_are_blocked(
     api: ControlClient, broker: TestBroker
 ) -> None:
-    broker.model.flow_control.block("disk", lambda: "an example")
+    broker._model.flow_control.block("disk", lambda: "an example")
     assert "an example" in api.expect_error("POST", "/publish", 409, routing_key="q", body="x")
 
 

@@ -78,7 +78,7 @@ def test_handshake_timeout_does_not_count_as_a_deadline(
     with socket.create_connection((parts.hostname, parts.port), timeout=20) as sock:
         sock.sendall(b"AMQP\x00\x00\x09\x01")
         assert sock.recv(1)
-        assert broker.next_deadline() is not None
+        assert broker._next_deadline() is not None
         assert api.get("/clock")["next_deadline"] is None
         api.expect_error("POST", "/clock/advance_to_next", 409)
 

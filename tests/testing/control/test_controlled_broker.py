@@ -109,10 +109,10 @@ def test_borrowed_server_runs_calls_in_its_loop_and_is_not_closed() -> None:
             server = Server(broker)
             await server.listen("127.0.0.1", 0)
             borrowed = BorrowedServer(server)
-            broker.hosted.append(borrowed)
+            broker._hosted.append(borrowed)
             assert broker.url == f"amqp://guest:guest@{server.url[7:]}/%2F"
             found = await asyncio.to_thread(
-                borrowed.call_in_loop, lambda each: (each, threading.get_ident())
+                borrowed._call_in_loop, lambda each: (each, threading.get_ident())
             )
             assert found == (server, threading.get_ident())
             await asyncio.to_thread(broker.settle, 1.0)

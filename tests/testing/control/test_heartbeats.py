@@ -33,7 +33,7 @@ def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> No
         RawClient(port).open(1) as other,
         RawClient(port).open(1, heartbeat=10) as heartbeat_client,
     ):
-        target.server.call_in_loop(lambda server: send_heartbeats(server, 0.001))
+        target.server._call_in_loop(lambda server: send_heartbeats(server, 0.001))
         received = b""
         while len(received) < 3 * len(HEARTBEAT):
             received += heartbeat_client.socket.recv(len(HEARTBEAT))
@@ -53,7 +53,7 @@ def test_no_heartbeats_are_sent_before_the_connection_is_open(target: Target) ->
         def send_method(self, channel: int, method: MethodRecord) -> None:
             if isinstance(method, spec.ConnectionOpen):
                 target.barrier()  # the broker has now read the heartbeat interval
-                target.server.call_in_loop(lambda server: send_heartbeats(server, 3600))
+                target.server._call_in_loop(lambda server: send_heartbeats(server, 3600))
                 target.barrier()  # the broker has now flushed its output
                 self.socket.setblocking(False)
                 with pytest.raises(BlockingIOError):
@@ -70,13 +70,13 @@ def test_blocked_connection_stays_exempt_from_the_heartbeat_timeout(target: Targ
     port = urlsplit(target.server.url).port
     assert port is not None
     with RawClient(port).open(1, heartbeat=10) as held:
-        target.broker.model.flow_control.block("disk", lambda: "an example")
+        target.broker._model.flow_control.block("disk", lambda: "an example")
         held.send_method(1, spec.BasicPublish("", "q"))
         held.socket.sendall(HEADER_AND_BODY)
         target.barrier()
         with heartbeat_checks_suspended(target.server):
             pass
-        (excuses,) = target.server.call_in_loop(
+        (excuses,) = target.server._call_in_loop(
             lambda server: [each.protocol.heartbeats.paused for each in server.connections]
         )
         assert excuses
@@ -88,7 +88,7 @@ def test_exempt_connection_survives_advancing_the_clock(target: Target) -> None:
         target.manual_clock().advance("1h")
     client.channel()
     assert len(target.broker.vhosts["/"].connections) == 1
-    target.broker.ignores_missed_heartbeats = False
+    target.broker._ignores_missed_heartbeats = False
     target.manual_clock().advance("1h")
     with pytest.raises(pika.exceptions.StreamLostError):
         client.process_data_events(20)

@@ -27,7 +27,7 @@ def clock() -> ManualClock:
 def broker(clock: ManualClock) -> Iterator[TestBroker]:
     with TestBroker(clock=clock) as broker:
         yield broker
-        broker.faults.take_unused()  # many tests inspect a fault without triggering it
+        broker.faults._take_unused()  # many tests inspect a fault without triggering it
 
 
 @pytest.fixture

@@ -119,7 +119,7 @@ def test_port_is_reserved_while_the_broker_is_killed(broker: TestBroker) -> None
 def test_port_is_reserved_as_soon_as_the_server_stops_listening(broker):
     port = urlsplit(broker.url).port
     kill_nowait(broker, keep=True)  # as a fault does
-    broker.hosted[0].call_in_loop(lambda _: None)
+    broker._hosted[0]._call_in_loop(lambda _: None)
     with socket.socket() as other, pytest.raises(OSError, match=address_in_use()):
         other.bind(("127.0.0.1", port))
 
@@ -225,7 +225,7 @@ def test_restart_completes_a_triggered_kill_with_a_data_directory(tmp_path: Path
 
 
 def test_every_connection_supports_faults(broker: TestBroker) -> None:
-    for connection in (broker.connect(), broker.attach("/", "guest")):
+    for connection in (broker.connect(), broker._attach("/", "guest")):
         assert isinstance(connection.delivery_queue, FaultyDeliveryQueue)
         assert isinstance(connection.channel(), FaultyChannel)
 

@@ -26,12 +26,12 @@ from minibroker_client.exceptions import ConnectionLost
 
 def test_server_uses_faulty_sockets(broker: TestBroker, dial: Any) -> None:
     connection = dial()
-    (accepted,) = broker.server.call_in_loop(lambda server: list(server.connections))
+    (accepted,) = broker.server._call_in_loop(lambda server: list(server.connections))
     assert isinstance(accepted, FaultySocket)
     assert isinstance(accepted.transport, FaultyTransport)
     connection.close()
     broker.settle()
-    assert broker.server.call_in_loop(lambda server: len(server.connections)) == 0
+    assert broker.server._call_in_loop(lambda server: len(server.connections)) == 0
 
 
 def test_half_open_socket_is_not_read(
@@ -99,10 +99,10 @@ def test_socket_is_known_when_a_connect_fault_fires(
     found: list[object] = []
     faults.on("connect").call(lambda case: found.append(socket_of(case.connection)))
     dial()
-    (here,) = broker.server.call_in_loop(lambda server: list(server.connections))
+    (here,) = broker.server._call_in_loop(lambda server: list(server.connections))
     local = broker.connect()
     dial()
-    (second,) = broker.server.call_in_loop(lambda server: server.connections - {here})
+    (second,) = broker.server._call_in_loop(lambda server: server.connections - {here})
     assert found == [here, None, second]
     assert [socket_of(each) for each in (here.protocol.model, local)] == [here, None]
 
@@ -111,7 +111,7 @@ def test_native_protocol_clients_use_faulty_sockets(broker: TestBroker, faults: 
     with Client(broker.server.native_url) as connection:
         connection.connect()
         (model,) = broker.vhosts["/"].connections
-        assert [socket_of(model)] == broker.server.call_in_loop(
+        assert [socket_of(model)] == broker.server._call_in_loop(
             lambda server: list(server.connections)
         )
         faults.now().abort()

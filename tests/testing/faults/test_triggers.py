@@ -136,7 +136,7 @@ def test_history_is_bounded(
     assert first == "(1 earlier records omitted)"
     assert "'b'" in second
     assert "'c'" in third
-    faults.forget()
+    faults._forget()
     assert str(faults) == "no fault has fired"
 
 
@@ -167,7 +167,7 @@ def test_clear_releases_confirms_and_publishers(faults: Faults, channel: Channel
     channel.publish("", "q", b"1")
     assert confirms(channel) == [(2, True)]
     assert len(faults.happened) == 1
-    faults.forget()
+    faults._forget()
     assert faults.happened == []
 
 
@@ -410,7 +410,7 @@ def test_cleaning_up_a_virtual_host_keeps_the_faults_of_other_ones(
     channel.publish("", "q", b"2")
     channel.publish("", "q", b"3")
     assert confirms(channel) == [(2, False), (3, True)]
-    assert [each.text[:15] for each in faults.take_unused()] == ["faults.on('get'"]
+    assert [each.text[:15] for each in faults._take_unused()] == ["faults.on('get'"]
     other = broker.at("theirs").connect().channel()
     other.declare_queue("q")
     other.publish("", "q", b"4")

@@ -109,7 +109,7 @@ def test_cleared_fault_is_still_reported(broker):
     broker.faults.on("publish").nack()
     broker.faults.clear()
     assert "never fired" in only(broker)
-    broker.faults.take_unused()
+    broker.faults._take_unused()
 
 
 @pytest.mark.parametrize("end", ["close", "reset"])
@@ -155,5 +155,5 @@ def test_callback_failure_in_a_server_thread_is_reported(broker):
     broker.faults.after(publish=1).call(check)
     with suppress(MiniBrokerClientError), Connection(broker.url) as connection:
         connection.Producer().publish(b"7", routing_key="bills")
-    (unused,) = broker.faults.take_unused()
+    (unused,) = broker.faults._take_unused()
     assert unused.text.startswith("faults.after(publish=1).call(check) raised AssertionError")

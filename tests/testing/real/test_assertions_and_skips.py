@@ -134,7 +134,7 @@ def test_a_dead_letter_that_was_consumed_counts_too(broker: RealBroker, connect:
     broker.assert_dead_lettered("orders", body=b"1", to="dead", times=1)
 
 
-MISSING = ("faults", "save", "fork", "explain", "journey", "lint", "connect", "hosted", "kill")
+MISSING = ("faults", "save", "fork", "explain", "journey", "lint", "connect", "recorder", "kill")
 
 
 @pytest.mark.parametrize("name", MISSING)

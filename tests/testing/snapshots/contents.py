@@ -23,7 +23,7 @@ def contents(broker: Broker) -> dict[str, Any]:
     """Return a broker's durable and transient state, with times relative to its clock."""
     now = broker.clock.now()
     found: dict[str, Any] = {
-        "limits": repr(broker.model.limits),
+        "limits": repr(broker._model.limits),
         "users": list(map(repr, broker.users.by_name.values())),
         "deadlines": [timer.when - now for timer in broker.timers if timer.when is not None],
     }

@@ -179,11 +179,11 @@ def test_restored_messages_count_toward_the_memory_limit(
     restored.connect().channel().purge_queue("q")
     assert restored.memory_used == 10 + 4 * 400
     full = fork(memory_limit=1000, blocked_timeout=0)
-    assert full.model.alarm is not None
-    assert full.model.alarm.active
+    assert full._model.alarm is not None
+    assert full._model.alarm.active
     apply(full, take(Broker(clock=ManualClock())))
     assert full.memory_used == 0
-    assert not full.model.alarm.active
+    assert not full._model.alarm.active
 
 
 def test_restored_deadlines_fire_with_the_system_clock(

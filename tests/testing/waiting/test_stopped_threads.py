@@ -116,7 +116,7 @@ def test_wait_for_a_server_times_out_while_holding_the_broker_lock(monkeypatch) 
     monkeypatch.setattr("minibroker.testing.faults.kill.SERVER_REPLY_TIMEOUT", 0.01)
     with TestBroker() as broker:
         server = broker.server
-        with broker.model.lock:
+        with broker._model.lock:
             server.call_soon(lambda _: broker.published())  # the query needs the broker lock
             began = time.monotonic()
             with pytest.raises(AssertionError, match="is not responding"):

@@ -28,7 +28,7 @@ def test_methods_without_a_reply_are_processed(broker: TestBroker) -> None:
         channel.queue_declare("q")
         for number in range(1, 21):
             channel.basic_publish("", "q", bytes(200_000))
-            wait_until_read(broker.hosted)
+            wait_until_read(broker._hosted)
             assert broker.vhosts["/"].queues["q"].message_count == number
 
 
@@ -39,8 +39,8 @@ def test_client_disconnect_is_processed(broker: TestBroker) -> None:
         client.sendall(b"AMQP\x00\x00\x09\x01")
         assert client.recv(1)
         client.close()
-        wait_until_read(broker.hosted)
-        assert broker.server.call_in_loop(lambda server: len(server.connections)) == 0
+        wait_until_read(broker._hosted)
+        assert broker.server._call_in_loop(lambda server: len(server.connections)) == 0
 
 
 def test_an_unacked_delivery_is_not_waited_for(broker: TestBroker) -> None:
@@ -50,7 +50,7 @@ def test_an_unacked_delivery_is_not_waited_for(broker: TestBroker) -> None:
         channel.basic_publish("", "q", b"1")
         channel.basic_get("q")
         start = time.monotonic()
-        wait_until_read(broker.hosted, timeout=60)
+        wait_until_read(broker._hosted, timeout=60)
         assert time.monotonic() - start < 30
         broker.assert_queue("q", unacked=1)
 
@@ -62,7 +62,7 @@ def test_client_with_paused_reading_is_skipped(broker: TestBroker) -> None:
     broker.faults.now().half_open()
     channel.basic_publish("", "q", b"1")
     start = time.monotonic()
-    wait_until_read(broker.hosted, timeout=60)
+    wait_until_read(broker._hosted, timeout=60)
     assert time.monotonic() - start < 30
     broker.assert_queue("q", ready=0)
     broker.faults.now().abort()
@@ -76,13 +76,13 @@ def test_wait_times_out_while_holding_the_broker_lock(broker: TestBroker) -> Non
         channel.queue_declare("q")
         with broker.vhosts["/"].lock:
             channel.basic_publish("", "q", b"1")
-            wait_until_read(broker.hosted, timeout=0.05)
+            wait_until_read(broker._hosted, timeout=0.05)
         broker.assert_queue("q", ready=1)
 
 
 def test_closed_servers_are_skipped(broker: TestBroker) -> None:
     broker.server.close()
-    wait_until_read(broker.hosted)
+    wait_until_read(broker._hosted)
 
 
 @requires("readable listening sockets in its event loop")
@@ -92,23 +92,23 @@ def test_client_that_is_not_yet_accepted_is_waited_for(broker: TestBroker) -> No
         return has_unread(server)
 
     clients: list[socket.socket] = []
-    assert not broker.server.call_in_loop(has_unread)
-    assert broker.server.call_in_loop(connect)
-    wait_until_read(broker.hosted)
-    assert broker.server.call_in_loop(lambda server: len(server.connections)) == 1
+    assert not broker.server._call_in_loop(has_unread)
+    assert broker.server._call_in_loop(connect)
+    wait_until_read(broker._hosted)
+    assert broker.server._call_in_loop(lambda server: len(server.connections)) == 1
     clients[0].close()
 
 
 @pytest.fixture
 def publish_unread(broker: TestBroker, monkeypatch: pytest.MonkeyPatch) -> Iterator[Publish]:
-    """Yield a publish function whose data stays unread until the server's next `call_in_loop`.
+    """Yield a publish function whose data stays unread until the server's next `_call_in_loop`.
 
     This simulates a busy machine.
     """
     server, called = broker.server, threading.Event()
-    call_in_loop = server.call_in_loop
+    call_in_loop = server._call_in_loop
     monkeypatch.setattr(
-        server, "call_in_loop", lambda *arguments: (called.set(), call_in_loop(*arguments))[1]
+        server, "_call_in_loop", lambda *arguments: (called.set(), call_in_loop(*arguments))[1]
     )
     connection = pika.BlockingConnection(pika.URLParameters(broker.url))
     channel = connection.channel()
@@ -142,7 +142,7 @@ def test_fault_does_not_affect_data_sent_before_it(
     [
         lambda faults: bool(faults.happened),
         lambda faults: not faults.not_happened,
-        lambda faults: not faults.take_unused(),
+        lambda faults: not faults._take_unused(),
         lambda faults: "drop_message" in str(faults),
         lambda faults: faults.clear() or faults.count == 1,
     ],

@@ -172,7 +172,7 @@ def test_handler_runs_twice_around_a_kill(broker):
 def test_earlier_deliveries_are_acked_and_later_ones_are_not_handled(broker):
     with worker(broker, with_pika) as calls:
         broker.faults.after(delivery=2).abort()
-        with broker.model.lock:
+        with broker._model.lock:
             publish(broker, b"1", b"2", b"3")
         broker.settle(TIMEOUT)
         assert calls == [(b"1", False), (b"2", False), (b"2", True), (b"3", True)]
@@ -197,7 +197,7 @@ def test_fault_waits_for_a_handler_that_is_busy_with_an_earlier_delivery(broker,
     monkeypatch.setattr(deferred, "GRACE", 0)
     with worker(broker, with_pika, work_slowly) as calls:
         broker.faults.after(delivery=2).close_channel(406)
-        with broker.model.lock:
+        with broker._model.lock:
             publish(broker, b"1", b"2")
         broker.settle(TIMEOUT)
         assert calls == [(b"1", False), (b"2", False), (b"2", True)]

@@ -119,7 +119,7 @@ def test_blocked_publisher_is_notified(
     faults.after(publish=1).block("5s")
     client.publish(b"1")
     thread, seen = start(lambda: client.publish(b"2"))
-    wait_until(lambda: broker.server.call_in_loop(is_blocked))
+    wait_until(lambda: broker.server._call_in_loop(is_blocked))
     clock.advance("4s")
     assert (bodies(broker), seen) == ([b"1"], [])
     clock.advance("1s")
