@@ -17,10 +17,9 @@ from ..common.delivery_index import DeliveryIndex
 from ..common.real_time import monotonic
 from ..errors import MiniBrokerError
 from ..model.channel import Channel
-from ..model.connection import Event
+from ..model.connection import Event, WaitableConnection
 from ..model.events import Cancelled, Confirmed, Returned
 from ..model.queues import Consumer, Entry
-from .local import LocalConnection
 
 POLL_INTERVAL = 0.01
 """Seconds between a waiting thread's checks of whether another thread has handled its confirm."""
@@ -42,7 +41,7 @@ class DeliveryReader:
 
     def __init__(
         self,
-        connection: LocalConnection,
+        connection: WaitableConnection,
         handle_event: Callable[[Event], None],
         translate_error: Callable[[MiniBrokerError], Exception],
     ) -> None:

@@ -11,7 +11,7 @@ from typing import ClassVar, Self
 from ..common.time_slices import run_in_slices
 from ..errors import AMQPError, ConnectionForced
 from ..model.access import UNRESTRICTED, Access
-from ..model.connection import Connection, Event
+from ..model.connection import Event, WaitableConnection
 from ..model.queues import Entry
 from ..model.vhost import VHost
 
@@ -23,7 +23,7 @@ wait.
 """
 
 
-class LocalConnection(Connection):
+class LocalConnection(WaitableConnection):
     """A connection to an in-process broker, as returned by `Broker.connect`.
 
     The connection is thread-safe. Use it as a context manager, or call `close` when you are done

@@ -582,7 +582,11 @@ class Channel:
     def _publish_confirmed(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> int:
-        """Enqueue a message and confirm it, either immediately or once it is on disk."""
+        """Enqueue a message and confirm it, either immediately or once it is on disk.
+
+        A `Connection.channel_type` whose queues are stored elsewhere overrides this method. It must
+        advance `published`, call `_enqueue_or_return`, and eventually send `Confirmed`.
+        """
         self.published = tag = self.published + 1
         if len(queues) == 1:
             accepted = queues[0].push(message)

@@ -53,7 +53,7 @@ class Connection:
     """A connection to one virtual host. Thread-safe: client calls acquire the broker lock."""
 
     channel_type: type[Channel] = Channel
-    """The class that `channel` instantiates. The test kit substitutes an instrumented subclass."""
+    """The class that `channel` instantiates. The test kit and backends substitute a subclass."""
     is_local: ClassVar[bool] = False
     """Whether publishers are in this process, and so may modify objects after publishing them."""
 
@@ -281,3 +281,17 @@ class Connection:
         for name, queue in self.exclusive_queues.items():
             assert self.vhost.queues.get(name) is queue, f"{name!r} is not a queue any more"
             assert queue.owner is self, f"{name!r} belongs to another connection"
+
+
+class WaitableConnection(Connection):
+    """A connection whose client runs in this process, and blocks until the delivery queue fills."""
+
+    @abstractmethod
+    def wait(self, timeout: float | None = None) -> None:
+        """Block until a delivery or event is queued. Raises `TimeoutError` after `timeout`."""
+
+    @abstractmethod
+    def wait_until(
+        self, condition: Callable[[], bool], seconds: float, *, may_commit: bool = True
+    ) -> None:
+        """Let pending confirms arrive, and wait at most `seconds` for `condition` to hold."""

@@ -1,7 +1,7 @@
 """The interfaces through which the model reports durable changes and waits for their commit.
 
-`minibroker.storage` implements all of them. The client's backends implement the two that a channel
-uses. Queues and delayed exchanges report to the stores in `queues.store` and `exchanges.store`.
+`minibroker.storage` implements all of them. Queues and delayed exchanges report to the stores in
+`queues.store` and `exchanges.store`.
 
 The interfaces are plain base classes, and mypy checks that their abstract methods are implemented.
 The metaclass of `ABC` or `Protocol` would add a Python call to `isinstance`, which every commit

@@ -4,7 +4,7 @@ This module and `file`, which builds on it, are the client's link to `minibroker
 
 `memory://name` shares one broker per name within the process. The first connection creates it, and
 it is discarded when the last connection closes. A connection that was given a `Broker` uses that
-broker and leaves it open. `MemoryConnection.handle_error` converts all broker errors to client
+broker and leaves it open. `ModelConnection.handle_error` converts all broker errors to client
 exceptions, and closes the channel or connection as RabbitMQ would.
 """
 
@@ -34,7 +34,7 @@ from minibroker.errors import (
 )
 from minibroker.model import method_table as methods
 from minibroker.model.channel import Channel
-from minibroker.model.connection import Event
+from minibroker.model.connection import Event, WaitableConnection
 from minibroker.model.events import Blocked, Cancelled, ChannelClosed, Confirmed, Unblocked
 from minibroker.model.queues import Entry
 from minibroker.wire.amqp.spec import ConfirmSelect, MethodRecord
@@ -67,15 +67,15 @@ STORAGE_RETRY_DELAY = 0.05
 """Seconds between the attempts of a call that waits for the data directory."""
 
 
-class MemoryConnection:
-    """A transport `Connection` to an in-process broker.
+class ModelConnection:
+    """A transport `Connection` to a broker model in this process: a broker's, or a backend's.
 
     Only one thread at a time may drain it. Any number of threads may publish and wait for confirms.
     """
 
     def __init__(
         self,
-        inner: LocalConnection,
+        inner: WaitableConnection,
         address: Address,
         release: Release | None,
         write_out: Callable[[], str | None] | None = None,
@@ -151,44 +151,6 @@ class MemoryConnection:
         elif found is not None:
             self._dispatch(found)
 
-    # -- Event loop support
-
-    def add_wake_callback(self, wake: Callable[[], None]) -> None:
-        """Register `wake` to be called when an event may have arrived.
-
-        Any thread may call it, under the broker's lock. From then on, use `dispatch_one` instead of
-        `drain`.
-        """
-        self.inner.add_wake_callback(wake)
-
-    def when_unblocked(self, callback: Callable[[], None]) -> str | None:
-        """Register a callback for the end of flow control, and return the reason for blocking.
-
-        The callback runs once, under the broker's lock. If the broker is not blocked, or waiting
-        cannot help (`publish` then raises the reason), this returns `None` and registers nothing.
-        """
-        model = self.inner.vhost.broker
-        try:
-            with model.lock:
-                if not model.flow_control.should_wait:
-                    return None
-                model.flow_control.call_when_unblocked(callback)
-                return model.flow_control.detail
-        except MiniBrokerError as error:
-            raise self.handle_error(error, "basic.publish") from error
-
-    def refill_send_budget(self, room: int) -> None:
-        """Allow `room` more bytes of deliveries, after earlier deliveries were dispatched."""
-        with self.inner.vhost.lock:
-            self.inner.refill_send_budget(room)
-
-    @property
-    def blocked(self) -> str | None:
-        """The reason why the broker is blocking publishers, or `None` if it is not."""
-        model = self.inner.vhost.broker
-        with model.lock:
-            return model.flow_control.detail if model.flow_control.blocked else None
-
     def dispatch_one(self) -> bool:
         """Dispatch one delivery or event. Returns `False` if none is queued."""
         if not self.inner.delivery_queue:
@@ -250,10 +212,52 @@ class MemoryConnection:
                 raise exceptions.OperationalError(str(error)) from error
 
 
+class MemoryConnection(ModelConnection):
+    """A transport `Connection` to an in-process broker, which can also wake an event loop."""
+
+    inner: LocalConnection
+
+    def add_wake_callback(self, wake: Callable[[], None]) -> None:
+        """Register `wake` to be called when an event may have arrived.
+
+        Any thread may call it, under the broker's lock. From then on, use `dispatch_one` instead of
+        `drain`.
+        """
+        self.inner.add_wake_callback(wake)
+
+    def when_unblocked(self, callback: Callable[[], None]) -> str | None:
+        """Register a callback for the end of flow control, and return the reason for blocking.
+
+        The callback runs once, under the broker's lock. If the broker is not blocked, or waiting
+        cannot help (`publish` then raises the reason), this returns `None` and registers nothing.
+        """
+        model = self.inner.vhost.broker
+        try:
+            with model.lock:
+                if not model.flow_control.should_wait:
+                    return None
+                model.flow_control.call_when_unblocked(callback)
+                return model.flow_control.detail
+        except MiniBrokerError as error:
+            raise self.handle_error(error, "basic.publish") from error
+
+    def refill_send_budget(self, room: int) -> None:
+        """Allow `room` more bytes of deliveries, after earlier deliveries were dispatched."""
+        with self.inner.vhost.lock:
+            self.inner.refill_send_budget(room)
+
+    @property
+    def blocked(self) -> str | None:
+        """The reason why the broker is blocking publishers, or `None` if it is not."""
+        model = self.inner.vhost.broker
+        with model.lock:
+            return model.flow_control.detail if model.flow_control.blocked else None
+
+
 class MemoryChannel(ReleasedMethods):
     """A `TransportChannel` that wraps a channel of an in-process broker."""
 
-    def __init__(self, connection: MemoryConnection, inner: Channel, listener: Listener) -> None:
+    def __init__(self, connection: ModelConnection, inner: Channel, listener: Listener) -> None:
         self.connection = connection
         self.inner = inner
         self.listener = listener
@@ -483,7 +487,7 @@ class PersistentChannel(MemoryChannel):
 
     def __init__(
         self,
-        connection: MemoryConnection,
+        connection: ModelConnection,
         inner: Channel,
         listener: Listener,
         write_out: Callable[[], str | None],

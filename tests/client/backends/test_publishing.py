@@ -335,6 +335,14 @@ def test_a_delayed_message_is_confirmed_when_the_backend_has_it(
     assert [each.outgoing.delay for each in backend.queues["q"]] == [500]
 
 
+def test_a_delayed_message_that_reaches_no_queue_is_confirmed(confirming: FakeClient) -> None:
+    channel = confirming.channel
+    channel.call(ExchangeDeclare("e", "x-delayed-message", arguments={"x-delayed-type": "fanout"}))
+    confirming.publish("q", b"batched")
+    number = channel.publish("e", "", b"", channel.properties({"headers": {"x-delay": 500}}))
+    assert channel.answer(number)
+
+
 def test_a_body_over_the_backends_limit_is_rejected_before_it_is_sent(
     open_client: OpenClient,
 ) -> None:

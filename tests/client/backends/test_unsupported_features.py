@@ -11,6 +11,7 @@ from minibroker.wire.amqp.spec import QueueDeclare, TxSelect
 from minibroker_client import exceptions
 from minibroker_client.backends.core.unsupported import check_consumer, check_queue
 from minibroker_client.remote import Features
+from minibroker_client.transport.event_sources import event_source
 
 from .fake import FEATURES
 
@@ -112,3 +113,7 @@ def test_a_feature_that_this_backend_lacks_is_rejected(open_client: OpenClient) 
 def test_a_passive_declaration_ignores_unsupported_arguments(client: FakeClient) -> None:
     found = client.channel.call(QueueDeclare("q", passive=True, arguments={"x-expires": 1}))
     assert found.queue == "q"
+
+
+def test_a_backend_does_not_offer_to_wake_an_event_loop(client: FakeClient) -> None:
+    assert event_source(client.connection, lambda: None) is None

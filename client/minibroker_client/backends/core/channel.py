@@ -11,12 +11,10 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias, cast
+from typing import Any, TypeAlias
 
-from minibroker.broker.local import LocalConnection
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
-from minibroker.model.journal import AbstractCommitter, ChannelJournal
 from minibroker.model.message import Message
 from minibroker.model.queues import Entry
 from minibroker.wire.amqp import spec
@@ -25,7 +23,7 @@ from minibroker.wire.properties import Properties
 from ... import exceptions
 from ...exceptions import NotPublished
 from ...transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
-from ...transport.memory import MemoryChannel, MemoryConnection, to_client_error
+from ...transport.memory import MemoryChannel, ModelConnection, to_client_error
 from .connection import RemoteConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
 from .fetch_scheduler import MIN_POLL_INTERVAL
@@ -50,31 +48,6 @@ class LastTimedPublish(threading.local):
     publish: tuple[int, Deadline] | None = None
 
 
-class RemoteJournal(ChannelJournal, AbstractCommitter):
-    """A channel journal that records nothing, and keeps the model from confirming publishes."""
-
-    def __init__(self) -> None:
-        self.committer = self
-        self.confirms = {}
-        self.bytes_left = 0
-
-    @property
-    def has_work(self) -> bool:
-        """Always false: the connection tracks the pending publishes."""
-        return False
-
-    @property
-    def failed(self) -> bool:
-        """Always false: the connection reports backend errors."""
-        return False
-
-    def wait(self) -> None:
-        """Do nothing: only transactions wait for a commit, and backends do not support them."""
-
-    def notify_work(self) -> None:
-        """Do nothing: the connection sends confirms once the backend has the messages."""
-
-
 class RemoteChannel(MemoryChannel):
     """A `TransportChannel` on a backend connection, with that connection's thread safety."""
 
@@ -91,7 +64,6 @@ class RemoteChannel(MemoryChannel):
         self._polls_topology = features.refresh > 0
         self._timed_calls = connection.timed_calls
         self._last_timed = LastTimedPublish()
-        inner.journal = self._journal = RemoteJournal()
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Continue the delivery tags of a lost channel, and requeue its connection's leases."""
@@ -227,7 +199,7 @@ class RemoteChannel(MemoryChannel):
     ) -> int:
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
         remote = self.remote
-        first = len(remote.writes.puts)
+        first = remote.writes.publish_start = len(remote.writes.puts)
         try:
             number = super().publish(exchange, key, body, properties, mandatory)
         except BaseException:  # the message goes to all of its queues or to none
@@ -235,7 +207,6 @@ class RemoteChannel(MemoryChannel):
             raise
         end = len(remote.writes.puts)
         if end > first:
-            self._journal.confirms.clear()
             remote.writes.publishes.append(PendingPublish(self.inner, number, first, end))
         return number
 
@@ -472,7 +443,7 @@ class RemoteChannel(MemoryChannel):
             self.call_model("channel.close", self._update_registration)
 
 
-class RemoteTransportConnection(MemoryConnection):
+class RemoteTransportConnection(ModelConnection):
     """A transport `Connection` to a backend.
 
     Only one thread at a time may drain it. Publishing is thread-safe.
@@ -481,10 +452,9 @@ class RemoteTransportConnection(MemoryConnection):
     reader: TimedReader
 
     def __init__(self, remote: RemoteConnection, address: Address) -> None:
-        inner = cast("LocalConnection", remote)  # not one, but it has all the members that are used
-        super().__init__(inner, address, None)
+        super().__init__(remote, address, None)
         self.remote = remote
-        self.reader = TimedReader(inner, self._dispatch, partial(self.handle_error, method=""))
+        self.reader = TimedReader(remote, self._dispatch, partial(self.handle_error, method=""))
         self.timed_calls = TimedCalls(remote)
         self.ack_window = int(address.options.get("ack_window") or 0)
         """The number of acks that may be held briefly and sent as one batch."""

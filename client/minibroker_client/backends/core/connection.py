@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 
 from minibroker.errors import AMQPError, ConnectionForced
 from minibroker.model.broker_model import BrokerModel
-from minibroker.model.connection import Connection
+from minibroker.model.connection import WaitableConnection
 from minibroker.model.locks import BrokerLock, InheritedLock
 
 from .driver import (
@@ -37,7 +37,7 @@ from .renewer import LeaseRenewer
 from .shared import wall_clock
 from .topology_cache import TopologyCache
 from .vhost import PROFILE, RemoteVHost
-from .write_batch import WriteBatch
+from .write_batch import BatchingChannel, WriteBatch
 
 T = TypeVar("T")
 _inherited: list[Driver] = []
@@ -46,12 +46,13 @@ parent's connection when its client is garbage-collected.
 """
 
 
-class RemoteConnection(Connection):
+class RemoteConnection(WaitableConnection):
     """A connection of the broker's model whose queues are stored in a backend. Thread-safe.
 
     Only one thread at a time may drain it.
     """
 
+    channel_type = BatchingChannel
     vhost: RemoteVHost
 
     def __init__(self, driver: Driver, vhost: str) -> None:

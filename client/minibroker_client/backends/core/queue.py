@@ -104,7 +104,6 @@ class RemoteQueue(BaseQueue):
 
     def push(self, message: Message) -> bool:
         """Add a message to the pending puts. A rejection is only detected when they are flushed."""
-        message.position = -1  # defers the confirm, as for a write to the append-only log
         self.remote.writes.puts.append(self.outgoing(message, self.remote.vhost.delay))
         return True
 

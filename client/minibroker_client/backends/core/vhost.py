@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from minibroker.errors import ResourceLocked
 from minibroker.model.arguments import (
@@ -69,7 +69,6 @@ class RemoteDelayedExchange(DelayedExchange):
         if not self.would_hold(message):
             return False
         self.vhost.release_delayed(self, message, with_delay_negated(message))
-        message.position = -1  # its confirm must wait for the routed copies
         return True
 
 
@@ -176,11 +175,13 @@ class RemoteVHost(VHost):
         elif parsed[1] not in self.queues:
             declaration = decode_queue(parsed[1], value, self.name)
             owner = (
-                OtherConnection(*decode_owner(parsed[1], value)) if declaration.exclusive else None
+                OtherConnection(self, *decode_owner(parsed[1], value))
+                if declaration.exclusive
+                else None
             )
             self._register_levels(declaration)
             settings = parse_queue(declaration, self.profile)
-            queue = self.install_queue(declaration, settings, cast("Connection", owner), None)
+            queue = self.install_queue(declaration, settings, owner, None)
             if owner is not None:
                 self.owned_by_others[queue] = owner
 
@@ -194,7 +195,7 @@ class RemoteVHost(VHost):
 
     def backend_queue_names(self) -> set[str]:
         """Return the backend queue names of all declared queues."""
-        queues = cast("Iterable[RemoteQueue]", self.queues.values())
+        queues = [each for each in self.queues.values() if isinstance(each, RemoteQueue)]
         return {level for queue in queues for level in queue.levels}
 
     def keys_of_queue(self, name: str) -> list[str]:
@@ -379,14 +380,14 @@ class RemoteVHost(VHost):
             self.delay = 0
 
 
-class OtherConnection:
+class OtherConnection(Connection):
     """A placeholder for the other client's connection that owns an exclusive queue."""
 
-    def __init__(self, owner_id: str, is_registered: bool) -> None:
+    def __init__(self, vhost: VHost, owner_id: str, is_registered: bool) -> None:
+        super().__init__(vhost)
         self.id = owner_id
         self.is_registered = is_registered
         """Whether the owner has a record in the client registry while it is alive."""
-        self.exclusive_queues: dict[str, BaseQueue] = {}
 
 
 def _creation_order(key: str) -> tuple[int, str]:

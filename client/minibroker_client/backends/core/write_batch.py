@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from minibroker.errors import AMQPError, PreconditionFailed
 from minibroker.model.channel import Channel
 from minibroker.model.events import Confirmed
+from minibroker.model.message import Message
+from minibroker.model.queues import BaseQueue
 
 from .dead_letters import PendingDeadLetter, handle_refusals
 from .driver import (
@@ -44,6 +46,28 @@ class PendingPublish(NamedTuple):
     end: int
 
 
+class BatchingChannel(Channel):
+    """A channel of the model whose publishes are confirmed when the `WriteBatch` is flushed."""
+
+    __slots__ = ()
+
+    connection: RemoteConnection
+
+    def _publish_confirmed(
+        self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
+    ) -> int:
+        self.published = number = self.published + 1
+        if len(queues) == 1:
+            queues[0].push(message)
+            return number
+        self._enqueue_or_return(message, queues, mandatory)
+        writes = self.connection.writes
+        # A delayed exchange has already added its puts, while the message was being routed.
+        if not queues and len(writes.puts) == writes.publish_start:
+            self.connection.send(Confirmed(self, number, False, True))
+        return number
+
+
 class WriteBatch:
     """The pending writes of one connection. The connection's lock protects the lists."""
 
@@ -60,6 +84,8 @@ class WriteBatch:
         """The leases that the next `flush` requeues."""
         self.publishes: list[PendingPublish] = []
         """The publishes that `puts` belong to."""
+        self.publish_start = 0
+        """The length of `puts` before the current publish was routed."""
         self._write_ack = driver.write_ack if isinstance(driver, AckWriter) else driver.ack
         self._queue_location = (
             driver.queue_location if isinstance(driver, SupportsQueueLocation) else str
