@@ -194,6 +194,7 @@ class Address:
         options: The transport options.
         broker: An in-process broker to connect to instead of a URL.
         password_function: The function that returned `password`, if the connection has one.
+        has_alternates: The connection has other URLs to fail over to.
     """
 
     transport: str
@@ -214,6 +215,8 @@ class Address:
     """The in-process broker, if the connection was given one instead of a URL."""
     password_function: Callable[[], str] | None = field(default=None, repr=False, compare=False)
     """Returns the current password, for a transport that can replace an expiring one."""
+    has_alternates: bool = field(default=False, compare=False)
+    """Whether other URLs can be tried. If so, connecting to a read-only server must fail."""
 
     @property
     def is_shared_directory(self) -> bool:

@@ -80,9 +80,16 @@ class Database:
                 read_preference=self.pymongo.ReadPreference.PRIMARY,
             )
             self.call(self.client.admin.command, "ping")
+            if address.has_alternates:
+                self._check_writable()
         except BaseException:
             self.close()
             raise
+
+    def _check_writable(self) -> None:
+        # With `directConnection`, pymongo also accepts a secondary, and reads from it.
+        if not self.call(self.client.admin.command, "hello").get("isWritablePrimary", True):
+            raise DriverError("MongoDB: the server is not the primary of its replica set")
 
     def collection(self, name: object) -> Any:
         """Return the named collection. Raises `ValueError` for an invalid name."""

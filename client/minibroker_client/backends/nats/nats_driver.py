@@ -89,7 +89,12 @@ class NatsDriver:
 
     async def _open(self, address: Address, login: dict[str, Any]) -> None:
         await self._wire.open(address, login)
-        await self._wire.check_jetstream()
+        # A cluster that has no leader may not reply at all, which must not delay a failover.
+        seconds = (address.connect_timeout or None) if address.has_alternates else None
+        try:
+            await asyncio.wait_for(self._wire.check_jetstream(), seconds)
+        except TimeoutError:
+            raise DriverError(f"NATS: JetStream did not respond within {seconds} s") from None
         await self.topology.open(self._streams.replicas, self._streams.max_bytes)
 
     def _call(self, coroutine: Coroutine[Any, Any, T]) -> T:

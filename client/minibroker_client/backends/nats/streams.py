@@ -40,9 +40,11 @@ MAX_STREAM_NAME_LENGTH = 200
 """The longest stream name to use. Servers accept 255 characters and use the name for
 a directory.
 """
-TEMPORARY_ERRORS = frozenset({10002, 10008, 10023, 10028, 10047, 10077})
-"""The error codes for a temporarily unavailable cluster, and for a full account, server, memory
-store, disk or stream. Source: nats-server, server/errors.json.
+JETSTREAM_UNAVAILABLE = 10008
+"""The error code of a server whose JetStream cluster is temporarily unavailable."""
+TEMPORARY_ERRORS = frozenset({10002, 10023, 10028, 10047, 10077})
+"""The error codes for a full account, server, memory store, disk or stream. Source: nats-server,
+server/errors.json.
 """
 RETRY_DELAYS = (0.1, 0.25, 0.5, 1.0)
 """Seconds to wait before each retry while a stream elects a new leader."""
@@ -310,6 +312,8 @@ class Streams:
                 try:
                     parse_api_reply(answer, "publish")
                 except APIError as error:
+                    if error.err_code == JETSTREAM_UNAVAILABLE:
+                        raise
                     refused.append(Refused(index, str(error), error.err_code in TEMPORARY_ERRORS))
         return refused
 

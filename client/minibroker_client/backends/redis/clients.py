@@ -14,7 +14,7 @@ from typing import Any
 from ...transport.base import Address
 from ...transport.dialling import tls_files
 from ..core.driver import DriverError
-from .errors import moved_to
+from .errors import is_denied, is_full, moved_to, rejects_all_writes
 
 PORT = 6379
 SENTINEL_PORT = 26379
@@ -48,15 +48,38 @@ def create_client(redis: Any, address: Address, reply_timeout: float | None = No
     return redis.Redis(host=host, port=address.port or PORT, **settings)
 
 
-def is_in_cluster(redis: Any, client: Any) -> bool:
-    """Return whether the server is part of a Redis Cluster."""
+def server_properties(redis: Any, client: Any) -> dict[str, Any]:
+    """Return the reply to HELLO, which no ACL forbids. It has the server's `mode` and `role`."""
     try:
         reply = client.execute_command("HELLO")
     except redis.ResponseError:  # some Redis-compatible servers lack HELLO
-        return False
-    if not isinstance(reply, dict):
-        reply = dict(zip(reply[::2], reply[1::2], strict=False))
-    return reply.get(b"mode", reply.get("mode")) in {b"cluster", "cluster"}
+        return {}
+    pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=False)
+    return {_decoded(name): _decoded(value) for name, value in pairs}
+
+
+def _decoded(value: Any) -> Any:
+    return value.decode(errors="replace") if isinstance(value, bytes) else value
+
+
+def check_writable(redis: Any, client: Any, topology_key: str, role: str | None) -> None:
+    """Raise an error if the server rejects all writes. A full server passes: it can be drained.
+
+    A replica may be writable and a master may not, so this tries writes that change nothing. The
+    role decides only if the user may run neither of them.
+    """
+    # No topology entry has an empty key, and the ID 0-0 is invalid.
+    for command in (("HDEL", topology_key, ""), ("XADD", topology_key, "0-0", "", "")):
+        try:
+            client.execute_command(*command)
+        except redis.ResponseError as error:
+            if rejects_all_writes(error):
+                raise
+            if is_denied(error) or is_full(error):
+                continue
+        return
+    if role == "replica":
+        raise DriverError("Redis: the server is a replica")
 
 
 def with_hash_tag(prefix: str) -> str:

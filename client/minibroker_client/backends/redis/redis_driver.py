@@ -31,7 +31,14 @@ from ..core.shared import group_by_queue, import_optional, in_batches, lease_opt
 from ..core.topology import entity_key
 from ..core.transport import RemoteTransport
 from .acks import AckConnection, AckTarget
-from .clients import PORT, create_client, is_in_cluster, slot_owner, with_hash_tag
+from .clients import (
+    PORT,
+    check_writable,
+    create_client,
+    server_properties,
+    slot_owner,
+    with_hash_tag,
+)
 from .errors import OUT_OF_MEMORY_REASON, is_denied, is_full, is_missing_group, is_unusable_key
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import Layout, StreamLayout, choose_layout
@@ -98,8 +105,12 @@ class RedisDriver:
     def _connect(self, address: Address) -> Any:
         # A frozen server still accepts connections, so `connect_timeout` also covers a reply.
         with closing(create_client(self.redis, address, address.connect_timeout)) as probe:
-            if self._call(is_in_cluster, self.redis, probe):
+            server = self._call(server_properties, self.redis, probe)
+            if server.get("mode") == "cluster":
                 address = self._cluster_node(probe, address)
+            elif address.has_alternates:
+                key = f"{self.prefix}:facts"
+                self._call(check_writable, self.redis, probe, key, server.get("role"))
         return create_client(self.redis, address)
 
     def _cluster_node(self, client: Any, address: Address) -> Address:
