@@ -198,7 +198,7 @@ class Channel:
         while state is not lifecycle.state:  # repeat if another thread has changed it meanwhile
             state = lifecycle.state
             raw = self.current = cast("TransportChannel", lifecycle.transport)
-            self._window = lifecycle.batch_size or self.client._engine.confirm_window
+            self._window = lifecycle.batch_size or self.client._engine.settings.confirm_window
             self.send = self._choose_send(state)
             if state is _FAILED:
                 self.ack = partial(self._reopen_and_call, "ack")

@@ -6,11 +6,12 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, suppress
-from functools import cache
+from functools import cache, partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Protocol
 from uuid import NAMESPACE_OID, uuid4, uuid5
 
+from .blocking.retry import RetryPolicy
 from .channel import Channel
 from .exchange import Exchange
 from .message import Message
@@ -159,10 +160,11 @@ def maybe_declare(
     if isinstance(channel, Channel) and _is_declared(entity, channel):
         return False  # Checked first to avoid the copy that `bind` makes.
     bound = entity.bind(entity.channel if channel is None else channel)
-    once = _declare_once
     if retry:
-        once = bound.channel.client.ensure(bound, _declare_once, **retry_policy)
-    declared = once(bound)
+        engine, policy = bound.channel.client._engine, RetryPolicy.of(retry_policy)
+        declared: bool = engine.call_by_policy(bound, partial(_declare_once, bound), policy)
+    else:
+        declared = _declare_once(bound)
     entity.name = bound.name
     return declared
 

@@ -21,14 +21,13 @@ from minibroker.common.urls import is_url
 
 from .blocking.attributes import Parameter, default_port, default_user
 from .blocking.connection_pool import ChannelPool, ConnectionPool
-from .blocking.engine import Engine, Lifecycle, is_open
+from .blocking.engine import Engine, is_open
 from .blocking.reconnecting_channel import open_channel
-from .blocking.retry import RetryPolicy
+from .blocking.retry import NO_JITTER, ONE_SECOND, RetryPolicy
 from .channel import Channel, maybe_channel
 from .consumer import Consumer
-from .exceptions import ConnectionLost, MiniBrokerClientError
+from .exceptions import ConnectionLost, InternalError, MiniBrokerClientError
 from .lifecycle.connection import ConnectionState
-from .lifecycle.policy import BLOCKING
 from .lifecycle.reconnect import (
     FAILOVER_STRATEGIES,
 )
@@ -36,8 +35,9 @@ from .lifecycle.steps import run
 from .outbox.offline import OFFLINE
 from .producer import Producer
 from .queue import Queue
-from .settings.options import checked_options, with_shared_defaults
 from .settings.parameters import MASK, QUERY_PARTS, URL_PARTS, Parameters, Password, destinations
+from .settings.records import FOREGROUND, LIMITS, ONE_ROUND, RetrySettings, Unset
+from .settings.resolving import check_url, resolve_options
 from .settings.spelling import suggest_keywords
 from .simple import SimpleBuffer, SimpleQueue
 from .transport import get_transport
@@ -58,6 +58,7 @@ SLEEP_SLICE = 0.1
 """Seconds between checks for `close` during a delay. Polling, unlike a lock, is safe if a signal
 handler closes the connection.
 """
+TWO_SECONDS, THIRTY_SECONDS = Unset(2), Unset(30)
 GLOBAL_PREFETCH = (3, 3), (4, 0)
 """The range of RabbitMQ versions in which the `global` flag of `basic.qos` has RabbitMQ's own
 meaning for classic queues. Source: its documentation of consumer prefetch."""
@@ -119,6 +120,8 @@ class Connection:
     buffer: Buffer | None = None
     """The buffer of unconfirmed messages, or `None` without the `buffer` transport option."""
 
+    _copied_query = ""
+    """The original's query string in a copy, because no constructor argument can carry it."""
     _was_closed = False
     _default_channel: Channel | None = None
     _described: KombuTransport | None = None
@@ -172,25 +175,25 @@ class Connection:
         )  # fmt: skip
         self.base = base = base.with_options(transport_options or {})
         """The defaults for the parts that a URL omits."""
-        self.parameters = self._first = base.with_url(urls[0]) if urls else base
+        first = base.with_url(urls[0]) if urls else base
+        if self._copied_query:
+            first = replace(first, query=self._copied_query)
+        self.parameters = self._first = first
         self.scheme = _scheme(urls[0]) if urls else None
         """The scheme of the current URL, as it was written."""
         self.alt = [*(urls if len(urls) > 1 else ()), *(alternates or ())]
         places = [self.parameters, *(base.with_url(each) for each in self.alt)]
-        options = checked_options(transport_options, [each.transport for each in places])
-        if all(each.is_shared_directory for each in places):
-            options = with_shared_defaults(options)
-        self.transport_options: dict[str, Any] = options
+        self.transport_options: dict[str, Any] = resolve_options(transport_options, places)
         self.failover_strategy = failover_strategy or "round-robin"
         self._transport: Transport = self._transport_for(self.parameters)
         self.cycle = self._failover_order(places) if self.alt else None
-        self._engine = Engine(self)
+        self._engine = Engine(self, all(each.is_shared_directory for each in places))
         self.declared_entities: set[int] = set()
         """The hashes of the entities that `maybe_declare` has declared since the last connect."""
-        if options.get("buffer"):
+        if buffer := self._engine.settings.buffer:
             from .outbox.buffer import Buffer  # noqa: PLC0415 -- slow to import
 
-            self.buffer = Buffer(self, options["buffer"])
+            self.buffer = Buffer(self, buffer)
 
     # -- connecting
 
@@ -234,15 +237,18 @@ class Connection:
         Returns:
             The connection itself.
         """
-        return self.ensure_connection(max_retries=0, reraise_as_library_errors=False)
+        engine = self._engine
+        if not engine.is_usable():
+            engine.connect(ONE_ROUND.over(engine.settings.retry), wrap_errors=False)
+        return self
 
     def ensure_connection(  # noqa: PLR0913 -- Kombu's signature
         self,
         errback: Callable[[BaseException, float], object] | None = None,
         max_retries: int | None = None,
-        interval_start: float = 2,
-        interval_step: float = 2,
-        interval_max: float = 30,
+        interval_start: float = TWO_SECONDS,
+        interval_step: float = TWO_SECONDS,
+        interval_max: float = THIRTY_SECONDS,
         callback: Callable[[], object] | None = None,
         reraise_as_library_errors: bool = True,
         timeout: float | None = None,
@@ -252,6 +258,9 @@ class Connection:
         A connection that the broker has closed counts as not connected. Each URL is tried at least
         once, and each attempt takes at most `connect_timeout`. The client waits only after a full
         round of URLs has failed.
+
+        The transport options supply the delays that are not passed here, and their `errback` and
+        `callback` are called too. As in Kombu, only the arguments limit the retries.
 
         Args:
             errback: Called with `(error, seconds)` after each failure that will be retried.
@@ -272,16 +281,19 @@ class Connection:
             OperationalError: `max_retries` or `timeout` was reached.
             ConnectionLost: Another thread or a signal handler closed the connection.
         """
-        self._engine.ensure_connection(
-            errback,
-            max_retries,
-            interval_start,
-            interval_step,
-            interval_max,
-            callback,
-            reraise_as_library_errors,
-            timeout,
+        engine = self._engine
+        if engine.is_usable():
+            return self
+        given = RetrySettings.of({
+            "interval_start": interval_start, "interval_step": interval_step,
+            "interval_max": interval_max, "max_retries": max_retries,
+            "connect_retries_timeout": timeout, "errback": errback, "callback": callback,
+        })  # fmt: skip
+        options = engine.settings.retry.without_limits(
+            "" if given.specified(*LIMITS) else "ensure_connection",
+            "pass max_retries or timeout to it, or set connect_max_retries on a ConsumerMixin",
         )
+        engine.connect(given.over(options).over(FOREGROUND), reraise_as_library_errors)
         return self
 
     def sleep(self, seconds: float) -> None:
@@ -302,7 +314,7 @@ class Connection:
 
         If the connection is lost, the transport's error is raised. With the transport option
         `recover`, the client instead reconnects within the timeout, using the retry settings in the
-        transport options.
+        transport options. Their limits count from the loss, across calls that time out.
 
         Args:
             timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
@@ -310,6 +322,7 @@ class Connection:
         Raises:
             TimeoutError: No event arrived in time. `socket.timeout` is the same class.
             RecoverableConnectionError: The connection was closed, before or during the call.
+            OperationalError: Reconnecting has reached `max_retries` or `connect_retries_timeout`.
         """
         lifecycle = self._engine.lifecycle
         transport = lifecycle.transport
@@ -319,16 +332,13 @@ class Connection:
             if transport is None or lifecycle.has_interrupted_consumers:
                 transport = self._engine.prepare_to_drain(lifecycle, timeout)
             transport.drain(timeout)
-        except TimeoutError:
-            raise
-        except self.recoverable_connection_errors as error:
-            if (
-                not self._engine.recovers
-                or lifecycle.closed
-                or is_open(transport or lifecycle.transport)
-            ):
+        except self._engine.temporary_errors as error:
+            engine = self._engine
+            if transport is not None and isinstance(error, TimeoutError | InternalError):
+                raise  # these are retried only if a connection attempt has raised them
+            if is_open(transport or lifecycle.transport) or lifecycle.closed or not engine.recovers:
                 raise
-            self._engine.recover_and_drain(lifecycle, error, timeout)
+            engine.recover_and_drain(lifecycle, error, timeout)
 
     def watch(self, schedule: Callable[[Callable[[], None]], object] | None = None) -> Watcher:
         """Let an event loop, such as a GUI's, receive this connection's events without polling.
@@ -381,7 +391,7 @@ class Connection:
     def _new_channel(self, offline: bool = False) -> Channel:
         if offline:
             return Channel(self, OFFLINE)
-        confirm = bool(self.transport_options.get("confirm_publish"))
+        confirm = self._engine.settings.confirm_publish
         if self._engine.recovers and self.parameters.is_shared_directory:
             return open_channel(self, confirm)
         return Channel(self, self._engine.transport_connection, confirm)
@@ -404,7 +414,7 @@ class Connection:
             if self.buffer is not None and not self.buffer.try_to_send(opportunistic=True):
                 with self._engine.lock:
                     return self._offline_channel()
-            self.ensure_connection(**self._engine.failover_options())
+            self._engine.connect_on_first_use()
         with self._engine.lock:
             channel = self._default_channel
             if channel is None or not channel.is_open:
@@ -476,6 +486,8 @@ class Connection:
         known = self.base if is_url(conn_str) else self._first  # completes a bare host name
         parameters = known.with_url(conn_str)
         transport = self._transport_for(parameters)  # an error changes nothing
+        if conn_str not in self.alt:
+            check_url(self.transport_options, parameters)
         self._engine.drop()
         self.parameters, self._transport = parameters, transport
         self.scheme = _scheme(conn_str) or self.scheme
@@ -789,12 +801,12 @@ class Connection:
         fun: Callable[..., Any],
         errback: Callable[[BaseException, float], object] | None = None,
         max_retries: int | None = None,
-        interval_start: float = 1,
-        interval_step: float = 1,
-        interval_max: float = 1,
+        interval_start: float = ONE_SECOND,
+        interval_step: float = ONE_SECOND,
+        interval_max: float = ONE_SECOND,
         on_revive: Callable[[Channel], object] | None = None,
         retry_errors: tuple[type[BaseException], ...] | None = None,
-        jitter: float = 0,
+        jitter: float = NO_JITTER,
         timeout: float | None = None,
     ) -> Callable[..., Any]:
         """Wrap a function so that it is retried after recoverable connection and channel errors.
@@ -903,8 +915,7 @@ class Connection:
             self._flush_buffer()
         finally:
             self._was_closed = True
-            ended, self._engine.lifecycle = self._engine.lifecycle, Lifecycle(BLOCKING)
-            transport = ended.close()
+            transport = self._engine.end_lifecycle()
             self._default_channel = None
             self.declared_entities.clear()
             try:
@@ -1002,12 +1013,13 @@ def _unpickled(
     """
     if isinstance(settings["hostname"], str):  # a single host, even if it has a semicolon
         settings = {**settings, "hostname": [settings["hostname"]]}
-    connection = Connection(**settings)
+    connection = Connection.__new__(Connection)
+    connection._copied_query = query
+    Connection.__init__(connection, **settings)
     connection.base = replace(connection.base, **base or {})
     connection.parameters = connection._first = replace(
-        connection.parameters, query=query, **{name: settings[name] for name in base or ()}
+        connection.parameters, **{name: settings[name] for name in base or ()}
     )
-    connection._transport = connection._transport_for(connection.parameters)
     return connection
 
 

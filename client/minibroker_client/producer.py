@@ -377,7 +377,7 @@ class Producer:
                 raise RecoverableConnectionError("the producer has no connection to retry with")
             given, last = {"timeout": request.timeout, **retry_policy}, self._policy
             if last is None or last[0] != given:
-                last = self._policy = given, RetryPolicy(**given)
+                last = self._policy = given, RetryPolicy.of(given)
             connection._engine.call_by_policy(
                 self, partial(self._declare_and_publish, request), last[1]
             )

@@ -88,7 +88,7 @@ class Watcher:
             ChannelException: The broker closed a channel. Its consumers are restarted.
             ConnectionException: The connection was lost, and `recover` is off or cannot help. This
                 is raised once. The watcher resumes if the application reconnects.
-            OperationalError: Reconnecting has reached `max_retries`.
+            OperationalError: Reconnecting has reached `max_retries` or `connect_retries_timeout`.
         """
         self._wakeup.clear()
         if self._dispatching:
@@ -168,17 +168,15 @@ class Watcher:
         return True
 
     def _on_lost(self, error: Exception) -> None:
-        connection = self._connection
+        engine = self._connection._engine
         self._detach()
         if self._stopped:
             return
-        if connection._engine.recovers:
+        if engine.recovers:
             logger.warning("the connection was lost, reconnecting: %s", error)
-            adopt = partial(connection._engine.adopt, self._lifecycle)
-            self._redialler = Redialler(connection, connection._engine.dial, adopt, self._wake)
+            self._redialler = Redialler(engine, self._lifecycle, self._wake)
         if not (
-            connection._engine.recovers
-            and isinstance(error, connection.recoverable_connection_errors)
+            engine.recovers and isinstance(error, self._connection.recoverable_connection_errors)
         ):
             raise error
 

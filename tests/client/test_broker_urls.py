@@ -45,7 +45,7 @@ def test_names_keep_their_case_and_addresses_their_colons() -> None:
 
 
 def test_an_unknown_query_parameter_is_rejected() -> None:
-    with pytest.raises(ValueError, match="'colour' in broker URL; available: connect_timeout"):
+    with pytest.raises(ValueError, match="'colour' in broker URL; available: .*connect_timeout"):
         parse_url("memory://?colour=red")
     with pytest.raises(
         ValueError, match="'ssl_ca_cert' in broker URL; did you mean 'ssl_ca_certs'"

@@ -65,7 +65,7 @@ def cause_channel_error(channel: Channel) -> None:
 def test_messages_unconfirmed_when_the_channel_closed_are_reported(
     connection: Connection, answer_was_read: bool
 ) -> None:
-    connection.confirm_window = 10
+    connection.transport_options["confirm_window"] = 10
     channel = connection.channel()
     channel.confirm_select()
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
@@ -130,7 +130,7 @@ def test_a_channel_reopens_after_an_error_in_a_batch(channel: Channel) -> None:
 def test_wait_for_confirms_reports_confirms_lost_with_a_failed_channel(
     connection: Connection,
 ) -> None:
-    connection.confirm_window = 10
+    connection.transport_options["confirm_window"] = 10
     channel = connection.channel()
     channel.confirm_select()
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}

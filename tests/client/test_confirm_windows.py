@@ -99,7 +99,7 @@ def test_confirms_are_waited_for_at_the_end_of_a_batch(
             batch.flush()
         assert waits == [0, 0]
         assert queue.queue_declare(passive=True).message_count == 3
-        assert connection.confirm_window == 0
+        assert connection._engine.settings.confirm_window == 0
         producer.publish(3, routing_key="q")
         assert waits == [0, 0]
 

@@ -214,7 +214,7 @@ def test_producers_from_a_pool_and_simple_queues_connect_by_the_same_rules(
     pools.reset()
     down.available_at = down.now
     with connection.SimpleQueue("q") as queue:
-        connection._drop()
+        connection.collect()
         down.available_at = float("inf")
         assert down.time_to_fail(lambda: queue.put(1, retry=True, retry_policy=policy)) == 1
 

@@ -187,9 +187,9 @@ def test_a_closed_channel_does_not_drop_the_connection(connection: Connection) -
     channel = connection.default_channel
     channel.close()
     obj = Revivable(RecoverableConnectionError("the channel is closed"))
-    link = connection.lifecycle.transport
+    link = connection._engine.lifecycle.transport
     assert ensured(connection, obj)("a") == "a"
-    assert connection.lifecycle.transport is link
+    assert connection._engine.lifecycle.transport is link
     assert obj.channels == [connection.default_channel]
 
 

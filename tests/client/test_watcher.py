@@ -367,7 +367,7 @@ def test_a_slow_connection_attempt_does_not_block_the_loop(
     app, before = start(RECOVER), set(threading.enumerate())
     dial, dialling, proceed = app.connection._engine.dial, threading.Event(), threading.Event()
 
-    def slow_dial() -> Any:
+    def slow_dial(_timeout) -> Any:
         del app.connection._engine.dial
         dialling.set()
         assert proceed.wait(TIMEOUT)
@@ -400,7 +400,7 @@ def test_reconnecting_reports_failures_and_stops_at_max_retries(start: Any, brok
     options = {"max_retries": 2, "errback": lambda *_: threads.append(threading.current_thread())}
     app = start(RECOVER | options)
 
-    def refuse() -> None:
+    def refuse(_timeout) -> None:
         raise ConnectionRefusedError("refused")
 
     app.connection._engine.dial = refuse

@@ -43,7 +43,7 @@ def publish(connection, producer, keys, name) -> list[bytes]:
         body = b"%d %02d" % (name, number)
         assert publish_outcome(producer, key, body) == key
         sent += [body] * (key == "a")
-    if connection.buffer is not None or connection.confirm_window:
+    if connection.buffer is not None or connection.transport_options.get("confirm_window"):
         connection.wait_for_confirms(TIMEOUT)
     return sent
 

@@ -145,7 +145,7 @@ class Channel:
         self.settled = self.shell.settled(self.raw)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
-            backoff = Backoff.for_recovery(self.client.options)
+            backoff = Backoff(self.client._settings.background_retry)
             polling = lifecycle.await_missing_queues(backoff, asyncio.sleep)
             self._awaiting_queues = self.client.loop.create_task(polling)
 

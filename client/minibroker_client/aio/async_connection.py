@@ -14,12 +14,19 @@ from typing import Any, Self, cast
 from ..exceptions import ConnectionLost
 from ..lifecycle.connection import ConnectionLifecycle
 from ..lifecycle.policy import ASYNCIO
-from ..lifecycle.reconnect import Backoff, Connector, ReconnectPolicy, reconnect
+from ..lifecycle.reconnect import (
+    TEMPORARY_ERRORS,
+    Connector,
+    Outage,
+    reconnect,
+)
 from ..lifecycle.recovery import ExclusiveQueueLocked
 from ..lifecycle.steps import ChannelIO
 from ..lifecycle.topology import Topology
 from ..serialization import prepare_accept_content
 from ..settings.parameters import MASK, Parameters
+from ..settings.records import ONE_ROUND, RetrySettings, Settings
+from ..settings.resolving import settings_for
 from .async_channel import CONNECTION_ERRORS, Channel
 from .async_producer import Producer
 from .backlog import Backlog
@@ -69,7 +76,8 @@ class Connection:
     ) -> None:
         self.loop = asyncio.get_running_loop()
         """The event loop that the connection belongs to."""
-        self.recovers = recover
+        self._settings = settings_for(options, urls)
+        self.recovers = recover or self._settings.recover
         self.options = options
         self.accept: set[str] | None = prepare_accept_content(accept)
         """The content types that messages may decode, or `None` for the safe ones."""
@@ -165,22 +173,27 @@ class Connection:
 
     async def open(self) -> Self:
         """Connect to the first reachable URL. If there is none, raise the last one's error."""
-        policy = ReconnectPolicy(Backoff(0, 0, 0), CONNECTION_ERRORS, max_retries=0)
-        await reconnect(self._connector(self._attempt), policy)
+        await self._connect(self._attempt, TEMPORARY_ERRORS, ONE_ROUND.over(self._settings.retry))
         return self
 
-    def _connector(self, attempt: Callable[[float | None], Awaitable[None]]) -> Connector:
-        return Connector(
-            attempt, partial(self._urls.rotate, -1), len(self._urls),
-            self.lifecycle.raise_if_closed, asyncio.sleep, self.loop.time,
-        )  # fmt: skip
+    async def _connect(
+        self,
+        attempt: Callable[[float | None], Awaitable[None]],
+        errors: tuple[type[Exception], ...],
+        retry: RetrySettings,
+    ) -> None:
+        now, urls = self.loop.time, self._urls
+        await reconnect(
+            Connector(attempt, errors, self.lifecycle.raise_if_closed, asyncio.sleep, now),
+            # Waiting for an exclusive queue has its own time limit.
+            Outage(retry, now(), len(urls), partial(urls.rotate, -1), (ExclusiveQueueLocked,)),
+        )
 
-    async def _attempt(self, _timeout: float | None) -> None:
+    async def _attempt(self, limit: float | None) -> None:
         parameters = self._urls[0]
-        if callable(parameters.password):  # it may fetch a token over the network
-            address = await asyncio.to_thread(parameters.address, self.options)
-        else:
-            address = parameters.address(self.options)
+        build = partial(parameters.address, self.options, limit, len(self._urls) > 1)
+        # A password function may fetch a token over the network.
+        address = await asyncio.to_thread(build) if callable(parameters.password) else build()
         self.shell = await open_shell(address, self._dispatch, self._on_lost)
         await self.lifecycle.establish(self.shell, self.loop.time())
 
@@ -225,14 +238,9 @@ class Connection:
             self._ended.set()
 
     async def _reconnect(self) -> None:
-        # Every error is retried: a broker that is starting may reject a valid login. Waiting for an
-        # exclusive queue has its own time limit.
-        policy = ReconnectPolicy(
-            Backoff.for_recovery(self.options), (Exception,), self.options.get("max_retries"),
-            uncounted_errors=(ExclusiveQueueLocked,),
-        )  # fmt: skip
-        try:
-            await reconnect(self._connector(self._attempt_recovery), policy)
+        retry = self._settings.background_retry
+        try:  # every error is retried, because a broker that is starting may reject a valid login
+            await self._connect(self._attempt_recovery, (Exception,), retry)
         except Exception as error:  # noqa: BLE001 -- raised by the calls that wait
             if not self.lifecycle.closed:
                 self.lifecycle.disconnect()
@@ -368,10 +376,9 @@ class PendingConnection(Coroutine[Any, Any, Connection]):
 
     _connection: Connection
 
-    def __init__(self, make: Callable[[], Connection], options: dict[str, Any]) -> None:
+    def __init__(self, make: Callable[[], Connection], settings: Settings) -> None:
         self._make = make
-        self.options = options
-        """The validated transport options, with the defaults for the URL."""
+        self.settings = settings
 
     async def _connect(self) -> Connection:
         return await self._make().open()

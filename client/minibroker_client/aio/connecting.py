@@ -6,8 +6,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from ..settings.options import checked_options, with_shared_defaults
+from ..settings.entry_points import ASYNCIO, EntryPoint
 from ..settings.parameters import Parameters, Password, destinations
+from ..settings.resolving import resolve_options, settings_for
 from ..transport import get_transport
 from ..transport.base import EmbeddedBroker
 from .async_connection import Connection, PendingConnection
@@ -44,12 +45,13 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
         connect_timeout: The timeout for one connection attempt, in seconds.
         heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
             disables heartbeats.
-        recover: Reconnect automatically, and restore declarations, channels and consumers. This is
-            the default for a shared data directory.
+        recover: Reconnect automatically, and restore declarations, channels and consumers. The
+            transport option of this name has the same effect. It is the default
+            for a shared data directory.
         accept: The content types or serializer names that messages may decode. By default,
             everything except pickle and YAML is decoded.
-        transport_options: See docs/transport-options.md. `max_retries`, `interval_start`,
-            `interval_step` and `interval_max` control reconnection.
+        transport_options: See docs/transport-options.md. The retry options, such as
+            `max_retries`, control reconnecting. The first connection tries each URL once.
 
     Returns:
         An awaitable and async context manager that produces the open `Connection`.
@@ -57,18 +59,38 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
     Raises:
         ValueError: No URL was given, a URL is invalid, or no transport supports its scheme.
     """
+    return prepare_connection(
+        hostname, ASYNCIO, recover=recover, accept=accept, transport_options=transport_options,
+        userid=userid, password=password, virtual_host=virtual_host, port=port, ssl=ssl,
+        connect_timeout=connect_timeout, heartbeat=heartbeat,
+    )  # fmt: skip
+
+
+def prepare_connection(
+    hostname: str | Sequence[str] | EmbeddedBroker,
+    entry_point: EntryPoint,
+    *,
+    recover: bool = False,
+    accept: Iterable[str] | None = None,
+    transport_options: Mapping[str, Any] | None = None,
+    virtual_host: str | None = None,
+    **parameters: Any,
+) -> PendingConnection:
+    """Validate the arguments of `connect`, and warn of the options that `entry_point` ignores."""
     urls, broker = destinations(hostname)
     if not urls and broker is None:
         raise ValueError(f"no URL to connect to: {hostname!r}")
     base = Parameters(
-        None, userid, password, virtual_host or "/", port, ssl, "amqp" if urls else "memory",
-        connect_timeout, heartbeat, broker,
+        None, virtual_host=virtual_host or "/", transport="amqp" if urls else "memory",
+        broker=broker, **parameters,
     ).with_options(transport_options or {})  # fmt: skip
     places = [base.with_url(url) for url in urls] or [base]
-    options = checked_options(transport_options, [each.transport for each in places])
-    if all(each.is_shared_directory for each in places):
-        options = with_shared_defaults(options)
-        recover = recover or options["recover"]
+    options = resolve_options(transport_options, places)
+    if recover:
+        options["recover"] = True
     for each in places:
         get_transport(each.transport)  # an unknown scheme fails now
-    return PendingConnection(partial(Connection, places, options, recover, accept), options)
+    entry_point.check(options, settings_for(options, places))
+    options |= entry_point.overrides
+    make = partial(Connection, places, options, False, accept)
+    return PendingConnection(make, settings_for(options, places))

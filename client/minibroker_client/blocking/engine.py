@@ -8,24 +8,25 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
 from minibroker.common import forks
-from minibroker.common.real_time import monotonic
 
 from ..channel import Channel
-from ..exceptions import OperationalError
+from ..exceptions import ConnectionLost, InternalError, OperationalError
 from ..lifecycle.connection import ConnectionLifecycle, ConnectionState
 from ..lifecycle.policy import BLOCKING
 from ..lifecycle.reconnect import (
     MIN_ATTEMPT_TIMEOUT,
-    Backoff,
     Connector,
-    ReconnectPolicy,
+    Outage,
     reconnect,
 )
+from ..lifecycle.recovery import ExclusiveQueueLocked
 from ..lifecycle.steps import run
 from ..protocol.deadlines import ReplyDeadline
+from ..settings.records import DELAYS, LIMITS, RetrySettings, Settings
 from ..transport.base import Address
 from ..transport.base import Connection as TransportConnection
 from .ensuring import call_with_retries
@@ -36,9 +37,6 @@ if TYPE_CHECKING:
     from ..watcher import Watcher
 
 logger = logging.getLogger("minibroker_client.connection")
-FAILOVER_OPTIONS = (
-    "max_retries", "interval_start", "interval_step", "interval_max", "errback", "callback",
-)  # fmt: skip
 
 
 class Lifecycle(ConnectionLifecycle[TransportConnection]):
@@ -64,7 +62,7 @@ class Lifecycle(ConnectionLifecycle[TransportConnection]):
 
 
 class _CallScope(threading.local):
-    """The limits on connecting within the current thread's call. See `Connection.call_in_scope`."""
+    """The limits on connecting within the current thread's call. See `Engine.call_in_scope`."""
 
     lifecycle: Lifecycle | None = None
     policy: RetryPolicy | None = None
@@ -75,16 +73,36 @@ class _CallScope(threading.local):
 class Engine:
     """Opens the transport connection of a `Connection`, and replaces it after a loss."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, shared_directory: bool) -> None:
         self.connection = connection
+        self._shared_directory = shared_directory
+        self._parsed: tuple[dict[str, Any], Settings] | None = None
+        self._outage: Outage | None = None
+        """The outage that a `drain_events` call left unfinished when its timeout expired."""
         self.lock = threading.RLock()
         """Held during a connection attempt, and while a channel is reopened."""
         self.lifecycle = Lifecycle(BLOCKING)
         """The connection's state. Closing ends it, and creates another for any later use."""
-        self.confirm_window = int(connection.transport_options.get("confirm_window") or 0)
-        self.recovers = bool(connection.transport_options.get("recover"))
         self._scope = _CallScope()
         forks.on_fork(self)
+
+    @property
+    def settings(self) -> Settings:
+        """The parsed options. As in Kombu, a program may change `transport_options` later."""
+        options, parsed = self.connection.transport_options, self._parsed
+        if parsed is None or parsed[0] != options:
+            parsed = self._parsed = dict(options), Settings.of(options, self._shared_directory)
+        return parsed[1]
+
+    @property
+    def recovers(self) -> bool:
+        """Whether `drain_events` reconnects after a connection loss."""
+        return self.settings.recover
+
+    @property
+    def temporary_errors(self) -> tuple[type[Exception], ...]:
+        """The errors of a connection attempt that are retried."""
+        return *self.connection.recoverable_connection_errors, InternalError
 
     @property
     def transport_connection(self) -> TransportConnection:
@@ -107,17 +125,88 @@ class Engine:
             with suppress(*self.connection.connection_errors):
                 transport.heartbeat_check()
 
+    # -- Connecting with retries
+
+    def outage(self, retry: RetrySettings, now: float) -> Outage:
+        """Begin a series of attempts on the connection's URLs."""
+        return Outage(retry, now, self.url_count, self.connection.maybe_switch_next)
+
+    def recovery(self, retry: RetrySettings, now: float) -> Outage:
+        """Begin the attempts for `recover`. Waiting for an exclusive queue uses up no retries."""
+        next_url = self.connection.maybe_switch_next
+        return Outage(retry, now, self.url_count, next_url, (ExclusiveQueueLocked,))
+
+    def is_usable(self) -> bool:
+        """Return whether the connection is open and restored, after checking for a loss."""
+        self.notice_loss()
+        lifecycle = self.call_lifecycle()
+        return lifecycle.connected and lifecycle.state is not ConnectionState.RESTORING
+
+    def connect(self, retry: RetrySettings, wrap_errors: bool = True) -> None:
+        """Connect if necessary, within the limits of `retry` and of this thread's current call."""
+        if not self.is_usable():
+            now = self.connection.monotonic()
+            outage = self.outage(retry, now)
+            if self._scope.end is not None:
+                outage.end = min(outage.end, max(self._scope.end, now + MIN_ATTEMPT_TIMEOUT))
+            self._run(outage, wrap_errors=wrap_errors)
+
+    def _run(self, outage: Outage, deadline: float = inf, wrap_errors: bool = True) -> bool:
+        connection, lifecycle = self.connection, self.call_lifecycle()
+        connector = Connector(
+            partial(self._attempt, lifecycle), self.temporary_errors, lifecycle.raise_if_closed,
+            connection.sleep, connection.monotonic,
+        )  # fmt: skip
+        try:
+            return run(reconnect(connector, outage, deadline))
+        except connector.errors as error:
+            if wrap_errors and not lifecycle.closed:
+                raise OperationalError(str(error)) from error
+            raise
+
+    def connect_on_first_use(self) -> None:
+        """Connect for `default_channel`. Without any limit, stop after `connect_timeout`."""
+        policy, settings = self._scope.policy, self.settings
+        retry = settings.foreground_retry
+        if policy is not None:
+            retry = policy.for_connecting(settings.retry)
+            if not policy.inherits_limits:
+                retry = replace(retry, max_retries=policy.max_retries)
+        if not retry.specified(*LIMITS) and self._scope.end is None:
+            each = self.connection.parameters.connect_timeout
+            retry = replace(retry, connect_retries_timeout=each and each * self.url_count)
+        self.connect(retry)
+
+    def reconnect_for_retry(self, policy: RetryPolicy, retries: int) -> None:
+        """Reconnect before retry number `retries` of a call."""
+        options, limit = self.settings.retry, policy.max_retries
+        if not policy.inherits_limits:
+            caller = "a call with max_retries=None" if limit is policy.timeout is None else ""
+            options = options.without_limits(caller, "pass max_retries or timeout to the call")
+        retry = policy.for_connecting(options)
+        if limit is not None:
+            retry = replace(retry, max_retries=max(limit - retries + 1, 1))
+        self.connect(retry)
+
+    def reconnect(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
+        """Replace a lost transport connection, unless another thread has done so."""
+        self._collect_if_lost(lifecycle)
+        connect = partial(self.connect, self.settings.foreground_retry)
+        self.call_in_scope(connect, timeout or None, lifecycle=lifecycle)
+
+    def _collect_if_lost(self, lifecycle: Lifecycle) -> None:
+        with self.lock:
+            if not (lifecycle.connected or lifecycle.closed):
+                self.connection.collect()
+
+    # -- Single attempts
+
     def reconnect_once(self) -> None:
-        """Make one attempt with a new transport connection. A failure selects the next URL."""
+        """Make one attempt with a new transport connection. Pass a failure to an `Outage`."""
         lifecycle = self.call_lifecycle()
         lifecycle.raise_if_closed()
         self.drop()
-        try:
-            self._attempt(lifecycle)
-        except self.connection.recoverable_connection_errors:
-            lifecycle.raise_if_closed()
-            self.connection.maybe_switch_next()
-            raise
+        self._attempt(lifecycle)
 
     def _attempt(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
         """Connect to the current URL and restore all state, unless another thread has done so."""
@@ -154,6 +243,7 @@ class Engine:
         )
         with ReplyDeadline(None):  # an interrupted recovery would have to start again
             run(lifecycle.establish(transport, self.connection.monotonic(), resume))
+        self._outage = None
         lifecycle.wake_watcher()
 
     def _address(self, timeout: float | None) -> Address:
@@ -161,33 +251,9 @@ class Engine:
         options = self.connection.transport_options
         if self.connection.login_method is not None:
             options = {"login_method": self.connection.login_method, **options}
-        address = self.connection.parameters.address(options)
-        configured = address.connect_timeout
-        if timeout is not None and (configured is None or timeout < configured):
-            return replace(address, connect_timeout=timeout)
-        return address
+        return self.connection.parameters.address(options, timeout, bool(self.connection.alt))
 
-    def _retry_options(self) -> dict[str, Any]:
-        """Return the transport options that are arguments of `ensure_connection`."""
-        given = self.connection.transport_options
-        return {name: given[name] for name in FAILOVER_OPTIONS if name in given}
-
-    def failover_options(self) -> dict[str, Any]:
-        """Return the arguments of `ensure_connection` for `default_channel`."""
-        options = self._retry_options()
-        policy = self._scope.policy
-        if policy is not None:
-            errback = policy.errback or options.get("errback")
-            options |= {
-                "errback": errback, "max_retries": policy.max_retries,
-                "interval_start": policy.interval_start, "interval_step": policy.interval_step,
-                "interval_max": policy.interval_max,
-            }  # fmt: skip
-        timeout = self.connection.transport_options.get("connect_retries_timeout")
-        if timeout is None and options.get("max_retries") is None and self._scope.end is None:
-            each = self.connection.parameters.connect_timeout
-            timeout = each and each * self.url_count
-        return {**options, "timeout": timeout}
+    # -- The scope of one call
 
     def call_in_scope(
         self,
@@ -237,11 +303,15 @@ class Engine:
         retried = partial(call_with_retries, self.connection, obj, call, policy)
         return self.call_in_scope(retried, policy.timeout, policy)
 
+    # -- `drain_events`
+
     def prepare_to_drain(
         self, lifecycle: Lifecycle, timeout: float | None = None
     ) -> TransportConnection:
         """Connect if there is no transport, and restart the consumers of failed channels."""
         if lifecycle.transport is None:
+            if self._outage is not None and self._has_schedule():
+                raise ConnectionLost("the connection was lost")  # `recover_and_drain` continues
             self.call_in_scope(self.connection.connect, lifecycle=lifecycle)
         lifecycle.restart_interrupted_consumers(
             lambda each: cast("Channel", each.facade)._reopen_within(timeout)
@@ -252,40 +322,62 @@ class Engine:
         self, lifecycle: Lifecycle, lost: BaseException, timeout: float | None
     ) -> None:
         """Reconnect and wait for an event, again after each further loss, within `timeout`."""
-        end = None if timeout is None else monotonic() + timeout
-        errors: tuple[type[Exception], ...] = (
-            OperationalError,
-            *self.connection.recoverable_connection_errors,
-        )
+        now = self.connection.monotonic
+        deadline = inf if timeout is None else now() + timeout
         while True:
-            logger.warning("the connection was lost, reconnecting: %s", lost)
-            left, transport = None if end is None else max(0.001, end - monotonic()), None
+            if self._outage is None:
+                logger.warning("the connection was lost, reconnecting: %s", lost)
+            self._collect_if_lost(lifecycle)
+            if error := self.call_in_scope(partial(self._recover, deadline), lifecycle=lifecycle):
+                lost = error
+                break
+            left = None if timeout is None else max(0.001, deadline - now())
+            transport = lifecycle.transport
             try:
-                self.reconnect(lifecycle, left)
-                transport = lifecycle.transport
-                self.prepare_to_drain(lifecycle, left).drain(left)
-                return
+                return self.prepare_to_drain(lifecycle, left).drain(left)
             except TimeoutError:
                 raise
-            except errors as error:
-                is_exhausted = end is None and isinstance(error, OperationalError)
-                if is_exhausted or lifecycle.closed or is_open(transport):
+            except self.connection.recoverable_connection_errors as error:
+                if lifecycle.closed or is_open(transport):
                     raise
                 lost = error
-            if end is not None and monotonic() >= end:
-                raise TimeoutError(
-                    f"could not reconnect to the broker within {timeout} seconds"
-                ) from lost
+            if now() >= deadline:
+                break
+        raise TimeoutError(f"could not reconnect to the broker within {timeout} seconds") from lost
 
-    def reconnect(self, lifecycle: Lifecycle, timeout: float | None = None) -> None:
-        """Replace a lost transport connection, unless another thread has done so."""
-        with self.lock:
-            if not (lifecycle.connected or lifecycle.closed):
-                self.connection.collect()
-        connect = partial(
-            self.connection.ensure_connection, **self._retry_options(), timeout=timeout
-        )
-        self.call_in_scope(connect, lifecycle=lifecycle)
+    def _has_schedule(self) -> bool:
+        """Return whether the application has specified how often or when to retry."""
+        return bool(self.settings.retry.specified("max_retries", *DELAYS))
+
+    def _recover(self, deadline: float) -> Exception | None:
+        """Begin or continue the outage. If `deadline` comes first, return the latest error.
+
+        The limits apply to the whole outage, however many `drain_events` calls it spans. Without a
+        schedule, each call starts its attempts afresh, so that a program that polls does not wait
+        for default delays of up to 30 seconds.
+        """
+        now, retry = self.connection.monotonic, self.settings.foreground_retry
+        whole = part = self._outage = self._outage or self.recovery(retry, now())
+        if not self._has_schedule():
+            part = self.recovery(retry, now())
+            part.end = min(whole.end, deadline)
+        try:
+            if not self._run(part, deadline):
+                return OperationalError(part.reason)
+        except OperationalError as error:
+            if part.end <= now() < whole.end:
+                return error
+            self._outage = None
+            raise
+        self._outage = None
+        return None
+
+    # -- Closing
+
+    def end_lifecycle(self) -> TransportConnection | None:
+        """Close the lifecycle and create another. Returns the transport for the caller to close."""
+        ended, self.lifecycle, self._outage = self.lifecycle, Lifecycle(BLOCKING), None
+        return ended.close()
 
     def close_transport(self, transport: TransportConnection | None) -> None:
         """Close a transport connection, ignoring connection errors."""
@@ -299,45 +391,6 @@ class Engine:
         self.lock = threading.RLock()
         if self.connection.buffer is not None:
             self.connection.buffer.forked()
-
-    def ensure_connection(  # noqa: PLR0913 -- Kombu's signature
-        self,
-        errback: Callable[[BaseException, float], object] | None = None,
-        max_retries: int | None = None,
-        interval_start: float = 2,
-        interval_step: float = 2,
-        interval_max: float = 30,
-        callback: Callable[[], object] | None = None,
-        reraise_as_library_errors: bool = True,
-        timeout: float | None = None,
-    ) -> None:
-        """Connect if necessary. See `Connection.ensure_connection`."""
-        scope, lifecycle = self._scope, self.call_lifecycle()
-        self.notice_loss()
-        if lifecycle.connected and lifecycle.state is not ConnectionState.RESTORING:
-            return
-        if scope.end is not None:
-            left = max(MIN_ATTEMPT_TIMEOUT, scope.end - self.connection.monotonic())
-            timeout = min(timeout, left) if timeout else left
-        jitter = (
-            scope.policy.jitter
-            if scope.policy
-            else self.connection.transport_options.get("jitter", 0)
-        )
-        backoff = Backoff(interval_start, interval_step, interval_max, jitter)
-        errors = self.connection.recoverable_connection_errors
-        connector = Connector(
-            partial(self._attempt, lifecycle), self.connection.maybe_switch_next, self.url_count,
-            lifecycle.raise_if_closed, self.connection.sleep, self.connection.monotonic,
-        )  # fmt: skip
-        policy = ReconnectPolicy(backoff, errors, max_retries, timeout, errback, callback)
-        try:
-            run(reconnect(connector, policy))
-        except errors as error:
-            if reraise_as_library_errors and not lifecycle.closed:
-                raise OperationalError(str(error)) from error
-            raise
-        return
 
     def drop(self) -> None:
         """Close the transport connection, but retain the state needed to recover."""

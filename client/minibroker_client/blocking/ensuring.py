@@ -73,11 +73,7 @@ def _recover(
 ) -> None:
     """Reconnect or wait before retry number `retries`, and revive `obj`."""
     if isinstance(error, connection.recoverable_connection_errors):
-        limit = policy.max_retries
-        connection.ensure_connection(
-            policy.errback, None if limit is None else max(limit - retries + 1, 1),
-            policy.interval_start, policy.interval_step, policy.interval_max,
-        )  # fmt: skip
+        connection._engine.reconnect_for_retry(policy, retries)
     else:
         connection.sleep(delay)
     channel = connection.default_channel

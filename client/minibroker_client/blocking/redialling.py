@@ -11,73 +11,58 @@ import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol
+from math import inf
+from typing import TYPE_CHECKING
+
+from minibroker.common.real_time import monotonic
 
 from ..exceptions import OperationalError
-from ..lifecycle.reconnect import Backoff
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..transport.base import Connection as TransportConnection
 
-
-class Reconnectable(Protocol):
-    """The members of a `Connection` that a `Redialler` uses."""
-
-    transport_options: dict[str, Any]
-
-    @property
-    def recoverable_connection_errors(self) -> tuple[type[Exception], ...]:
-        """The errors that are retried."""
-        ...
-
-    @property
-    def url_count(self) -> int:
-        """The number of URLs in one round of failover."""
-        ...
-
-    def maybe_switch_next(self) -> None:
-        """Switch to the next failover URL."""
+if TYPE_CHECKING:
+    from .engine import Engine, Lifecycle
 
 
 class Redialler:
     """The attempts to end one outage. The first attempt starts immediately.
 
     Args:
-        connection: The connection that was lost.
-        dial: Opens a transport connection. Called in a timer thread.
-        adopt: Restores the connection's state on a transport connection, or closes it.
-        wake: Called in the timer thread when `step` has a result to handle.
+        engine: The engine of the connection that was lost.
+        lifecycle: The lifecycle to restore.
+        wake: Called in the timer thread when `step` has work to do.
     """
 
-    def __init__(
-        self,
-        connection: Reconnectable,
-        dial: Callable[[], TransportConnection],
-        adopt: Callable[[TransportConnection], None],
-        wake: Callable[[], None],
-    ) -> None:
-        self._connection = connection
-        self._dial, self._adopt, self._wake = dial, adopt, wake
-        self._backoff = Backoff.for_recovery(connection.transport_options)
-        self._results: deque[TransportConnection | Exception] = deque()
+    def __init__(self, engine: Engine, lifecycle: Lifecycle, wake: Callable[[], None]) -> None:
+        self._engine, self._lifecycle, self._wake = engine, lifecycle, wake
+        retry = engine.settings.background_retry
+        self._outage = engine.recovery(retry, monotonic())
+        self._longest_wait = 1.0 if retry.callbacks else inf
+        self._results: deque[TransportConnection | Exception | None] = deque()
+        """The outcome of an attempt, or `None` after one second of a longer delay."""
         self._closed = False
-        self._schedule(0)
+        self._schedule()
 
     def step(self) -> bool:
         """Handle a finished attempt, if any, and return whether it restored the connection.
 
         Raises:
-            OperationalError: `max_retries` was reached. An error that retrying cannot resolve is
+            OperationalError: A retry limit was reached. An error that retrying cannot resolve is
                 raised as it is. No further attempt follows either.
         """
         try:
             result = self._results.popleft()
         except IndexError:
             return False
+        if result is None:
+            self._schedule()
+            self._outage.run_callbacks()
+            return False
         try:
             if isinstance(result, Exception):
                 raise result
-            self._adopt(result)
-        except self._connection.recoverable_connection_errors as error:
+            self._engine.adopt(self._lifecycle, result)
+        except self._engine.temporary_errors as error:
             self._retry(error)
             return False
         return True
@@ -87,30 +72,33 @@ class Redialler:
         self._closed = True
         self._timer.cancel()
         with suppress(IndexError, *TRANSPORT_ERRORS):
-            if not isinstance(result := self._results.popleft(), Exception):
+            result = self._results.popleft()
+            if result is not None and not isinstance(result, Exception):
                 result.close()
 
     def _retry(self, error: Exception) -> None:
-        options, urls = self._connection.transport_options, self._connection._engine.url_count
-        limit = options.get("max_retries")
-        if limit is not None and self._backoff.failures >= max(limit, urls - 1):
-            raise OperationalError(str(error)) from error
-        delay = self._backoff.next_delay(urls)
-        self._connection.maybe_switch_next()
-        self._schedule(delay)
-        if (errback := options.get("errback")) is not None:
-            errback(error, delay)
+        try:
+            if self._outage.after_failure(error, monotonic()) is None:
+                self._closed = True
+                raise OperationalError(str(error)) from error
+        finally:
+            self._schedule()  # also after an error in `errback`, which an event loop only logs
 
-    def _schedule(self, delay: float) -> None:
-        self._timer = threading.Timer(delay, self._attempt)
+    def _schedule(self) -> None:
+        if self._closed:
+            return
+        delay = self._outage.next_attempt - monotonic()
+        wait = min(delay, self._longest_wait)
+        self._timer = threading.Timer(wait, self._on_timer, (wait == delay,))
         self._timer.name, self._timer.daemon = "minibroker-reconnect", True
         self._timer.start()
 
-    def _attempt(self) -> None:
+    def _on_timer(self, is_due: bool) -> None:
         if self._closed:
             return
         try:
-            self._results.append(self._dial())
+            timeout = self._outage.attempt_timeout(monotonic())
+            self._results.append(self._engine.dial(timeout) if is_due else None)
         except Exception as error:  # noqa: BLE001 -- raised by `step`
             self._results.append(error)
         if self._closed:

@@ -8,13 +8,10 @@ from dataclasses import dataclass
 from math import inf
 from typing import Any, TypeVar
 
-from ..lifecycle.reconnect import FAILOVER_STRATEGIES, intervals, register_failover_strategy
+from ..lifecycle.reconnect import intervals
+from ..settings.records import DELAYS, RETRIED_CALL, RetrySettings, Unset
 
-__all__ = [
-    "FAILOVER_STRATEGIES", "RetryPolicy", "intervals", "register_failover_strategy",
-    "retry_over_time",
-]  # fmt: skip
-
+ONE_SECOND, NO_JITTER = Unset(1), Unset(0)
 T = TypeVar("T")
 
 Errback = Callable[[BaseException, Iterator[float], int], float]
@@ -30,14 +27,21 @@ class RetryPolicy:
     """
 
     max_retries: int | None = None
-    interval_start: float = 1
-    interval_step: float = 1
-    interval_max: float = 1
+    interval_start: float = ONE_SECOND
+    interval_step: float = ONE_SECOND
+    interval_max: float = ONE_SECOND
     timeout: float | None = None
     errback: Callable[[BaseException, float], object] | None = None
     on_revive: Callable[[Any], object] | None = None
     retry_errors: tuple[type[BaseException], ...] = ()
-    jitter: float = 0
+    jitter: float = NO_JITTER
+    inherits_limits: bool = False
+    """Whether the limits in the transport options apply where the policy has none."""
+
+    @classmethod
+    def of(cls, retry_policy: Mapping[str, Any]) -> RetryPolicy:
+        """Create the policy for `retry=True`. An explicit `max_retries=None` means no limit."""
+        return cls(**retry_policy, inherits_limits=retry_policy.get("max_retries", 0) is not None)
 
     def __post_init__(self) -> None:
         for name in ("interval_start", "interval_step", "interval_max", "jitter"):
@@ -47,6 +51,11 @@ class RetryPolicy:
         if self.timeout is not None:
             _check_number("timeout", self.timeout)
         self.retry_errors = tuple(self.retry_errors or ())
+
+    def for_connecting(self, options: RetrySettings) -> RetrySettings:
+        """Combine the policy with the transport options, for the attempts within its call."""
+        own = {name: getattr(self, name) for name in (*DELAYS, "max_retries", "errback")}
+        return RetrySettings.of(own).over(options).over(RETRIED_CALL)
 
     def intervals(self) -> Iterator[float]:
         """Yield the delays between attempts indefinitely."""

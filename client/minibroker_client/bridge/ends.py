@@ -22,6 +22,7 @@ from minibroker.wire.native import BRIDGE_SOURCE
 from ..connection import Connection
 from ..exceptions import MiniBrokerClientError, PublisherBlocked
 from ..lifecycle.publishes import PublishTracker
+from ..lifecycle.reconnect import Outage
 from ..lifecycle.steps import as_socket_channel
 from ..settings.options import family_of
 from ..settings.parameters import Parameters
@@ -126,6 +127,11 @@ class EndFailed(Exception):
 class EndUnreachable(EndFailed):
     """A connection attempt failed. The next attempt uses the end's next failover URL."""
 
+    def __init__(self, end: End, error: BaseException, delay: float) -> None:
+        super().__init__(end, error)
+        self.delay = delay
+        """Seconds until the next attempt."""
+
 
 class TargetBusy(Exception):
     """The target is blocked or has nacked a message. The connection is still usable."""
@@ -148,8 +154,7 @@ class End(ABC):
         """The connection URL, without the password."""
         self.raw: TransportChannel | None = None
         self._transport: TransportConnection | None = None
-        self.backoff = link.backoff()
-        """The delays between consecutive failed connection attempts."""
+        self._outage: Outage | None = None
 
     @property
     def is_open(self) -> bool:
@@ -179,11 +184,15 @@ class End(ABC):
             raise EndFailed(self, error) from error
 
     def _connect(self) -> None:
+        engine, now = self.connection._engine, self.connection.monotonic
         try:
-            self.connection._engine.reconnect_once()
-        except self.connection.recoverable_connection_errors as error:
-            raise EndUnreachable(self, error) from error
-        self.backoff.reset()
+            engine.reconnect_once()
+        except engine.temporary_errors as error:
+            retry = self._link._retry_settings().over(engine.settings.retry.without_limits())
+            self._outage = self._outage or engine.outage(retry, now())
+            delay = self._outage.after_failure(error, now())
+            raise EndUnreachable(self, error, delay or 0) from error
+        self._outage = None
 
     @abstractmethod
     def _open_channel(self, transport: TransportConnection) -> TransportChannel:

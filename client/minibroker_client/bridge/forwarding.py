@@ -15,6 +15,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Literal
 
+from ..lifecycle.reconnect import Backoff
 from ..transport import is_end
 from ..transport.base import Delivery
 from .ends import EndFailed, EndUnreachable, SourceEnd, TargetBusy, TargetEnd, UnfitMessage
@@ -88,7 +89,7 @@ class Forwarder:
         self._source_queue = SourceQueue(link.queue_arguments)
         self._transforms = Transforms(link)
         self._bucket = TokenBucket(link.rate, link.burst_size(), clock())
-        self._backoff = link.backoff()
+        self._backoff = Backoff(link._retry_settings())
         """The delays after all failures other than failed connection attempts."""
         self._measured_at = NEVER
         self._last_iteration_at = clock()
@@ -436,7 +437,9 @@ class Forwarder:
         outgoing.number, outgoing.returned = 0, None
         if policy == "retry":
             backoff = _exponential_backoff(self.link.interval_start)
-            waits = self.link.retry_policy().intervals() if by_key else backoff
+            waits = (
+                iter(Backoff(self.link._retry_settings()).next_delay, None) if by_key else backoff
+            )
             if self._held.set_aside(outgoing, by_key, waits, self._clock()):
                 logger.warning("bridge %s: message set aside for retry: %s", name, text)
             if not self._confirmed_count:
@@ -486,12 +489,13 @@ class Forwarder:
 
     def _next_delay(self, error: Exception) -> float:
         """Return the delay before the next attempt. It is 0 while failover may still help."""
+        if isinstance(error, EndUnreachable):
+            return error.delay
         if isinstance(error, EndFailed):
             connection = error.end.connection
             if isinstance(error.__cause__, connection.recoverable_connection_errors):
                 # A lost connection is retried at the same URL, so it is not part of the round.
-                backoff = error.end.backoff if isinstance(error, EndUnreachable) else self._backoff
-                return backoff.next_delay(connection._engine.url_count)
+                return self._backoff.next_delay(connection._engine.url_count)
         return self._backoff.next_delay()
 
     def _close_end(self, failed: EndFailed) -> bool:

@@ -22,10 +22,10 @@ from minibroker.model.arguments.table import QUEUE_ARGUMENTS
 from minibroker.model.profile import get_profile
 from minibroker.wire.amqp import encode_table
 
-from ..blocking.retry import RetryPolicy
 from ..connection import Connection
-from ..lifecycle.reconnect import Backoff
+from ..settings.entry_points import BRIDGE
 from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, family_of
+from ..settings.records import RetrySettings
 from ..settings.spelling import suggest_keywords
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
@@ -272,6 +272,7 @@ class BridgeLink:
                 connection = self._checked_connection(side, where, options)
             except (ValueError, ImportError) as error:
                 raise ValueError(f"{side}: {error}") from None
+            BRIDGE.check(connection.transport_options, connection._engine.settings)
             digest.update(connection.as_uri().encode())
             if side == "to" and not connection.capabilities.confirms:
                 raise ValueError(
@@ -315,15 +316,10 @@ class BridgeLink:
                 )
         return connection
 
-    def retry_policy(self) -> RetryPolicy:
-        """Return the retry policy that the `interval_*` and `jitter` settings describe."""
-        return RetryPolicy(
-            None, self.interval_start, self.interval_step, self.interval_max, jitter=self.jitter
+    def _retry_settings(self) -> RetrySettings:
+        return RetrySettings(
+            self.interval_start, self.interval_step, self.interval_max, self.jitter
         )
-
-    def backoff(self) -> Backoff:
-        """Create the back-off that the `interval_*` and `jitter` settings describe."""
-        return Backoff(self.interval_start, self.interval_step, self.interval_max, self.jitter)
 
     def burst_size(self) -> float:
         """Return `burst`, or its default if it is unset."""

@@ -7,7 +7,6 @@ different locations.
 from __future__ import annotations
 
 import os
-from urllib.parse import parse_qsl
 
 from minibroker.common.urls import is_url
 
@@ -43,7 +42,7 @@ def locations_of(connection: Connection) -> frozenset[tuple[object, ...]]:
     return frozenset(
         (
             *_location(each),
-            *({**dict(parse_qsl(each.query)), **options}.get(name) for name in _NAMESPACE_OPTIONS),
+            *(each.options(options).get(name) for name in _NAMESPACE_OPTIONS),
         )
         for each in parameters_of(connection)
     )

@@ -58,7 +58,7 @@ class Buffer:
         self._connection = connection
         self._open_store = partial(MessageStore, settings["directory"], settings["fsync"])
         self._sender: Sender | None = None
-        self._backoff = Backoff.for_recovery(connection.transport_options)
+        self._backoff = Backoff(connection._engine.settings.background_retry)
         self._next_attempt = 0.0
         """The earliest monotonic time for the next connection attempt."""
         self._next_opportunistic_attempt = 0.0
@@ -218,6 +218,7 @@ class Buffer:
             connection._engine.call_in_scope(connection._engine.reconnect_once, lifecycle=lifecycle)
         except connection.recoverable_connection_errors as error:
             lifecycle.raise_if_closed()
+            connection.maybe_switch_next()
             now = self.clock.monotonic()
             self._next_attempt = now + self._backoff.next_delay(connection._engine.url_count)
             spaced = started + (now - started) * ATTEMPT_SPACING

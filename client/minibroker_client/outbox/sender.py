@@ -86,7 +86,7 @@ class Sender:
         self._connection = connection
         self._connection_errors = connection.recoverable_connection_errors
         self._clock = clock
-        self._window = connection._engine.confirm_window or DEFAULT_WINDOW
+        self._window = connection._engine.settings.confirm_window or DEFAULT_WINDOW
         self._channel: ConfirmChannel | None = None
         self._unsent: deque[int] = deque()
         """The keys of the messages to send next, as soon as the broker accepts publishes."""

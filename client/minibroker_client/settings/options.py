@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from inspect import iscoroutinefunction
 from typing import Any, Literal
 
 from minibroker.common.advice import did_you_mean, warn_user
@@ -43,9 +44,9 @@ class Option:
     """The option's meaning or, for an ignored option, the reason why it is ignored."""
     envelope: bool = False
     """Whether the option applies only with `envelope="kombu"`."""
-    kind: Literal["number", "flag"] | None = None
-    """How a string value is parsed. This happens early, because most numbers are first used during
-    an outage, and because the string "false" would count as true.
+    kind: Literal["text", "number", "flag", "function", "object", "secret"] = "text"
+    """The type of the value. Strings are parsed early, because most numbers are first used during
+    an outage, and because "false" would count as true. A URL cannot contain the last three kinds.
     """
 
     def is_for_any(self, families: set[str]) -> bool:
@@ -58,11 +59,11 @@ OPTIONS = (
            "enable publisher confirms: `publish` waits for the broker's confirm", kind="flag"),
     Option("confirm_window", ALL, "the number of unconfirmed messages at which `publish` waits",
            kind="number"),
-    Option("recover", ALL, "`drain_events` reconnects automatically after a connection loss",
+    Option("recover", ALL, "reconnect automatically after a connection loss",
            kind="flag"),
     Option("buffer", ALL,
            "store published messages until they are confirmed: `True`, or a dict with "
-           "`max_messages`, `max_bytes`, `directory` and `fsync`"),
+           "`max_messages`, `max_bytes`, `directory` and `fsync`", kind="flag"),
     Option("max_retries", ALL, "the maximum number of connection retries", kind="number"),
     Option("interval_start", ALL, "the first delay between connection attempts, in seconds",
            kind="number"),
@@ -73,8 +74,9 @@ OPTIONS = (
            kind="number"),
     Option("connect_retries_timeout", ALL,
            "the time limit for all connection attempts together, in seconds", kind="number"),
-    Option("errback", ALL, "called with the error and the next delay after each failed attempt"),
-    Option("callback", ALL, "called about once per second while waiting to retry"),
+    Option("errback", ALL, "called with the error and the next delay after each failed attempt",
+           kind="function"),
+    Option("callback", ALL, "called about once per second while waiting to retry", kind="function"),
     Option("connect_timeout", ALL,
            "the timeout for one connection attempt, in seconds, like the `Connection` argument"),
     Option("heartbeat", ALL,
@@ -82,16 +84,18 @@ OPTIONS = (
            "broker's proposal"),
     Option("ssl", ALL, "TLS settings, like the `Connection` argument"),
     Option("on_blocked", f"{SOCKETS} memory file",
-           "called with the reason when the broker blocks publishers"),
-    Option("on_unblocked", f"{SOCKETS} memory file", "called when the broker unblocks publishers"),
+           "called with the reason when the broker blocks publishers", kind="function"),
+    Option("on_unblocked", f"{SOCKETS} memory file", "called when the broker unblocks publishers",
+           kind="function"),
     Option("connection_name", SOCKETS, "a name that the broker displays for the connection"),
-    Option("client_properties", SOCKETS, "extra client properties to send to the broker"),
+    Option("client_properties", SOCKETS, "extra client properties to send to the broker",
+           kind="object"),
     Option("login_method", SOCKETS, "`PLAIN`, `AMQPLAIN` or `EXTERNAL`"),
     Option("manager_hostname", "amqp",
            "the host of RabbitMQ's management API, for `connection.manager`"),
-    Option("manager_port", "amqp", "the port of the management API (default 15672)"),
+    Option("manager_port", "amqp", "the port of the management API (default 15672)", kind="number"),
     Option("manager_userid", "amqp", "the user name for the management API"),
-    Option("manager_password", "amqp", "the password for the management API"),
+    Option("manager_password", "amqp", "the password for the management API", kind="secret"),
     Option("credit", "minibroker",
            "the maximum size of prefetched deliveries, in bytes (default 16 MiB)", kind="number"),
     Option("fsync", "file",
@@ -101,9 +105,10 @@ OPTIONS = (
     Option("disk_limit", "file", "the maximum size of the data directory, such as `500MB`"),
     Option("disk_free_limit", "file", "the free disk space below which publishers are blocked"),
     Option("lease", REMOTE,
-           "the time after which a dead consumer's messages are redelivered, in seconds"),
+           "the time after which a dead consumer's messages are redelivered, in seconds",
+           kind="number"),
     Option("ack_window", REMOTE,
-           "the number of acks that may be delayed briefly to be sent as one batch"),
+           "the number of acks that may be delayed briefly to be sent as one batch", kind="number"),
     Option("prefix", f"{REMOTE} mqtt", "a prefix for the names of keys, queues or topics"),
     Option("create", "sqs azureservicebus",
            "`False`: never create or delete queues in the service", kind="flag"),
@@ -112,22 +117,22 @@ OPTIONS = (
     Option("master_name", "redis", "the master to request from Sentinel, if it monitors several"),
     Option("sentinel_kwargs", "redis",
            "connection settings for Sentinel: a dict with `password`, `ssl` and other redis-py "
-           "arguments"),
+           "arguments", kind="object"),
     Option("min_other_sentinels", "redis",
-           "the minimum number of other Sentinels that a Sentinel must know"),
+           "the minimum number of other Sentinels that a Sentinel must know", kind="number"),
     Option("region", "sqs", "the AWS region"),
     Option("predefined_queues", "sqs",
            "as in Kombu, a dict from queue names to dicts with a `url`; the first entry's "
            "`access_key_id`, `secret_access_key` and `region` apply to all queues, and no queues "
-           "are created"),
+           "are created", kind="object"),
     Option("is_secure", "sqs", "Kombu's name for `ssl`"),
-    Option("replicas", "nats", "the number of servers that store each message"),
+    Option("replicas", "nats", "the number of servers that store each message", kind="number"),
     Option("max_bytes", "nats",
            "the maximum size of each queue in bytes, for accounts that require a limit"),
     Option("domain", "nats", "the JetStream domain, for example of a hub behind a leaf node"),
     Option("user_credentials", "nats", "the path of a credentials file (`.creds`)"),
     Option("nkeys_seed", "nats", "the path of a file that contains an NKey seed"),
-    Option("nkeys_seed_str", "nats", "an NKey seed, as a string"),
+    Option("nkeys_seed_str", "nats", "an NKey seed, as a string", kind="secret"),
     Option("deduplicate", "sqs nats",
            "drop a message that is published again with the same `message_id` (SQS: on by "
            "default for `.fifo` queues)", kind="flag"),
@@ -136,22 +141,23 @@ OPTIONS = (
            '`"5"` or `"3.1.1"`; defaults to 5 if the server supports it. Two-way links require 5'),
     Option("retain", "mqtt",
            "ask the server to retain the last message of each topic; a true `x-mqtt-retain` "
-           "header does this for a single message"),
+           "header does this for a single message", kind="flag"),
     Option("state_expiry", "mqtt",
            "how long the server stores messages for a disconnected source, in seconds; unlimited "
            "by default. MQTT 5 only"),
     Option("visibility_timeout", "redis sqs",
            "Kombu's name for `lease`, capped at 30 seconds because leases are renewed while the "
-           "consumer is alive"),
-    Option("peek_lock_seconds", "azureservicebus", "Kombu's name for `lease`"),
+           "consumer is alive", kind="number"),
+    Option("peek_lock_seconds", "azureservicebus", "Kombu's name for `lease`", kind="number"),
     Option("socket_connect_timeout", "redis", "Kombu's name for `connect_timeout`"),
     Option("global_keyprefix", "redis", "a prefix for all keys", envelope=True),
     Option("priority_steps", "redis",
-           "the priority levels that have separate lists", envelope=True),
+           "the priority levels that have separate lists", envelope=True, kind="object"),
     Option("sep", "redis", "the separator between a queue name and its priority", envelope=True),
     Option("queue_name_prefix", "sqs azureservicebus", "a prefix for queue names",
            envelope=True),
-    Option("sqs_base64_encoding", "sqs", "whether bodies are base64-encoded", envelope=True),
+    Option("sqs_base64_encoding", "sqs", "whether bodies are base64-encoded", envelope=True,
+           kind="flag"),
     Option("messages_collection", "mongodb", "the collection that stores messages", envelope=True),
     Option("routing_collection", "mongodb", "the collection that stores bindings", envelope=True),
 )  # fmt: skip
@@ -233,11 +239,13 @@ class CheckedOptions(dict[str, Any]):
     """Options that have already been validated, so that cloned connections do not warn again."""
 
 
-_COMMON_OPTIONS = frozenset(each.name for each in OPTIONS if each.schemes == ALL)
+COMMON_OPTIONS = frozenset(each.name for each in OPTIONS if each.schemes == ALL)
 _KINDS = {each.name: each.kind for each in OPTIONS}
 
 
-def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -> dict[str, Any]:
+def checked_options(
+    options: Mapping[str, Any] | None, schemes: Iterable[str], has_envelope: bool = False
+) -> dict[str, Any]:
     """Validate the transport options for the given URL schemes and return a normalized copy.
 
     Strings are converted to numbers and booleans where needed. An option that no transport uses
@@ -246,29 +254,29 @@ def checked_options(options: Mapping[str, Any] | None, schemes: Iterable[str]) -
     if options is None or isinstance(options, CheckedOptions):
         return CheckedOptions(options or {})
     families = {family_of(scheme) for scheme in schemes}
-    checked = CheckedOptions(options)
+    checked, has_envelope = CheckedOptions(options), has_envelope or "envelope" in options
     for name, value in options.items():
         if families <= _KNOWN:
-            if text := _ignored_option_warning(str(name), families, "envelope" in options):
+            if text := ignored_option_warning(str(name), families, has_envelope):
                 warn_user(text)
-        elif name not in _COMMON_OPTIONS:
+        elif name not in COMMON_OPTIONS:
             continue
-        kind = _KINDS.get(name)
-        if kind == "flag" and isinstance(value, str):
-            checked[name] = parse_flag(name, value)
-        elif kind == "number" and value and (isinstance(value, str) or name == "confirm_window"):
-            checked[name] = parse_number(name, value)
+        checked[name] = parse_value(name, value)
     return checked
 
 
-def with_shared_defaults(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Add the defaults for a shared data directory to checked options.
-
-    A broker process that cannot be started in a few attempts will not start later, so its error is
-    raised instead of being retried forever.
-    """
-    retries = {"max_retries": 5, "interval_start": 0.1, "interval_step": 0.5, "interval_max": 2}
-    return CheckedOptions({"recover": True, **retries, **options})
+def parse_value(name: str, value: Any) -> Any:
+    """Convert an option's value to its type. Raises `ValueError` if it is invalid."""
+    kind = _KINDS.get(name)
+    if name == "buffer" and isinstance(value, str):
+        return BOOLEANS.get(value.strip().lower(), value)  # the buffer rejects any other string
+    if kind == "flag" and isinstance(value, str):
+        return parse_flag(name, value)
+    if kind == "number" and value and (isinstance(value, str) or name == "confirm_window"):
+        return parse_number(name, value)
+    if kind == "function" and iscoroutinefunction(value):
+        warn_user(f"the transport option {name!r} is never awaited: pass a plain function")
+    return value
 
 
 def parse_flag(name: str, value: object) -> bool:
@@ -289,7 +297,7 @@ def parse_number(name: str, value: Any) -> Any:
     raise ValueError(f"{name} must be a non-negative number, got {value!r}")
 
 
-def _ignored_option_warning(name: str, families: set[str], has_envelope: bool) -> str:
+def ignored_option_warning(name: str, families: set[str], has_envelope: bool) -> str:
     """Return the warning for an ignored option, or an empty string if none is needed.
 
     Options that belong to other transports cause no warning, because one program may be configured

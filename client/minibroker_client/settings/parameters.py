@@ -13,8 +13,9 @@ from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, 
 
 from ..transport import scheme_of
 from ..transport.base import SHARED_QUERY, Address, EmbeddedBroker
-from .options import parse_flag, parse_number, with_lease_aliases
+from .options import COMMON_OPTIONS, family_of, parse_flag, parse_number, with_lease_aliases
 from .paths import absolute_path, file_url, parse_file_url
+from .queries import options_for_urls, url_options, why_not_in_url, without_options
 
 Password = str | Callable[[], str] | None
 """A password, or a function that returns the current password.
@@ -25,8 +26,6 @@ The function is called on each connection attempt, and before a JWT that it retu
 MASK = "**"
 _QUERY = "connect_timeout", "heartbeat"
 """The numeric parameters that a URL's query string may contain."""
-_FILE_OPTIONS = "compress", "disk_free_limit", "disk_limit", "fsync"
-"""The transport options that a `file:` URL may contain."""
 _VERIFY = {"none": 0, "optional": 1, "required": 2}
 """The `ssl` module's constant for each `ssl_cert_reqs` value, without its `CERT_` prefix."""
 
@@ -107,6 +106,8 @@ class Parameters:
         specified: dict[str, Any] = {
             name: value for name, value in found.items() if value is not None
         }
+        if specified.get("ssl") is True and self.ssl:  # retain the certificates
+            del specified["ssl"]
         return replace(self, **specified)
 
     def with_options(self, options: Mapping[str, Any]) -> Parameters:
@@ -133,14 +134,32 @@ class Parameters:
             return parse_url(f"{self.transport}://{name}")
         return {"hostname": name}
 
-    def address(self, options: Mapping[str, Any]) -> Address:
-        """Build the `Address` for a transport, calling the password function if there is one."""
+    def options(self, given: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return a connection's options together with the transport's own options in this URL."""
+        in_url = url_options(self.transport, self.query)
+        own = {name: value for name, value in in_url.items() if name not in COMMON_OPTIONS}
+        # Released programs rely on both orders of precedence.
+        return {**own, **given} if has_own_query(self.transport) else {**given, **own}
+
+    def address(
+        self, options: Mapping[str, Any], timeout: float | None = None, has_alternates: bool = False
+    ) -> Address:
+        """Build the `Address` for a transport, calling the password function if there is one.
+
+        Args:
+            options: The connection's transport options.
+            timeout: An upper limit for `connect_timeout`, in seconds.
+            has_alternates: Whether the connection has other URLs to fail over to.
+        """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         if callable(self.password):
             values.update(password=self.password(), password_function=self.password)
-        if self.query and self.transport == "file":
-            options = {**options, **dict(parse_qsl(self.query))}
-        return Address(**values, options=with_lease_aliases(options))
+        if timeout is not None and (self.connect_timeout is None or timeout < self.connect_timeout):
+            values["connect_timeout"] = timeout
+        if family_of(self.transport) == "mongodb":
+            values["query"] = without_options(self.transport, self.query)
+        options = with_lease_aliases(self.options(options))
+        return Address(**values, options=options, has_alternates=has_alternates)
 
     def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
         """Format the parameters as a URL. The password is masked unless
@@ -155,8 +174,10 @@ class Parameters:
         host = self.hostname or ""
         if host.startswith("/"):
             login = f"{quote(user, safe='')}{password and f':{password}'}"
-            vhost = "" if self.virtual_host == "/" else f"?virtual_host={quote(self.virtual_host)}"
-            return f"{self.transport}+unix://{login and f'{login}@'}{quote(host)}{vhost}"
+            vhost = "" if self.virtual_host == "/" else f"virtual_host={quote(self.virtual_host)}"
+            query = "&".join(filter(None, (vhost, self.query)))
+            path = quote(host) + (query and f"?{query}")
+            return f"{self.transport}+unix://{login and f'{login}@'}{path}"
         return write_url(
             self.transport, host, self.port, self.virtual_host, user, password, self.query
         )
@@ -230,33 +251,43 @@ def parse_url(url: str) -> dict[str, Any]:
         specified = {_SOCKETS_QUERY[name]: value for name, value in query if name in _SOCKETS_QUERY}
         found |= {name: value or None for name, value in specified.items()}
         query = [(name, value) for name, value in query if name not in _SOCKETS_QUERY]
-    return found | _read_query(scheme, query)
+    return found | _read_query(scheme_of(scheme), query)
 
 
 def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
+    tls: dict[str, Any] = {}
     rest: list[tuple[str, str]] = []
+    options = options_for_urls(scheme)
     for name, value in query:
         if name in _TLS_QUERY:
-            try:
-                read = _TLS_QUERY[name](value)
-            except KeyError:
-                raise ValueError(
-                    f"{name} must be required, optional or none, got {value!r}"
-                ) from None
-            found.setdefault("ssl", {})[name.removeprefix("ssl_")] = read
-        elif name in _QUERY:
-            found[name] = parse_number(name, value)
+            tls[name.removeprefix("ssl_")] = _read_tls_parameter(name, value)
+        elif name in _QUERY or (name in _OPTION_PARAMETERS and name in options):
+            parameter = _OPTION_PARAMETERS[name]
+            found[parameter] = (parse_flag if parameter == "ssl" else parse_number)(name, value)
         elif scheme == "file" and name == "shared":
             rest[:0] = parse_qsl(SHARED_QUERY) if parse_flag(name, value) else ()
-        elif (scheme == "file" and name in _FILE_OPTIONS) or has_own_query(scheme):
+        elif name in options or (has_own_query(scheme) and name != "nkeys_seed_str"):
             rest.append((name, value))
         else:
-            known = sorted(
-                {*_QUERY, *(("shared", *_FILE_OPTIONS) if scheme == "file" else _TLS_QUERY)}
-            )
-            hint = did_you_mean(name, known) or f"; available: {', '.join(known)}"
-            raise ValueError(f"unknown parameter {name!r} in broker URL{hint}")
+            raise _invalid_parameter(scheme, name)
+    if tls:
+        found["ssl"] = tls
     if rest:
         found["query"] = urlencode(rest)
     return found
+
+
+def _read_tls_parameter(name: str, value: str) -> Any:
+    try:
+        return _TLS_QUERY[name](value)
+    except KeyError:
+        raise ValueError(f"{name} must be required, optional or none, got {value!r}") from None
+
+
+def _invalid_parameter(scheme: str, name: str) -> ValueError:
+    if reason := why_not_in_url(scheme, name):
+        return ValueError(f"invalid parameter {name!r} in broker URL: {reason}")
+    known = sorted({*options_for_urls(scheme), *(("shared",) if scheme == "file" else _TLS_QUERY)})
+    hint = did_you_mean(name, known) or f"; available: {', '.join(known)}"
+    return ValueError(f"unknown parameter {name!r} in broker URL{hint}")

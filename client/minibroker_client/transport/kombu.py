@@ -161,7 +161,7 @@ class KombuTransport:
             raise ImportError(
                 "connection.manager requires the package pyrabbit: pip install pyrabbit"
             ) from error
-        option = self.client.transport_options.get
+        option = self.client.parameters.options(self.client.transport_options).get
         host = hostname or option("manager_hostname") or self.client.hostname or "localhost"
         return pyrabbit.Client(
             f"{host}:{port or option('manager_port') or MANAGEMENT_PORT}",

@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import socket
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 
 import pymongo
 import pytest
 import redis
 
-from minibroker_client import Connection, Queue
+from minibroker_client import Connection, Queue, Worker, aio
 from minibroker_client.backends import mongodb, nats
 from minibroker_client.backends.redis import transport as redis_transport
 from minibroker_client.exceptions import ConnectionForced
 
 from ...support.servers.backends import MongoServer, NatsServer, RedisServer
+from ...support.servers.shared import shared_server
 from ...support.waiting import TIMEOUT, wait_until
 from .namespaces import KINDS, address_of
 
@@ -98,6 +100,58 @@ def test_a_demoted_server_ends_consumers_and_fails_attempts_but_can_be_inspected
                 attempt(server)
             assert inspector.channel().queue_declare("full", passive=True).message_count == 1
     attempt(server)
+
+
+def receive_blocking(urls, options, on_consuming):
+    got = []
+    with (
+        Connection(urls, transport_options={**options, "recover": True}) as connection,
+        connection.Consumer(Queue("jobs"), callbacks=[lambda body, _: got.append(body)]),
+    ):
+        on_consuming()
+        while not got:
+            connection.drain_events(timeout=TIMEOUT)
+    return got
+
+
+def receive_asyncio(urls, options, on_consuming):
+    async def receive():
+        got = asyncio.Queue()
+        async with aio.connect(urls, recover=True, transport_options=options) as connection:
+            queue = await (await connection.channel()).declare_queue("jobs", durable=True)
+            await queue.consume(got.put_nowait)
+            on_consuming()
+            return [(await got.get()).payload]
+
+    return asyncio.run(asyncio.wait_for(receive(), TIMEOUT))
+
+
+def receive_in_worker(urls, options, on_consuming):
+    got = []
+    worker = Worker(urls, transport_options=options)
+    worker.handler("jobs")(got.append)
+    with worker:
+        on_consuming()
+        wait_until(lambda: got)
+    return got
+
+
+@pytest.mark.parametrize("receive", [receive_blocking, receive_asyncio, receive_in_worker])
+def test_a_consumer_moves_from_a_demoted_server_to_the_next_url(server, options, receive):
+    other = shared_server(server.kind).url
+    options |= {"interval_start": 0.01, "interval_step": 0}
+    urls = f"{server.url};{other}"
+
+    def publish():
+        with Connection(other, transport_options=options) as connection:
+            connection.Producer().publish("job", routing_key="jobs")
+
+    with ExitStack() as stack:
+        # This declares the queue on the other server.
+        receive(other, options, publish)
+        publish()
+        assert "job" in receive(urls, options, lambda: stack.enter_context(server.demoted()))
+        assert "job" in receive(urls, options, publish)  # a new client skips the first URL
 
 
 PUBLISHER = "ACL SETUSER default -@all +get +hgetall +xadd"

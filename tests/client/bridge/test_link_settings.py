@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from minibroker_client.bridge import BridgeLink, LinkError
+from minibroker_client.lifecycle.reconnect import Backoff
 from minibroker_client.transport import register
 from minibroker_client.transport.base import Capabilities
 
@@ -103,7 +104,7 @@ def test_retry_delays_follow_the_settings() -> None:
     link = BridgeLink(
         **DEFAULTS, interval_start=1, interval_step=2, interval_max=4, jitter=0
     )  # fmt: skip
-    waits = link.retry_policy().intervals()
+    waits = iter(Backoff(link._retry_settings()).next_delay, None)
     assert [next(waits) for _ in range(4)] == [1, 3, 4, 4]
 
 

@@ -59,7 +59,8 @@ class Client:
         **options: Any,
     ) -> ConnectionAdapter:
         """Connect to an endpoint, or to `url`. The keyword arguments are transport options."""
-        options = {**QUICK_RETRIES, **endpoint.options, **options}
+        retries = QUICK_RETRIES if recover or isinstance(self, BlockingClient) else {}
+        options = {**retries, **endpoint.options, **options}
         connection = self._connect(endpoint, url or endpoint.url, recover, password, options)
         self.connections.append(connection)
         return connection

@@ -115,6 +115,7 @@ CALLS = [
         if (prepare, closer) != (wait_for_confirms, "errback")  # the outbox has no errback
     ],
 )
+@pytest.mark.filterwarnings("ignore:.* is not limited by the option")
 def test_closing_ends_a_call_that_retries(client, endpoint, prepare, closer):
     def close_from(source):
         if source == closer and endpoint.attempts > earlier_attempts and not closes:

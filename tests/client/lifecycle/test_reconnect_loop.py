@@ -12,11 +12,12 @@ from minibroker_client.lifecycle.reconnect import (
     MIN_ATTEMPT_TIMEOUT,
     Backoff,
     Connector,
-    ReconnectPolicy,
+    Outage,
     intervals,
     reconnect,
 )
 from minibroker_client.lifecycle.steps import run
+from minibroker_client.settings.records import RetrySettings, Settings
 
 
 class Network:
@@ -49,23 +50,24 @@ class Network:
     def sleep(self, seconds):
         self.now += seconds
 
-    def connect(self, **policy):
+    def connect(self, timeout=None, uncounted_errors=(), **options):
+        retry = RetrySettings.of({**options, "connect_retries_timeout": timeout})
+        retry = retry.over(RetrySettings(2, 2, 5))
         connector = Connector(
-            self.attempt, self.next_url, self.urls, self.raise_if_closed, self.sleep,
-            lambda: self.now,
-        )  # fmt: skip
-        run(reconnect(connector, ReconnectPolicy(Backoff(2, 2, 5), (OSError,), **policy)))
+            self.attempt, (OSError,), self.raise_if_closed, self.sleep, lambda: self.now
+        )
+        run(reconnect(connector, Outage(retry, 0, self.urls, self.next_url, uncounted_errors)))
 
 
 def test_delays_grow_up_to_the_maximum_and_start_again_after_a_reset():
-    backoff = Backoff(1, 2, 6)
+    backoff = Backoff(RetrySettings(1, 2, 6))
     for _ in range(2):
         assert [backoff.next_delay() for _ in range(5)] == [1, 3, 5, 6, 6]
         backoff.reset()
 
 
 def test_there_is_no_delay_until_each_url_has_failed():
-    backoff = Backoff(1, 1, 9)
+    backoff = Backoff(RetrySettings(1, 1, 9))
     assert [backoff.next_delay(3) for _ in range(7)] == [0, 0, 1, 0, 0, 2, 0]
 
 
@@ -76,7 +78,7 @@ def test_jitter_shortens_a_delay_by_at_most_its_fraction(chance, delays):
 
 def test_the_recovery_backoff_follows_the_transport_options():
     options = {"interval_start": 3, "interval_step": 4, "interval_max": 8}
-    backoff = Backoff.for_recovery(options)
+    backoff = Backoff(Settings.of(options).background_retry)
     assert [backoff.next_delay() for _ in range(3)] == [3, 7, 8]
 
 

@@ -243,7 +243,9 @@ def test_a_thread_that_waits_for_the_broker_does_not_hold_up_one_that_publishes(
         producer = connection.Producer()
         producer.publish(b"1", routing_key="q")
         connection.sleep = sleep
-        consuming = threading.Thread(target=connection.ensure_connection)
+        consuming = threading.Thread(
+            target=connection.ensure_connection, kwargs={"interval_start": 1, "interval_max": 1}
+        )
         consuming.start()
         assert waits.wait(TIMEOUT)
         producer.publish(b"2", routing_key="q")

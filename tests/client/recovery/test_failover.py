@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.blocking.retry import FAILOVER_STRATEGIES
 from minibroker_client.exceptions import NotAllowed, OperationalError, RecoverableConnectionError
+from minibroker_client.lifecycle.reconnect import FAILOVER_STRATEGIES
 
 if TYPE_CHECKING:
     from minibroker import Broker

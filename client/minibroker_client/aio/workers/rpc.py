@@ -10,7 +10,7 @@ from typing import Any, Self
 from uuid import uuid4
 
 from ...exceptions import ConnectionLost, MessageReturned, NotSupported, RemoteError
-from ...lifecycle.reconnect import intervals
+from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ..async_channel import CONNECTION_ERRORS
 from ..async_message import IncomingMessage
@@ -189,7 +189,7 @@ class Calls:
 
     async def _consume(self) -> None:
         try:
-            await self._replies.start(CONNECTION_ERRORS)
+            await self._replies.start(TEMPORARY_ERRORS)
             await self._replies.keep_alive()
         except Exception as error:  # noqa: BLE001 -- raised by the pending calls
             self._fail(error)

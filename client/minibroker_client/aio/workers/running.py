@@ -13,8 +13,8 @@ from inspect import isawaitable
 from typing import Any
 
 from ...exceptions import LeaseLost
+from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from ...lifecycle.steps import TRANSPORT_ERRORS
-from ..async_channel import CONNECTION_ERRORS
 from ..async_message import IncomingMessage
 from .bodies import decode
 from .handlers import Handler
@@ -109,7 +109,7 @@ class WorkerRun:
 
     async def _consume(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
         for each in self._subscriptions:
-            await each.start(CONNECTION_ERRORS if wait_for_broker else ())
+            await each.start(TEMPORARY_ERRORS if wait_for_broker else ())
             logger.info("consuming from %s", each.description)
         on_ready()
         try:

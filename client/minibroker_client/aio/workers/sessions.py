@@ -14,13 +14,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeAlias
 
-from ...lifecycle.reconnect import Backoff, Connector, ReconnectPolicy, reconnect
+from ...lifecycle.reconnect import Connector, Outage, reconnect
 from ...lifecycle.steps import TRANSPORT_ERRORS
+from ...settings.entry_points import WORKER
+from ...settings.records import RetrySettings
 from ...transport.base import Arguments, EmbeddedBroker
 from ..async_channel import Channel
 from ..async_connection import Connection
 from ..async_message import IncomingMessage
-from ..connecting import connect
+from ..connecting import prepare_connection
 
 logger = logging.getLogger("minibroker_client.workers")
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
@@ -59,10 +61,8 @@ class Sessions:
     """The source of the current session. Creating it validates the URL, but does not connect."""
 
     def __init__(self, url: Url, options: Mapping[str, Any]) -> None:
-        transport_options = {**(options.get("transport_options") or {}), "recover": False}
-        self._connect = connect(
-            url, **{**options, "recover": False, "transport_options": transport_options}
-        )
+        self._connect = prepare_connection(url, WORKER, **options)
+        self.retry = self._connect.settings.background_retry
         self._current: Session | None = None
         self._lock = asyncio.Lock()
 
@@ -73,14 +73,6 @@ class Sessions:
                 await self.close()
                 self._current = Session(await self._connect)
             return self._current
-
-    def reconnect_policy(self, errors: tuple[type[Exception], ...]) -> ReconnectPolicy:
-        """Create a policy that retries `errors` within the limits of the transport options."""
-        options = self._connect.options
-        return ReconnectPolicy(
-            Backoff.for_recovery(options), errors,
-            options.get("max_retries"), options.get("connect_retries_timeout"),
-        )  # fmt: skip
 
     async def close(self) -> None:
         """Close the current connection, which requeues its unacked messages."""
@@ -112,14 +104,11 @@ class Subscription:
 
     async def start(self, retry_on: tuple[type[Exception], ...]) -> None:
         """Connect, declare the queue and start the consumer, retrying after the given errors."""
-        policy = self.sessions.reconnect_policy(retry_on)
-        policy.errback = self._on_failed_attempt
+        retry = RetrySettings(errbacks=(self._on_failed_attempt,)).over(self.sessions.retry)
+        now = asyncio.get_running_loop().time
         # `aio.connect` fails over by itself, and stopping cancels this task.
-        connector = Connector(
-            self._attempt, next_url=lambda: None, url_count=1, raise_if_closed=lambda: None,
-            sleep=asyncio.sleep, monotonic=asyncio.get_running_loop().time,
-        )  # fmt: skip
-        await reconnect(connector, policy)
+        connector = Connector(self._attempt, retry_on, lambda: None, asyncio.sleep, now)
+        await reconnect(connector, Outage(retry, now()))
 
     async def keep_alive(self) -> None:
         """Start the consumer again whenever it or its connection ends."""

@@ -26,7 +26,6 @@ from .connection import PORT, NatsConnection
 from .credentials import login_arguments
 from .expiry import Sweeper
 from .leases import Leases
-from .options import with_query_options
 from .pulls import Puller, PullRequest
 from .registry import Registry
 from .streams import Streams, bucket_name
@@ -63,7 +62,6 @@ class NatsDriver:
         one of `user_credentials` (a `.creds` file), `nkeys_seed` (a file) and `nkeys_seed_str`.
         """
         nats = import_optional("nats", "nats")
-        address = with_query_options(address)
         options = address.options
         login = login_arguments(address)
         self.lease_seconds = lease_option(address)

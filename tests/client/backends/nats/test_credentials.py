@@ -6,7 +6,6 @@ import base64
 import hashlib
 import json
 import sys
-from contextlib import closing
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
@@ -105,8 +104,8 @@ def test_an_nkey_authenticates_from_a_file_or_a_string(
     assert_delivers(server.url, nkeys_seed=str(file))
     assert_delivers(f"{server.url}?nkeys_seed={quote(str(file))}")
     assert_delivers(server.url, nkeys_seed_str=user.seed)
-    with closing(NatsDriver(address_at(server.port, query="nkeys_seed=missing", nkeys_seed=file))):
-        pass  # the option overrides the URL
+    with pytest.warns(UserWarning, match="URL parameter 'nkeys_seed' is ignored"):
+        assert_delivers(f"{server.url}?nkeys_seed=missing", nkeys_seed=file)
     with pytest.raises(DriverError, match="Authorization Violation: .* option nkeys_seed_str"):
         NatsDriver(address_at(server.port, nkeys_seed_str=Key("other").seed))
 
@@ -140,7 +139,6 @@ SEED = Key("user").seed
     ("arguments", "cause"),
     [
         ({"nkeys_seed": SEED}, "must be a file path"),
-        ({"query": f"nkeys_seed_str={SEED}"}, "cannot be part of a URL"),
         ({"nkeys_seed_str": SEED[:-1]}, "no NKey user seed"),
         ({"nkeys_seed_str": SEED, "user_credentials": "file"}, "cannot be combined"),
     ],

@@ -1,0 +1,72 @@
+"""The transport options that do not apply to the asyncio client, to workers or to bridges."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from minibroker.common.advice import warn_user
+
+from .records import DELAYS, LIMITS, Settings
+
+
+@dataclass(frozen=True, slots=True)
+class Exclusion:
+    """Options that an entry point ignores, and why."""
+
+    names: tuple[str, ...]
+    reason: str
+    applies: Callable[[Any, Settings], object] = lambda _value, _settings: True
+    """Returns whether a value asks for something other than the entry point does anyway."""
+
+
+@dataclass(frozen=True, slots=True)
+class EntryPoint:
+    """A way to use the client other than `Connection`, which supports every option."""
+
+    name: str
+    exclusions: tuple[Exclusion, ...]
+    overrides: Mapping[str, Any]
+    """The options of the entry point's connections, whatever the application has specified."""
+
+    def check(self, options: Mapping[str, Any], settings: Settings) -> None:
+        """Warn about each option that has no effect here."""
+        for each in self.exclusions:
+            for name in each.names:
+                value = options.get(name)
+                if value is not None and each.applies(value, settings):
+                    warn_user(f"{self.name} ignores the option {name!r}: {each.reason}")
+
+
+def _is_on(value: Any, _settings: Settings) -> bool:
+    return bool(value)
+
+
+def _is_off(value: Any, _settings: Settings) -> bool:
+    return not value
+
+
+_ALWAYS_RELIABLE = (
+    Exclusion(("confirm_publish",), "publisher confirms cannot be disabled", _is_off),
+    Exclusion(("recover",), "reconnecting cannot be disabled", _is_off),
+    Exclusion(("buffer",), "it waits for the broker to confirm each message", _is_on),
+)
+ASYNCIO = EntryPoint("aio.connect", (
+    Exclusion(("confirm_publish",), "to disable confirms, use `channel(confirm=False)`", _is_off),
+    Exclusion(("confirm_window",),
+              "without `buffer`, each publish awaits its own confirm, so publish concurrently",
+              lambda value, settings: value and not settings.buffer),
+    Exclusion(("max_retries", *DELAYS, "errback", "callback"),
+              "it retries only with `recover` or `buffer`",
+              lambda value, settings: value and not (settings.recover or settings.buffer)),
+), {})  # fmt: skip
+WORKER = EntryPoint("a Worker or RpcClient", (
+    *_ALWAYS_RELIABLE,
+    Exclusion(("confirm_window",), "it waits for the broker to confirm each message", _is_on),
+), {"recover": False, "buffer": False})  # fmt: skip
+BRIDGE = EntryPoint("a bridge", (
+    *_ALWAYS_RELIABLE,
+    Exclusion(("confirm_window", *DELAYS), "use the link's setting of the same name"),
+    Exclusion(LIMITS, "a link retries until it is stopped"),
+), {})  # fmt: skip
