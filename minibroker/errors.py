@@ -178,6 +178,8 @@ class PreconditionFailed(ChannelException):
 
     reply_code = 406
     reply_name = "PRECONDITION_FAILED"
+    _is_invalid_property = False
+    """Whether a quorum queue or stream was declared auto-delete, exclusive or non-durable."""
 
 
 class PublisherRefused(PublisherBlocked, PreconditionFailed):

@@ -158,7 +158,9 @@ def _check_replicated(declaration: QueueDeclaration, kind: QueueKind) -> None:
         (not declaration.durable, "non-durable"),
     ):
         if invalid:
-            raise PreconditionFailed(f"invalid property '{name}' for {declaration}")
+            error = PreconditionFailed(f"invalid property '{name}' for {declaration}")
+            error._is_invalid_property = True
+            raise error
 
 
 def _check_stream_sizes(arguments: Table, profile: Profile) -> None:

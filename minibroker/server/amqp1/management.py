@@ -144,7 +144,7 @@ def _execute(session: Session, method: str, target: str, body: Any) -> tuple[int
     except NotFound as error:
         return 404, str(error)
     except PreconditionFailed as error:
-        return (400 if str(error).startswith("invalid property") else 409), str(error)
+        return (400 if error._is_invalid_property else 409), str(error)
     except AMQPError as error:
         return (403 if error.reply_code == 403 else 400), str(error)
 
