@@ -158,7 +158,7 @@ class Broker:
         path = data if isinstance(data, str | bytes | os.PathLike) else None
         self.directory = None if path is None else str(absolute_path(path))
         """The absolute path of the data directory, or `None` if there is none."""
-        self.location = "in memory" if self.directory is None else f"on {self.directory}"
+        self._location = "in memory" if self.directory is None else f"on {self.directory}"
         """A phrase that identifies this broker in the error that a forked child receives."""
         self.started_at = self.clock.now()
         """The time at which the broker was created, in milliseconds since the epoch."""
@@ -1271,7 +1271,7 @@ class Broker:
         if self.directory is not None:
             serve = "broker.share() and connect to it with a file: URL that has ?shared=true"
         lock = InheritedLock(
-            f"the broker {self.location} belongs to the parent process {parent} and cannot be "
+            f"the broker {self._location} belongs to the parent process {parent} and cannot be "
             f"used after a fork: open it after forking, or serve it from one process with {serve}"
         )
         self._model.disable_after_fork(lock)

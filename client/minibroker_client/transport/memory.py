@@ -654,7 +654,7 @@ def new_broker(address: Address) -> Broker:
             stacklevel=2,
         )
     broker = Broker()
-    broker.location = url
+    broker._location = url
     return broker
 
 

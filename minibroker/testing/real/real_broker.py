@@ -30,7 +30,7 @@ from .server import RealServer
 from .skips import RealClock, skip
 
 TEST_BROKER_ATTRIBUTES = frozenset({
-    "clock", "closed", "contents", "data", "directory", "faults", "lifecycle_lock", "location",
+    "clock", "closed", "contents", "data", "directory", "faults", "lifecycle_lock",
     "plugins", "profile", "recorder", "settler", "started_at", "strict", "timers", "users",
     "vhosts",
 })  # fmt: skip
