@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Self, cast
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import FIELDS
 
+from .blocking.queue_waiter import QueueWaiter
 from .exceptions import (
     MessageNacked,
     MessageReturned,
@@ -67,8 +68,21 @@ class Channel:
     """
 
     __slots__ = (
-        "__weakref__", "_connection_lifecycle", "_window", "ack", "client", "consumers", "current",
-        "events", "in_callback", "lifecycle", "nack", "pool", "reject", "send",
+        "__weakref__",
+        "_connection_lifecycle",
+        "_queue_waiter",
+        "_window",
+        "ack",
+        "client",
+        "consumers",
+        "current",
+        "events",
+        "in_callback",
+        "lifecycle",
+        "nack",
+        "pool",
+        "reject",
+        "send",
     )  # fmt: skip
 
     current: TransportChannel
@@ -95,6 +109,9 @@ class Channel:
         self._window = 0
         self._connection_lifecycle = connection._engine.lifecycle
         self.lifecycle = ChannelLifecycle(self, connection._engine.lifecycle, confirming=False)
+        self._queue_waiter = QueueWaiter(
+            connection._engine, self._connection_lifecycle, self.lifecycle
+        )
         self.consumers = self.lifecycle.consumers.active
         """The channel's consumers by tag. Read-only."""
         run(self.lifecycle.open(transport))
@@ -150,7 +167,7 @@ class Channel:
         def on_error() -> None:
             lifecycle.fail(opened)
 
-        listener = Listener(self._on_returned, lifecycle.consumers.on_cancelled, ended=on_error)
+        listener = Listener(self._on_returned, self._queue_waiter.on_cancelled, ended=on_error)
         opened = cast("ChannelIO", source.channel(listener))
         return opened
 
@@ -206,6 +223,8 @@ class Channel:
                 self.reject = partial(self._reopen_and_call, "reject")
             else:
                 self.ack, self.nack, self.reject = raw.ack, raw.nack, raw.reject
+        if lifecycle.consumers.missing and state is ChannelState.OPEN:
+            self._queue_waiter.start()
 
     def _choose_send(
         self, state: ChannelState
@@ -734,7 +753,7 @@ class Channel:
 
     def stop_consumers(self) -> None:
         """Stop all consumers, so that another user of a pool can have the channel."""
-        for tag in list(self.consumers):
+        for tag in [*self.lifecycle.consumers.missing, *self.consumers]:
             self.stop_consumer(tag)
 
     def get(self, queue: str, no_ack: bool = False) -> Message | None:

@@ -170,7 +170,9 @@ class Consumer:
         """Return whether the consumer was started and all its subscriptions are still active."""
         channel = self._channel
         for tag, _ in self._active.values():  # An explicit loop takes a third of the time of all().
-            if channel is None or tag not in channel.consumers:
+            if channel is None or not (
+                tag in channel.consumers or tag in channel.lifecycle.consumers
+            ):
                 return False
         return bool(self._active)
 
@@ -415,7 +417,7 @@ class Consumer:
             `True` if the subscription is active.
         """
         active = self._active.get(queue if isinstance(queue, str) else queue.name)
-        return active is not None and active[0] in self.channel.consumers
+        return active is not None and active[0] in self.channel.lifecycle.consumers
 
     def purge(self) -> int:
         """Remove all ready messages from the consumer's queues and return the number removed."""

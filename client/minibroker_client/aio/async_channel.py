@@ -23,6 +23,11 @@ from ..exceptions import (
 )
 from ..lifecycle.channel import ChannelLifecycle, ChannelState
 from ..lifecycle.consumers import QUORUM_PREFETCH, CancelCallback
+from ..lifecycle.missing_queues import (
+    await_missing_queues,
+    may_have_lost_its_node,
+    suspend_if_node_is_down,
+)
 from ..lifecycle.publishes import nack_error
 from ..lifecycle.reconnect import Backoff
 from ..lifecycle.steps import ChannelIO, ChannelSource, MaybeAwaitable, resolve
@@ -84,6 +89,7 @@ class Channel:
         self._for_one_publish = False
         """Whether the channel was opened for one publish, so that any error belongs to it."""
         self._awaiting_queues: asyncio.Task[None] | None = None
+        self._checking_queues: set[asyncio.Task[None]] = set()
         self._reopening: asyncio.Task[None] | None = None
 
     async def open(self) -> None:
@@ -117,7 +123,7 @@ class Channel:
         opened: ChannelIO | None = None
         listener = Listener(
             self._on_returned,
-            lifecycle.consumers.on_cancelled,
+            self._on_cancelled,
             closed=lambda error: lifecycle.fail(opened, error),
         )
         opened = await self.client.undoing.claim(source.channel(listener), _close)
@@ -146,8 +152,28 @@ class Channel:
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
             backoff = Backoff(self.client._settings.background_retry)
-            polling = lifecycle.await_missing_queues(backoff, asyncio.sleep)
+            polling = await_missing_queues(
+                lifecycle,
+                self.client.topology,
+                backoff,
+                asyncio.sleep,
+                lifecycle.consumers.notify_dropped,
+            )
             self._awaiting_queues = self.client.loop.create_task(polling)
+
+    def _on_cancelled(self, tag: str) -> None:
+        """Handle the broker's `basic.cancel`: end the consumer, unless its queue's node is down."""
+        waits = self.client.recovers or tag not in self.lifecycle.consumers.cancel_callbacks
+        if waits and may_have_lost_its_node(self.lifecycle, tag):
+            task = self.client.loop.create_task(self._check_cancelled(tag))
+            self._checking_queues.add(task)
+            task.add_done_callback(self._checking_queues.discard)
+        else:
+            self.lifecycle.consumers.on_cancelled(tag)
+
+    async def _check_cancelled(self, tag: str) -> None:
+        if not await suspend_if_node_is_down(self.lifecycle, tag, self.client.loop.time):
+            self.lifecycle.consumers.on_cancelled(tag)
 
     def _on_queue_gone(self, consumer_tag: str) -> None:
         if not self._backlogs.get(consumer_tag):  # otherwise `cancel` can still requeue messages

@@ -16,13 +16,12 @@ from ..exceptions import (
     PreconditionFailed,
     SyntaxInvalid,
 )
+from ..support.reply_texts import is_topic_refused
 from .transforms import OutgoingMessage
 
 _tag = attrgetter("tag")
 MESSAGE_ERRORS = ContentTooLarge, PreconditionFailed, FrameInvalid, SyntaxInvalid
 """The errors with which a target closes a channel or connection because of a single message."""
-TOPIC_ACCESS_TEXT = "access to topic"
-"""Identifies RabbitMQ's error for a forbidden routing key. Other keys may still be permitted."""
 LOSSES_BEFORE_SUSPECT = 3
 SUSPECT_WINDOW = 5.0
 """A connection loss within this many seconds of a publish may have been caused by that message."""
@@ -226,9 +225,7 @@ class UnsettledMessages:
 
 def is_message_error(error: BaseException | None) -> bool:
     """Return whether an error was caused by a single message, even if it does not say which."""
-    return isinstance(error, MESSAGE_ERRORS) or (
-        isinstance(error, AccessRefused) and TOPIC_ACCESS_TEXT in str(error)
-    )
+    return isinstance(error, MESSAGE_ERRORS) or is_topic_refused(error)
 
 
 class PoisonMessageDetector:

@@ -6,14 +6,14 @@ each error or reconnect. An event from a replaced transport channel changes noth
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any, Protocol
 
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, RecoverableConnectionError
+from ..support.reply_texts import is_queue_unavailable
 from ..transport.base import Arguments, Delivery, Listener
 from .consumers import (
     CancelCallback,
@@ -25,11 +25,8 @@ from .consumers import (
 )
 from .deliveries import DeliveryBuffer
 from .publishes import PublishTracker
-from .reconnect import Backoff
 from .steps import TRANSPORT_ERRORS, ChannelIO, ChannelSource, MaybeAwaitable, resolve
 from .transaction import Transaction
-
-logger = logging.getLogger(__name__)
 
 
 class ChannelState(Enum):
@@ -209,6 +206,9 @@ class ChannelLifecycle:
         for tag, consumer in list(active.items()):
             if tag not in active:  # it was cancelled in the meantime
                 continue
+            if consumer.is_unavailable:
+                self.consumers.suspend(tag)
+                continue
             if not await self.consumers.restart(channel, tag, prefetch):
                 return False
             prefetch = consumer.prefetch
@@ -349,49 +349,45 @@ class ChannelLifecycle:
         consumer = self.consumers.paused.get(tag)
         if consumer is None:
             return
-        exists = await self._is_accepted(spec.QueueDeclare(consumer.queue, passive=True))
+        error = await self.rejection_of(spec.QueueDeclare(consumer.queue, passive=True))
         if not self.consumers.activate(tag):  # it was cancelled or lost in the meantime
             return
-        if exists:
-            await self._restart_consumer(tag)
+        if error is None:
+            await self.restart_consumer(tag)
+        elif is_queue_unavailable(error):
+            self.suspend_consumer(tag)
         else:
             self.consumers.on_cancelled(tag)
 
-    async def await_missing_queues(
-        self, backoff: Backoff, sleep: Callable[[float], Awaitable[object]]
-    ) -> None:
-        """Poll for the queues of the missing consumers, and restart each when its queue exists."""
-        consumers, topology = self.consumers, self._scope.topology
-        try:
-            while consumers.missing:
-                await sleep(backoff.next_delay())
-                for tag, consumer in list(consumers.missing.items()):
-                    declarations = topology.declarations_of(consumer.queue)
-                    if await self._is_accepted(*declarations) and consumers.activate(tag):
-                        await self._restart_consumer(tag)
-        except TRANSPORT_ERRORS as error:  # the consumers restart with the connection
-            logger.warning("cannot restart the consumers of %s yet: %s", self.facade, error)
+    def suspend_consumer(self, tag: str) -> None:
+        """Let a consumer that has stopped at the broker wait for its queue."""
+        self.consumers.suspend(tag)
+        self.facade._on_state_change()
 
-    async def _is_accepted(self, *methods: spec.MethodRecord) -> bool:
-        """Execute methods on a separate channel, and return whether the broker accepted them."""
+    async def rejection_of(self, *methods: spec.MethodRecord) -> ChannelException | None:
+        """Execute methods on a separate channel, and return the error if the broker rejects one."""
         channel = await resolve(self.source.channel(Listener()))
         try:
             for method in methods:
                 await resolve(channel.call(method))
-        except ChannelException:
-            return False
+        except ChannelException as error:
+            return error
         finally:
             await resolve(channel.close())
-        return True
+        return None
 
-    async def _restart_consumer(self, tag: str) -> None:
-        channel, prefetch = self.transport, self.consumers.active[tag].prefetch
+    async def restart_consumer(self, tag: str) -> None:
+        """Start a consumer that has just become active again."""
+        channel, consumer = self.transport, self.consumers.active.get(tag)
+        if consumer is None:
+            return
         if channel.closed:  # it restarts with the channel, if at all
+            self._scope.on_consumers_interrupted()
             return
         self._handle(ChannelEvent.RESTORE)  # so that an error does not end the other consumers
         try:
             if await self.consumers.restart(channel, tag, self.prefetch):
-                await change_prefetch(channel, prefetch, self.prefetch)
+                await change_prefetch(channel, consumer.prefetch, self.prefetch)
             else:
                 await resolve(self.facade._reopen())
         finally:

@@ -175,7 +175,9 @@ class ConnectionLifecycle(Generic[T]):
     def disconnect(self) -> T | None:
         """Record that the transport is lost or unwanted, and return it for the caller to close."""
         self._handle(ConnectionEvent.LOST)
-        self._consuming_channels = [each for each in self.channels() if each.consumers.active]
+        self._consuming_channels = [
+            each for each in self.channels() if each.consumers.active or each.consumers.missing
+        ]
         transport, self.transport = self.transport, None
         return transport
 
@@ -226,6 +228,7 @@ class ConnectionLifecycle(Generic[T]):
             for channel in self.channels():
                 if channel.state is ChannelState.FAILED and channel.consumers.active:
                     reopen(channel)
+                channel.consumers.notify_dropped()
         except BaseException:
             self.has_interrupted_consumers = True
             raise

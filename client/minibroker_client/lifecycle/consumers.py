@@ -13,6 +13,7 @@ from minibroker.wire.amqp import spec
 from minibroker.wire.properties import STREAM_OFFSET
 
 from ..exceptions import ChannelException, NotFound
+from ..support.reply_texts import is_queue_unavailable
 from ..transport.base import Arguments, Delivery, Listener
 from .deliveries import DeliveryBuffer
 from .policy import RecoveryPolicy
@@ -60,6 +61,10 @@ class StartedConsumer:
     """The prefetch limits that were in effect when the consumer was first started."""
     offsets: deque[int] | None = None
     """For a stream, the offsets of the latest deliveries, as many as can be unacked."""
+    is_unavailable: bool = False
+    """Whether declaring the queue has just failed because its cluster node is down."""
+    was_cancelled: bool = False
+    """Whether the broker has cancelled the consumer, so that it must not recreate its queue."""
 
     @property
     def limit(self) -> int:
@@ -136,6 +141,9 @@ class Consumers:
         if on_cancel is not None:
             self.cancel_callbacks[tag] = on_cancel
 
+    def __contains__(self, tag: str) -> bool:
+        return tag in self.missing or tag in self.paused or tag in self.active
+
     def includes(self, queue: str) -> bool:
         """Return whether any of the consumers reads from a queue."""
         groups = self.active, self.paused, self.missing
@@ -200,7 +208,7 @@ class Consumers:
         """Remove a cancelled consumer, and an auto-delete queue that has no other consumer."""
         self.cancel_callbacks.pop(tag, None)
         consumer = (
-            self.active.pop(tag, None) or self.paused.pop(tag, None) or self.missing.pop(tag, None)
+            self.paused.pop(tag, None) or self.missing.pop(tag, None) or self.active.pop(tag, None)
         )
         if consumer is None:
             return
@@ -211,13 +219,14 @@ class Consumers:
 
     def on_cancelled(self, tag: str) -> None:
         """Remove a consumer that the broker has cancelled, and call its `on_cancel` callback."""
-        self._drop(tag)
+        self.drop(tag)
         callback = self.cancel_callbacks.pop(tag, None)
         if callback is not None:
             callback(tag)
 
-    def _drop(self, tag: str) -> None:
-        consumer = self.active.pop(tag, None)
+    def drop(self, tag: str) -> None:
+        """Remove a consumer whose queue is gone. `notify_dropped` calls its `on_cancel`."""
+        consumer = self.active.pop(tag, None) or self.missing.pop(tag, None)
         if consumer is not None:
             self._scope.topology.forget_queue(consumer.queue)
         self._on_queue_gone(tag)
@@ -228,7 +237,7 @@ class Consumers:
         This is a separate step because a callback may use the connection, which must be restored.
         """
         for tag in list(self.cancel_callbacks):
-            if not (tag in self.active or tag in self.paused or tag in self.missing):
+            if tag not in self:
                 self.on_cancelled(tag)
 
     def clear(self) -> dict[str, CancelCallback]:
@@ -257,11 +266,17 @@ class Consumers:
         self.paused[tag] = self.active.pop(tag)
         return consumer
 
+    def suspend(self, tag: str) -> None:
+        """Let an active consumer wait for its queue."""
+        if (consumer := self.active.pop(tag, None)) is not None:
+            consumer.is_unavailable, self.missing[tag] = False, consumer
+            logger.warning("the consumer of queue %r is waiting for its queue", consumer.queue)
+
     def activate(self, tag: str) -> bool:
         """Make a paused or missing consumer active. Returns `False` if it is neither any more."""
         consumer = self.paused.pop(tag, None) or self.missing.pop(tag, None)
         if consumer is not None:
-            self.active[tag] = consumer
+            consumer.was_cancelled, self.active[tag] = False, consumer
         return consumer is not None
 
     def activate_all(self) -> None:
@@ -282,12 +297,13 @@ class Consumers:
             await resolve(consumer.start(channel, tag))
         except ChannelException as error:
             logger.warning("could not restore the consumer of queue %r: %s", consumer.queue, error)
-            if consumer.offsets and isinstance(error, NotFound):
+            is_unavailable = is_queue_unavailable(error)
+            if consumer.offsets and isinstance(error, NotFound) and not is_unavailable:
                 consumer.offsets.clear()
-            if not self._scope.policy.waits_for_missing_queues:
-                self._drop(tag)
-            elif tag in self.active:
-                self.missing[tag] = self.active.pop(tag)
+            if is_unavailable or self._scope.policy.waits_for_missing_queues:
+                self.suspend(tag)
+            else:
+                self.drop(tag)
             return False
         if tag not in self.active:  # it was cancelled during the call
             await consumer.stop(channel, tag)
@@ -296,7 +312,6 @@ class Consumers:
     def _check(self) -> None:
         tags = [*self.active, *self.paused, *self.missing]
         assert len(tags) == len(set(tags)), "a consumer is in two groups"
-        assert self._scope.policy.waits_for_missing_queues or not self.missing, "never restarted"
 
 
 async def change_prefetch(channel: ChannelIO, old: Prefetch, new: Prefetch) -> None:

@@ -12,14 +12,16 @@ class RecoveryPolicy:
     errors_end_consumers: bool
     """Whether a channel error ends the channel's consumers. If not, they restart with it."""
     waits_for_missing_queues: bool
-    """Whether a consumer that cannot be restarted waits for its queue. If not, it is cancelled."""
+    """Whether a consumer that cannot be restarted waits for its queue. If not, it is cancelled,
+    unless the queue's cluster node is down.
+    """
     owns_channels: bool
     """Whether the connection retains channels that the application no longer refers to."""
 
 
 BLOCKING = RecoveryPolicy(
     errors_end_consumers=False,  # Kombu programs catch a channel error and keep draining
-    waits_for_missing_queues=False,  # there is no background task that could poll for the queue
+    waits_for_missing_queues=False,  # Kombu programs expect `on_cancel`
     owns_channels=False,  # failed channels stay restorable, so abandoned ones would accumulate
 )
 ASYNCIO = RecoveryPolicy(

@@ -9,6 +9,7 @@ from typing import Any, TypeAlias
 from minibroker.wire.amqp import spec
 
 from ..exceptions import ChannelException, RecoverableConnectionError, ResourceLocked
+from ..support.reply_texts import is_queue_unavailable
 from ..transport.base import Listener, name_of
 from .consumers import StartedConsumer
 from .steps import ChannelIO, ChannelSource, resolve
@@ -56,7 +57,8 @@ async def restore_topology(
         if new_name != name:
             topology.rename(name, new_name)
     for binding in topology.bindings:
-        await replay.declare(binding)
+        if not (isinstance(binding, spec.QueueBind) and binding.queue in replay.unavailable):
+            await replay.declare(binding)
     await resolve(replay.channel.close())
 
 
@@ -67,6 +69,8 @@ class _Replay:
         self._transport = transport
         self.channel = channel
         self._retry_if_locked = retry_if_locked
+        self.unavailable: set[str] = set()
+        """The queues whose node is down. RabbitMQ takes up to a minute to reject a call on one."""
 
     async def declare(self, method: Declaration) -> Any:
         """Execute a method and return its reply, or `None` if the broker rejected it."""
@@ -79,6 +83,8 @@ class _Replay:
 
     def _on_rejected(self, method: Declaration, error: ChannelException) -> None:
         if isinstance(method, spec.QueueDeclare):
+            if is_queue_unavailable(error):
+                self.unavailable.add(method.queue)
             if method.passive:
                 return
             if self._retry_if_locked and method.exclusive and isinstance(error, ResourceLocked):
@@ -92,10 +98,13 @@ class _Replay:
     ) -> str:
         """Declare a queue, update its consumers, and return its possibly new name."""
         positions = [each.offsets for each in consumers if each.offsets]
-        if positions and await self.declare(spec.QueueDeclare(name, passive=True)) is None:
+        check = spec.QueueDeclare(name, passive=True)
+        if positions and await self.declare(check) is None and name not in self.unavailable:
             for offsets in positions:  # the stream is gone, and the new one starts at offset 0
                 offsets.clear()
         declared: spec.QueueDeclareOk | None = await self.declare(queue)
+        for consumer in consumers:
+            consumer.is_unavailable = declared is None and name in self.unavailable
         if declared is None:
             return name
         for consumer in consumers:

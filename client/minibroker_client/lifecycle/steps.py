@@ -177,6 +177,10 @@ class SocketChannel(Protocol):
         """
         ...
 
+    def may_be_clustered(self) -> bool:
+        """Return whether a queue may be on another node than the connection, as in RabbitMQ."""
+        ...
+
     def may_refuse_nack(self, delivery: Delivery) -> bool:
         """Return whether nacking a delivery might make the broker close the connection."""
         ...

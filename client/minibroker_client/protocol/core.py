@@ -387,6 +387,10 @@ class ProtocolChannel(ReleasedMethods):
         self.unsubscribed(tag)
         return [] if consumer is None else self.connection.take_prefetched([consumer])
 
+    def may_be_clustered(self) -> bool:
+        """Return whether a queue may be on another node than the connection, as in RabbitMQ."""
+        return "Erlang" in str(self.connection.server_properties.get("platform"))
+
     def may_refuse_nack(self, delivery: SocketDelivery) -> bool:
         """Return whether nacking this delivery might make the broker close the connection.
 

@@ -13,6 +13,7 @@ from ..installed import EXTERNAL, not_installed
 from ..ports import free_ports
 from .base import START_TIMEOUT, AmqpServer
 from .process import ServerProcess
+import shutil
 
 INSTALLED = {"3.10": Path("/usr"), **{v: EXTERNAL / f"rabbitmq-{v}" for v in ("3.13", "4.2")}}
 """The installation prefix of each RabbitMQ version and its Erlang, from Debian or conda-forge."""
@@ -40,6 +41,7 @@ class RabbitMQServer(AmqpServer):
     """
 
     kind = "rabbitmq"
+    node = "interop@localhost"
 
     def __init__(
         self, directory: Path, *plugins: str, version: str = VERSION, statistics_interval: int = 100
@@ -110,7 +112,7 @@ class RabbitMQServer(AmqpServer):
         return {
             "HOME": home,
             "PATH": os.pathsep.join([str(INSTALLED[self.version] / "bin"), os.environ["PATH"]]),
-            "RABBITMQ_NODENAME": "interop@localhost",
+            "RABBITMQ_NODENAME": self.node,
             "RABBITMQ_NODE_IP_ADDRESS": self.host,
             "RABBITMQ_NODE_PORT": str(self.port),
             "RABBITMQ_DIST_PORT": str(self._node_port),
@@ -125,3 +127,20 @@ class RabbitMQServer(AmqpServer):
                 "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
             ),
         }
+
+
+class RabbitMQPeer(RabbitMQServer):
+    """A node that forms a cluster with a running one, and shares its port mapper."""
+
+    def __init__(self, directory: Path, seed: RabbitMQServer) -> None:
+        super().__init__(directory, version=seed.version)
+        self.node, self._mapper_port = f"peer{self.port}@localhost", seed._mapper_port
+        shutil.copy(seed.directory / ".erlang.cookie", directory)
+        (directory / "rabbitmq.conf").write_text(
+            f"cluster_formation.classic_config.nodes.1 = {seed.node}\n"
+            f"cluster_formation.classic_config.nodes.2 = {self.node}\n",
+            encoding="utf-8",
+        )
+
+    def _start_mapper(self) -> None:
+        pass

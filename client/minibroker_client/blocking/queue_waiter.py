@@ -1,0 +1,66 @@
+"""The thread in which a blocking channel's consumers wait for queues whose node is down.
+
+RabbitMQ can take a minute to answer each check, which must not delay the other consumers.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import TYPE_CHECKING
+
+from minibroker.common.real_time import monotonic
+
+from ..lifecycle.channel import ChannelLifecycle
+from ..lifecycle.missing_queues import (
+    PROMPT_REPLY,
+    await_missing_queues,
+    may_have_lost_its_node,
+    suspend_if_node_is_down,
+)
+from ..lifecycle.reconnect import Backoff
+from ..lifecycle.steps import run
+from ..protocol.deadlines import ReplyDeadline
+
+if TYPE_CHECKING:
+    from .engine import Engine, Lifecycle
+
+
+class QueueWaiter:
+    """Restarts the missing consumers of one channel. Their callbacks still run in `drain_events`."""
+
+    def __init__(self, engine: Engine, connection: Lifecycle, channel: ChannelLifecycle) -> None:
+        self._engine, self._connection, self._channel = engine, connection, channel
+        self._running = threading.Lock()
+
+    def on_cancelled(self, tag: str) -> None:
+        """Handle the broker's `basic.cancel`: end the consumer, unless its queue's node is down."""
+        channel = self._channel
+        # Without `recover`, a program that has an `on_cancel` callback handles both cases itself.
+        waits = self._engine.recovers or tag not in channel.consumers.cancel_callbacks
+        if waits and may_have_lost_its_node(channel, tag):
+            with ReplyDeadline(PROMPT_REPLY):
+                if run(suspend_if_node_is_down(channel, tag, monotonic)):
+                    return
+        channel.consumers.on_cancelled(tag)
+
+    def start(self) -> None:
+        """Start the thread if a consumer is missing, unless it is running."""
+        if self._is_needed() and self._running.acquire(blocking=False):
+            threading.Thread(target=self._run, name="minibroker-queues", daemon=True).start()
+
+    def _is_needed(self) -> bool:
+        channel = self._channel
+        is_open = self._connection.connected and not (channel.closed or channel.transport.lost)
+        return is_open and bool(channel.consumers.missing)
+
+    def _run(self) -> None:
+        connection, backoff = self._connection, Backoff(self._engine.settings.background_retry)
+        try:
+            with ReplyDeadline(None):  # a thread may inherit the context that started it
+                run(await_missing_queues(
+                    self._channel, connection.topology, backoff, threading.Event().wait,
+                    connection.on_consumers_interrupted,
+                ))  # fmt: skip
+        finally:
+            self._running.release()
+        self.start()  # for a consumer that went missing just now, or again after a reconnect

@@ -1,0 +1,79 @@
+"""Consumers that wait for their queues, for example while a RabbitMQ node is down.
+
+RabbitMQ sends the same `basic.cancel` whether a queue was deleted or its node has stopped. A passive
+declare distinguishes them. It is answered at once for a deleted queue. For a queue on a stopped
+node, the reply takes up to a minute, or comes as soon as the node is back.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+
+from minibroker.wire.amqp.spec import QueueDeclare
+
+from ..support.reply_texts import is_queue_unavailable
+from .channel import ChannelLifecycle
+from .reconnect import Backoff
+from .steps import TRANSPORT_ERRORS, MaybeAwaitable, as_socket_channel, resolve
+from .topology import Topology
+
+logger = logging.getLogger("minibroker_client.lifecycle.channel")
+PROMPT_REPLY = 1.0
+"""Seconds within which RabbitMQ answers a passive declare unless the queue's node is down."""
+
+
+def may_have_lost_its_node(channel: ChannelLifecycle, tag: str) -> bool:
+    """Return whether the broker may have cancelled a consumer although its queue still exists."""
+    socket = as_socket_channel(channel.transport)
+    return tag in channel.consumers.active and socket is not None and socket.may_be_clustered()
+
+
+async def suspend_if_node_is_down(
+    channel: ChannelLifecycle, tag: str, monotonic: Callable[[], float]
+) -> bool:
+    """Check the queue of a cancelled consumer. Returns `False` if the consumer must end."""
+    transport, consumer, start = channel.transport, channel.consumers.active.get(tag), monotonic()
+    if consumer is None:
+        return False
+    try:
+        error = await channel.rejection_of(QueueDeclare(consumer.queue, passive=True))
+        is_down = is_queue_unavailable(error) if error else monotonic() - start > PROMPT_REPLY
+    except TRANSPORT_ERRORS as failure:
+        is_down = isinstance(failure, TimeoutError)
+    if transport.closed:  # the consumer shares the fate of its channel
+        return True
+    if is_down:
+        consumer.was_cancelled = True
+        channel.suspend_consumer(tag)
+    return is_down
+
+
+async def await_missing_queues(
+    channel: ChannelLifecycle,
+    topology: Topology,
+    backoff: Backoff,
+    sleep: Callable[[float], MaybeAwaitable[object]],
+    on_dropped: Callable[[], None],
+) -> None:
+    """Poll for the queues of a channel's missing consumers, and restart each when it is available.
+
+    `on_dropped` is called after a cancelled consumer has been dropped, because its queue is gone.
+    """
+    consumers = channel.consumers
+    try:
+        while consumers.missing and not channel.closed:
+            await resolve(sleep(backoff.next_delay()))
+            for tag, consumer in list(consumers.missing.items()):
+                if consumer.was_cancelled:
+                    error = await channel.rejection_of(QueueDeclare(consumer.queue, passive=True))
+                else:
+                    error = await channel.rejection_of(*topology.declarations_of(consumer.queue))
+                if error is None and consumers.activate(tag):
+                    await channel.restart_consumer(tag)
+                elif error and consumer.was_cancelled and not is_queue_unavailable(error):
+                    logger.warning("the consumer of queue %r has ended: %s", consumer.queue, error)
+                    consumers.drop(tag)
+                    on_dropped()
+    except TRANSPORT_ERRORS as failure:  # the consumers restart with the connection
+        logger.warning("cannot restart the consumers of %s yet: %s", channel.facade, failure)

@@ -1,0 +1,24 @@
+"""The two conditions that RabbitMQ distinguishes only by its reply text, not by its reply code."""
+
+from __future__ import annotations
+
+from ..exceptions import AccessRefused, NotFound
+
+_MISSING_QUEUE = "NOT_FOUND - no "
+_UNAVAILABLE_QUEUE = (
+    "down or inaccessible", "due to timeout", "stopped by supervisor", "failed to restart",
+)  # fmt: skip
+
+
+def is_queue_unavailable(error: BaseException | None) -> bool:
+    """Return whether a 404 refers to a queue that exists, but whose cluster node is down."""
+    return (
+        isinstance(error, NotFound)
+        and not error.reply_text.startswith(_MISSING_QUEUE)  # the queue's name could match
+        and any(text in error.reply_text for text in _UNAVAILABLE_QUEUE)
+    )
+
+
+def is_topic_refused(error: BaseException | None) -> bool:
+    """Return whether a 403 refers to a routing key, not to the whole exchange."""
+    return isinstance(error, AccessRefused) and "access to topic" in error.reply_text
