@@ -1,8 +1,8 @@
 """Consumers that wait for their queues, for example while a RabbitMQ node is down.
 
-RabbitMQ sends the same `basic.cancel` whether a queue was deleted or its node has stopped. A passive
-declare distinguishes them. It is answered at once for a deleted queue. For a queue on a stopped
-node, the reply takes up to a minute, or comes as soon as the node is back.
+RabbitMQ sends the same `basic.cancel` whether a queue was deleted or its node has stopped. A
+passive declare distinguishes them. It is answered at once for a deleted queue. For a queue on a
+stopped node, the reply can take up to a minute, or comes as soon as the node is back.
 """
 
 from __future__ import annotations

@@ -130,19 +130,9 @@ class AMQPChannel(ProtocolChannel):
         if size < LARGE_BODY_SIZE:
             pieces = (b"".join(pieces),)
         size += len(encoded) + OVERHEAD
-        confirming, number = self.confirming, 0
+        confirming = self.confirming
         with connection.guard:
-            if self.closed:
-                raise self._closed_error()
-            # No calls or new containers between these lines: see `ProtocolConnection`.
-            if confirming:
-                confirms = self.confirms
-                number = confirms.last = confirms.last + 1
-                confirms.outstanding[number] = None
-            else:
-                connection.in_doubt += 1
-            connection.out += pieces
-            connection.size += size
+            number = connection.add_publish(self, pieces, size, confirming)
             done = shell.push(confirming)
         if not done:
             self.wait_until_sent(timeout, number)
@@ -166,10 +156,7 @@ class AMQPChannel(ProtocolChannel):
         connection = self.connection
         pieces = (_pack_ack(METHOD, self.number, 13, ACK, tag, multiple, 0xCE),)
         with connection.guard:
-            if self.closed:
-                raise self._closed_error()
-            connection.out += pieces
-            connection.size += 21
+            connection.add_frames(self, pieces, 21)
             done = connection.shell.push()
         if not done:
             connection.shell.wait_until_sent()

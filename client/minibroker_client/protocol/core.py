@@ -16,7 +16,6 @@ from typing import Any, Self
 from minibroker.common.follow_ups import is_retry
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
-from minibroker.wire.native import LARGE_BODY_SIZE, coalesce
 from minibroker.wire.properties import STREAM_OFFSET, Properties
 
 from .. import exceptions
@@ -38,6 +37,7 @@ from . import deadlines
 from .deadlines import ReplyTimeout
 from .deliveries import Inbox, Route, SocketDelivery, Subscription
 from .method_fields import validate_fields
+from .output import OutputBuffer
 from .shell import PendingAnswer, Shell, answered, stall_error
 
 logger = logging.getLogger(__name__)
@@ -623,14 +623,8 @@ class ProtocolChannel(ReleasedMethods):
             raise error
 
 
-class ProtocolConnection:
-    """The protocol-independent part of a client connection.
-
-    Output is buffered until the shell takes it. Several threads may add to the buffer while holding
-    the guard. Between related updates, no function is called and no list or tuple is created, so
-    that a signal handler or finalizer that also sends sees either all of them or none. See
-    `socket_connection.Sender`.
-    """
+class ProtocolConnection(OutputBuffer):
+    """The protocol-independent part of a client connection."""
 
     encode: Callable[[int, MethodRecord], bytes]
     """Encodes a method frame. Raises `ValueError` or `TypeError` for an invalid field."""
@@ -640,14 +634,7 @@ class ProtocolConnection:
     channel_type: type[ProtocolChannel]
 
     def __init__(self, address: Address, shell: Shell) -> None:
-        self.shell = shell
-        self.guard = shell.guard
-        self.out: list[bytes | memoryview] = []
-        """Pending output."""
-        self.batch: list[Any] = []
-        """Publishes held back to be sent in one frame, if the protocol supports batches."""
-        self.size = 0
-        """The approximate size of `out` and `batch` in bytes; non-zero whenever either has data."""
+        super().__init__(shell)
         self.address = address
         self.channels: dict[int, ProtocolChannel] = {}
         self.inbox = Inbox(self.on_consumed)
@@ -666,8 +653,6 @@ class ProtocolConnection:
         """The error that ended the connection. Unlike `error`, it is never cleared."""
         self.blocked: str | None = None
         """The reason why the broker is blocking publishers, or `None` if it is not."""
-        self.in_doubt = 0
-        """Number of publishes sent without confirms since data last arrived from the broker."""
         self.cancelled = 0
         """Number of consumers that this client has cancelled."""
         self._unblocking: list[PendingAnswer] = []
@@ -684,27 +669,9 @@ class ProtocolConnection:
 
     # -- Output
 
-    def flush_batch(self) -> None:
-        """Move any batched publishes into `out`. The caller must hold the guard."""
-
     def send(self, number: int, method: MethodRecord) -> None:
         """Add a method that has no reply to the output buffer."""
         self.put(self.encode(number, method))
-
-    def put(
-        self,
-        data: bytes,
-        pending: PendingAnswer | None = None,
-        waiting: deque[PendingAnswer] | None = None,
-    ) -> None:
-        """Add a frame to the output buffer and, atomically, its pending reply to `waiting`."""
-        pieces, size = (data,), len(data)
-        with self.guard:
-            self.flush_batch()
-            if pending is not None and waiting is not None:
-                waiting += (pending,)
-            self.out += pieces
-            self.size += size
 
     def send_heartbeat(self) -> None:
         """Add a heartbeat frame to the output buffer."""
@@ -716,25 +683,6 @@ class ProtocolConnection:
             if not (self.closed or self._closing):
                 self._secret_updates += 1
                 self.send(0, spec.ConnectionUpdateSecret(secret.encode(), "token refresh"))
-
-    def take_pieces(self) -> list[bytes | memoryview]:
-        """Return and clear all pending output, in few chunks. The caller must hold the guard."""
-        self.flush_batch()
-        out, self.out = self.out, []
-        size, self.size = self.size, 0
-        return self.joined(out, size)
-
-    def discard_output(self) -> None:
-        """Discard all pending output."""
-        self.out, self.size = [], 0
-
-    @staticmethod
-    def joined(pieces: list[bytes | memoryview], size: int) -> list[bytes | memoryview]:
-        """Join chunks for writing, without copying large ones.
-
-        `size` is their approximate total.
-        """
-        return [b"".join(pieces)] if size < LARGE_BODY_SIZE else list(coalesce(pieces))
 
     # -- Input (most of it goes through `receive`)
 

@@ -49,6 +49,7 @@ from .core import ProtocolChannel, ProtocolConnection
 from .deliveries import Route, SocketDelivery, cache_put
 from .login import check_offered, client_properties, sasl_response
 from .method_fields import body_bytes, check_names
+from .output import BATCH
 from .shell import Shell
 
 PublishRoute: TypeAlias = "tuple[str, str, Properties | None, bool, list[Any], bytes]"
@@ -61,9 +62,6 @@ MAX_SHORT = 255
 """Maximum size of an exchange name or routing key, in bytes."""
 FRAME_RESERVE = 1024
 """Bytes per frame reserved for everything other than bodies and properties."""
-BATCH = 64 << 10
-"""Maximum size of a batch of publishes, in bytes. A single message may be larger."""
-OVERHEAD = 5
 CREDIT_SIZE = 16 << 20
 """The default credit in bytes, which bounds the size of the deliveries in the inbox."""
 MAX_CACHED_PROPERTIES = 256
@@ -105,7 +103,7 @@ class NativeChannel(ProtocolChannel):
 
     # -- Publishing
 
-    def publish(  # noqa: C901, PLR0912 -- hot path, where extra calls are expensive
+    def publish(
         self,
         exchange: str,
         routing_key: str,
@@ -135,7 +133,7 @@ class NativeChannel(ProtocolChannel):
             and mandatory is route[3]
         ):
             route = self._build_route(exchange, routing_key, properties, mandatory)
-        size, confirming, number = len(body), self.confirming, 0
+        size, confirming = len(body), self.confirming
         pieces: tuple[bytes | memoryview, ...] = ()
         if size >= BATCH:  # send it in PART frames, without copying
             parts = part_frames(self.number, body, connection.frame_max - FRAME_RESERVE)
@@ -145,21 +143,10 @@ class NativeChannel(ProtocolChannel):
             size += len(route[5]) + len(head)
             pieces = (b"".join((_pack_size(size), route[5], head, body)),)
         with connection.guard:
-            if self.closed:
-                raise self._closed_error()
-            if not pieces:
-                number = self._add_to_batch(route[4], body)
+            if pieces:
+                number = connection.add_publish(self, pieces, size, confirming)
             else:
-                if connection.batch:
-                    connection.flush_batch()
-                # No calls or new containers between these lines: see `ProtocolConnection`.
-                if confirming:
-                    number = self.confirms.last = self.confirms.last + 1
-                    self.confirms.outstanding[number] = None
-                else:
-                    connection.in_doubt += 1
-                connection.out += pieces
-                connection.size += size
+                number = connection.add_to_batch(self, route[4], body)
             done = shell.push(confirming)
         if not done:
             self.wait_until_sent(timeout, number)
@@ -179,28 +166,6 @@ class NativeChannel(ProtocolChannel):
         self._last_route = route
         return route
 
-    def _add_to_batch(self, item: list[Any], body: bytes) -> int:
-        """Add a confirm-mode publish to the batch, repeating the route only if it changed."""
-        connection, confirms = self.connection, self.confirms
-        size, more = len(body) + OVERHEAD, len(item[2]) + len(item[0]) + len(item[1])
-        without_route, with_route = (body,), (item, body)
-        if connection.batch and (
-            connection.batch_channel != self.number or connection.batch_size + size + more >= BATCH
-        ):
-            connection.flush_batch()
-        # No calls or new containers between these lines: see `ProtocolConnection`.
-        number = confirms.last = confirms.last + 1
-        confirms.outstanding[number] = None
-        if connection.batch and connection.batch_item is item:
-            connection.batch += without_route
-        else:
-            connection.batch_item, connection.batch_channel = item, self.number
-            connection.batch += with_route
-            size += more
-        connection.batch_size += size
-        connection.size += size
-        return number
-
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Ack a delivery.
 
@@ -215,14 +180,8 @@ class NativeChannel(ProtocolChannel):
             return
         connection = self.connection
         data = self._ack_prefix + _pack_tags(0xCF, tag, 0xCF, tag)
-        pieces, size = (data,), len(data)
         with connection.guard:
-            if self.closed:
-                raise self._closed_error()
-            if connection.batch:
-                connection.flush_batch()
-            connection.out += pieces
-            connection.size += size
+            connection.add_frames(self, (data,), len(data))
             done = connection.shell.push()
         if not done:
             connection.shell.wait_until_sent()
@@ -330,31 +289,12 @@ class NativeConnection(ProtocolConnection):
         self._protocol_header = b""
         self.frame_max = FRAME_MAX
         self._routes: dict[tuple[str, str, bytes], Route] = {}
-        self.batch_item: list[Any] = []
-        """The last route in the batch."""
-        self.batch_channel = 0
-        self.batch_size = 0
         self._credit: int = address.options.get("credit", CREDIT_SIZE)
         self._taken = 0
         """Bytes of deliveries consumed or discarded since credit was last granted."""
         self.put(MAGIC)
 
     # -- Output
-
-    def flush_batch(self) -> None:
-        """Encode the batched publishes as one frame in `out`."""
-        while self.batch:
-            batch, size = self.batch, self.batch_size
-            pieces = (frame([PUBLISH, self.batch_channel, batch]),)
-            empty: list[Any] = []
-            if self.batch is batch and self.batch_size == size:  # no signal handler interfered
-                self.out += pieces
-                self.batch, self.batch_size = empty, 0
-
-    def discard_output(self) -> None:
-        """Discard all pending output, including batched publishes."""
-        super().discard_output()
-        self.batch, self.batch_size = [], 0
 
     def on_consumed(self, size: int) -> None:
         """Count consumed bytes, and send a credit grant once half of the credit is used."""

@@ -13,10 +13,8 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from itertools import starmap
 from typing import Any, cast
 
 from minibroker.common.real_time import monotonic
@@ -30,8 +28,10 @@ from ..protocol.shell import PROGRESS_CHECKS, PendingAnswer
 from .background import background
 from .base import Address, Listener
 from .dialling import dial, masked_url
-from .nonblocking import WOULD_BLOCK, NonBlockingSocket
+from .nonblocking import NonBlockingSocket
 from .password_calls import token_refresh_for
+from .reader_lock import ReaderLock
+from .sender import Sender
 
 MAX_BATCH_BYTES = 64 << 10
 """The batch size, in bytes, at which data is sent without waiting for more."""
@@ -45,128 +45,6 @@ CONFIRM_POLL_INTERVAL = 0.05
 """Seconds between background reads for confirms and replies that no thread is waiting for."""
 FOREVER = float("inf")
 logger = logging.getLogger(__name__)
-
-
-class ReaderLock:
-    """A lock that lets one thread read while the other threads wait for it to finish.
-
-    It is reentrant, so a signal handler shares the lock of the thread that it interrupts.
-    """
-
-    __slots__ = ("_lock", "_waiters", "releases")
-
-    def __init__(self) -> None:
-        self.releases = 0
-        """The number of releases so far. Read this before checking the awaited condition."""
-        self._lock = threading.RLock()
-        self._waiters: deque[threading.Lock] = deque()
-
-    def try_acquire(self) -> bool:
-        """Try to become the reader, without blocking. On success, the caller must `release`."""
-        return self._lock.acquire(blocking=False)
-
-    def release(self) -> None:
-        """Release the lock and wake all waiters, so that they can check for new data."""
-        self.releases += 1
-        self._lock.release()
-        others = self._waiters
-        while others:
-            try:
-                others.popleft().release()
-            except IndexError:  # another thread woke the last waiter
-                return
-
-    def wait(self, seen: int, seconds: float) -> None:
-        """Wait up to `seconds` for a release, unless one has happened since the count `seen`."""
-        woken = threading.Lock()
-        woken.acquire()
-        self._waiters.append(woken)
-        if self.try_acquire():  # there is no reader that could wake this thread
-            self.release()
-        elif self.releases == seen:
-            woken.acquire(timeout=max(0.0, seconds))
-
-
-class Sender:
-    """Writes a protocol's output buffer to the socket. Callers must hold the connection's guard.
-
-    A signal handler runs in the thread that it interrupts. It may send on the same connection, and
-    it may raise. Python runs handlers only after a call or a backward jump, so this class never
-    makes a call between checking its state and acting on it. The number of bytes written is stored
-    by the same call that writes them. At every moment, each byte is therefore either counted as
-    sent or still pending, and the next caller can continue.
-
-    A `__del__` method may send too. Python 3.11 can run one whenever it creates a list or tuple, so
-    those are also created before the state is checked.
-    """
-
-    __slots__ = ("_chunk", "_output", "_queued_chunks", "_write")
-
-    def __init__(
-        self, output: ProtocolConnection, write: Callable[[bytes | memoryview], int]
-    ) -> None:
-        """Create a sender. `write` is `NonBlockingSocket.write`."""
-        self._output = output
-        self._write = write
-        self._chunk: list[Any] | None = None
-        """The chunk being sent, followed by the number of bytes written once that is known."""
-        self._queued_chunks: list[bytes | memoryview] = []
-        """The chunks taken from the output buffer that are sent next."""
-
-    @property
-    def idle(self) -> bool:
-        """Whether there is nothing left to send."""
-        return self._chunk is None and not self._queued_chunks and not self._output.size
-
-    @property
-    def position(self) -> object:
-        """A token that every successful write replaces, or `None` if no write is unfinished."""
-        return self._chunk
-
-    def push(self) -> bool:
-        """Send without blocking, and return whether all data was sent. Raises `OSError`."""
-        output = self._output
-        while self._chunk is not None or self._queued_chunks or output.size:
-            piece = self._chunk or self._next()
-            if piece is None:
-                continue
-            data = piece[0]
-            # Unlike `map`, `starmap` does not create a tuple of arguments during the call.
-            call, size = starmap(self._write, ((data,),)), len(data)
-            try:
-                if self._chunk is piece and piece[-1] is data:
-                    piece.extend(call)
-            except WOULD_BLOCK:
-                return False
-            rest = [memoryview(data)[piece[-1] :]] if piece[-1] != size else None
-            if self._chunk is piece:
-                self._chunk = rest
-        return True
-
-    def _next(self) -> list[Any] | None:
-        """Select the next chunk to send. Returns `None` if a signal handler interfered."""
-        output, queued = self._output, self._queued_chunks
-        if self._chunk is None and queued:
-            first, rest = queued[:1], queued[1:]
-            if self._queued_chunks is queued:
-                self._chunk, self._queued_chunks = first, rest
-            return self._chunk
-        if output.batch:
-            output.flush_batch()
-        out, size = output.out, output.size
-        pieces = out if len(out) == 1 else output.joined(out, size)
-        first, rest = pieces[:1], pieces[1:]
-        empty: list[bytes | memoryview] = []
-        unchanged = output.out is out and output.size == size and not output.batch
-        if size and unchanged and self._chunk is None:
-            output.out, output.size = empty, 0
-            self._chunk, self._queued_chunks = first, rest
-        return self._chunk
-
-    def discard(self) -> None:
-        """Discard all unsent data."""
-        self._chunk, self._queued_chunks = None, []
-        self._output.discard_output()
 
 
 class SocketConnection:

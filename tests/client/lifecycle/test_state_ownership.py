@@ -13,7 +13,7 @@ PACKAGE = Path(minibroker_client.__file__).parent
 OWNERS = {"lifecycle", "_connection_lifecycle", "call_lifecycle", "confirms"}
 """The names through which client code reaches a lifecycle object."""
 INLINED = ("confirms.last", "confirms.outstanding[number]")
-"""Socket channels inline `PublishTracker.published`, as a call would let a signal handler in."""
+"""`OutputBuffer` inlines `PublishTracker.published`, as a call would let a signal handler in."""
 TYPES = ("Lifecycle", "PublishTracker", "Transaction", "Consumers")
 
 

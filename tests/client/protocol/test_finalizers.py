@@ -11,7 +11,7 @@ from itertools import count
 import pytest
 
 from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
-from minibroker_client.transport.socket_connection import Sender
+from minibroker_client.transport.sender import Sender
 
 from ...support.tracing import run_traced
 

@@ -14,7 +14,7 @@ import pytest
 
 from minibroker_client.protocol.core import ProtocolConnection
 from minibroker_client.transport.base import Address
-from minibroker_client.transport.socket_connection import Sender
+from minibroker_client.transport.sender import Sender
 
 from ...support.tracing import run_profiled
 
