@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Self
 
 from minibroker.common import forks
+from minibroker.common.drain_timeouts import NothingPending
 from minibroker.common.real_time import monotonic
 
 from .blocking.redialling import Redialler
@@ -24,8 +25,6 @@ __all__ = ["Watcher"]
 logger = logging.getLogger(__name__)
 TIME_SLICE = 0.01
 """Seconds after which `dispatch` returns to the event loop, even if more events are pending."""
-_NOTHING_ARRIVED = ("nothing arrived within 0 seconds",)
-"""The arguments of the `TimeoutError` from `drain(0)`, as opposed to one from a callback."""
 
 
 class Watcher:
@@ -163,7 +162,7 @@ class Watcher:
         except self._connection.connection_errors as error:
             if source.transport.closed:
                 self._on_lost(error)
-            elif error.args != _NOTHING_ARRIVED:  # otherwise another thread took the event
+            elif not isinstance(error, NothingPending):  # otherwise another thread took the event
                 raise
         return True
 

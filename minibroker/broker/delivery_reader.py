@@ -14,6 +14,7 @@ from math import inf
 from typing import cast
 
 from ..common.delivery_index import DeliveryIndex
+from ..common.drain_timeouts import drain_timeout
 from ..common.real_time import monotonic
 from ..errors import MiniBrokerError
 from ..model.channel import Channel
@@ -122,7 +123,7 @@ class DeliveryReader:
                     raise self._translate_error(error) from error
             self.handle_events()
             if remaining <= 0 and not done():
-                raise TimeoutError(f"nothing arrived within {timeout} seconds")
+                raise drain_timeout(timeout)
         if answered():
             return True
         self.handle_events()  # The last confirms, or the reason for the close.

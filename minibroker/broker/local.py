@@ -8,6 +8,7 @@ from collections.abc import Callable
 from math import inf
 from typing import ClassVar, Self
 
+from ..common.drain_timeouts import drain_timeout
 from ..common.time_slices import run_in_slices
 from ..errors import AMQPError, ConnectionForced
 from ..model.access import UNRESTRICTED, Access
@@ -149,7 +150,7 @@ class LocalConnection(WaitableConnection):
                 return
             if self.closed:
                 raise ConnectionForced("the connection is closed")
-            raise TimeoutError(f"nothing arrived within {timeout} seconds")
+            raise drain_timeout(timeout)
 
     def _sleep(self, condition: Callable[[], object], remaining: float) -> bool:
         """Wait for a condition or for the connection to close, and return whether the condition

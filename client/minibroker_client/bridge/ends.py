@@ -7,7 +7,6 @@ reopened.
 from __future__ import annotations
 
 import logging
-import re
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -49,14 +48,6 @@ background.
 """
 PROBE_INTERVAL = 4.0
 """Seconds between liveness probes of a target that has no heartbeats."""
-TIMEOUT_PATTERN = re.compile(
-    r"time[sd]?[ -]?out|did not answer|no reply within|no data received", re.IGNORECASE
-)
-"""Matches the error messages with which the transports and backends report a timeout.
-
-Types are not enough: missed heartbeats and several backends raise a plain connection error that
-has no `TimeoutError` as its cause.
-"""
 MAX_PREFETCH = 0xFFFF
 """The highest prefetch count that AMQP can encode."""
 ATTEMPTED = -1
@@ -116,9 +107,7 @@ class EndFailed(Exception):
 
     def __init__(self, end: End, error: BaseException) -> None:
         reason = str(error) or type(error).__name__
-        if "no answer" not in reason and (
-            isinstance(error, TimeoutError) or TIMEOUT_PATTERN.search(reason) is not None
-        ):
+        if isinstance(error.__cause__, TimeoutError):  # such as missed heartbeats
             reason = f"no answer: {reason}"
         super().__init__(f"{end.side} {end.url}: {reason}")
         self.end = end

@@ -17,6 +17,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, cast
 
+from minibroker.common.drain_timeouts import drain_timeout
 from minibroker.common.real_time import monotonic
 
 from .. import exceptions
@@ -172,7 +173,7 @@ class SocketConnection:
             if self.protocol.cancelled != cancelled:
                 return None
             if monotonic() >= end and not self.protocol.closed:
-                raise TimeoutError(f"nothing arrived within {timeout} seconds")
+                raise drain_timeout(timeout)
 
     def _dispatch_urgent(self) -> None:
         """Dispatch the events that take precedence over queued deliveries."""
@@ -530,6 +531,7 @@ class SocketConnection:
             f"the connection to {self._url} was lost: no data received for "
             f"{self.protocol.heartbeat * MISSED_HEARTBEAT_LIMIT:g} seconds, heartbeats were missed"
         )
+        self._failure.__cause__ = TimeoutError("heartbeats were missed")
         self._wire.interrupt()
 
     def _next_heartbeat_time(self) -> float:
