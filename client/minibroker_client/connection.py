@@ -191,9 +191,10 @@ class Connection:
         self.declared_entities: set[int] = set()
         """The hashes of the entities that `maybe_declare` has declared since the last connect."""
         if buffer := self._engine.settings.buffer:
+            from .blocking.outbox_host import EngineHost  # noqa: PLC0415 -- only for a buffer
             from .outbox.buffer import Buffer  # noqa: PLC0415 -- slow to import
 
-            self.buffer = Buffer(self, buffer)
+            self.buffer = Buffer(EngineHost(self._engine), buffer)
 
     # -- connecting
 

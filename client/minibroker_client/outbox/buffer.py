@@ -9,29 +9,25 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from minibroker.wire.properties import FIELDS
 
 from ..exceptions import BufferFull
-from ..lifecycle.reconnect import Backoff
+from ..lifecycle.reconnect import Outage
 from ..message import copied
 from ..settings.options import parse_number
 from ..transport.base import PropertyValues
 from .expiry import Clock
+from .host import ConnectingHost, Publisher, Session, retry_settings
 from .refusals import RefusedMessage
 from .sender import Sender
 from .spool import StoredMessage
 from .store import MessageStore
-
-if TYPE_CHECKING:
-    from ..blocking.engine import Lifecycle
-    from ..channel import Channel
-    from ..connection import Connection
 
 logger = logging.getLogger("minibroker_client.resilience.buffering.buffer")
 
@@ -49,41 +45,39 @@ than `t` times this factor. That limits the share of a publisher's time that is 
 class Buffer:
     """The unconfirmed publishes of a connection. Thread-safe."""
 
-    def __init__(self, connection: Connection, options: Mapping[str, Any] | bool) -> None:
+    def __init__(self, host: ConnectingHost, options: Mapping[str, Any] | bool) -> None:
         """Validate the `buffer` transport option. The directory is opened on first use."""
         settings = _with_defaults(options)
         self.max_messages: int = parse_number("max_messages", settings["max_messages"])
         self.max_bytes: int = parse_number("max_bytes", settings["max_bytes"])
         self.clock = Clock()
-        self._connection = connection
+        self._host = host
         self._open_store = partial(MessageStore, settings["directory"], settings["fsync"])
         self._sender: Sender | None = None
-        self._backoff = Backoff(connection._engine.settings.background_retry)
-        self._next_attempt = 0.0
-        """The earliest monotonic time for the next connection attempt."""
+        self._outage: Outage | None = None
         self._next_opportunistic_attempt = 0.0
         """The earliest monotonic time for an attempt by a caller that is not waiting."""
         self._id_prefix = os.urandom(8).hex()
         self._ids = count(1)
 
-    def _sender_for(self, lifecycle: Lifecycle) -> Sender:
+    def _sender_for(self, lifecycle: Session) -> Sender:
         """Return the sender, opening the store if necessary. The caller must hold the lock."""
         lifecycle.raise_if_closed()
         sender = self._sender
         if sender is None or sender.lifecycle is not lifecycle:
             self.close()  # the connection is being reused while another thread is still closing it
             store = self._open_store()
-            sender = self._sender = Sender(self._connection, lifecycle, store, self.clock)
+            sender = self._sender = Sender(self._host, lifecycle, store, self.clock)
         return sender
 
     def __len__(self) -> int:
         """Return the number of stored messages, including the refused ones."""
-        connection, sender = self._connection, self._sender
+        host, sender = self._host, self._sender
         if sender is not None:
             return len(sender.store)
-        with connection._engine.lock:
-            lifecycle = connection._engine.lifecycle
-            if self._sender is None and (connection.is_closed or lifecycle.closed):
+        with host.lock:
+            lifecycle = host.session()
+            if self._sender is None and (host.is_closed or lifecycle.closed):
                 with closing(self._open_store()) as store:  # do not leave the directory locked
                     return len(store)
             return len((self._sender or self._sender_for(lifecycle)).store)
@@ -91,7 +85,7 @@ class Buffer:
     @property
     def refused(self) -> list[RefusedMessage]:
         """The messages in the outbox that the broker rejects or cannot route, with the reasons."""
-        with self._connection._engine.lock:
+        with self._host.lock:
             sender = self._sender
             if sender is None:
                 return []
@@ -100,7 +94,7 @@ class Buffer:
 
     def discard(self, refused: RefusedMessage) -> None:
         """Delete a message listed in `refused` from the outbox."""
-        with self._connection._engine.lock:
+        with self._host.lock:
             if self._sender is not None:
                 self._sender.outcomes.remove(refused.key)
 
@@ -108,8 +102,8 @@ class Buffer:
 
     def send(  # noqa: PLR0913 -- the publisher, and the arguments of `Channel.send`
         self,
-        channel: Channel,
-        lifecycle: Lifecycle,
+        channel: Publisher,
+        lifecycle: Session,
         exchange: str,
         routing_key: str,
         body: bytes,
@@ -130,7 +124,7 @@ class Buffer:
         for name in (exchange, routing_key):
             if len(name.encode()) > MAX_NAME_LENGTH:
                 raise ValueError(f"{name[:60]!r}… is longer than {MAX_NAME_LENGTH} bytes")
-        with self._connection._engine.lock:
+        with self._host.lock:
             sender = self._sender_for(lifecycle)
             store = sender.store
             sender.read_confirms_if_due()
@@ -145,7 +139,7 @@ class Buffer:
             try:
                 if not sender.send(key, message, timeout):
                     resume = partial(self.try_to_send, opportunistic=True)
-                    self._connection._engine.call_in_scope(resume, lifecycle=lifecycle)
+                    self._host.call_in(lifecycle, resume, None)
             except (TypeError, ValueError):  # this transport can never encode the message
                 sender.outcomes.remove(key)
                 raise
@@ -200,9 +194,9 @@ class Buffer:
         Raises:
             ConnectionLost: The application closed the connection during the call.
         """
-        connection = self._connection
-        lifecycle = connection._engine.call_lifecycle()
-        with connection._engine.lock:
+        host = self._host
+        lifecycle = host.session()
+        with host.lock:
             lifecycle.raise_if_closed()
             if lifecycle.connected:
                 sender = self._sender_for(lifecycle)
@@ -212,28 +206,44 @@ class Buffer:
             due = self._next_opportunistic_attempt if opportunistic else self._next_attempt
             return self.clock.monotonic() >= due and self._reconnect_once(lifecycle)
 
-    def _reconnect_once(self, lifecycle: Lifecycle) -> bool:
-        connection, started = self._connection, self.clock.monotonic()
+    @property
+    def _next_attempt(self) -> float:
+        outage = self._outage
+        return 0.0 if outage is None else outage.next_attempt
+
+    def _reconnect_once(self, lifecycle: Session) -> bool:
+        host, started = self._host, self.clock.monotonic()
+        outage = self._outage or host.outage(retry_settings(host.settings), started)
         try:
-            connection._engine.call_in_scope(connection._engine.reconnect_once, lifecycle=lifecycle)
-        except connection.recoverable_connection_errors as error:
+            host.call_in(lifecycle, host.reconnect_once, None)
+        except host.temporary_errors as error:
             lifecycle.raise_if_closed()
-            connection.maybe_switch_next()
-            now = self.clock.monotonic()
-            self._next_attempt = now + self._backoff.next_delay(connection._engine.url_count)
-            spaced = started + (now - started) * ATTEMPT_SPACING
-            self._next_opportunistic_attempt = max(self._next_attempt, spaced)
             logger.info("the broker is unreachable: %s", error)
+            self._outage, now = outage, self.clock.monotonic()
+            _log_errors(partial(outage.after_failure, error, now))
+            spaced = started + (now - started) * ATTEMPT_SPACING
+            self._next_opportunistic_attempt = max(outage.next_attempt, spaced)
             return False
-        self._backoff.reset()
         return True
 
-    def on_connected(self, lifecycle: Lifecycle) -> None:
+    def _wait_for_attempt(self, limit: float | None) -> None:
+        """Sleep until the next attempt or the next call of `callback` is due, within `limit`."""
+        outage = self._outage
+        delay = max(0.0, self._next_attempt - self.clock.monotonic())
+        if limit is not None:
+            delay = min(delay, limit)
+        if outage is not None and delay >= 1 and self._host.settings.retry.callbacks:
+            _log_errors(outage.run_callbacks)
+            delay = 1.0
+        self._host.sleep(delay)
+
+    def on_connected(self, lifecycle: Session) -> None:
         """Send the stored messages, after the declarations have been restored on a connection."""
-        with self._connection._engine.lock:
+        with self._host.lock:
             sender = self._sender_for(lifecycle)
             sender.store.adopt_unowned()
             sender.restart(reconnected=True)
+            self._outage = None
 
     # -- Waiting and closing
 
@@ -251,13 +261,13 @@ class Buffer:
             ChannelException: A message made the broker close the channel.
             TimeoutError: The timeout expired first. The unconfirmed messages stay in the buffer.
         """
-        self._connection._engine.call_in_scope(partial(self._flush, timeout), timeout)
+        self._host.call_in(self._host.session(), partial(self._flush, timeout), timeout)
 
     def _flush(self, timeout: float | None) -> None:
-        connection, clock = self._connection, self.clock
+        host, clock = self._host, self.clock
         end = None if timeout is None else clock.monotonic() + timeout
-        with connection._engine.lock:
-            sender = self._sender_for(connection._engine.call_lifecycle())
+        with host.lock:
+            sender = self._sender_for(host.session())
             sender.settle()
             sender.retry_refused()
         while _expects_confirms(sender):
@@ -267,17 +277,16 @@ class Buffer:
                     f"{len(sender.store)} messages were not confirmed within {timeout} seconds"
                 )
             if not self.try_to_send():
-                delay = max(0.0, self._next_attempt - clock.monotonic())
-                connection.sleep(delay if left is None else min(delay, left))
+                self._wait_for_attempt(left)
                 continue
-            with connection._engine.lock:
+            with host.lock:
                 sender.send_unsent(BLOCKED_TIMEOUT if left is None else min(left, BLOCKED_TIMEOUT))
             sender.wait_for_confirms(0, left)
         sender.outcomes.report(waited=True)
 
     def close(self) -> None:
         """Release the store of a closed connection. An outbox retains its unconfirmed messages."""
-        with self._connection._engine.lock:
+        with self._host.lock:
             sender = self._sender
             if sender is not None and sender.lifecycle.closed:
                 self._sender = None
@@ -287,7 +296,16 @@ class Buffer:
         """Start afresh in a forked child. The stored messages belong to the parent."""
         self._sender = None
         self._id_prefix = os.urandom(8).hex()
-        self._next_attempt = self._next_opportunistic_attempt = 0.0
+        self._outage, self._next_opportunistic_attempt = None, 0.0
+        self._host.forked()
+
+
+def _log_errors(call: Callable[[], object]) -> None:
+    """Run the application's retry callbacks. Raising would make a stored message look rejected."""
+    try:
+        call()
+    except Exception:
+        logger.exception("a retry callback failed; the publish buffer continues to reconnect")
 
 
 def _expects_confirms(sender: Sender) -> bool:

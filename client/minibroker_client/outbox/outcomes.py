@@ -9,18 +9,14 @@ from __future__ import annotations
 
 from collections import deque
 from operator import attrgetter
-from typing import TYPE_CHECKING
 
 from ..exceptions import ChannelException, MessageNacked
 from ..transport.base import Returned
 from .expiry import Clock
+from .host import Host, Publisher
 from .refusals import Refusals
 from .spool import StoredMessage
 from .store import MessageStore
-
-if TYPE_CHECKING:
-    from ..channel import Channel
-    from ..connection import Connection
 
 
 class Outcomes:
@@ -30,21 +26,21 @@ class Outcomes:
     value of `Topology.changes` at the time of the publish.
     """
 
-    def __init__(self, connection: Connection, store: MessageStore, clock: Clock) -> None:
-        self._connection = connection
+    def __init__(self, host: Host, store: MessageStore, clock: Clock) -> None:
+        self._host = host
         self._store = store
         self._clock = clock
         self.refusals = Refusals()
-        self._publishers: dict[int, Channel] = {}
+        self._publishers: dict[int, Publisher] = {}
         """The channel that published each mandatory message, by key."""
         self._nacked: dict[int, StoredMessage] = {}
         """The messages whose nack has not been raised yet, by key."""
         self._errors: dict[int, Exception] = {}
         """The other errors that have not been raised yet, by key."""
-        self._returns: deque[tuple[int, Channel, Returned]] = deque()
+        self._returns: deque[tuple[int, Publisher, Returned]] = deque()
         """The returned mandatory messages that have not been reported yet."""
 
-    def set_publisher(self, key: int, channel: Channel) -> None:
+    def set_publisher(self, key: int, channel: Publisher) -> None:
         """Record the channel that is notified if a mandatory message is returned."""
         self._publishers[key] = channel
 
@@ -101,13 +97,11 @@ class Outcomes:
         """Return whether this is the first failure of a message that this connection published."""
         return key not in self.refusals and key not in self._store.adopted
 
-    def _channel_to_notify(self, key: int) -> Channel | None:
+    def _channel_to_notify(self, key: int) -> Publisher | None:
         """Return a message's publisher or, for an adopted one, a channel that handles returns."""
         if key in self._publishers:
             return self._publishers[key]
-        handlers = [
-            each for each in self._connection._engine.open_channels() if each.has_return_callbacks
-        ]
+        handlers = [each for each in self._host.publishers() if each.has_return_callbacks]
         return max(handlers, key=attrgetter("channel_id"), default=None)
 
     def report(self, waited: bool) -> None:
@@ -122,13 +116,13 @@ class Outcomes:
             except IndexError:  # another thread took the last one
                 break
             error = channel.dispatch_return(returned)
-            with self._connection._engine.lock:
+            with self._host.lock:
                 if error is None:
                     self.remove(key)
                 else:
                     self._errors[key] = error
         if (self._nacked or self._errors) and (waited or not self._store.is_durable):
-            with self._connection._engine.lock:
+            with self._host.lock:
                 self._raise_first()
 
     def _raise_first(self) -> None:

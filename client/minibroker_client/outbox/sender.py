@@ -14,28 +14,23 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING
+from typing import cast
 
 from minibroker.common.real_time import monotonic
 from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ..exceptions import ChannelException, NotFound, PublisherBlocked, PublisherRefused
 from ..lifecycle.publishes import MandatoryPublishes, PublishTracker
-from ..lifecycle.recovery import restore_topology
-from ..lifecycle.steps import as_socket_channel, run
+from ..lifecycle.steps import ChannelIO, as_socket_channel
 from ..protocol.shell import SendTimeout
 from ..transport.background import background
-from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener, Returned
 from .expiry import Clock, with_remaining_ttl
+from .host import Host, Session
 from .outcomes import Outcomes
 from .refusals import RefusedMessage
 from .spool import StoredMessage
 from .store import MessageStore
-
-if TYPE_CHECKING:
-    from ..blocking.engine import Lifecycle
-    from ..connection import Connection
 
 logger = logging.getLogger("minibroker_client.resilience.buffering.sender")
 DEFAULT_WINDOW = 1000
@@ -60,9 +55,10 @@ class Attempt:
 class ConfirmChannel:
     """A transport channel in confirm mode, and the stored messages in flight on it."""
 
-    def __init__(self, transport: TransportConnection) -> None:
-        self.raw = transport.channel(Listener(self._on_returned, at_once=True))
-        self.tracker = PublishTracker.of(self.raw)
+    def __init__(self, host: Host, lifecycle: Session) -> None:
+        self.raw = host.open_channel(lifecycle, Listener(self._on_returned, at_once=True))
+        raw = cast("ChannelIO", self.raw)  # both functions only read an optional attribute
+        self.tracker, self.socket = PublishTracker.of(raw), as_socket_channel(raw)
         self.attempts: dict[int, Attempt] = {}
         """The publishes whose confirm has not been processed, by sequence number."""
         self.raw.call(ConfirmSelect())
@@ -77,16 +73,14 @@ class Sender:
     The caller must hold the connection's lock, unless a method is documented as thread-safe.
     """
 
-    def __init__(
-        self, connection: Connection, lifecycle: Lifecycle, store: MessageStore, clock: Clock
-    ) -> None:
+    def __init__(self, host: Host, lifecycle: Session, store: MessageStore, clock: Clock) -> None:
         self.lifecycle = lifecycle
         self.store = store
-        self.outcomes = Outcomes(connection, store, clock)
-        self._connection = connection
-        self._connection_errors = connection.recoverable_connection_errors
+        self.outcomes = Outcomes(host, store, clock)
+        self._host = host
+        self._connection_errors = host.connection_errors
         self._clock = clock
-        self._window = connection._engine.settings.confirm_window or DEFAULT_WINDOW
+        self._window = host.settings.confirm_window or DEFAULT_WINDOW
         self._channel: ConfirmChannel | None = None
         self._unsent: deque[int] = deque()
         """The keys of the messages to send next, as soon as the broker accepts publishes."""
@@ -150,7 +144,7 @@ class Sender:
                 try:
                     self._publish(channel, unsent[0], message, timeout, limit)
                 except PublisherRefused:  # raised without waiting, so avoid a busy loop
-                    self._connection.sleep(timeout)
+                    self._host.sleep(timeout)
                     return
                 except PublisherBlocked:
                     return
@@ -179,7 +173,7 @@ class Sender:
         if len(channel.attempts) >= self._window and not self._wait_for_window(channel, limit):
             raise PublisherBlocked("the confirm window is full")
         raw, tracker = channel.raw, channel.tracker
-        if limit and (socket := as_socket_channel(raw)) is not None and not socket.is_blocked:
+        if limit and (socket := channel.socket) is not None and not socket.is_blocked:
             timeout = limit
         content = message.exchange, message.routing_key, message.body, raw.properties(values)
         mandatory = tracker.expect_return(*content) if self._is_mandatory(message) else None
@@ -200,9 +194,7 @@ class Sender:
     def _wait_for_window(self, channel: ConfirmChannel, limit: float | None) -> bool:
         """Wait for half of the confirm window. Return `False` if the call's deadline has passed."""
         try:
-            channel.raw.wait_for_answers(
-                self._window // 2, limit or self._connection._engine.time_left()
-            )
+            channel.raw.wait_for_answers(self._window // 2, limit or self._host.time_left())
         except TimeoutError:
             return False
         self.settle()
@@ -214,7 +206,7 @@ class Sender:
             return message.mandatory
         # RabbitMQ's plugin returns every delayed message, although it delivers the message later.
         is_delayed = "x-delay" in message.properties.get("headers", ())
-        return self._connection.capabilities.returns and not is_delayed
+        return self._host.capabilities.returns and not is_delayed
 
     # -- Confirms
 
@@ -241,14 +233,14 @@ class Sender:
         except self._connection_errors as error:
             self._on_connection_lost(error)
         except ChannelException as error:
-            with self._connection._engine.lock:
+            with self._host.lock:
                 if self._channel is channel:
                     self._on_channel_error(error)
         self.settle()
 
     def settle(self) -> None:
         """Process the confirms that have already been read. Thread-safe."""
-        with self._connection._engine.lock:
+        with self._host.lock:
             if self._channel is not None:
                 self._settle(self._channel)
 
@@ -287,7 +279,7 @@ class Sender:
         if not len(self.store):
             return
         if self.store.adopted:
-            run(restore_topology(self.store.saved_topology(), self.lifecycle.open_transport()))
+            self._host.declare(self.lifecycle, self.store.saved_topology())
         refused = self.outcomes.refusals.in_publish_order() if reconnected else []
         try:
             self._resend()
@@ -313,8 +305,8 @@ class Sender:
                 return
 
     def _open_channel(self) -> ConfirmChannel:
-        channel = ConfirmChannel(self.lifecycle.open_transport())
-        if self.store.is_durable and self._connection.capabilities.asynchronous:
+        channel = ConfirmChannel(self._host, self.lifecycle)
+        if self.store.is_durable and self._host.capabilities.asynchronous:
             background.add(self)
         return channel
 
@@ -415,7 +407,7 @@ class Sender:
 
     def poll(self, now: float) -> bool:
         """Process the confirms that have been read, and return whether there were any."""
-        channel, lock = self._channel, self._connection._engine.lock
+        channel, lock = self._channel, self._host.lock
         if channel is None or not channel.attempts or not lock.acquire(blocking=False):
             return False
         try:

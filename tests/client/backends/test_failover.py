@@ -116,7 +116,7 @@ def test_publishes_during_an_outage_are_buffered_and_sent_after_reconnecting(
     kind: str, start_server: StartServer
 ) -> None:
     server = start_server(kind)
-    options = {**OPTIONS, "buffer": {"max_messages": 100}, "max_retries": 0}
+    options = {**OPTIONS, "buffer": {"max_messages": 100}}
     queue = Queue("q", durable=True)
     with Connection(url_of(server), transport_options=options) as connection:
         producer = connection.Producer()

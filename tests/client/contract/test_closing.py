@@ -112,7 +112,6 @@ CALLS = [
         (prepare, closer)
         for prepare in CALLS
         for closer in ("thread", "pool", "errback", "password")
-        if (prepare, closer) != (wait_for_confirms, "errback")  # the outbox has no errback
     ],
 )
 @pytest.mark.filterwarnings("ignore:.* is not limited by the option")

@@ -1,0 +1,84 @@
+"""Adapts the blocking client's engine to the interface that the outbox requires."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import cast
+
+from ..lifecycle.reconnect import Outage
+from ..lifecycle.recovery import restore_topology
+from ..lifecycle.steps import run
+from ..lifecycle.topology import Topology
+from ..outbox.host import ConnectingHost, Publisher, SendingChannel, Session
+from ..settings.records import RetrySettings, Settings
+from ..transport.base import Capabilities, Listener
+from .engine import Engine, Lifecycle
+
+
+class EngineHost(ConnectingHost):
+    """The outbox's view of a blocking connection. Its sessions are the engine's lifecycles."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine, self._connection = engine, engine.connection
+        self.lock = engine.lock
+        self.connection_errors = engine.connection.recoverable_connection_errors
+
+    @property
+    def settings(self) -> Settings:
+        """The connection's options."""
+        return self._engine.settings
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """The features of the current URL's transport."""
+        return self._connection._transport.capabilities
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the application has closed the connection and not used it since."""
+        return self._connection.is_closed
+
+    @property
+    def temporary_errors(self) -> tuple[type[Exception], ...]:
+        """The errors of `reconnect_once` that are retried."""
+        return self._engine.temporary_errors
+
+    def open_channel(self, session: Session, listener: Listener) -> SendingChannel:
+        """Open a channel on the session's transport connection."""
+        return cast("Lifecycle", session).open_transport().channel(listener)
+
+    def declare(self, session: Session, topology: Topology) -> None:
+        """Replay stored declarations."""
+        run(restore_topology(topology, cast("Lifecycle", session).open_transport()))
+
+    def publishers(self) -> Sequence[Publisher]:
+        """Return the application's open channels."""
+        return self._engine.open_channels()
+
+    def time_left(self) -> float | None:
+        """Return the seconds until the deadline of this thread's current call, if it has one."""
+        return self._engine.time_left()
+
+    def sleep(self, seconds: float) -> None:
+        """Wait before a retry."""
+        self._connection.sleep(seconds)
+
+    def session(self) -> Session:
+        """Return the lifecycle in which this thread's current call began."""
+        return self._engine.call_lifecycle()
+
+    def call_in(self, session: Session, call: Callable[[], object], timeout: float | None) -> None:
+        """Make a call that cannot reopen the connection once `session` is closed."""
+        self._engine.call_in_scope(call, timeout, lifecycle=cast("Lifecycle", session))
+
+    def outage(self, retry: RetrySettings, now: float) -> Outage:
+        """Begin a series of attempts on the connection's URLs."""
+        return self._engine.outage(retry, now)
+
+    def reconnect_once(self) -> None:
+        """Make one attempt with a new transport connection."""
+        self._engine.reconnect_once()
+
+    def forked(self) -> None:
+        """Use the lock that the engine has created for a forked child."""
+        self.lock = self._engine.lock

@@ -1,0 +1,162 @@
+"""The interfaces that the outbox requires from a client. Every method may block."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from threading import RLock
+from typing import Any, Protocol
+
+from minibroker.wire.amqp.spec import MethodRecord
+
+from ..exceptions import MessageReturned
+from ..lifecycle.reconnect import Outage
+from ..lifecycle.topology import Topology
+from ..settings.records import RetrySettings, Settings
+from ..transport.base import Capabilities, Listener, PropertyValues, Returned
+
+
+class Publisher(Protocol):
+    """An application's channel, which is notified of its returned messages."""
+
+    @property
+    def channel_id(self) -> int:
+        """The channel number."""
+        ...
+
+    @property
+    def has_return_callbacks(self) -> bool:
+        """Whether the application handles returned messages with a callback."""
+        ...
+
+    def dispatch_return(self, returned: Returned) -> MessageReturned | None:
+        """Pass a returned message to the callbacks, or return its error if there are none."""
+        ...
+
+
+class SendingChannel(Protocol):
+    """The part of a `TransportChannel` that sends stored messages."""
+
+    @property
+    def closed(self) -> bool:
+        """Whether either side has closed the channel."""
+        ...
+
+    def call(self, method: MethodRecord) -> Any:
+        """Execute an AMQP method and return the record of its reply."""
+        ...
+
+    def properties(self, values: Mapping[str, Any]) -> PropertyValues:
+        """Build a properties record for `publish`."""
+        ...
+
+    def publish(
+        self,
+        exchange: str,
+        routing_key: str,
+        body: bytes,
+        properties: Any,
+        mandatory: bool = False,
+        timeout: float | None = None,
+    ) -> int:
+        """Publish a message and return its sequence number."""
+        ...
+
+    def answer(self, number: int) -> bool | Exception | None:
+        """Return whether a publish was acked, why it was not sent, or `None` if it is in flight."""
+        ...
+
+    def wait_for_answers(self, outstanding: int, timeout: float | None = None) -> None:
+        """Wait until at most `outstanding` publishes are in flight, or raise `TimeoutError`."""
+
+    def close(self) -> None:
+        """Close the channel."""
+
+
+class Session(Protocol):
+    """One lifecycle of a client connection, which spans any number of reconnects."""
+
+    closed: bool
+    topology: Topology
+
+    @property
+    def connected(self) -> bool:
+        """Whether there is an open transport connection."""
+        ...
+
+    def raise_if_closed(self) -> None:
+        """Raise `ConnectionLost` if the application has closed the connection."""
+
+
+class Host(Protocol):
+    """The client connection on which a `Sender` publishes."""
+
+    lock: RLock
+    """Protects the stored messages."""
+    connection_errors: tuple[type[Exception], ...]
+    """The errors that mean that the connection was lost."""
+
+    @property
+    def settings(self) -> Settings:
+        """The connection's options."""
+        ...
+
+    @property
+    def capabilities(self) -> Capabilities:
+        """The features of the current URL's transport."""
+        ...
+
+    def open_channel(self, session: Session, listener: Listener) -> SendingChannel:
+        """Open a channel, or raise one of `connection_errors`."""
+        ...
+
+    def declare(self, session: Session, topology: Topology) -> None:
+        """Replay stored declarations."""
+
+    def publishers(self) -> Sequence[Publisher]:
+        """Return the application's open channels."""
+        ...
+
+    def time_left(self) -> float | None:
+        """Return the seconds for which the current call may wait for confirms, if it is limited."""
+        ...
+
+    def sleep(self, seconds: float) -> None:
+        """Wait before a retry."""
+
+
+class ConnectingHost(Host, Protocol):
+    """A connection that reconnects only within calls, so that a `Buffer` makes the attempts."""
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the application has closed the connection and not used it since."""
+        ...
+
+    @property
+    def temporary_errors(self) -> tuple[type[Exception], ...]:
+        """The errors of `reconnect_once` that are retried."""
+        ...
+
+    def session(self) -> Session:
+        """Return the session in which this thread's current call began. It may be closed."""
+        ...
+
+    def call_in(self, session: Session, call: Callable[[], object], timeout: float | None) -> None:
+        """Make a call that belongs to `session`, with a time limit for connecting."""
+
+    def outage(self, retry: RetrySettings, now: float) -> Outage:
+        """Begin a series of attempts on the connection's URLs."""
+        ...
+
+    def reconnect_once(self) -> None:
+        """Make one attempt, which calls `Buffer.on_connected` if it succeeds."""
+
+    def forked(self) -> None:
+        """Replace `lock` in a forked child."""
+
+
+def retry_settings(settings: Settings) -> RetrySettings:
+    """Return the settings for reconnecting on behalf of stored messages, which never gives up."""
+    advice = "it reconnects until its messages are sent; pass a timeout to wait_for_confirms"
+    unlimited = settings.retry.without_limits("the publish buffer", advice)
+    return unlimited.over(settings.background_retry)
