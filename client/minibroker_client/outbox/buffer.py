@@ -12,28 +12,17 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
-from itertools import count
 from typing import Any
 
-from minibroker.wire.properties import FIELDS
-
-from ..exceptions import BufferFull
 from ..lifecycle.reconnect import Outage
-from ..message import copied
-from ..settings.options import parse_number
 from ..transport.base import PropertyValues
-from .expiry import Clock
 from .host import ConnectingHost, Publisher, Session, retry_settings
+from .intake import Intake
 from .refusals import RefusedMessage
 from .sender import Sender
-from .spool import StoredMessage
-from .store import MessageStore
 
 logger = logging.getLogger("minibroker_client.resilience.buffering.buffer")
 
-OPTIONS = {"max_messages": 10_000, "max_bytes": 64 << 20, "directory": None, "fsync": "always"}
-MAX_NAME_LENGTH = 255
-"""The maximum length of an exchange name or routing key, in bytes."""
 BLOCKED_TIMEOUT = 1.0
 """Seconds that `flush` waits at a time while the broker blocks publishers."""
 ATTEMPT_SPACING = 5
@@ -42,23 +31,17 @@ than `t` times this factor. That limits the share of a publisher's time that is 
 """
 
 
-class Buffer:
+class Buffer(Intake):
     """The unconfirmed publishes of a connection. Thread-safe."""
 
     def __init__(self, host: ConnectingHost, options: Mapping[str, Any] | bool) -> None:
         """Validate the `buffer` transport option. The directory is opened on first use."""
-        settings = _with_defaults(options)
-        self.max_messages: int = parse_number("max_messages", settings["max_messages"])
-        self.max_bytes: int = parse_number("max_bytes", settings["max_bytes"])
-        self.clock = Clock()
+        super().__init__(options)
         self._host = host
-        self._open_store = partial(MessageStore, settings["directory"], settings["fsync"])
         self._sender: Sender | None = None
         self._outage: Outage | None = None
         self._next_opportunistic_attempt = 0.0
         """The earliest monotonic time for an attempt by a caller that is not waiting."""
-        self._id_prefix = os.urandom(8).hex()
-        self._ids = count(1)
 
     def _sender_for(self, lifecycle: Session) -> Sender:
         """Return the sender, opening the store if necessary. The caller must hold the lock."""
@@ -121,21 +104,10 @@ class Buffer:
             BufferFull: The buffer is full. The message was not stored.
             ConnectionLost: The application has closed `lifecycle`, the channel's connection.
         """
-        for name in (exchange, routing_key):
-            if len(name.encode()) > MAX_NAME_LENGTH:
-                raise ValueError(f"{name[:60]!r}… is longer than {MAX_NAME_LENGTH} bytes")
+        message = self._new_message(exchange, routing_key, body, properties, mandatory)
         with self._host.lock:
             sender = self._sender_for(lifecycle)
-            store = sender.store
-            sender.read_confirms_if_due()
-            sender.retry_refused()
-            if self._is_full(store, len(body)):
-                self._make_room(sender, len(body), timeout)
-            message = self._new_message(exchange, routing_key, body, properties, mandatory)
-            store.save_topology(lifecycle.topology)
-            key = store.add(message)
-            if mandatory:
-                sender.outcomes.set_publisher(key, channel)
+            key = self._add(sender, message, channel, timeout)
             try:
                 if not sender.send(key, message, timeout):
                     resume = partial(self.try_to_send, opportunistic=True)
@@ -144,41 +116,6 @@ class Buffer:
                 sender.outcomes.remove(key)
                 raise
         sender.outcomes.report(waited=False)
-
-    def _new_message(
-        self, exchange: str, routing_key: str, body: bytes, record: PropertyValues, mandatory: bool
-    ) -> StoredMessage:
-        values = {name: value for name in FIELDS if (value := getattr(record, name)) is not None}
-        if "headers" in values:
-            values["headers"] = copied(values["headers"])  # the caller may modify its own
-        values.setdefault("message_id", f"{self._id_prefix}-{next(self._ids)}")
-        clock = self.clock
-        times = (clock.time(), clock.monotonic()) if "expiration" in values else (0.0, None)
-        return StoredMessage(exchange, routing_key, bytes(body), values, mandatory, *times)
-
-    def _is_full(self, store: MessageStore, size: int) -> bool:
-        return len(store) >= self.max_messages or store.size + size > self.max_bytes
-
-    def _make_room(self, sender: Sender, size: int, timeout: float | None) -> None:
-        """Wait for confirms, then drop optional messages, until a body of `size` bytes fits."""
-        store, refusals = sender.store, sender.outcomes.refusals
-        if sender.has_channel and sender.in_flight:
-            sender.wait_for_confirms(sender.in_flight // 2, timeout)
-            sender.lifecycle.raise_if_closed()
-        while self._is_full(store, size):
-            optional = refusals.oldest_optional()
-            if optional is None:
-                detail = f" ({len(refusals)} rejected by the broker or unroutable)"
-                raise BufferFull(
-                    f"the publish buffer is full: {len(store)} messages of {store.size} bytes are "
-                    f"unconfirmed{detail if refusals else ''}; the limits are "
-                    f"max_messages={self.max_messages} and max_bytes={self.max_bytes}"
-                )
-            logger.warning(
-                "the outbox is full: dropped an undeliverable message to exchange %r with "
-                "routing key %r", optional.exchange, optional.routing_key,
-            )  # fmt: skip
-            sender.outcomes.remove(optional.key)
 
     # -- Connecting
 
@@ -312,17 +249,3 @@ def _expects_confirms(sender: Sender) -> bool:
     expects = sender.expects_confirms
     sender.lifecycle.raise_if_closed()  # afterwards, because closing empties an outbox's store
     return expects
-
-
-def _with_defaults(options: object) -> dict[str, Any]:
-    """Add the defaults to the `buffer` transport option. Raises `ValueError` if it is invalid."""
-    if options is True:
-        return dict(OPTIONS)
-    if not isinstance(options, Mapping):
-        raise ValueError(
-            f"buffer must be True or a dict with keys from {list(OPTIONS)}, got {options!r}"
-        )
-    for name in options:
-        if name not in OPTIONS:
-            raise ValueError(f"unknown buffer option {name!r} (available: {', '.join(OPTIONS)})")
-    return {**OPTIONS, **options}

@@ -1,0 +1,109 @@
+"""The `buffer` option, and the limits and message IDs that apply when a message is stored."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Mapping
+from functools import partial
+from itertools import count
+from typing import Any
+
+from minibroker.wire.properties import FIELDS
+
+from ..exceptions import BufferFull
+from ..message import copied
+from ..settings.options import parse_number
+from ..transport.base import PropertyValues
+from .expiry import Clock
+from .host import Publisher
+from .sender import Sender
+from .spool import StoredMessage
+from .store import MessageStore
+
+logger = logging.getLogger("minibroker_client.resilience.buffering.buffer")
+
+OPTIONS = {"max_messages": 10_000, "max_bytes": 64 << 20, "directory": None, "fsync": "always"}
+MAX_NAME_LENGTH = 255
+"""The maximum length of an exchange name or routing key, in bytes."""
+
+
+class Intake:
+    """The base class of both clients' buffers, which adds published messages to a store."""
+
+    def __init__(self, options: Mapping[str, Any] | bool) -> None:
+        """Validate the `buffer` transport option. Raises `ValueError` if it is invalid."""
+        settings = _with_defaults(options)
+        self.max_messages: int = parse_number("max_messages", settings["max_messages"])
+        self.max_bytes: int = parse_number("max_bytes", settings["max_bytes"])
+        self.clock = Clock()
+        self._open_store = partial(MessageStore, settings["directory"], settings["fsync"])
+        self._id_prefix = os.urandom(8).hex()
+        self._ids = count(1)
+
+    def _add(
+        self, sender: Sender, message: StoredMessage, channel: Publisher, timeout: float | None
+    ) -> int:
+        """Store a message and return its key, or raise `BufferFull`. Requires the host's lock."""
+        store, size = sender.store, len(message.body)
+        sender.read_confirms_if_due()
+        sender.retry_refused()
+        if self._is_full(store, size):
+            self._make_room(sender, size, timeout)
+        store.save_topology(sender.lifecycle.topology)
+        key = store.add(message)
+        if message.mandatory:
+            sender.outcomes.set_publisher(key, channel)
+        return key
+
+    def _new_message(
+        self, exchange: str, routing_key: str, body: bytes, record: PropertyValues, mandatory: bool
+    ) -> StoredMessage:
+        for name in (exchange, routing_key):
+            if len(name.encode()) > MAX_NAME_LENGTH:
+                raise ValueError(f"{name[:60]!r}… is longer than {MAX_NAME_LENGTH} bytes")
+        values = {name: value for name in FIELDS if (value := getattr(record, name)) is not None}
+        if "headers" in values:
+            values["headers"] = copied(values["headers"])  # the caller may modify its own
+        values.setdefault("message_id", f"{self._id_prefix}-{next(self._ids)}")
+        clock = self.clock
+        times = (clock.time(), clock.monotonic()) if "expiration" in values else (0.0, None)
+        return StoredMessage(exchange, routing_key, bytes(body), values, mandatory, *times)
+
+    def _is_full(self, store: MessageStore, size: int) -> bool:
+        return len(store) >= self.max_messages or store.size + size > self.max_bytes
+
+    def _make_room(self, sender: Sender, size: int, timeout: float | None) -> None:
+        """Wait for confirms, then drop optional messages, until a body of `size` bytes fits."""
+        store, refusals = sender.store, sender.outcomes.refusals
+        if sender.has_channel and sender.in_flight:
+            sender.wait_for_confirms(sender.in_flight // 2, timeout)
+            sender.lifecycle.raise_if_closed()
+        while self._is_full(store, size):
+            optional = refusals.oldest_optional()
+            if optional is None:
+                detail = f" ({len(refusals)} rejected by the broker or unroutable)"
+                raise BufferFull(
+                    f"the publish buffer is full: {len(store)} messages of {store.size} bytes are "
+                    f"unconfirmed{detail if refusals else ''}; the limits are "
+                    f"max_messages={self.max_messages} and max_bytes={self.max_bytes}"
+                )
+            logger.warning(
+                "the outbox is full: dropped an undeliverable message to exchange %r with "
+                "routing key %r", optional.exchange, optional.routing_key,
+            )  # fmt: skip
+            sender.outcomes.remove(optional.key)
+
+
+def _with_defaults(options: object) -> dict[str, Any]:
+    """Add the defaults to the `buffer` transport option. Raises `ValueError` if it is invalid."""
+    if options is True:
+        return dict(OPTIONS)
+    if not isinstance(options, Mapping):
+        raise ValueError(
+            f"buffer must be True or a dict with keys from {list(OPTIONS)}, got {options!r}"
+        )
+    for name in options:
+        if name not in OPTIONS:
+            raise ValueError(f"unknown buffer option {name!r} (available: {', '.join(OPTIONS)})")
+    return {**OPTIONS, **options}
