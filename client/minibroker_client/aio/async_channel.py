@@ -458,6 +458,10 @@ class Channel:
         With `recover`, a message is published again with the same `message_id` if its confirm was
         lost with the connection, or because another call's error closed the channel.
 
+        With the `buffer` transport option, the message is stored first. The call returns without a
+        confirm if the broker is unreachable, blocks publishers, or sends none within `timeout` (by
+        default 5 seconds). If the call raises an error, the message is not in the buffer.
+
         Args:
             exchange: The exchange name. An empty string is the default exchange.
             routing_key: The routing key.
@@ -469,6 +473,7 @@ class Channel:
                 the whole call.
 
         Raises:
+            BufferFull: The publish buffer is full.
             PublisherBlocked: The broker was still blocking publishers after `timeout`.
             TimeoutError: The broker accepted no data, or the backend did not respond, for
                 `timeout` seconds. The message may still be delivered.

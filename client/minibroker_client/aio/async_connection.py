@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from functools import cached_property, partial
 from itertools import count
-from typing import Any, Self, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from ..exceptions import ConnectionLost
 from ..lifecycle.connection import ConnectionLifecycle
@@ -32,6 +32,9 @@ from .async_producer import Producer
 from .backlog import Backlog
 from .shells import Shell, open_shell
 from .undo import UndoTasks
+
+if TYPE_CHECKING:
+    from .buffering.async_buffer import AsyncBuffer
 
 logger = logging.getLogger(__name__)
 WRONG_LOOP = (
@@ -70,6 +73,10 @@ class Connection:
 
     shell: Shell[ChannelIO]
     """The latest transport connection, which may be closed."""
+    buffer: AsyncBuffer | None = None
+    """The buffer of unconfirmed messages, or `None` without the `buffer` transport option. It
+    supports `len(buffer)`, `buffer.refused` and `await buffer.discard(refused)`.
+    """
 
     def __init__(
         self, urls: list[Parameters], options: dict[str, Any], recover: bool, accept: Any
@@ -165,13 +172,32 @@ class Connection:
         """
         return Producer(await self.channel(), exchange, routing_key, serializer, compression)
 
+    async def wait_for_confirms(self, timeout: float | None = None) -> None:  # noqa: ASYNC109 -- as the blocking client
+        """Wait until the broker has confirmed or rejected every message in the publish buffer.
+
+        The client reconnects as often as necessary. Without the `buffer` transport option this
+        returns immediately, because each `publish` in confirm mode awaits its own confirm.
+
+        Args:
+            timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
+
+        Raises:
+            MessageNacked: The broker rejected a message after its `publish` had returned.
+            MessageReturned: A mandatory message was unroutable and no callback handled it.
+            ChannelException: A message made the broker close the channel.
+            TimeoutError: The timeout expired first. The unconfirmed messages stay in the buffer.
+        """
+        self.check_loop()
+        if self.buffer is not None:
+            await self.buffer._flush(timeout)
+
     def new_id(self) -> str:
         """Generate a `message_id` for a message that may be published twice."""
         return f"{self._prefix}-{next(self._ids)}"
 
     # -- connecting and reconnecting
 
-    async def open(self) -> Self:
+    async def open(self) -> Connection:
         """Connect to the first reachable URL. If there is none, raise the last one's error."""
         await self._connect(self._attempt, TEMPORARY_ERRORS, ONE_ROUND.over(self._settings.retry))
         return self

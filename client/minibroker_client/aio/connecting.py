@@ -33,6 +33,10 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
     Connection errors are raised when the result is awaited. Values in the URL take precedence over
     the other arguments.
 
+    With the transport option `buffer`, messages are stored until the broker confirms them, and
+    are sent in the background after an outage. Connecting, opening a channel, declaring and
+    publishing then succeed while the broker is unreachable. See "Outbox" in docs/client.md.
+
     Args:
         hostname: A broker URL; several URLs (a list, or a string separated by `;`), of which the
             first reachable one is used; or an in-process `Broker`.
@@ -92,5 +96,10 @@ def prepare_connection(
         get_transport(each.transport)  # an unknown scheme fails now
     entry_point.check(options, settings_for(options, places))
     options |= entry_point.overrides
-    make = partial(Connection, places, options, False, accept)
+    kind = Connection
+    if options.get("buffer"):
+        from .buffering.connection import BufferedConnection  # noqa: PLC0415 -- slow to import
+
+        kind = BufferedConnection
+    make = partial(kind, places, options, False, accept)
     return PendingConnection(make, settings_for(options, places))

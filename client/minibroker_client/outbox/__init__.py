@@ -1,6 +1,9 @@
 """Publish buffering: stores messages until they are confirmed, and resends them after a reconnect.
 
-buffer    `Connection.buffer`: the options, the limits, and when to reconnect
+host      the interfaces that a client provides; this package imports neither client
+intake    the options, the limits, and storing a message
+buffer    the blocking `Connection.buffer`, which reconnects within the application's calls
+retrying  the retry rules for stored messages
 sender    publishing and resending the stored messages on a confirm channel
 outcomes  what happens to a confirmed, rejected or returned message
 refusals  the messages that stay in an outbox for a retry

@@ -9,16 +9,17 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import closing
 from functools import partial
 from typing import Any
 
 from ..lifecycle.reconnect import Outage
 from ..transport.base import PropertyValues
-from .host import ConnectingHost, Publisher, Session, retry_settings
+from .host import ConnectingHost, Publisher, Session
 from .intake import Intake
 from .refusals import RefusedMessage
+from .retrying import call_and_log, retry_settings
 from .sender import Sender
 
 logger = logging.getLogger("minibroker_client.resilience.buffering.buffer")
@@ -157,7 +158,7 @@ class Buffer(Intake):
             lifecycle.raise_if_closed()
             logger.info("the broker is unreachable: %s", error)
             self._outage, now = outage, self.clock.monotonic()
-            _log_errors(partial(outage.after_failure, error, now))
+            call_and_log(outage.after_failure, error, now)
             spaced = started + (now - started) * ATTEMPT_SPACING
             self._next_opportunistic_attempt = max(outage.next_attempt, spaced)
             return False
@@ -170,7 +171,7 @@ class Buffer(Intake):
         if limit is not None:
             delay = min(delay, limit)
         if outage is not None and delay >= 1 and self._host.settings.retry.callbacks:
-            _log_errors(outage.run_callbacks)
+            call_and_log(outage.run_callbacks)
             delay = 1.0
         self._host.sleep(delay)
 
@@ -235,14 +236,6 @@ class Buffer(Intake):
         self._id_prefix = os.urandom(8).hex()
         self._outage, self._next_opportunistic_attempt = None, 0.0
         self._host.forked()
-
-
-def _log_errors(call: Callable[[], object]) -> None:
-    """Run the application's retry callbacks. Raising would make a stored message look rejected."""
-    try:
-        call()
-    except Exception:
-        logger.exception("a retry callback failed; the publish buffer continues to reconnect")
 
 
 def _expects_confirms(sender: Sender) -> bool:

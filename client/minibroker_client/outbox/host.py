@@ -33,6 +33,17 @@ class Publisher(Protocol):
         ...
 
 
+class Waiter(Protocol):
+    """A publish call that is waiting for the outcome of its own message."""
+
+    def claim(self, error: Exception) -> bool:
+        """Return whether the call will report an error. The message then leaves the store."""
+        ...
+
+    def finish(self, error: Exception | None) -> None:
+        """End the wait, with the error that was claimed, if any."""
+
+
 class SendingChannel(Protocol):
     """The part of a `TransportChannel` that sends stored messages."""
 
@@ -153,10 +164,3 @@ class ConnectingHost(Host, Protocol):
 
     def forked(self) -> None:
         """Replace `lock` in a forked child."""
-
-
-def retry_settings(settings: Settings) -> RetrySettings:
-    """Return the settings for reconnecting on behalf of stored messages, which never gives up."""
-    advice = "it reconnects until its messages are sent; pass a timeout to wait_for_confirms"
-    unlimited = settings.retry.without_limits("the publish buffer", advice)
-    return unlimited.over(settings.background_retry)

@@ -76,9 +76,12 @@ class Intake:
     def _make_room(self, sender: Sender, size: int, timeout: float | None) -> None:
         """Wait for confirms, then drop optional messages, until a body of `size` bytes fits."""
         store, refusals = sender.store, sender.outcomes.refusals
-        if sender.has_channel and sender.in_flight:
+        while sender.has_channel and sender.in_flight and self._is_full(store, size):
+            before = len(store)
             sender.wait_for_confirms(sender.in_flight // 2, timeout)
             sender.lifecycle.raise_if_closed()
+            if timeout is not None or len(store) == before:
+                break
         while self._is_full(store, size):
             optional = refusals.oldest_optional()
             if optional is None:

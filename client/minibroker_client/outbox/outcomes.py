@@ -11,9 +11,11 @@ from collections import deque
 from operator import attrgetter
 
 from ..exceptions import ChannelException, MessageNacked
+from ..lifecycle.publishes import nack_error
+from ..message import returned_error
 from ..transport.base import Returned
 from .expiry import Clock
-from .host import Host, Publisher
+from .host import Host, Publisher, Waiter
 from .refusals import Refusals
 from .spool import StoredMessage
 from .store import MessageStore
@@ -39,6 +41,26 @@ class Outcomes:
         """The other errors that have not been raised yet, by key."""
         self._returns: deque[tuple[int, Publisher, Returned]] = deque()
         """The returned mandatory messages that have not been reported yet."""
+        self._waiters: dict[int, Waiter] = {}
+
+    def set_waiter(self, key: int, waiter: Waiter) -> None:
+        """Record the call that is notified of a message's first outcome."""
+        self._waiters[key] = waiter
+
+    def _pass_to_waiter(self, key: int, error: Exception) -> bool:
+        """Return whether a waiting call has taken back its message, to report `error` itself."""
+        if key not in self._waiters or not self._waiters[key].claim(error):
+            return False
+        waiter = self._waiters.pop(key)
+        try:
+            self.remove(key)
+        finally:
+            waiter.finish(error)
+        return True
+
+    def _release_waiter(self, key: int) -> None:
+        if key in self._waiters:
+            self._waiters.pop(key).finish(None)
 
     def set_publisher(self, key: int, channel: Publisher) -> None:
         """Record the channel that is notified if a mandatory message is returned."""
@@ -52,11 +74,15 @@ class Outcomes:
         if self._store.is_durable:  # these are obsolete, and would pile up if no caller ever waits
             self._nacked.pop(key, None)
             self._errors.pop(key, None)
+        if self._waiters:
+            self._release_waiter(key)
 
     def on_rejected(
         self, key: int, message: StoredMessage, error: Exception | None, changes: int
     ) -> None:
         """Handle a message that was rejected with `error`, or nacked if that is `None`."""
+        if self._pass_to_waiter(key, error or nack_error(*message[:2], key)):
+            return
         if self._should_report(key):
             if error is None:
                 self._nacked[key] = message
@@ -66,6 +92,7 @@ class Outcomes:
             reason = "the broker rejected the message (basic.nack)" if error is None else str(error)
             closes = isinstance(error, ChannelException)
             self.refusals.add(key, message, reason, changes, self._clock.monotonic(), closes=closes)
+            self._release_waiter(key)
         else:
             self.remove(key)
 
@@ -73,6 +100,9 @@ class Outcomes:
         self, key: int, message: StoredMessage, returned: Returned, changes: int
     ) -> None:
         """Handle a message that the broker could not route to any queue."""
+        is_awaited = message.mandatory and key in self._waiters
+        if is_awaited and self._pass_to_waiter(key, returned_error(returned)):
+            return
         channel = self._channel_to_notify(key) if message.mandatory else None
         is_handled = channel is not None and channel.has_return_callbacks
         if channel is not None and (is_handled or self._should_report(key)):
@@ -81,17 +111,20 @@ class Outcomes:
             reason = f"the message is unroutable ({returned.reply_text})"
             now = self._clock.monotonic()
             self.refusals.add(key, message, reason, changes, now, quiet=is_handled)
+            self._release_waiter(key)
         else:
             self.remove(key)
 
-    def on_missing_exchange(self, exchange: str, reason: str, changes: int) -> None:
+    def on_missing_exchange(self, exchange: str, error: Exception, changes: int) -> None:
         """Mark all outbox messages for a missing exchange as refused, without publishing each."""
         if not self._store.is_durable:
             return
         now = self._clock.monotonic()
         for key, message in self._store.pending():
-            if message.exchange == exchange and key not in self.refusals:
-                self.refusals.add(key, message, reason, changes, now, closes=True)
+            is_affected = message.exchange == exchange and key not in self.refusals
+            if is_affected and not self._pass_to_waiter(key, error):
+                self.refusals.add(key, message, str(error), changes, now, closes=True)
+                self._release_waiter(key)
 
     def _should_report(self, key: int) -> bool:
         """Return whether this is the first failure of a message that this connection published."""

@@ -84,7 +84,7 @@ class Refusals:
 
     def in_publish_order(self) -> list[RefusedMessage]:
         """Return the messages in the order of publishing. Confirms may arrive in any order."""
-        return [self.by_key[key] for key in sorted(self.by_key)]
+        return [each for _, each in sorted(self.by_key.copy().items())]  # safe in any thread
 
     def due(self, changes: int, now: float) -> list[RefusedMessage]:
         """Return the messages to retry now: after a topology change, and periodically."""

@@ -260,6 +260,8 @@ class Sender:
                 continue
             if returned is not None:
                 self.outcomes.on_returned(key, message, returned, attempt.changes)
+            elif acked is not True and isinstance(acked, Exception):
+                self.outcomes.on_rejected(key, message, acked, attempt.changes)
             elif acked:
                 self.outcomes.remove(key)
             else:
@@ -354,7 +356,7 @@ class Sender:
             except ChannelException as error:
                 self.outcomes.on_rejected(key, message, error, changes)
                 if isinstance(error, NotFound):
-                    self.outcomes.on_missing_exchange(message.exchange, str(error), changes)
+                    self.outcomes.on_missing_exchange(message.exchange, error, changes)
                 return error
             except (TypeError, ValueError) as error:
                 self.outcomes.on_rejected(key, message, error, changes)

@@ -59,7 +59,8 @@ class Client:
         **options: Any,
     ) -> ConnectionAdapter:
         """Connect to an endpoint, or to `url`. The keyword arguments are transport options."""
-        retries = QUICK_RETRIES if recover or isinstance(self, BlockingClient) else {}
+        reconnects = recover or "buffer" in options or isinstance(self, BlockingClient)
+        retries = QUICK_RETRIES if reconnects else {}
         options = {**retries, **endpoint.options, **options}
         connection = self._connect(endpoint, url or endpoint.url, recover, password, options)
         self.connections.append(connection)
@@ -108,6 +109,10 @@ class ConnectionAdapter:
 
     def channel(self, confirm: bool = False) -> ChannelAdapter:
         raise NotImplementedError
+
+    def default_channel(self) -> ChannelAdapter:
+        """Return a channel in the way that also works while a buffering client is offline."""
+        return self.channel(confirm=True)
 
     def run_until(self, condition: Callable[[], object]) -> None:
         """Dispatch events until a condition holds. An error from a callback is raised."""
@@ -230,7 +235,7 @@ class BlockingClient(Client):
     def _connect(self, endpoint, url, recover, password, options):
         options = {**options, "recover": recover}
         real = Connection(url, password=password, transport_options=options)
-        return BlockingConnection(self, endpoint, real.connect())
+        return BlockingConnection(self, endpoint, real if "buffer" in options else real.connect())
 
     def call(self, function, *args, **kwargs):
         return function(*args, **kwargs)
@@ -261,6 +266,9 @@ class BlockingConnection(ConnectionAdapter):
         if confirm:
             channel.confirm_select()
         return BlockingChannel(self.client, channel)
+
+    def default_channel(self):
+        return BlockingChannel(self.client, self.real.default_channel)
 
     def run_until(self, condition):
         def drain():

@@ -11,6 +11,7 @@ docs/howto-transport.md shares their client code and runs every test.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import pytest
@@ -18,9 +19,11 @@ import pytest
 from ..backends.namespaces import KINDS
 from .clients import CLIENTS
 from .endpoints import QUICK_TRANSPORTS, TRANSPORTS, open_endpoint
+from .outboxes import Program
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
 
     from .clients import ChannelAdapter, Client, ConnectionAdapter
     from .endpoints import Endpoint
@@ -90,3 +93,10 @@ def channel(connection: ConnectionAdapter) -> ChannelAdapter:
     channel = connection.channel(confirm=True)
     channel.declare_queue("q", durable=True)
     return channel
+
+
+@pytest.fixture
+def start(client: Client, endpoint: Endpoint, tmp_path: Path) -> Callable[..., Program]:
+    """Declare the queue `q`, and return a function that starts a program with an outbox."""
+    endpoint.observer.declare_queue("q", durable=True)
+    return partial(Program, client, endpoint, tmp_path)

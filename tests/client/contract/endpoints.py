@@ -141,6 +141,8 @@ class InterceptedEndpoint(Endpoint):
         stack.enter_context(mock.patch.object(transport, "connect", connect))
 
     def _connect(self, connect: Any, address: Any) -> Any:
+        if address.options.get("is_outbox"):  # an outbox uses the `file` transport
+            return connect(address)
         self.attempts += 1
         if self._is_down:
             raise ConnectionRefusedError("the broker is down")

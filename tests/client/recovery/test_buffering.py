@@ -10,7 +10,7 @@ import pytest
 
 from minibroker.model.flow_control import DISK, MEMORY
 from minibroker_client import Connection, Exchange, Queue
-from minibroker_client.exceptions import BufferFull, MessageNacked, MessageReturned, NotFound
+from minibroker_client.exceptions import MessageNacked, NotFound
 from minibroker_client.outbox.buffer import BLOCKED_TIMEOUT
 
 from ...support.proxy import Proxy
@@ -84,39 +84,6 @@ def test_a_connection_that_is_cut_anywhere_loses_nothing(
     check_nothing_lost(take_messages(durable), bodies)
 
 
-def test_messages_published_during_an_outage_arrive_in_order(
-    proxy: Proxy, scheme: str, real_broker: Broker
-) -> None:
-    proxy.refusing = True
-    queue = Queue("q", durable=True)
-    bodies = [b"%d" % number for number in range(20)]
-    with Connection(proxy.url(scheme), transport_options=options()) as connection:
-        producer = connection.Producer()
-        for body in bodies:
-            producer.publish(body, routing_key="q", declare=[queue], message_id=body.decode())
-        assert connection.buffer is not None
-        assert len(connection.buffer) == 20
-        proxy.refusing = False
-        connection.wait_for_confirms(timeout=TIMEOUT)
-        assert len(connection.buffer) == 0
-    assert take_messages(real_broker) == [(body.decode(), body) for body in bodies]
-
-
-def test_publishing_continues_after_an_outage(proxy: Proxy, scheme: str, durable: Broker) -> None:
-    bodies = [b"%d" % number for number in range(30)]
-    with Connection(proxy.url(scheme), transport_options=options()) as connection:
-        producer = connection.Producer()
-        for number, body in enumerate(bodies):
-            if number % 10 == 5:
-                proxy.refusing = True
-                proxy.cut()
-            if number % 10 == 9:
-                proxy.refusing = False
-            producer.publish(body, routing_key="q")
-        connection.wait_for_confirms(timeout=TIMEOUT)
-    check_nothing_lost(take_messages(durable), bodies)
-
-
 @pytest.mark.parametrize("is_offline", [False, True])
 def test_publish_with_declare_does_not_fail_on_a_lost_connection(
     proxy: Proxy, scheme: str, real_broker: Broker, is_offline: bool
@@ -134,24 +101,6 @@ def test_publish_with_declare_does_not_fail_on_a_lost_connection(
     assert b"3" in {body for _, body in take_messages(real_broker, "q3")}
 
 
-@pytest.mark.parametrize("limit", [{"max_messages": 5}, {"max_bytes": 50}])
-def test_a_full_buffer_raises_and_does_not_store_the_message(
-    proxy: Proxy, scheme: str, durable: Broker, limit: dict[str, int]
-) -> None:
-    proxy.refusing = True
-    with Connection(proxy.url(scheme), transport_options=options(**limit)) as connection:
-        producer = connection.Producer()
-        for _ in range(5):
-            producer.publish(bytes(10), routing_key="q")
-        with pytest.raises(BufferFull, match="are unconfirmed"):
-            producer.publish(b"one more", routing_key="q")
-        proxy.refusing = False
-        connection.wait_for_confirms(timeout=TIMEOUT)
-        producer.publish(b"room again", routing_key="q")
-        connection.wait_for_confirms(timeout=TIMEOUT)
-    assert [body for _, body in take_messages(durable)] == [bytes(10)] * 5 + [b"room again"]
-
-
 def test_a_full_buffer_waits_for_confirms_while_connected(
     proxy: Proxy, scheme: str, durable: Broker
 ) -> None:
@@ -161,32 +110,6 @@ def test_a_full_buffer_waits_for_confirms_while_connected(
         for number in range(100):
             producer.publish(b"%d" % number, routing_key="q")
     assert [body for _, body in take_messages(durable)] == [b"%d" % number for number in range(100)]
-
-
-def test_a_spool_survives_an_application_restart(
-    proxy: Proxy, scheme: str, durable: Broker, tmp_path: Path
-) -> None:
-    proxy.refusing = True
-    spooled = options(directory=str(tmp_path / "spool"), fsync="never")
-    first = Connection(proxy.url(scheme), transport_options=spooled)
-    headers = {"a": [1, {"b": None}]}
-    first.Producer().publish(b"1", routing_key="q", headers=headers, priority=3)
-    first.Producer().publish(b"2", routing_key="q")
-    first.close()
-    proxy.refusing = False
-    with Connection(proxy.url(scheme), transport_options=spooled) as connection:
-        connection.connect()
-        connection.wait_for_confirms(timeout=TIMEOUT)
-        [got] = [durable.connect().channel().get("q")]
-        assert got is not None
-        assert got.entry.message.properties.headers == headers
-        assert got.entry.message.properties.priority == 3
-        assert got.entry.message.properties.message_id
-    with Connection(proxy.url(scheme), transport_options=spooled) as connection:
-        connection.connect()
-        assert connection.buffer is not None
-        assert len(connection.buffer) == 0
-    assert [body for _, body in take_messages(durable)] in ([b"1", b"2"], [b"2"])
 
 
 def test_a_blocking_broker_stalls_no_publisher_and_gets_messages_in_order(
@@ -256,29 +179,6 @@ def test_a_thread_that_waits_for_the_broker_does_not_hold_up_one_that_publishes(
     assert [body for _, body in take_messages(durable)] == [b"1", b"2"]
 
 
-def test_closing_waits_for_unconfirmed_messages(proxy: Proxy, scheme: str, durable: Broker) -> None:
-    with Connection(proxy.url(scheme), transport_options=options()) as connection:
-        connection.Producer().publish(b"x", routing_key="q")
-    assert len(take_messages(durable)) == 1
-
-
-def test_closing_during_an_outage_logs_discarded_messages(
-    proxy: Proxy, scheme: str, caplog: pytest.LogCaptureFixture
-) -> None:
-    proxy.refusing = True
-    with Connection(proxy.url(scheme), transport_options=options()) as connection:
-        connection.Producer().publish(b"x", routing_key="q")
-    assert "1 unconfirmed messages were discarded" in caplog.text
-
-
-def test_waiting_for_confirms_times_out(proxy: Proxy, scheme: str) -> None:
-    proxy.refusing = True
-    with Connection(proxy.url(scheme), transport_options=options()) as connection:
-        connection.Producer().publish(b"x", routing_key="q")
-        with pytest.raises(TimeoutError, match="1 messages were not confirmed within"):
-            connection.wait_for_confirms(timeout=0.1)
-
-
 def test_a_nacked_message_is_reported_and_discarded(
     proxy: Proxy, scheme: str, real_broker: Broker
 ) -> None:
@@ -314,25 +214,6 @@ def test_a_message_that_closes_the_channel_is_isolated_and_the_rest_arrive(
         connection.wait_for_confirms(timeout=TIMEOUT)
     assert errors == 1
     check_nothing_lost(take_messages(durable), [body for body in bodies if body != b"4"])
-
-
-def test_an_unroutable_mandatory_message_is_returned(proxy: Proxy, scheme: str) -> None:
-    returned: list[MessageReturned] = []
-    with Connection(proxy.url(scheme), transport_options=options()) as connection:
-        producer = connection.Producer(on_return=lambda error, *_: returned.append(error))
-        producer.publish(b"x", routing_key="nowhere", mandatory=True)
-        connection.wait_for_confirms(timeout=TIMEOUT)
-    assert [error.message.body for error in returned] == [b"x"]
-
-
-def test_transactions_are_not_buffered(proxy: Proxy, scheme: str, durable: Broker) -> None:
-    with Connection(proxy.url(scheme), transport_options=options()) as connection:
-        channel = connection.channel()
-        channel.tx_select()
-        channel.publish("", "q", b"x")
-        channel.tx_rollback()
-        channel.tx_commit()
-    assert take_messages(durable) == []
 
 
 def test_calls_that_need_the_broker_raise_during_an_outage(proxy: Proxy, scheme: str) -> None:

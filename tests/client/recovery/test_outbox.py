@@ -431,15 +431,6 @@ def test_a_declaration_that_differs_now_does_not_hold_up_its_messages(
     assert bodies(real_broker) == [b"1"]
 
 
-def test_a_message_passed_to_on_return_is_removed_from_the_outbox(device: Device) -> None:
-    returned: list[MessageReturned] = []
-    with device.start() as connection:
-        producer = connection.Producer(on_return=lambda error, *_: returned.append(error))
-        producer.publish(b"x", routing_key="nowhere", mandatory=True)
-        assert flush_and_count(connection) == 0
-    assert len(returned) == 1
-
-
 # -- limits
 
 
@@ -513,35 +504,6 @@ def test_confirmed_messages_are_removed_in_the_background(
         assert connection.buffer is not None
         wait_until(lambda: len(connection.buffer) == 0)  # `len` does not read from the socket
         assert len(connection.buffer) == 0
-
-
-KILLED = """
-import os, signal, sys
-from minibroker_client import Connection
-options = {"buffer": {"directory": sys.argv[2]}}
-producer = Connection(sys.argv[1], transport_options=options).Producer()
-for number in range(30):
-    producer.publish(b"%d" % number, routing_key="q")
-    print(number, flush=True)
-os.kill(os.getpid(), signal.SIGKILL)
-"""
-
-
-@pytest.mark.integration
-def test_a_killed_program_loses_no_published_message(device: Device, real_broker: Broker) -> None:
-    declare(real_broker)
-    program = [sys.executable, "-c", KILLED, device.proxy.url(device.scheme), str(device.directory)]
-    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=TIMEOUT)
-    assert len(done.stdout.split()) == 30, done.stderr
-    with device.start() as connection:
-        assert flush_and_count(connection) == 0
-    channel = real_broker.connect().channel()
-    ids: dict[bytes, set[str | None]] = {}
-    while (got := channel.get("q", no_ack=True)) is not None:
-        message = got.entry.message
-        ids.setdefault(message.body, set()).add(message.properties.message_id)
-    assert set(ids) == {b"%d" % number for number in range(30)}
-    assert all(len(each) == 1 for each in ids.values())
 
 
 OTHER = """

@@ -1,0 +1,270 @@
+"""The asyncio connection and channel for the `buffer` transport option.
+
+They are subclasses, so that a publish without the option pays nothing for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from minibroker.common.advice import warn_user
+from minibroker.wire.amqp import spec
+from minibroker.wire.properties import PSEUDO_QUEUE
+
+from ...exceptions import ConnectionLost, OperationalError, RecoverableConnectionError
+from ...lifecycle.connection import ConnectionState
+from ...lifecycle.reconnect import TEMPORARY_ERRORS
+from ...lifecycle.steps import TRANSPORT_ERRORS, resolve
+from ...outbox.offline import OfflineChannel
+from ...outbox.retrying import call_and_log, retry_settings
+from ...protocol.method_fields import body_bytes
+from ...settings.parameters import Parameters
+from ..async_channel import CONNECTION_ERRORS, ERRORS, Channel
+from ..async_connection import Connection
+from .async_buffer import AsyncBuffer
+from .offline import OFFLINE
+
+logger = logging.getLogger(__name__)
+CLOSE_TIMEOUT = 5.0
+"""Seconds that closing waits for the stored messages if `connect_timeout` is not set."""
+DEFERRED = spec.ExchangeDeclare, spec.QueueDeclare, spec.QueueBind, spec.ExchangeBind, spec.BasicQos
+"""The methods that a reconnect replays, so that they can be accepted during an outage."""
+
+
+class BufferedConnection(Connection):
+    """A connection that reconnects whenever it has messages to send.
+
+    `recover` and its limits only decide whether consumers and other calls wait for that.
+    """
+
+    _buffer: AsyncBuffer
+
+    def __init__(
+        self, urls: list[Parameters], options: dict[str, Any], recover: bool, accept: Any
+    ) -> None:
+        super().__init__(urls, options, True, accept)
+        self._unbuffered = partial(Connection, urls, options, recover, accept)
+        self.shell = OFFLINE
+        self._loss: Exception | None = None
+        """The error that calls raise until the next reconnect, if they do not wait for it."""
+        self._has_deferred_calls = False
+        self._changed = asyncio.Event()
+        """Set when a connection attempt ends, or when waiting for one becomes pointless."""
+
+    async def open(self) -> Connection:
+        """Open the store and try each URL once. If none is reachable, retry in the background."""
+        try:
+            self.buffer = self._buffer = AsyncBuffer(self)
+            await self._buffer._open()
+        except (OperationalError, OSError, TypeError, ValueError) as error:
+            # Not an error, because released programs pass such values.
+            warn_user(f"aio.connect ignores the option 'buffer': {error}")
+            return await self._unbuffered().open()
+        try:
+            await super().open()
+        except TEMPORARY_ERRORS as error:
+            logger.warning("%s is unreachable, buffering publishes: %s", self.as_uri(), error)
+            self._ensure_reconnecting()
+        except BaseException:
+            self.lifecycle.close()
+            await self._buffer._close()
+            raise
+        return self
+
+    async def channel(self, confirm: bool = True) -> Channel:
+        """Open a channel. During an outage, it is opened at the broker after the reconnect."""
+        while await self._is_online():
+            channel, shell = BufferedChannel(self, confirm), self.shell
+            try:
+                await channel.open()
+                return channel
+            except CONNECTION_ERRORS:
+                if not shell.closed:
+                    raise
+        channel = BufferedChannel(self, confirm)
+        await channel.lifecycle.open(OFFLINE)
+        return channel
+
+    # -- Reconnecting
+
+    async def _is_online(self) -> bool:
+        """Return whether the connection is open, after any restoration in progress has ended."""
+        self.check_loop()
+        while self.lifecycle.state is ConnectionState.RESTORING:
+            await self._next_change()
+        self.lifecycle.raise_if_closed()
+        if self.shell.closed:
+            self._on_lost()  # a shell may report its loss only in a later iteration
+        return self.lifecycle.state is ConnectionState.OPEN
+
+    async def _next_change(self) -> None:
+        self._changed.clear()
+        await self._changed.wait()
+
+    async def available(self) -> None:
+        """Wait until the connection is open, or raise the loss if calls do not wait for that."""
+        while not await self._is_online():
+            if self._loss is not None:
+                raise self._loss
+            await self._next_change()
+
+    async def _attempt(self, limit: float | None) -> None:
+        try:
+            await super()._attempt(limit)
+            self.lifecycle.open_transport()  # raises if it was lost again at the last moment
+        finally:
+            self._changed.set()
+        self._loss, self._has_deferred_calls = None, False
+        self._ended.clear()
+        self._buffer._on_connected(self.shell)
+
+    def _on_lost(self) -> None:
+        lifecycle = self.lifecycle
+        if lifecycle.closed:
+            super()._on_lost()
+        elif self.shell.closed and lifecycle.transport is not None:
+            was_open = lifecycle.state is ConnectionState.OPEN
+            lifecycle.disconnect()
+            self._interrupt(None)
+            if was_open:
+                self._begin_outage()
+
+    def _begin_outage(self) -> None:
+        logger.warning("the connection to %s was lost, buffering publishes", self.as_uri())
+        self._buffer._on_stalled()
+        if not self._settings.recover:
+            self._give_up(self.shell.reason or ConnectionLost("the connection was lost"))
+        if self._settings.recover or self._buffer._storing or len(self._buffer):
+            self._ensure_reconnecting()
+
+    def _give_up(self, error: Exception) -> None:
+        """Fail the iterators and the waiting calls. The buffer can still reconnect."""
+        self._loss = error
+        self._changed.set()
+        self._interrupt(error)
+        for channel in self.channels:
+            for iterator in list(channel.iterators):
+                iterator.abandon()
+
+    def _ensure_reconnecting(self) -> None:
+        lifecycle, task = self.lifecycle, self._reconnecting
+        is_down = lifecycle.state is not ConnectionState.OPEN and not lifecycle.closed
+        if is_down and (task is None or task.done()):
+            self._reconnecting = self.loop.create_task(self._reconnect())
+
+    async def _reconnect(self) -> None:
+        connect = partial(self._connect, self._attempt_recovery, (Exception,))
+        if self._loss is None:
+            try:
+                return await connect(self._settings.background_retry)
+            except Exception as error:  # noqa: BLE001 -- raised by the calls that wait
+                self._give_up(error)
+            if not (self._buffer._expects_confirms or self._has_deferred_calls):
+                return None
+        retry = retry_settings(self._settings)
+        if retry.warning:
+            call_and_log(warn_user, retry.warning)
+        return await connect(replace(
+            retry, warning="",
+            errbacks=tuple(partial(call_and_log, each) for each in retry.errbacks),
+            callbacks=tuple(partial(call_and_log, each) for each in retry.callbacks),
+        ))  # fmt: skip
+
+    # -- Closing
+
+    async def close(self) -> None:
+        """Wait up to `connect_timeout` for the stored messages, then close the connection."""
+        self.check_loop()
+        if self._closing is None:
+            self._closing = self.loop.create_task(self._flush_and_close())
+        await self.undoing.end_of(self._closing)
+
+    async def _flush_and_close(self) -> None:
+        buffer = self._buffer
+        try:
+            # Messages in memory would be lost, so they also wait for a reconnect.
+            if self.connected or not buffer._thread.sender.store.is_durable:
+                await buffer._flush(self._urls[0].connect_timeout or CLOSE_TIMEOUT)
+        except (*TRANSPORT_ERRORS, TypeError, ValueError) as error:
+            logger.warning("closing the connection with unconfirmed messages: %s", error)
+        finally:
+            self.lifecycle.close()
+            self._changed.set()
+            try:
+                await self._close()
+            finally:
+                await buffer._close()
+
+
+class BufferedChannel(Channel):
+    """A channel that publishes through its connection's buffer."""
+
+    def __init__(self, connection: BufferedConnection, confirm: bool) -> None:
+        super().__init__(connection, confirm)
+        self._owner = connection
+
+    async def call(self, method: spec.MethodRecord) -> Any:
+        """Execute a method. During an outage, only record a declaration for the reconnect."""
+        owner, deferred = self._owner, _offline_reply(method)
+        if deferred is None or self.lifecycle.closed:
+            return await super().call(method)
+        reply = await self._call_if_online(method)
+        if reply is None:
+            reply, owner._has_deferred_calls = deferred, True
+            owner._ensure_reconnecting()
+        self.lifecycle.record(method, reply)
+        return reply
+
+    async def _call_if_online(self, method: spec.MethodRecord) -> Any:
+        while await self._owner._is_online():
+            await self.client.undoing.finished()
+            raw = self.raw
+            if raw.closed and not self.lifecycle.closed:
+                await self._reopen()
+                continue
+            try:
+                return await resolve(raw.call(method))
+            except ERRORS as error:
+                self.on_error(raw, error)
+                if not self._will_recover(raw, error):
+                    raise
+        return None
+
+    async def publish(
+        self,
+        exchange: str,
+        routing_key: str,
+        body: bytes,
+        properties: dict[str, Any] | None = None,
+        mandatory: bool = False,
+        timeout: float | None = None,  # noqa: ASYNC109 -- not for the whole call
+    ) -> None:
+        """Store a message and send it; see `Channel.publish`."""
+        owner, values = self._owner, properties or {}
+        owner.check_loop()
+        if owner._closing is not None:
+            raise ConnectionLost("the connection is closed")
+        if self.lifecycle.closed:
+            raise RecoverableConnectionError("the channel is closed", "basic.publish")
+        # Direct reply-to is tied to the requester's channel, and cannot survive an outage.
+        is_direct = values.get("reply_to") == PSEUDO_QUEUE or routing_key.startswith(PSEUDO_QUEUE)
+        if self.transactional or is_direct:
+            await super().publish(exchange, routing_key, body, properties, mandatory, timeout)
+            return
+        buffer, record = owner._buffer, self.raw.properties(values)
+        message = buffer._new_message(exchange, routing_key, body_bytes(body), record, mandatory)
+        owner._ensure_reconnecting()
+        await buffer._publish(self, message, timeout)
+
+
+def _offline_reply(method: spec.MethodRecord) -> spec.MethodRecord | None:
+    """Return the reply to a method that can be deferred, or `None` if it needs the broker."""
+    if isinstance(method, DEFERRED) and method[0] != "":
+        with suppress(RecoverableConnectionError):
+            return OfflineChannel().call(method)
+    return None

@@ -1,0 +1,259 @@
+"""The promises of the `buffer` transport option, for both clients."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import closing, nullcontext
+
+import pytest
+
+from minibroker_client.exceptions import (
+    BufferFull,
+    InternalError,
+    MessageNacked,
+    MessageReturned,
+    NotFound,
+)
+
+from .clients import CLIENTS, TIMEOUT
+from .outboxes import BOUNDED, IN_MEMORY_TOO, ONE_TRANSPORT, Program, numbered
+
+
+@pytest.mark.core
+def test_a_program_declares_and_publishes_while_the_broker_is_down_at_start_up(start, endpoint):
+    endpoint.go_down()
+    program = start()
+    program.channel.declare_queue("new", durable=True)
+    for body in numbered(5):
+        program.channel.publish("", "new", body)
+    assert len(program.buffer) == 5
+    endpoint.come_up()
+    assert program.flush() == 0
+    assert program.channel.get("new", no_ack=True).body == b"0"
+    assert endpoint.take_all("new") == numbered(5)[1:]
+
+
+@pytest.mark.parametrize("recover", [False, True])
+def test_messages_arrive_in_order_across_outages(start, endpoint, recover):
+    program, bodies = start({"directory": None}, recover=recover, confirm_window=2), numbered(6)
+    for _ in range(2):
+        program.publish(bodies[0])
+        program.flush()
+        endpoint.go_down()
+        program.publish(*bodies[1:5])
+        endpoint.come_up()
+        program.publish(bodies[5])
+        assert program.flush() == 0
+        assert endpoint.take_all("q") == bodies
+
+
+@ONE_TRANSPORT
+@pytest.mark.parametrize("writer", CLIENTS)
+def test_either_client_sends_the_messages_and_declarations_in_a_directory(
+    start, endpoint, tmp_path, writer
+):
+    properties = {"headers": {"a": [1, {"b": None}]}, "priority": 3}
+    endpoint.go_down()
+    with closing(CLIENTS[writer]()) as other:
+        channel = Program(other, endpoint, tmp_path).channel
+        channel.declare_exchange("work", "topic")
+        channel.declare_queue("own", exclusive=True)
+        channel.declare_queue("jobs", durable=True)
+        channel.bind_queue("jobs", "work", "a.#")
+        for body in numbered(3):
+            channel.publish("work", "a.b", body, properties)
+    endpoint.come_up()
+    assert start().flush() == 0
+    first = endpoint.observer.get("jobs", no_ack=True)
+    assert (first.headers, first.properties["priority"]) == tuple(properties.values())
+    assert [first.body, *endpoint.take_all("jobs")] == numbered(3)
+    assert not endpoint.has_queue("own")
+
+
+@ONE_TRANSPORT
+def test_time_in_the_buffer_counts_toward_expiration(start, endpoint):
+    endpoint.go_down()
+    program = start()
+    for ttl in ("60000", "600000"):
+        program.channel.publish("", "q", ttl.encode(), {"expiration": ttl})
+    monotonic = program.buffer.clock.monotonic
+    program.buffer.clock.monotonic = lambda: monotonic() + 100
+    endpoint.come_up()
+    assert program.flush() == 0
+    assert 400_000 < int(endpoint.observer.get("q").properties["expiration"]) <= 500_000
+    assert endpoint.take_all("q") == []
+
+
+@ONE_TRANSPORT
+@pytest.mark.parametrize("limit", [{"max_messages": 3}, {"max_bytes": 3}])
+def test_a_full_buffer_raises_and_does_not_store_the_message(start, endpoint, limit):
+    endpoint.go_down()
+    program = start(limit)
+    program.publish(*numbered(3))
+    with pytest.raises(BufferFull, match="are unconfirmed"):
+        program.publish(b"x")
+    endpoint.come_up()
+    program.flush()
+    program.publish(b"3")
+    program.flush()
+    assert endpoint.take_all("q") == numbered(4)
+
+
+@pytest.mark.needs(lease=False)
+@IN_MEMORY_TOO
+@pytest.mark.integration
+def test_a_wait_raises_each_rejection_once_and_only_a_directory_retains_the_message(
+    start, client, endpoint, store
+):
+    endpoint.observer.declare_queue("full", durable=True, arguments=BOUNDED)
+    endpoint.fill("full", [b""])
+    for exchange, key, error in [
+        ("", "full", MessageNacked), ("gone", "q", NotFound), ("", "nowhere", MessageReturned),
+    ]:  # fmt: skip
+        endpoint.go_down()
+        program = start(store)
+        program.channel.publish(exchange, key, b"bad", mandatory=True)
+        program.publish(b"good")
+        endpoint.come_up()
+        with pytest.raises(error):
+            program.flush()
+        program.flush()
+        assert [each.body for each in program.buffer.refused] == ([] if store else [b"bad"])
+        for each in program.buffer.refused:
+            client.call(program.buffer.discard, each)
+        assert (len(program.buffer), endpoint.take_all("q")) == (0, [b"good"])
+        program.close()
+
+
+@pytest.mark.needs("returns")
+def test_an_unroutable_message_is_sent_once_its_queue_is_declared(start, endpoint):
+    program = start()
+    program.channel.publish("", "later", b"x")
+    assert program.flush() == 1
+    assert "NO_ROUTE" in program.buffer.refused[0].reason
+    program.channel.declare_queue("later", durable=True)
+    assert program.flush() == 0
+    assert endpoint.take_all("later") == [b"x"]
+
+
+@pytest.mark.needs("returns")
+@IN_MEMORY_TOO
+def test_a_message_passed_to_on_return_leaves_the_buffer(start, endpoint, store):
+    endpoint.go_down()
+    program, returned = start(store), []
+    program.channel.on_return(returned.append)
+    for body in (b"offline", b"online"):
+        program.channel.publish("", "nowhere", body, mandatory=True)
+        endpoint.come_up()
+        assert program.flush() == 0
+    assert [error.message.body for error in returned] == [b"offline", b"online"]
+
+
+@ONE_TRANSPORT
+def test_waiting_for_confirms_times_out_and_retains_the_messages(start, endpoint):
+    endpoint.go_down()
+    program = start()
+    assert program.flush(0) == 0
+    program.publish(b"x")
+    with pytest.raises(TimeoutError, match="1 messages were not confirmed within"):
+        program.flush(0.01)
+    program.close()
+    assert len(program.buffer) == 1
+
+
+def test_closing_waits_for_unconfirmed_messages(start, endpoint):
+    program = start({"directory": None})
+    program.publish(*numbered(3))
+    program.close()
+    assert endpoint.take_all("q") == numbered(3)
+
+
+@ONE_TRANSPORT
+def test_closing_during_an_outage_logs_discarded_messages(start, endpoint, caplog):
+    endpoint.go_down()
+    program = start({"directory": None}, connect_timeout=0.01)
+    program.publish(b"x")
+    program.close()
+    assert "1 unconfirmed messages were discarded" in caplog.text
+
+
+@ONE_TRANSPORT
+def test_transactions_bypass_the_buffer(start, endpoint):
+    channel = start().connection.channel()
+    channel.tx_select()
+    for body, end in ((b"0", channel.tx_rollback), (b"1", channel.tx_commit)):
+        channel.publish("", "q", body)
+        end()
+    assert endpoint.take_all("q") == [b"1"]
+
+
+@ONE_TRANSPORT
+@pytest.mark.parametrize("obstacle", ["max_retries", "errback", "internal error"])
+def test_the_buffer_calls_the_retry_callbacks_and_never_gives_up(start, endpoint, obstacle):
+    delays, calls = [], []
+
+    def errback(_error, delay):
+        delays.append(delay)
+        if len(delays) == 5:
+            endpoint.come_up()
+        if obstacle == "errback":
+            raise ZeroDivisionError
+
+    def password():
+        if obstacle == "internal error" and len(delays) < 5:
+            raise InternalError("the virtual host is down")
+        return "guest"
+
+    limit = {"max_retries": 1} if obstacle == "max_retries" else {}
+    options = {"errback": errback, "callback": lambda: calls.append(1), "interval_max": 0.001}
+    endpoint.go_down()
+    with pytest.warns(UserWarning, match="not limited .*max_retries") if limit else nullcontext():
+        program = start(password=password, **options, **limit)
+        program.publish(b"x")
+        assert program.flush() == 0
+    assert (len(calls), delays[0], delays[-1]) == (5, 0, 0.001)
+    assert endpoint.take_all("q") == [b"x"]
+
+
+PUBLISHER = """
+import asyncio, itertools, sys
+from minibroker_client import Connection, aio
+client, url, directory = sys.argv[1:]
+options = {"buffer": {"directory": directory}}
+
+async def main():
+    if client == "asyncio":
+        channel = await (await aio.connect(url, transport_options=options)).channel()
+    else:
+        channel = Connection(url, transport_options=options).default_channel
+    for number in itertools.count():
+        published = channel.publish("", "q", b"%d" % number)
+        if client == "asyncio":
+            await published
+        print(number, flush=True)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("endpoint", ["amqp"], indirect=True)
+@pytest.mark.parametrize("writer", CLIENTS)
+def test_a_killed_program_loses_no_published_message(start, endpoint, tmp_path, writer):
+    command = [sys.executable, "-c", PUBLISHER, writer, endpoint.url, str(tmp_path)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        try:
+            published = [process.stdout.readline() for _ in range(20)]
+            endpoint.go_down()
+            published += [process.stdout.readline() for _ in range(40)]
+        finally:
+            process.kill()
+        process.wait(TIMEOUT)
+        published += process.stdout.readlines()
+    endpoint.come_up()
+    assert start().flush() == 0
+    by_id = {}
+    while (message := endpoint.observer.get("q", no_ack=True)) is not None:
+        by_id[message.properties["message_id"]] = message.body
+    assert list(by_id.values()) in (numbered(len(published)), numbered(len(published) + 1))
