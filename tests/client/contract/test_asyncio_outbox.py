@@ -13,6 +13,7 @@ from minibroker.model.flow_control import MEMORY
 from minibroker.wire.properties import PSEUDO_QUEUE
 from minibroker_client import aio
 from minibroker_client.exceptions import (
+    AccessRefused,
     MessageNacked,
     MessageReturned,
     NotFound,
@@ -226,3 +227,10 @@ def test_the_directory_is_released_if_the_loop_ends_without_a_close(start, endpo
     endpoint.come_up()
     assert start().flush() == 0
     assert endpoint.take_all("q") == [b"x"]
+
+
+@pytest.mark.parametrize("endpoint", ["amqp"], indirect=True)
+def test_a_rejected_login_is_raised_and_releases_the_directory(start, endpoint, tmp_path):
+    with pytest.raises(AccessRefused):
+        start(url=f"amqp://guest:wrong@127.0.0.1:{endpoint.proxy.port}")
+    Broker(data=tmp_path).close()

@@ -52,6 +52,8 @@ class BufferedConnection(Connection):
         self.shell = OFFLINE
         self._loss: Exception | None = None
         """The error that calls raise until the next reconnect, if they do not wait for it."""
+        self._untried_urls = len(urls)
+        """The number of attempts that `open` still waits for."""
         self._has_deferred_calls = False
         self._changed = asyncio.Event()
         """Set when a connection attempt ends, or when waiting for one becomes pointless."""
@@ -65,15 +67,17 @@ class BufferedConnection(Connection):
             # Not an error, because released programs pass such values.
             warn_user(f"aio.connect ignores the option 'buffer': {error}")
             return await self._unbuffered().open()
+        self._ensure_reconnecting()
         try:
-            await super().open()
-        except TEMPORARY_ERRORS as error:
-            logger.warning("%s is unreachable, buffering publishes: %s", self.as_uri(), error)
-            self._ensure_reconnecting()
+            while self._untried_urls and self._loss is None:
+                await self._next_change()
         except BaseException:
-            self.lifecycle.close()
-            await self._buffer._close()
+            await self._release()
             raise
+        if self.lifecycle.closed and self._loss is not None:
+            await self._release()
+            raise self._loss
+        self._untried_urls = 0
         return self
 
     async def channel(self, confirm: bool = True) -> Channel:
@@ -117,9 +121,17 @@ class BufferedConnection(Connection):
         try:
             await super()._attempt(limit)
             self.lifecycle.open_transport()  # raises if it was lost again at the last moment
+        except TEMPORARY_ERRORS:
+            self._untried_urls = max(0, self._untried_urls - 1)
+            raise
+        except Exception as error:
+            if self._untried_urls:  # `open` raises an error such as a rejected login
+                self._loss = error
+                self.lifecycle.close()
+            raise
         finally:
             self._changed.set()
-        self._loss, self._has_deferred_calls = None, False
+        self._loss, self._has_deferred_calls, self._untried_urls = None, False, 0
         self._ended.clear()
         self._buffer._on_connected(self.shell)
 
@@ -163,8 +175,10 @@ class BufferedConnection(Connection):
             try:
                 return await connect(self._settings.background_retry)
             except Exception as error:  # noqa: BLE001 -- raised by the calls that wait
-                self._give_up(error)
-            if not (self._buffer._expects_confirms or self._has_deferred_calls):
+                if not self.lifecycle.closed:
+                    self._give_up(error)
+            has_work = self._buffer._expects_confirms or self._has_deferred_calls
+            if self.lifecycle.closed or not has_work:
                 return None
         retry = retry_settings(self._settings)
         if retry.warning:
@@ -193,12 +207,15 @@ class BufferedConnection(Connection):
         except (*TRANSPORT_ERRORS, TypeError, ValueError) as error:
             logger.warning("closing the connection with unconfirmed messages: %s", error)
         finally:
-            self.lifecycle.close()
-            self._changed.set()
-            try:
-                await self._close()
-            finally:
-                await buffer._close()
+            await self._release()
+
+    async def _release(self) -> None:
+        self.lifecycle.close()
+        self._changed.set()
+        try:
+            await self._close()
+        finally:
+            await self._buffer._close()
 
 
 class BufferedChannel(Channel):
