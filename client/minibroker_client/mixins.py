@@ -15,6 +15,7 @@ from .channel import Channel
 from .common import ignore_errors
 from .connection import Connection
 from .consumer import Consumer
+from .exceptions import ConnectionLost, OperationalError
 from .message import Message
 from .producer import Producer
 from .protocol.deadlines import ReplyDeadline
@@ -189,6 +190,11 @@ class ConsumerMixin:
                 self.on_iteration()
                 try:
                     connection.drain_events(timeout=safety_interval)
+                except OperationalError as error:
+                    if connection.connected or not connection._engine.recovers:
+                        raise
+                    # `recover` has reached a limit, but only `connect_max_retries` ends `run`.
+                    raise ConnectionLost(str(error)) from error
                 except TimeoutError:
                     connection.heartbeat_check()
                     elapsed += safety_interval

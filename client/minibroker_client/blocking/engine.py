@@ -310,9 +310,12 @@ class Engine:
     ) -> TransportConnection:
         """Connect if there is no transport, and restart the consumers of failed channels."""
         if lifecycle.transport is None:
-            if self._outage is not None and self._has_schedule():
+            outage = self._outage
+            if outage is not None and self._has_schedule():
                 raise ConnectionLost("the connection was lost")  # `recover_and_drain` continues
-            self.call_in_scope(self.connection.connect, lifecycle=lifecycle)
+            end = inf if outage is None else outage.end
+            left = end - self.connection.monotonic() if end < inf else None
+            self.call_in_scope(self.connection.connect, left, lifecycle=lifecycle)
         lifecycle.restart_interrupted_consumers(
             lambda each: cast("Channel", each.facade)._reopen_within(timeout)
         )

@@ -89,6 +89,7 @@ class Outage:
         self._settings, self._backoff = settings, Backoff(settings)
         self._url_count, self._next_url = url_count, next_url
         self._uncounted_errors = uncounted_errors
+        self._callbacks_due = inf
         limit = settings.max_retries
         self._retries_left = inf if limit is None else max(limit, url_count - 1)
         self.end = now + (settings.connect_retries_timeout or inf)
@@ -116,6 +117,7 @@ class Outage:
             return None
         delay = self._backoff.next_delay(self._url_count)
         self.next_attempt = min(now + delay, self.end)
+        self._callbacks_due = now + 1
         try:
             if is_first and settings.warning:
                 warn_user(settings.warning)
@@ -130,6 +132,12 @@ class Outage:
         """Call `callback`, which the application expects about once per second of waiting."""
         for callback in self._settings.callbacks:
             callback()
+
+    def run_due_callbacks(self, now: float) -> None:
+        """Call `callback` once per second of a delay that spans several short calls."""
+        if now >= self._callbacks_due:
+            self._callbacks_due = now + 1
+            self.run_callbacks()
 
 
 @dataclass(slots=True, eq=False)
@@ -161,6 +169,7 @@ async def reconnect(connector: Connector, outage: Outage, deadline: float = inf)
         await _wait(connector, outage, min(delay, deadline - now()))
         connector.raise_if_closed()
         if outage.next_attempt > deadline and outage.reason is not None:
+            outage.run_due_callbacks(now())
             return False
         try:
             await resolve(connector.attempt(outage.attempt_timeout(now(), attempt_deadline)))

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeAlias
 
-from ...lifecycle.reconnect import Connector, Outage, reconnect
+from ...lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ...settings.entry_points import WORKER
 from ...settings.records import RetrySettings
@@ -62,6 +62,7 @@ class Sessions:
 
     def __init__(self, url: Url, options: Mapping[str, Any]) -> None:
         self._connect = prepare_connection(url, WORKER, **options)
+        WORKER.check({"recover": options.get("recover")}, self._connect.settings)
         self.retry = self._connect.settings.background_retry
         self._current: Session | None = None
         self._lock = asyncio.Lock()
@@ -118,10 +119,10 @@ class Subscription:
             logger.warning("lost the consumer of %s, restoring it", self.description)
             await self.start(TRANSPORT_ERRORS)  # a broker that is starting may reject a valid login
 
-    async def _attempt(self, _timeout: float | None) -> None:
+    async def _attempt(self, limit: float | None) -> None:
         await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
         await self.close()
-        session = await self.sessions.current()
+        session = await self._connect(limit)
         queue = await self.declare(session)
         self._channel = channel = await session.connection.channel(confirm=False)
         self._cancelled = cancelled = asyncio.Event()
@@ -132,6 +133,17 @@ class Subscription:
         )  # fmt: skip
         self.session, self.error = session, None
         self.on_started()
+
+    async def _connect(self, limit: float | None) -> Session:
+        # The margin lets the transport's own error, which names the URL, come first.
+        timeout = asyncio.timeout(limit and limit + MIN_ATTEMPT_TIMEOUT)
+        try:
+            async with timeout:
+                return await self.sessions.current()
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            raise TimeoutError("could not connect within connect_retries_timeout") from None
 
     def _on_failed_attempt(self, error: BaseException, delay: float) -> None:
         self.error = error
