@@ -19,9 +19,13 @@ from minibroker.model.arguments.table import CONSUMER_ARGUMENTS, QUEUE_ARGUMENTS
 from minibroker.model.policy import KEYS_WITHOUT_EFFECT
 from minibroker.server.settings import LISTEN, NO_TIMEOUT, OPTIONS, USER, Option
 from minibroker_client.bridge import BridgeLink
+from minibroker_client.settings.entry_points import ASYNCIO, BRIDGE, WORKER
 from minibroker_client.settings.options import ALL, IGNORED_KOMBU_OPTIONS
 from minibroker_client.settings.options import OPTIONS as OPTIONS_OF_TRANSPORTS
 from minibroker_client.settings.options import Option as TransportOption
+from minibroker_client.settings.queries import SECRETS
+from minibroker_client.settings.tls import SUPPORTED_KEYS
+from minibroker_client.transport.dialling import TLS_OPTIONS
 from table_text import attribute_texts, cell
 from testing_tables import testing_tables
 
@@ -39,8 +43,9 @@ IN_POLICIES = {
 BRIDGES = {"source": "from", "target": "to"}
 """The link settings that have a different name in a configuration file."""
 TRANSPORTS = """
-Pass these options as `Connection(url, transport_options={…})`, to `aio.connect`, or as the
-`source_options` and `target_options` of a [bridge](bridges.md) link.
+Pass these options as `transport_options={…}` to `Connection`, `aio.connect`, `Worker` or
+`RpcClient`, as the `source_options` and `target_options` of a [bridge](bridges.md) link, or
+[in the URL](#options-in-urls).
 
 Each transport reads only its own options, so one dict can hold the options for several backends. An
 option that no transport uses causes a `UsageWarning`. A [custom transport](howto-transport.md) can
@@ -48,6 +53,56 @@ define its own options. Numbers and booleans may be given as strings, such as `"
 that values can come directly from environment variables.
 
 ## Options
+"""
+IN_URLS = """
+## Options in URLs
+
+A URL's query string can contain its transport's options:
+`redis://localhost/0?recover=true&lease=10`. An option for all transports applies to the whole
+connection. `connect_timeout` and the other options apply only to their URL.
+
+- Functions, dicts and lists require `transport_options`.
+- A URL that contains a secret ({secrets}) raises `ValueError`.
+- Names are case-sensitive. An unknown name, or another transport's option, raises `ValueError`. On
+  SQS, Service Bus and NATS it causes a warning, and MongoDB passes it to pymongo.
+- A parameter without a value is ignored with a warning.
+- `as_uri()` omits `heartbeat`, the connect timeout and the `ssl_*` parameters. Use `clone()` to
+  copy a connection.
+
+## Precedence
+
+| Set in both the URL and `transport_options` | The value comes from |
+| --- | --- |
+| `heartbeat`, `connect_timeout` | the URL |
+| TLS settings | the URL, except on MQTT. `?ssl=false` cannot disable TLS. |
+| `buffer` | `transport_options` |
+| any other option on SQS, MongoDB, Service Bus, NATS or MQTT | `transport_options` |
+| any other option | the URL |
+
+Both override the arguments `heartbeat`, `connect_timeout` and `ssl`, but not
+`aio.connect(recover=True)`. If several URLs set an option of the whole connection, the first one
+applies. An option that is overridden for all URLs causes a `UsageWarning`.
+
+## TLS
+
+The keys of the `ssl` dict are {tls_keys}.
+In a URL, use `ssl=true`, `ssl_ca_certs`, `ssl_certfile`, `ssl_keyfile`, `ssl_cert_reqs` and
+`ssl_check_hostname`.
+
+Redis accepts redis-py's `ssl_*` arguments instead of `context` and `server_hostname`. With
+Sentinel, `ssl` applies to the master, and `sentinel_kwargs` to Sentinel itself. These backends
+support only some keys, and warn about the rest:
+"""
+ENTRY_POINTS = """
+## Differences between entry points
+
+- `Connection.connect()`, `Worker.start()` and `aio.connect` try each URL once.
+- As in Kombu, `max_retries` and `connect_retries_timeout` do not end `ensure_connection`, `ensure`
+  or a `ConsumerMixin`. These have their own limits, and otherwise warn at the first failure.
+- A `Worker` or `RpcClient` counts a round of all URLs as one attempt for `max_retries`.
+- A bridge logs an exception from `errback` or `callback`, and continues.
+
+These options are ignored with a `UsageWarning`:
 """
 KOMBU_OPTIONS = """
 ## Ignored Kombu options
@@ -120,12 +175,22 @@ These policy keys are accepted but have no effect, because MiniBroker is a singl
 
 def transport_options() -> str:
     """Return the page on transport options."""
-    head = _head("Transport options", "`client/minibroker_client/settings/options.py`")
+    head = _head("Transport options", "`client/minibroker_client/settings/`")
     read, unread = (
         _table("Option|Transports|Description", map(_transport_option, OPTIONS_OF_TRANSPORTS)),
         _table("Option|Transports|Reason", map(_transport_option, IGNORED_KOMBU_OPTIONS)),
     )
-    return f"{head}{TRANSPORTS}{read}{KOMBU_OPTIONS}{unread}"
+    urls = IN_URLS.format(secrets=_names(sorted(SECRETS)), tls_keys=_names(sorted(TLS_OPTIONS)))
+    tls = _table(
+        "Transport|Keys", ((f"`{name}`", _names(keys)) for name, keys in SUPPORTED_KEYS.items())
+    )
+    exclusions = (
+        (entry.name, _names(each.names), each.reason)
+        for entry in (ASYNCIO, WORKER, BRIDGE)
+        for each in entry.exclusions
+    )
+    ignored = _table("Entry point|Options|Reason", exclusions)
+    return f"{head}{TRANSPORTS}{read}{urls}{tls}{ENTRY_POINTS}{ignored}{KOMBU_OPTIONS}{unread}"
 
 
 def _transport_option(option: TransportOption) -> tuple[str, str, str]:

@@ -146,7 +146,8 @@ def test_a_semicolon_in_a_password_does_not_split_the_url() -> None:
 
 def test_reprs_and_errors_never_show_the_password() -> None:
     url = "amqp://ann:s3cret@localhost:1/v"
-    connection = Connection([url, url], ssl={"password": "s3cret"})
+    with pytest.warns(UserWarning, match="'password' is ignored: it requires `certfile`$"):
+        connection = Connection([url, url], ssl={"password": "s3cret"})
     shown = [
         connection, connection.parameters, connection.parameters.address({}), connection.Pool(),
         connection.Producer(), aio.connect(url),

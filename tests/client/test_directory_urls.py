@@ -36,7 +36,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
         ("file:///~/a", "/homes/ann/a"),
         ("file:///client#1", "/client#1"),
         ("file:///what?/a b/100%/ä@c:d;e", "/what?/a b/100%/ä@c:d;e"),
-        ("file:///a%23b?heartbeat=5", "/a#b"),
+        ("file:///a%23b?connect_timeout=5", "/a#b"),
         ("file:///C:/data", "C:/data" if WINDOWS else "/C:/data"),
         ("file:///", ""),
         ("file://", ""),

@@ -107,7 +107,7 @@ def test_timeouts_are_parsed_alike_in_arguments_options_and_urls(name: str) -> N
         return [
             partial(Connection, "memory://", **{name: value}),
             partial(Connection, "memory://", transport_options={name: value}),
-            partial(Connection, f"memory://?{name}={value}"),
+            partial(Connection, f"amqp://localhost?{name}={value}"),
         ]
 
     assert [getattr(make(), name) for make in ways("2.5")] == [2.5] * 3

@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from itertools import chain
 from operator import itemgetter
@@ -485,7 +485,10 @@ class Forwarder:
         if self._logged != "failure" and not idle:
             self._logged = "failure"
             logger.warning("bridge %s: %s; retrying", self.link.name, error)
-        self._pause(self._next_delay(error))
+        callbacks: Sequence[Callable[[], object]] = ()
+        if isinstance(error, EndFailed):
+            callbacks = error.end.connection._engine.settings.retry.callbacks
+        self._pause(self._next_delay(error), callbacks)
 
     def _next_delay(self, error: Exception) -> float:
         """Return the delay before the next attempt. It is 0 while failover may still help."""
@@ -556,13 +559,17 @@ class Forwarder:
         held.sent.extendleft(reversed(others))
         self._ack()
 
-    def _pause(self, seconds: float) -> None:
+    def _pause(self, seconds: float, callbacks: Sequence[Callable[[], object]] = ()) -> None:
         """Wait for `seconds` or until the link is stopped, while keeping the lag up to date."""
         while seconds > 0:
             self._report_health()
             step = min(seconds, self.link.lag_interval)
+            if callbacks:
+                step = min(step, 1.0)
             if self._stopping.wait(step):
                 return
+            for callback in callbacks if int(seconds) != int(seconds - step) else ():
+                callback()
             seconds -= step
             if self._source.is_open:
                 try:

@@ -5,15 +5,17 @@ Settings are validated without connecting. A TOML file has one `[[link]]` table 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from datetime import date, time
+from functools import partial
 from hashlib import blake2b
 from math import inf
 from os import PathLike
 from typing import Any, Literal, cast, get_args
 
-from minibroker.common.advice import closest_match, did_you_mean
+from minibroker.common.advice import closest_match, did_you_mean, warn_user
 from minibroker.common.safe_text import safe_message
 from minibroker.common.userfiles import parse_toml, read_text
 from minibroker.errors import PreconditionFailed
@@ -24,8 +26,10 @@ from minibroker.wire.amqp import encode_table
 
 from ..connection import Connection
 from ..settings.entry_points import BRIDGE
-from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, family_of
+from ..settings.options import IGNORED_KOMBU_OPTIONS, OPTIONS, families_of
+from ..settings.parameters import QUERY_PARTS, Parameters, destinations
 from ..settings.records import RetrySettings
+from ..settings.resolving import resolve_options, settings_for
 from ..settings.spelling import suggest_keywords
 from ..transport import get_end, is_end
 from ..transport.base import EmbeddedBroker
@@ -34,6 +38,7 @@ from ..transport.property_records import to_field_table
 from .extensions import BridgeOnlyTransport
 from .locations import EndConnection, locations_of, parameters_of
 
+logger = logging.getLogger("minibroker_client.bridge")
 SIDES = "from", "to"
 END_OPTION = "bridge_end"
 """The transport option that passes `(link, side)` to a bridge-only transport such as MQTT."""
@@ -272,7 +277,6 @@ class BridgeLink:
                 connection = self._checked_connection(side, where, options)
             except (ValueError, ImportError) as error:
                 raise ValueError(f"{side}: {error}") from None
-            BRIDGE.check(connection.transport_options, connection._engine.settings)
             digest.update(connection.as_uri().encode())
             if side == "to" and not connection.capabilities.confirms:
                 raise ValueError(
@@ -285,7 +289,7 @@ class BridgeLink:
         self, side: str, where: Where, options: Mapping[str, Any]
     ) -> Connection:
         try:
-            connection = self._connection(side, where, options)
+            connection = self._connection(side, where, options, warn=True)
             locations_of(connection)
         except (TypeError, OverflowError) as error:
             # These errors do not name the option, so try each option alone.
@@ -303,8 +307,21 @@ class BridgeLink:
         """Create an unopened connection to the target."""
         return self._connection("to", self.target, self.target_options)
 
-    def _connection(self, side: str, where: Where, options: Mapping[str, Any]) -> Connection:
-        _check_options(EndConnection(where), options)
+    def _connection(
+        self, side: str, where: Where, options: Mapping[str, Any], warn: bool = False
+    ) -> Connection:
+        urls, broker = destinations(where)
+        base = Parameters(None, transport="amqp" if urls else "memory", broker=broker)
+        base = base.with_options(options)
+        endpoints = [base.with_url(url) for url in urls] or [base]
+        _check_options(endpoints, options)
+        options = resolve_options(options, endpoints, warn)
+        if warn:
+            BRIDGE.check(options, settings_for(options, endpoints))
+        options |= BRIDGE.overrides
+        for name in ("errback", "callback"):
+            if options.get(name) is not None:
+                options[name] = partial(self._call_logging_errors, name, options[name])
         connection = EndConnection(where, transport_options=options, heartbeat=HEARTBEAT)
         for endpoint in parameters_of(connection):
             if is_end(endpoint.transport):
@@ -314,7 +331,17 @@ class BridgeLink:
                 transport.check(
                     replace(endpoint, password=None).address(connection.transport_options)
                 )
+        if warn:
+            _check_mqtt_side(side, endpoints, options)
         return connection
+
+    def _call_logging_errors(
+        self, option: str, function: Callable[..., object], *args: Any
+    ) -> None:
+        try:
+            function(*args)
+        except Exception:  # the link's thread has no caller to receive the error
+            logger.exception("bridge %s: error in the transport option %r", self.name, option)
 
     def _retry_settings(self) -> RetrySettings:
         return RetrySettings(
@@ -346,18 +373,27 @@ def _check_settings(link: BridgeLink) -> None:
             raise ValueError(f"{side} must be a URL, got {where!r}")
 
 
-def _check_options(connection: Connection, options: Mapping[str, Any]) -> None:
+def _check_mqtt_side(side: str, endpoints: list[Parameters], options: Mapping[str, Any]) -> None:
+    """Warn about the MQTT options that only the other side of a link, or only MQTT 5, supports."""
+    for given in (each.options(options) for each in endpoints if is_end(each.transport)):
+        if side == "from" and given.get("retain"):
+            warn_user("the option 'retain' is ignored: it applies only to an MQTT target")
+        if "state_expiry" in given and (side == "to" or given.get("protocol") == "3.1.1"):
+            warn_user("the option 'state_expiry' is ignored: it applies only to an MQTT 5 source")
+
+
+def _check_options(endpoints: list[Parameters], options: Mapping[str, Any]) -> None:
     """Raise `ValueError` for an unknown transport option or TLS option.
 
     Transport options of third-party transports are not checked, because their names are not known.
     """
-    endpoints = parameters_of(connection)
-    families = {family_of(each.transport) for each in endpoints}
+    families = families_of(*(each.transport for each in endpoints))
     if families <= _SCHEMES:
         supported = [option.name for option in OPTIONS if option.is_for_any(families)]
         for name in options:
             if not any(name == option.name for option in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)):
-                raise ValueError(f"unknown option {name!r}{did_you_mean(str(name), supported)}")
+                hint = did_you_mean(str(name), [*supported, *QUERY_PARTS])
+                raise ValueError(f"unknown option {name!r}{hint}")
     for given in (options.get("ssl"), *(endpoint.ssl for endpoint in endpoints)):
         for name in given if isinstance(given, Mapping) else ():
             if name not in TLS_OPTIONS:

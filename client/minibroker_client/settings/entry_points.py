@@ -8,6 +8,7 @@ from typing import Any
 
 from minibroker.common.advice import warn_user
 
+from .options import CheckedOptions
 from .records import DELAYS, LIMITS, Settings
 
 
@@ -32,6 +33,9 @@ class EntryPoint:
 
     def check(self, options: Mapping[str, Any], settings: Settings) -> None:
         """Warn about each option that has no effect here."""
+        if isinstance(options, CheckedOptions):
+            for in_url in options.in_urls.values():
+                options = {**in_url, **options}
         for each in self.exclusions:
             for name in each.names:
                 value = options.get(name)
@@ -47,6 +51,10 @@ def _is_off(value: Any, _settings: Settings) -> bool:
     return not value
 
 
+_NO_MANAGER = Exclusion(
+    ("manager_hostname", "manager_port", "manager_userid", "manager_password"),
+    "only the blocking `Connection` has a `manager`",
+)
 _ALWAYS_RELIABLE = (
     Exclusion(("confirm_publish",), "publisher confirms cannot be disabled", _is_off),
     Exclusion(("recover",), "reconnecting cannot be disabled", _is_off),
@@ -60,13 +68,16 @@ ASYNCIO = EntryPoint("aio.connect", (
     Exclusion(("max_retries", *DELAYS, "errback", "callback"),
               "it retries only with `recover` or `buffer`",
               lambda value, settings: value and not (settings.recover or settings.buffer)),
+    _NO_MANAGER,
 ), {})  # fmt: skip
 WORKER = EntryPoint("a Worker or RpcClient", (
     *_ALWAYS_RELIABLE,
     Exclusion(("confirm_window",), "it waits for the broker to confirm each message", _is_on),
+    _NO_MANAGER,
 ), {"recover": False, "buffer": False})  # fmt: skip
 BRIDGE = EntryPoint("a bridge", (
     *_ALWAYS_RELIABLE,
     Exclusion(("confirm_window", *DELAYS), "use the link's setting of the same name"),
     Exclusion(LIMITS, "a link retries until it is stopped"),
-), {})  # fmt: skip
+    _NO_MANAGER,
+), {"buffer": False})  # fmt: skip

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
+from types import MappingProxyType
 from typing import Any, Literal
 
 from minibroker.common.advice import did_you_mean, warn_user
@@ -25,12 +26,27 @@ _FAMILIES = {
     "amqps": "amqp", "minibrokers": "minibroker", "mongodb+srv": "mongodb", "mqtts": "mqtt",
     "rediss": "redis", "sentinel": "redis", "valkey": "redis", "valkeys": "redis",
 }  # fmt: skip
-_KNOWN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt".split())
+BUILT_IN = frozenset(f"{SOCKETS} {REMOTE} file memory mqtt sentinel".split())
+OPTION_PARAMETERS = {
+    "socket_connect_timeout": "connect_timeout", "connect_timeout": "connect_timeout",
+    "heartbeat": "heartbeat", "ssl": "ssl", "is_secure": "ssl",
+}  # fmt: skip
+"""Transport options that set a connection parameter, mapped to the parameter's name."""
+LEASE_ALIASES = {
+    "redis": "visibility_timeout", "sqs": "visibility_timeout",
+    "azureservicebus": "peek_lock_seconds",
+}  # fmt: skip
+"""Kombu's name for `lease` on each backend."""
 
 
 def family_of(scheme: str) -> str:
     """Return the canonical scheme of a backend, for example `redis` for `rediss` or `valkey`."""
     return _FAMILIES.get(scheme, scheme)
+
+
+def families_of(*schemes: str) -> set[str]:
+    """Return the names in `Option.schemes` that match. Sentinel has Redis's options and its own."""
+    return {*map(family_of, schemes), *{"sentinel"}.intersection(schemes)}
 
 
 @dataclass(slots=True)
@@ -57,7 +73,8 @@ class Option:
 OPTIONS = (
     Option("confirm_publish", ALL,
            "enable publisher confirms: `publish` waits for the broker's confirm", kind="flag"),
-    Option("confirm_window", ALL, "the number of unconfirmed messages at which `publish` waits",
+    Option("confirm_window", ALL,
+           "with publisher confirms, the number of unconfirmed messages at which `publish` waits",
            kind="number"),
     Option("recover", ALL, "reconnect automatically after a connection loss",
            kind="flag"),
@@ -78,11 +95,13 @@ OPTIONS = (
            kind="function"),
     Option("callback", ALL, "called about once per second while waiting to retry", kind="function"),
     Option("connect_timeout", ALL,
-           "the timeout for one connection attempt, in seconds, like the `Connection` argument"),
-    Option("heartbeat", ALL,
+           "the timeout for one connection attempt, in seconds, like the `Connection` argument",
+           kind="number"),
+    Option("heartbeat", f"{SOCKETS} mqtt",
            "the heartbeat interval in seconds, or 0 to disable heartbeats; defaults to the "
-           "broker's proposal"),
-    Option("ssl", ALL, "TLS settings, like the `Connection` argument"),
+           "broker's proposal", kind="number"),
+    Option("ssl", f"{SOCKETS} {REMOTE} mqtt",
+           "`True` or a dict of [TLS settings](#tls), like the `Connection` argument"),
     Option("on_blocked", f"{SOCKETS} memory file",
            "called with the reason when the broker blocks publishers", kind="function"),
     Option("on_unblocked", f"{SOCKETS} memory file", "called when the broker unblocks publishers",
@@ -109,23 +128,26 @@ OPTIONS = (
            kind="number"),
     Option("ack_window", REMOTE,
            "the number of acks that may be delayed briefly to be sent as one batch", kind="number"),
-    Option("prefix", f"{REMOTE} mqtt", "a prefix for the names of keys, queues or topics"),
+    Option("prefix", f"{REMOTE} mqtt",
+           "a prefix for the names of keys, queues or topics. With `envelope` on Redis and "
+           "MongoDB, it applies only to the data that is not shared with Kombu"),
     Option("create", "sqs azureservicebus",
            "`False`: never create or delete queues in the service", kind="flag"),
     Option("envelope", "redis sqs mongodb azureservicebus",
            "`\"kombu\"`: read and write Kombu's message format"),
-    Option("master_name", "redis", "the master to request from Sentinel, if it monitors several"),
-    Option("sentinel_kwargs", "redis",
+    Option("master_name", "sentinel", "the master to request, if Sentinel monitors several"),
+    Option("sentinel_kwargs", "sentinel",
            "connection settings for Sentinel: a dict with `password`, `ssl` and other redis-py "
            "arguments", kind="object"),
-    Option("min_other_sentinels", "redis",
+    Option("min_other_sentinels", "sentinel",
            "the minimum number of other Sentinels that a Sentinel must know", kind="number"),
     Option("region", "sqs", "the AWS region"),
     Option("predefined_queues", "sqs",
            "as in Kombu, a dict from queue names to dicts with a `url`; the first entry's "
            "`access_key_id`, `secret_access_key` and `region` apply to all queues, and no queues "
            "are created", kind="object"),
-    Option("is_secure", "sqs", "Kombu's name for `ssl`"),
+    Option("is_secure", "sqs",
+           "Kombu's name for `ssl`; in `transport_options`, it affects every transport"),
     Option("replicas", "nats", "the number of servers that store each message", kind="number"),
     Option("max_bytes", "nats",
            "the maximum size of each queue in bytes, for accounts that require a limit"),
@@ -149,7 +171,9 @@ OPTIONS = (
            "Kombu's name for `lease`, capped at 30 seconds because leases are renewed while the "
            "consumer is alive", kind="number"),
     Option("peek_lock_seconds", "azureservicebus", "Kombu's name for `lease`", kind="number"),
-    Option("socket_connect_timeout", "redis", "Kombu's name for `connect_timeout`"),
+    Option("socket_connect_timeout", "redis",
+           "Kombu's name for `connect_timeout`; in `transport_options`, it affects every transport",
+           kind="number"),
     Option("global_keyprefix", "redis", "a prefix for all keys", envelope=True),
     Option("priority_steps", "redis",
            "the priority levels that have separate lists", envelope=True, kind="object"),
@@ -238,6 +262,11 @@ IGNORED_KOMBU_OPTIONS = (
 class CheckedOptions(dict[str, Any]):
     """Options that have already been validated, so that cloned connections do not warn again."""
 
+    in_urls: Mapping[tuple[str, str], Mapping[str, Any]] = MappingProxyType({})
+    """The options in the connection's URLs, by scheme and query string."""
+    warnings: frozenset[str] = frozenset()
+    """The warnings about those URLs that have been issued."""
+
 
 COMMON_OPTIONS = frozenset(each.name for each in OPTIONS if each.schemes == ALL)
 _KINDS = {each.name: each.kind for each in OPTIONS}
@@ -245,7 +274,7 @@ _KINDS = {each.name: each.kind for each in OPTIONS}
 
 def checked_options(
     options: Mapping[str, Any] | None, schemes: Iterable[str], has_envelope: bool = False
-) -> dict[str, Any]:
+) -> CheckedOptions:
     """Validate the transport options for the given URL schemes and return a normalized copy.
 
     Strings are converted to numbers and booleans where needed. An option that no transport uses
@@ -253,10 +282,10 @@ def checked_options(
     """
     if options is None or isinstance(options, CheckedOptions):
         return CheckedOptions(options or {})
-    families = {family_of(scheme) for scheme in schemes}
-    checked, has_envelope = CheckedOptions(options), has_envelope or "envelope" in options
+    families = families_of(*schemes)
+    checked, has_envelope = CheckedOptions(options), has_envelope or bool(options.get("envelope"))
     for name, value in options.items():
-        if families <= _KNOWN:
+        if families <= BUILT_IN:
             if text := ignored_option_warning(str(name), families, has_envelope):
                 warn_user(text)
         elif name not in COMMON_OPTIONS:
@@ -318,11 +347,12 @@ def ignored_option_warning(name: str, families: set[str], has_envelope: bool) ->
     return f"unknown transport option {name!r}{did_you_mean(name, names)}"
 
 
-def with_lease_aliases(options: Mapping[str, Any]) -> Mapping[str, Any]:
+def with_lease_aliases(options: Mapping[str, Any], scheme: str = "") -> Mapping[str, Any]:
     """Return the options with `lease` derived from Kombu's equivalent options, if it is not set."""
     if "lease" in options:
         return options
-    if options.get("visibility_timeout"):
+    prefers_lock = scheme == "azureservicebus" and options.get("peek_lock_seconds")
+    if options.get("visibility_timeout") and not prefers_lock:
         return {**options, "lease": min(DEFAULT_LEASE, float(options["visibility_timeout"]))}
     if options.get("peek_lock_seconds"):
         return {**options, "lease": float(options["peek_lock_seconds"])}

@@ -9,13 +9,31 @@ from typing import Any, cast
 from urllib.parse import parse_qsl, quote, urlencode
 
 from minibroker.common.advice import did_you_mean
+from minibroker.common.text_values import BOOLEANS
 from minibroker.common.urls import has_own_query, is_url, read_url, split_urls, write_url
 
 from ..transport import scheme_of
 from ..transport.base import SHARED_QUERY, Address, EmbeddedBroker
-from .options import COMMON_OPTIONS, family_of, parse_flag, parse_number, with_lease_aliases
+from .options import (
+    COMMON_OPTIONS,
+    OPTION_PARAMETERS,
+    CheckedOptions,
+    family_of,
+    parse_flag,
+    parse_number,
+    parse_value,
+    with_lease_aliases,
+)
 from .paths import absolute_path, file_url, parse_file_url
-from .queries import options_for_urls, url_options, why_not_in_url, without_options
+from .queries import (
+    SECRETS,
+    discarded_parameters,
+    options_for_urls,
+    url_options,
+    why_not_in_url,
+    without_options,
+)
+from .tls import TLS_SCHEMES, Tls, override
 
 Password = str | Callable[[], str] | None
 """A password, or a function that returns the current password.
@@ -39,7 +57,7 @@ def parse_ssl_cert_reqs(query_value: str) -> int:
 
 _TLS_QUERY: dict[str, Callable[[str], Any]] = {
     "ssl_ca_certs": str, "ssl_certfile": str, "ssl_keyfile": str,
-    "ssl_check_hostname": lambda text: text.lower() != "false",
+    "ssl_check_hostname": lambda text: BOOLEANS.get(text.lower(), True),
     "ssl_cert_reqs": parse_ssl_cert_reqs,
 }  # fmt: skip
 """Kombu's TLS query parameters and their parsers. They become keys of the `ssl` argument."""
@@ -47,11 +65,6 @@ URL_PARTS = ("port", "userid", "password", "virtual_host")
 """The parameters that a URL can set, apart from its scheme, host and query string."""
 QUERY_PARTS = (*_QUERY, "ssl")
 """The parameters that a URL's query string can set."""
-_OPTION_PARAMETERS = {
-    "socket_connect_timeout": "connect_timeout", "connect_timeout": "connect_timeout",
-    "heartbeat": "heartbeat", "ssl": "ssl", "is_secure": "ssl",
-}  # fmt: skip
-"""Transport options that set a connection parameter, mapped to the parameter's name."""
 _SOCKETS = frozenset({"socket", "unix"})
 """Schemes, or scheme suffixes after a `+`, whose URL path is a Unix socket."""
 _SOCKETS_QUERY = {
@@ -85,6 +98,8 @@ class Parameters:
     broker: EmbeddedBroker | None = None
     query: str = ""
     """The transport-specific part of the URL's query string, still percent-encoded."""
+    warnings: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    """The warnings about discarded values. They are issued once, not at each failover."""
 
     def __post_init__(self) -> None:
         self.transport = scheme_of(self.transport)
@@ -106,16 +121,33 @@ class Parameters:
         specified: dict[str, Any] = {
             name: value for name, value in found.items() if value is not None
         }
-        if specified.get("ssl") is True and self.ssl:  # retain the certificates
-            del specified["ssl"]
-        return replace(self, **specified)
+        scheme, warnings = specified.get("transport", self.transport), self.warnings
+        if "?" in url and "transport" in specified:
+            warnings += tuple(discarded_parameters(scheme, url))
+        if "ssl" in specified:
+            specified["ssl"], discarded = self._tls_with_url(scheme, specified["ssl"])
+            warnings += discarded
+        return replace(self, **specified, warnings=warnings)
+
+    def _tls_with_url(self, scheme: str, in_url: Tls) -> tuple[Tls, tuple[str, ...]]:
+        if not in_url and (self.ssl or scheme in TLS_SCHEMES):
+            return self.ssl, ("the URL parameter 'ssl' is ignored: it cannot disable TLS",)
+        if self.ssl and family_of(scheme) == "mqtt":
+            return override(in_url, self.ssl, "the link's options")
+        return override(self.ssl, in_url, "the URL")
 
     def with_options(self, options: Mapping[str, Any]) -> Parameters:
         """Return a copy updated from transport options, which override arguments as in Kombu."""
-        specified = {
-            name: options[each] for each, name in _OPTION_PARAMETERS.items() if each in options
-        }
-        return replace(self, **specified)
+        result = self
+        for option, name in OPTION_PARAMETERS.items():
+            if option in options:
+                value = parse_value(option, options[option])
+                old, result = result, replace(result, **{name: value})
+                if name == "ssl":
+                    result.ssl, discarded = override(old.ssl, result.ssl, f"the option {option!r}")
+                    # In a copy of a connection, the argument has the settings of its URL.
+                    result.warnings += () if isinstance(options, CheckedOptions) else discarded
+        return result
 
     def _parse_bare_host(self, name: str) -> dict[str, Any]:
         if self.transport == "file":
@@ -152,13 +184,14 @@ class Parameters:
             has_alternates: Whether the connection has other URLs to fail over to.
         """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
+        del values["warnings"]
         if callable(self.password):
             values.update(password=self.password(), password_function=self.password)
         if timeout is not None and (self.connect_timeout is None or timeout < self.connect_timeout):
             values["connect_timeout"] = timeout
         if family_of(self.transport) == "mongodb":
             values["query"] = without_options(self.transport, self.query)
-        options = with_lease_aliases(self.options(options))
+        options = with_lease_aliases(self.options(options), self.transport)
         return Address(**values, options=options, has_alternates=has_alternates)
 
     def as_uri(self, include_password: bool = False, mask: str = MASK) -> str:
@@ -262,12 +295,14 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
     for name, value in query:
         if name in _TLS_QUERY:
             tls[name.removeprefix("ssl_")] = _read_tls_parameter(name, value)
-        elif name in _QUERY or (name in _OPTION_PARAMETERS and name in options):
-            parameter = _OPTION_PARAMETERS[name]
+        elif name in _QUERY or (name in OPTION_PARAMETERS and name in options):
+            parameter = OPTION_PARAMETERS[name]
             found[parameter] = (parse_flag if parameter == "ssl" else parse_number)(name, value)
+            if parameter == "ssl":  # the result of `as_uri` must still use TLS
+                rest.append((name, value))
         elif scheme == "file" and name == "shared":
             rest[:0] = parse_qsl(SHARED_QUERY) if parse_flag(name, value) else ()
-        elif name in options or (has_own_query(scheme) and name != "nkeys_seed_str"):
+        elif name in options or (has_own_query(scheme) and name.lower() not in SECRETS):
             rest.append((name, value))
         else:
             raise _invalid_parameter(scheme, name)
@@ -286,7 +321,7 @@ def _read_tls_parameter(name: str, value: str) -> Any:
 
 
 def _invalid_parameter(scheme: str, name: str) -> ValueError:
-    if reason := why_not_in_url(scheme, name):
+    if reason := why_not_in_url(scheme, name.lower() if name.lower() in SECRETS else name):
         return ValueError(f"invalid parameter {name!r} in broker URL: {reason}")
     known = sorted({*options_for_urls(scheme), *(("shared",) if scheme == "file" else _TLS_QUERY)})
     hint = did_you_mean(name, known) or f"; available: {', '.join(known)}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
@@ -9,18 +10,31 @@ from urllib.parse import parse_qsl, urlencode
 
 from minibroker.common.advice import did_you_mean
 
-from .options import OPTIONS, Option, family_of, ignored_option_warning, parse_value
+from .options import (
+    BUILT_IN,
+    IGNORED_KOMBU_OPTIONS,
+    OPTION_PARAMETERS,
+    OPTIONS,
+    Option,
+    families_of,
+    family_of,
+    ignored_option_warning,
+    parse_value,
+)
 
 _OTHER_PARAMETERS = {"azureservicebus": {"usedevelopmentemulator"}, "nats": (), "sqs": ()}
 """The backends whose URLs accept any parameter, with the ones that are used but are no options.
 MongoDB's and MQTT's own code reports unknown parameters, and other URLs reject them.
 """
+SECRETS = frozenset(each.name for each in OPTIONS if each.kind == "secret")
+_PARAMETER = re.compile(r"[?&]([\w.-]+)=([^&]*)")
+_MONGODB_TIMEOUTS = frozenset({"connecttimeoutms", "serverselectiontimeoutms"})
 
 
 @cache
 def options_for_urls(scheme: str) -> dict[str, Option]:
     """Return the options that a URL with this scheme may contain, by name."""
-    families = {family_of(scheme)}
+    families = families_of(scheme)
     options = {
         each.name: each
         for each in OPTIONS
@@ -28,6 +42,8 @@ def options_for_urls(scheme: str) -> dict[str, Option]:
     }
     if "mongodb" in families:
         del options["ssl"]  # pymongo has a parameter of this name
+    if not families <= BUILT_IN:  # a third-party transport receives these in its `Address`
+        options |= {each.name: each for each in OPTIONS if each.name in {"heartbeat", "ssl"}}
     return options
 
 
@@ -35,7 +51,7 @@ def url_options(scheme: str, query: str) -> dict[str, Any]:
     """Parse the transport options in a query string. Raises `ValueError` for an invalid value."""
     if not query:
         return {}
-    known = options_for_urls(scheme)
+    known = options_for_urls(scheme).keys() - OPTION_PARAMETERS.keys()
     return {name: parse_value(name, text) for name, text in parse_qsl(query) if name in known}
 
 
@@ -51,10 +67,35 @@ def why_not_in_url(scheme: str, name: str) -> str:
     option = next((each for each in OPTIONS if each.name == name), None)
     if option is None:
         return ""
-    if not option.is_for_any({family_of(scheme)}):
+    if not option.is_for_any(families_of(scheme)):
         return f"it is not an option of {scheme}://"
     reason = "URLs appear in logs" if option.kind == "secret" else "its value is not text"
     return f"pass it in transport_options, because {reason}"
+
+
+def discarded_parameters(scheme: str, url: str) -> Iterator[str]:
+    """Yield a warning for each parameter that parsing accepts, but does not pass on."""
+    # Nothing in a password may be mistaken for a name, which the warning would show.
+    pairs = _PARAMETER.findall(url.strip().rpartition("@")[2])
+    last, known = {name: text for name, text in pairs if text}, options_for_urls(scheme)
+    for name, text in pairs:
+        ignored = f"the URL parameter {name!r} is ignored"
+        if not text:
+            yield f"{ignored}: it has no value"
+        elif name in known and text != last[name]:
+            yield f"the URL parameter {name!r} is repeated, and only its last value applies"
+        elif name == "heartbeat" and name not in known and text != "0":
+            yield f"{ignored}: {scheme}:// has no configurable heartbeats"
+        elif name.startswith("ssl_") and scheme in {"file", "memory"}:
+            yield f"{ignored}: {scheme}:// does not use the network"
+
+
+def _is_unused(family: str, name: str) -> bool:
+    if family == "mongodb":
+        return name != "ssl" and any(
+            each.name == name for each in (*OPTIONS, *IGNORED_KOMBU_OPTIONS)
+        )
+    return family in _OTHER_PARAMETERS and name not in _OTHER_PARAMETERS[family]
 
 
 def query_warnings(scheme: str, query: str, has_envelope: bool) -> Iterator[str]:
@@ -64,6 +105,8 @@ def query_warnings(scheme: str, query: str, has_envelope: bool) -> Iterator[str]
         if name in known:
             if text := ignored_option_warning(name, {family}, has_envelope):
                 yield text
-        elif family in _OTHER_PARAMETERS and name.lower() not in _OTHER_PARAMETERS[family]:
+        elif family == "mongodb" and name.lower() in _MONGODB_TIMEOUTS:
+            yield f"the URL parameter {name!r} is ignored: use `connect_timeout` instead"
+        elif _is_unused(family, name.lower()):
             reason = why_not_in_url(scheme, name) or f"it is unknown{did_you_mean(name, known)}"
             yield f"the URL parameter {name!r} is ignored: {reason}"

@@ -8,47 +8,61 @@ from typing import Any
 from minibroker.common.advice import warn_user
 from minibroker.common.urls import has_own_query
 
+from .ineffective import conflict_warnings, override_warnings, url_warnings
 from .options import COMMON_OPTIONS, CheckedOptions, checked_options
 from .parameters import Parameters
-from .queries import query_warnings, url_options
+from .queries import url_options
 from .records import Settings
 
 
 def resolve_options(
-    given: Mapping[str, Any] | None, places: Sequence[Parameters]
+    given: Mapping[str, Any] | None, places: Sequence[Parameters], warn: bool = True
 ) -> dict[str, Any]:
     """Validate the transport options, and add the options that the URLs set for the whole client.
 
     A transport's own options apply only to their URL, so `Parameters.address` adds them later.
+    Pass `warn=False` if the warnings about these URLs have already been issued.
     """
-    in_urls = [url_options(each.transport, each.query) for each in places]
-    has_envelope = any("envelope" in each for each in in_urls)
-    options = checked_options(given, [each.transport for each in places], has_envelope)
-    for place, in_url in reversed(list(zip(places, in_urls, strict=True))):  # the first URL wins
-        for name in sorted(COMMON_OPTIONS.intersection(in_url)):
-            # `?buffer=true` must not replace an outbox on disk by a buffer in memory.
-            yields = has_own_query(place.transport) or name == "buffer"
-            if not (yields and name in (given or ())):
-                options[name] = in_url[name]
-    if not isinstance(given, CheckedOptions):  # a copy of a connection does not warn again
-        for place in places:
-            check_url(options, place)
+    in_urls = {
+        (each.transport, each.query): url_options(each.transport, each.query) for each in places
+    }
+    has_envelope = any("envelope" in each for each in in_urls.values())
+    checked = checked_options(given, [each.transport for each in places], has_envelope)
+    # A copy of a connection neither applies the same URLs again nor repeats their warnings.
+    original = given if isinstance(given, CheckedOptions) else CheckedOptions()
+    options = CheckedOptions(checked)
+    for (scheme, query), in_url in reversed(in_urls.items()):  # the first URL wins
+        if (scheme, query) not in original.in_urls:
+            options.update(_common_options(scheme, in_url, checked))
+    warnings = [text for each in places for text in url_warnings(options, each)]
+    for each in places:
+        if (each.transport, each.query) not in original.in_urls:
+            warnings += conflict_warnings(options, each)
+    if given and original is not given:
+        warnings += override_warnings(checked, options, places)
+    for text in dict.fromkeys(warnings):
+        if warn and text not in original.warnings:
+            warn_user(text)
+    options.in_urls, options.warnings = in_urls, original.warnings.union(warnings)
     return options
 
 
+def _common_options(
+    scheme: str, in_url: Mapping[str, Any], given: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return a URL's options for the whole client, except where `given` takes precedence."""
+    return {
+        name: in_url[name]
+        for name in sorted(COMMON_OPTIONS.intersection(in_url))
+        # `?buffer=true` must not replace an outbox on disk by a buffer in memory.
+        if not (name in given and (has_own_query(scheme) or name == "buffer"))
+    }
+
+
 def check_url(options: Mapping[str, Any], place: Parameters) -> None:
-    """Warn about the query parameters of a URL that have no effect with the given options."""
-    if not place.query:
-        return
-    effective = place.options(options)
-    for text in query_warnings(place.transport, place.query, "envelope" in effective):
+    """Warn about the settings that have no effect with a URL to which a connection switches."""
+    for text in (*url_warnings(options, place), *conflict_warnings(options, place)):
         warn_user(text)
-    for name, value in url_options(place.transport, place.query).items():
-        if str(effective.get(name)) != str(value) and effective.get(name) != value:
-            warn_user(
-                f"the URL parameter {name!r} is ignored, because transport_options or an earlier "
-                "URL has set the option"
-            )
 
 
 def settings_for(options: Mapping[str, Any], places: Sequence[Parameters]) -> Settings:

@@ -56,7 +56,7 @@ def test_the_delay_grows_with_each_failed_round(proxies, failover_link):
     delays = []
 
     class NeverWaits(Forwarder):
-        def _pause(self, seconds):
+        def _pause(self, seconds, *_):
             delays.append(seconds)
 
     for each in proxies:

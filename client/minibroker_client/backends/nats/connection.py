@@ -14,6 +14,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, TypeAlias, TypeVar
 
+from minibroker.common.advice import warn_user
+
 from ...transport.base import Address
 from ...transport.dialling import masked_url, server_name, tls_context
 from ..core.driver import DriverError
@@ -118,6 +120,11 @@ class NatsConnection:
             if is_login_rejected(self._last_error or error):
                 text += f": {authorization_hint(address)}"
             raise DriverError(text) from error
+        if address.ssl and not self._is_encrypted():
+            warn_user(
+                f"'ssl' is ignored, and the connection to {masked_url(address)} is not encrypted: "
+                "this version of nats-py uses TLS only if the server requires it"
+            )
         # Not `closed_cb`: the library skips it if it cannot write its buffered data.
         self.client._reading_task.add_done_callback(self._on_closed)
         self._inbox = self.client.new_inbox()
@@ -125,6 +132,9 @@ class NatsConnection:
         await self.client.subscribe(
             f"{self._inbox}.*", cb=self._on_reply, pending_msgs_limit=0, pending_bytes_limit=0
         )
+
+    def _is_encrypted(self) -> bool:
+        return self.client._transport._io_writer.get_extra_info("ssl_object") is not None
 
     async def subscribe_if_permitted(self, subject: str, callback: Callable[..., Any]) -> None:
         """Subscribe to a subject, and ignore the error if the user's permissions forbid it."""

@@ -10,6 +10,8 @@ from contextlib import closing, suppress
 from functools import cached_property, partial
 from typing import Any
 
+from minibroker.common.advice import warn_user
+
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..core.deduplication import deduplication_id
@@ -149,6 +151,8 @@ class SQSDriver(LeasesByLevels):
             self.client = self._new_client(config=self._config)
         except errors.BotoCoreError as error:
             raise ValueError(f"sqs:// {error}") from error
+        if address.ssl and not endpoint and self.client.meta.endpoint_url.startswith("http:"):
+            warn_user("'ssl' is ignored: boto3's configuration selects an http:// endpoint")
         prefix = self.prefix if self.kombu is None else self.kombu.queue_name("", self.prefix)
         self.topology: TopologyStore = TopologyTags(self._requests, self.client, prefix)
         self.registry: ClientRegistry = TagRegistry(self._requests, self.client, prefix)

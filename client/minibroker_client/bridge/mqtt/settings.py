@@ -18,9 +18,10 @@ from minibroker.common.advice import did_you_mean
 from minibroker.wire.mqtt import PropertyValues
 
 from ...settings.options import parse_flag
+from ...settings.queries import options_for_urls
 from ...transport.base import Address
 from ...transport.dialling import TLS_OPTIONS
-from ..link import END_OPTION, NOTES_OPTION, BridgeLink
+from ..link import END_OPTION, BridgeLink
 from .conversion import FOREVER, filter_of, topic_of
 
 MQTT5, MQTT3 = "5", "3.1.1"
@@ -28,11 +29,6 @@ BRIDGE_ONLY = "can only be the source or target of a bridge, see docs/bridges.md
 MAX_WINDOW = 65535
 """The maximum number of unacked messages in each direction."""
 EXCHANGES = frozenset({"", "amq.topic"})
-IGNORED_OPTIONS = frozenset({
-    "callback", "connect_retries_timeout", "errback", "interval_max", "interval_start",
-    "interval_step", "jitter", "max_retries", END_OPTION, NOTES_OPTION,
-})  # fmt: skip
-"""Transport options that are handled elsewhere and ignored here."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,11 +66,12 @@ def settings_of(address: Address) -> Settings:
     link, side = address.options[END_OPTION]
     if address.virtual_host != "/":
         raise ValueError(f"path {address.virtual_host!r}: MQTT has no virtual hosts (see `prefix`)")
-    given = {**dict(parse_qsl(address.query, keep_blank_values=True)), **address.options}
-    unknown = sorted(set(given) - set(_READERS) - IGNORED_OPTIONS)
+    in_url = dict(parse_qsl(address.query, keep_blank_values=True))
+    given = {**in_url, **address.options}
+    unknown = sorted(in_url.keys() - options_for_urls("mqtt"))  # the link checks its own options
     if unknown:
         # also suggest the `ssl_*` URL parameters
-        names = [*_READERS, *(f"ssl_{name}" for name in TLS_OPTIONS)]
+        names = [*options_for_urls("mqtt"), *(f"ssl_{name}" for name in TLS_OPTIONS)]
         known = (
             did_you_mean(unknown[0], names) or f" (valid options: {', '.join(sorted(_READERS))})"
         )
@@ -82,7 +79,7 @@ def settings_of(address: Address) -> Settings:
     read: dict[str, Any] = {
         name: _READERS[name](name, given[name]) for name in _READERS if name in given
     }
-    read.setdefault("ssl", address.ssl)
+    read["ssl"] = _tls("ssl", address.ssl)
     if address.transport == "mqtts":
         read["ssl"] = read["ssl"] or True
     needs_headers = bool(link.opposite or (side == "from" and link.match_headers))
@@ -176,7 +173,7 @@ def _tls(name: str, value: object) -> bool | Mapping[str, Any]:
 
 _READERS = {
     "client_id": _string, "prefix": _prefix, "protocol": _protocol, "retain": parse_flag,
-    "ssl": _tls, "state_expiry": _seconds,
+    "state_expiry": _seconds,
 }  # fmt: skip
 
 

@@ -76,7 +76,7 @@ def test_mqtts_uses_tls() -> None:
             {"state_expiry": -1},
             "state_expiry must be a whole number of seconds up to 4294967295, got -1",
         ),
-        ({"ssl": "yes"}, "ssl must be a boolean or a table, got 'yes'"),
+        ({"ssl": 7}, "ssl must be a boolean or a table, got 7"),
         ({"qos": 2}, "unknown option 'qos'"),
     ],
 )
