@@ -1,0 +1,95 @@
+"""Transport options on the paths that asyncio and shared data directories implement separately."""
+
+import asyncio
+
+import pytest
+
+from minibroker import Broker
+from minibroker_client import Connection, aio
+from minibroker_client.backends.core.renewer import LeaseRenewer
+from minibroker_client.settings.paths import file_url
+from minibroker_client.transport import file
+
+from ...support.servers.shared import shared_server
+from ...support.waiting import async_wait_until
+from ..backends.namespaces import address_of
+from .transport_probes import MEMORY
+
+
+def connect_blocking(url):
+    Connection(url).connect().close()
+
+
+def connect_asyncio(url):
+    async def main():
+        await (await aio.connect(url)).close()
+
+    asyncio.run(main())
+
+
+@pytest.fixture(params=["open", "shared"])
+def running(request, tmp_path):
+    """Yield the broker of a directory that is already in use, and the start of a URL for it."""
+    url = file_url(str(tmp_path))
+    if request.param == "open":
+        with Connection(f"{url}?fsync=never").connect():
+            yield file.directories._shared[str(tmp_path)].broker, f"{url}?"
+    else:
+        with Broker(data=tmp_path, fsync="never") as broker:
+            broker.share()
+            yield broker, f"{url}?shared=true&"
+
+
+@pytest.mark.parametrize("connect", [connect_blocking, connect_asyncio])
+def test_stricter_storage_options_apply_to_a_running_broker(running, connect):
+    broker, url = running
+    connect(f"{url}fsync=interval:250ms&disk_free_limit=1000000GB")
+    assert broker._durability._writer.policy.max_delay == 0.25
+    assert "disk" in broker.blocked
+
+
+@pytest.mark.parametrize("via", ["object", "shared", "amqp", "minibroker"])
+def test_asyncio_calls_on_blocked_and_on_unblocked(via, tmp_path):
+    calls = []
+    options = {"on_blocked": calls.append, "on_unblocked": lambda: calls.append("unblocked")}
+
+    async def main(where, model):
+        async with aio.connect(where, transport_options=options) as connection:
+            producer = await connection.producer()
+            with model.lock:
+                model.flow_control.block(MEMORY, lambda: "")
+            publishing = asyncio.ensure_future(producer.publish(""))
+            await async_wait_until(lambda: calls)
+            with model.lock:
+                model.flow_control.unblock(MEMORY)
+            await publishing
+            await async_wait_until(lambda: len(calls) == 2)
+
+    with Broker(data=tmp_path) as broker:
+        where = broker
+        if via == "shared":
+            broker.share()
+            where = f"{file_url(str(tmp_path))}?shared=true"
+        elif via != "object":
+            where = f"{via}://127.0.0.1:{broker.listen('127.0.0.1').port}/"
+        asyncio.run(main(where, broker._model))
+    assert calls == ["low on memory", "unblocked"]
+
+
+@pytest.mark.usefixtures("third_party_server")
+def test_asyncio_delays_acks_within_the_ack_window(monkeypatch):
+    url, delayed = shared_server("redis").url, []
+    options = address_of(url, {"ack_window": 5}).options
+
+    async def main():
+        async with aio.connect(url, transport_options=options) as connection:
+            channel = await connection.channel()
+            queue = await channel.declare_queue("q", durable=True)
+            for _ in range(2):
+                await channel.default_exchange.publish("", "q")
+            first, _ = await queue.get(), await queue.get()
+            monkeypatch.setattr(LeaseRenewer, "flush_soon", lambda _: delayed.append(1))
+            first.ack()
+            await async_wait_until(lambda: delayed)
+
+    asyncio.run(main())
