@@ -86,6 +86,7 @@ def test_the_server_name_used_to_verify_the_certificate() -> None:
 @pytest.mark.parametrize(
     "url", ["amqps://localhost:1", "minibrokers://localhost:1", "rediss://localhost:1"]
 )
+@pytest.mark.filterwarnings("ignore:the 'ssl' setting 'keyfile' is ignored")
 def test_a_missing_tls_file_is_named_with_its_option(url: str, option: str) -> None:
     ssl = {option: "nowhere.pem"}
     expected = f"TLS option {option}: 'nowhere.pem' cannot be read: No such file or directory"
