@@ -9,12 +9,14 @@ import secrets
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from graphlib import CycleError, TopologicalSorter
+from urllib.parse import parse_qsl, urlencode
 
 from minibroker.wire.amqp.spec import QueueDeclare
 
 from ..connection import Connection
 from ..exceptions import ChannelException, NotAllowed, NotFound
 from ..settings.options import family_of
+from ..settings.queries import options_for_urls
 from ..transport.base import Connection as TransportConnection
 from ..transport.base import Listener
 from .link import BridgeLink, LinkError
@@ -24,6 +26,11 @@ from .transforms import key_map
 _THIS_PROCESS = secrets.token_hex(8)
 _BROKERS = frozenset({"amqp", "file", "memory", "minibroker"})
 """The URL schemes that support exclusive queues."""
+_IDENTIFYING_OPTIONS = frozenset({
+    "domain", "global_keyprefix", "master_name", "messages_collection", "queue_name_prefix",
+    "client_id", "protocol", "retain", "state_expiry",
+})  # fmt: skip
+"""The URL options that distinguish two ends at one location: namespaces, and MQTT's options."""
 
 
 def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
@@ -45,12 +52,10 @@ def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
 
 
 def _end_identity(connection: Connection) -> set[tuple[object, str]]:
-    """Return a connection's locations, each paired with the URL query.
-
-    For MQTT, the query contains the protocol version or the prefix.
-    """
+    """Return a connection's locations, each paired with the identifying part of its URL query."""
     parameters = connection.parameters
-    query = "" if parameters.transport == "file" else parameters.query
+    tuning = options_for_urls(parameters.transport).keys() - _IDENTIFYING_OPTIONS | {"shared"}
+    query = urlencode([each for each in parse_qsl(parameters.query) if each[0] not in tuning])
     return {(location, query) for location in locations_of(connection)}
 
 

@@ -8,6 +8,7 @@ import pytest
 from minibroker import Broker
 from minibroker_client import Connection, aio
 from minibroker_client.bridge import BridgeLink
+from minibroker_client.bridge.loops import with_opposites
 from minibroker_client.bridge.mqtt.settings import settings_of
 from minibroker_client.exceptions import ConnectionForced, UsageWarning
 from minibroker_client.settings.options import BUILT_IN, OPTIONS
@@ -185,6 +186,12 @@ def test_a_bridge_creates_no_outbox(query, tmp_path):
         link = link_to(f"amqp://h{query}", options)
     assert link.target_connection().buffer is None
     assert not any(tmp_path.iterdir())
+
+
+def test_options_in_urls_do_not_hide_opposite_links():
+    up = link_to("amqp://h?connection_name=up")
+    down = BridgeLink(source="amqp://h?ssl=true", queue="q", target="memory://a", exchange="")
+    assert [each.opposite for each in with_opposites([up, down])] == [[down.name], [up.name]]
 
 
 def test_an_mqtt_end_accepts_the_options_of_other_transports():
