@@ -1179,6 +1179,10 @@ class Broker:
         if self._durability is not None:
             self._durability.require_fsync(fsync)
 
+    def _require_compression(self, compress: str | None) -> None:
+        if self._durability is not None:
+            self._durability.require_compression(compress)
+
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
         """Copy the data directory's current state to a directory from which a broker can be opened.
 

@@ -49,7 +49,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
             checks passwords.
         fsync: The weakest acceptable fsync policy. `None` accepts a running broker's policy, and
             starts a new broker with "always".
-        compress: The `compress` setting of a newly started broker.
+        compress: "lz4" to enable compression. `None` accepts a running broker's setting.
         disk_limit: The maximum size of the directory, unless the broker has a stricter limit.
         disk_free_limit: The minimum free disk space, unless the broker has a stricter limit.
         timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
@@ -69,10 +69,11 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
     end = inf if timeout is None else start + timeout
     exclusive_end = min(start + EXCLUSIVE_WAIT, (start + end) / 2)
     limits = {"disk_limit": disk_limit, "disk_free_limit": disk_free_limit}
+    request = {"service": service, "fsync": fsync, "compress": compress, **limits}
     launch: Launch | None = None
     while True:
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())
-        sock = try_request(path, {"service": service, "fsync": fsync, **limits}, left)
+        sock = try_request(path, request, left)
         if sock is not None:
             sock.settimeout(timeout)
             return sock

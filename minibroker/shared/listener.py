@@ -48,6 +48,9 @@ class Storage(Protocol):
     def require_fsync(self, fsync: str) -> None:
         """Switch to an fsync policy if it is stronger than the current one."""
 
+    def _require_compression(self, compress: str | None) -> None:
+        """Enable compression, unless `compress` is `None`."""
+
     def require_disk_limits(self, disk_limit: str | None, disk_free_limit: str | None) -> None:
         """Apply disk limits that are stricter than the current ones."""
 
@@ -255,6 +258,8 @@ class DirectoryListener:
         if self._storage is not None:
             if request.get("fsync") is not None:
                 self._storage.require_fsync(request["fsync"])
+            if request.get("compress") is not None:
+                self._storage._require_compression(request["compress"])
             self._storage.require_disk_limits(*map(request.get, handshake.DISK_LIMITS))
         if service == "http" and self._http_api is None:
             self._http_api = self._new_http_api()

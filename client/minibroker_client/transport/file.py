@@ -32,9 +32,8 @@ directories: NamedBrokers[Broker] = NamedBrokers()
 def _acquire(address: Address) -> tuple[Broker, Release]:
     """Return the broker for the address's data directory, and a function that releases it.
 
-    The directory is created if it is missing. The transport option `compress` applies only for the
-    connection that opens it. `fsync` and the disk limits also apply if they are stricter than the
-    open broker's.
+    The directory is created if it is missing. If its broker is already open, `compress` enables
+    compression, and `fsync` and the disk limits apply if they are stricter than the broker's.
 
     Raises:
         OperationalError: The directory is open in another process (which the message names), is
@@ -60,6 +59,7 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
             raise exceptions.OperationalError(f"{error}: {hint}") from error
     try:
         broker.require_fsync(fsync)
+        broker._require_compression(options.get("compress"))
         broker.require_disk_limits(options.get("disk_limit"), options.get("disk_free_limit"))
     except BaseException:
         release()

@@ -25,7 +25,7 @@ from ..journal.snapshots import Chunk, Chunks, open_segments
 from ..segments.filesystem import FileSystem
 from ..segments.locked import DirectoryGone, LockedDirectory, lock_directory
 from ..segments.reserve import DISK_FULL_ERRNOS, RESERVE_FILE
-from .committer import Committer
+from .committer import COMPRESSION_THRESHOLD, Committer
 from .options import DiskLimits, DurabilityOptions, SyncPolicy
 from .writer import NO_PROCESS, logger
 
@@ -106,6 +106,11 @@ class Durability:
                 writer.policy = required
                 if self.committer.worker is not None:  # Data may be overdue under the new policy.
                     self.committer.worker.commit_now()
+
+    def require_compression(self, compress: str | None) -> None:
+        """Enable compression unless `compress` is `None`. Raises `ValueError` if it is invalid."""
+        if DurabilityOptions(compress=compress).compress:
+            self.committer.journal.enable_compression(COMPRESSION_THRESHOLD)
 
     def require_limits(self, limits: DiskLimits) -> None:
         """Apply those of `limits` that are stricter than the current ones. Thread-safe."""

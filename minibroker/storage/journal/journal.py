@@ -143,6 +143,10 @@ class Journal(AbstractJournal):
         """Whether the committer is aware of changes, so that further ones need no notification."""
         self._encoder = Encoder(compression_threshold)
 
+    def enable_compression(self, threshold: int) -> None:
+        """Compress the bodies of at least `threshold` bytes that are written from now on."""
+        self._encoder.enable_compression(threshold)
+
     # -- Messages
 
     def add_shared_entry(self, entry: Entry) -> None:

@@ -130,6 +130,10 @@ class Encoder:
         self._last_prefix: tuple[Any, ...] = None, None, None, None, b"", 0, 0
         """The latest prefix's four inputs, the prefix, its CRC and the size before the body."""
 
+    def enable_compression(self, threshold: int) -> None:
+        """Compress later bodies of at least `threshold` bytes. Each record has its own flag."""
+        self._threshold = threshold
+
     def encode(self, items: list[Item], position: int) -> tuple[list[bytes], int, int]:
         """Encode items as consecutive records, starting at log position `position`.
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from minibroker import Broker
-from minibroker_client import Connection, aio
+from minibroker_client import Connection, Queue, aio
 from minibroker_client.backends.core.renewer import LeaseRenewer
 from minibroker_client.settings.paths import file_url
 from minibroker_client.transport import file
@@ -46,6 +46,16 @@ def test_stricter_storage_options_apply_to_a_running_broker(running, connect):
     connect(f"{url}fsync=interval:250ms&disk_free_limit=1000000GB")
     assert broker._durability._writer.policy.max_delay == 0.25
     assert "disk" in broker.blocked
+
+
+@pytest.mark.parametrize("connect", [connect_blocking, connect_asyncio])
+def test_compress_applies_to_a_running_broker(running, connect, tmp_path):
+    broker, url = running
+    connect(f"{url}compress=lz4")
+    with Connection(broker) as connection:
+        connection.Producer().publish(b"plain" * 1000, routing_key="q", declare=[Queue("q")])
+    broker.sync()
+    assert 0 < sum(each.read_bytes().count(b"plain") for each in tmp_path.rglob("*.segment")) < 100
 
 
 @pytest.mark.parametrize("via", ["object", "shared", "amqp", "minibroker"])
