@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class QueueWaiter:
-    """Restarts the missing consumers of one channel. Their callbacks still run in `drain_events`."""
+    """Restarts the missing consumers of one channel. Their callbacks run in `drain_events`."""
 
     def __init__(self, engine: Engine, connection: Lifecycle, channel: ChannelLifecycle) -> None:
         self._engine, self._connection, self._channel = engine, connection, channel

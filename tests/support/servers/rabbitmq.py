@@ -7,13 +7,13 @@ profile, or Debian's 3.10 if 4.2 is not installed.
 from __future__ import annotations
 
 import os
+import shutil
 from pathlib import Path
 
 from ..installed import EXTERNAL, not_installed
 from ..ports import free_ports
 from .base import START_TIMEOUT, AmqpServer
 from .process import ServerProcess
-import shutil
 
 INSTALLED = {"3.10": Path("/usr"), **{v: EXTERNAL / f"rabbitmq-{v}" for v in ("3.13", "4.2")}}
 """The installation prefix of each RabbitMQ version and its Erlang, from Debian or conda-forge."""
