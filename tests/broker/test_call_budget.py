@@ -11,7 +11,7 @@ import pytest
 from minibroker import Properties
 from minibroker.model.queues import Entry
 
-from ..support.counting import calls, stop_periodic_compaction
+from ..support.counting import calls, freeze_storage_clocks
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -160,10 +160,10 @@ def test_persistence_costs_five_more_calls_and_a_confirm_one(
 
 
 def test_commit_makes_no_call_per_message(
-    make_broker: Callable[..., Broker], tmp_path: Path
+    make_broker: Callable[..., Broker], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = make_broker(data=tmp_path)
-    stop_periodic_compaction(broker)
+    freeze_storage_clocks(broker, monkeypatch)
     channel = broker.connect().channel()
     channel.declare_queue("jobs", durable=True)
     properties = Properties(delivery_mode=2)

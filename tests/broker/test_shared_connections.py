@@ -14,7 +14,7 @@ from minibroker import Broker, ManualClock
 from minibroker.errors import PreconditionFailed
 from minibroker.kombu import reset, use
 
-from ..support.counting import calls, stop_periodic_compaction
+from ..support.counting import calls, freeze_storage_clocks
 from ..support.waiting import TIMEOUT
 
 CONFIRMS = {"confirm_publish": True}
@@ -41,8 +41,8 @@ def publish(producer, key="q"):
     producer.publish(b"1", routing_key=key, delivery_mode=2, timeout=TIMEOUT)
 
 
-def test_a_confirm_costs_the_same_however_many_deliveries_wait(library, connection):
-    stop_periodic_compaction(connection.broker_of_test)
+def test_a_confirm_costs_the_same_however_many_deliveries_wait(library, connection, monkeypatch):
+    freeze_storage_clocks(connection.broker_of_test, monkeypatch)
     connection.Consumer([library.Queue("q")], on_message=lambda _: None).consume()
     producer = connection.Producer()
 

@@ -10,9 +10,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import FrameType
 
+    import pytest
+
     from minibroker import Broker
 
-__all__ = ["calls", "lines", "stop_periodic_compaction"]
+__all__ = ["calls", "freeze_storage_clocks", "lines"]
 
 
 def calls(function: Callable[[], None]) -> list[str]:
@@ -40,10 +42,12 @@ def lines(function: Callable[[], object]) -> int:
     return count
 
 
-def stop_periodic_compaction(broker: Broker) -> None:
-    """Freeze the compactor's clock, so that at most the next commit compacts the log.
+def freeze_storage_clocks(broker: Broker, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every commit after the next one do the same periodic work.
 
-    Compaction runs on the committing thread at intervals of real time, even with a `ManualClock`,
-    so it would add its calls to whichever commit it happens to follow.
+    Compaction and the checks of the disk and the directory run on the committing thread. They
+    depend on real time even with a `ManualClock`, so they would add their calls to any commit.
     """
-    broker._durability.committer.compactor.now = lambda: 0.0
+    committer = broker._durability.committer
+    committer.compactor.now = committer.writer.space._now = lambda: 0.0
+    monkeypatch.setattr("minibroker.storage.segments.locked.monotonic", lambda: 0.0)
