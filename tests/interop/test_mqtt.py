@@ -304,12 +304,13 @@ def test_packets_match_rabbitmqs_mqtt_plugin(rabbitmq: RabbitMQServer, scenario:
 
 
 def test_bridges_work_to_and_from_rabbitmqs_mqtt_plugin(rabbitmq: RabbitMQServer) -> None:
-    url = f"mqtt://guest:guest@127.0.0.1:{rabbitmq.mqtt_port}/?protocol=5&state_expiry=0"
+    url = f"mqtt://guest:guest@127.0.0.1:{rabbitmq.mqtt_port}/?protocol=5"
     bodies = [b"%d" % number for number in range(50)]
     with Broker() as first, Broker() as last:
         near, far, middle = BrokerEnd(first), BrokerEnd(last), BrokerEnd(rabbitmq.url)
         middle.raw.call(QueueBind("q", "amq.topic", "q"))
-        out = BridgeLink(name="out", source=url, queue="q", target=last, exchange="")
+        source = f"{url}&state_expiry=0"
+        out = BridgeLink(name="out", source=source, queue="q", target=last, exchange="")
         up = BridgeLink(name="up", source=first, queue="q", target=url, exchange="")
         down = BridgeLink(
             name="down", source=rabbitmq.url, queue="q", target=last, exchange="",
