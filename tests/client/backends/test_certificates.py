@@ -12,6 +12,8 @@ import trustme
 from minibroker.server.tls import server_context
 from minibroker_client.backends.mongodb import MongoDriver
 from minibroker_client.backends.mongodb.database import pymongo_tls_options
+from minibroker_client.backends.servicebus.clients import create_clients
+from minibroker_client.backends.servicebus.links import Azure
 from minibroker_client.backends.servicebus.namespace import azure_tls_options
 from minibroker_client.backends.sqs import SQSDriver
 from minibroker_client.settings.parameters import Parameters
@@ -92,3 +94,10 @@ def test_service_bus_gets_the_ca_and_rejects_client_certificates(files: dict[str
     assert azure_tls_options(address(url, True)) == {}
     with pytest.raises(ValueError, match="does not support client certificates"):
         azure_tls_options(address(url, {"certfile": files["client"]}))
+
+
+def test_the_service_bus_management_client_gets_the_ca(files: dict[str, str]) -> None:
+    tls = {"connection_verify": files["ca"]}
+    clients = create_clients(Azure(), address("azureservicebus://name:key@h/", True), True, tls)
+    with clients.messaging, clients.management as management:
+        assert management._pipeline._transport.connection_config.verify == files["ca"]

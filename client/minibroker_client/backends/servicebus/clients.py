@@ -30,7 +30,7 @@ class Clients(NamedTuple):
 def create_clients(
     azure: Azure, address: Address, creates: bool, tls: Mapping[str, Any]
 ) -> Clients:
-    """Create the clients without connecting. `tls` has the messaging client's TLS arguments."""
+    """Create the clients without connecting. `tls` has their TLS arguments."""
     settings = {
         # Retries are controlled by the MiniBroker client's options. A put must not run twice.
         "retry_total": 0,
@@ -47,7 +47,7 @@ def create_clients(
     if class_name := CREDENTIAL_CLASSES.get((address.userid or "").lower()):
         credential = _create_credential(class_name)
         client = messaging(host, credential, use_tls=not is_emulator, **settings)
-        return Clients(client, management(host, credential) if manages else None, credential)
+        return Clients(client, management(host, credential, **tls) if manages else None, credential)
     if not address.userid or not address.password:
         raise ValueError(
             "the URL has no credentials: use azureservicebus://POLICY:KEY@NAMESPACE, or replace "
@@ -61,7 +61,7 @@ def create_clients(
         client = messaging.from_connection_string(text, **settings)
     except ValueError as error:
         raise ValueError(f"azureservicebus:// {error}") from error
-    return Clients(client, management.from_connection_string(text) if manages else None)
+    return Clients(client, management.from_connection_string(text, **tls) if manages else None)
 
 
 def endpoint_of(address: Address) -> str:
