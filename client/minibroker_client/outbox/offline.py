@@ -10,6 +10,7 @@ import uuid
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 
+from minibroker.common.advice import warn_user
 from minibroker.wire.amqp import spec
 from minibroker.wire.properties import Properties
 
@@ -18,8 +19,8 @@ from ..transport.base import Listener, TransportChannel, answer_to, name_of
 from ..transport.property_records import checked_record
 
 _DEFERRED = frozenset({
-    spec.BasicQos, spec.ConfirmSelect, spec.ExchangeBind, spec.ExchangeDeclare, spec.ExchangeUnbind,
-    spec.QueueBind, spec.QueueDeclare, spec.QueueUnbind, spec.TxSelect,
+    spec.BasicQos, spec.ConfirmSelect, spec.ExchangeBind, spec.ExchangeDeclare, spec.QueueBind,
+    spec.QueueDeclare, spec.TxSelect,
 })  # fmt: skip
 """The methods that are accepted offline, and take effect once the client connects."""
 
@@ -44,7 +45,13 @@ class OfflineChannel:
     def call(self, method: spec.MethodRecord) -> spec.MethodRecord:
         """Accept a method for later, unless it needs a reply from the broker."""
         is_passive = isinstance(method, spec.ExchangeDeclare | spec.QueueDeclare) and method.passive
-        if type(method) not in _DEFERRED or is_passive:
+        if isinstance(method, spec.QueueUnbind | spec.ExchangeUnbind):
+            # Sending it after the reconnect could make earlier buffered messages unroutable.
+            warn_user(
+                f"{name_of(method)} {method[0]!r} was not sent, because the broker is unreachable. "
+                "If the binding exists at the broker, unbind it again after reconnecting"
+            )
+        elif type(method) not in _DEFERRED or is_passive:
             raise _unreachable(name_of(method), next(iter(method), ""))
         if isinstance(method, spec.QueueDeclare):
             if not method.queue:

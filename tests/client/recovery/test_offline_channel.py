@@ -9,11 +9,13 @@ from minibroker.wire.amqp.spec import (
     BasicRecover,
     ConfirmSelect,
     ExchangeDeclare,
+    ExchangeUnbind,
     QueueBind,
     QueueDeclare,
+    QueueUnbind,
     TxCommit,
 )
-from minibroker_client.exceptions import LeaseLost, RecoverableConnectionError
+from minibroker_client.exceptions import LeaseLost, RecoverableConnectionError, UsageWarning
 from minibroker_client.outbox.offline import OfflineChannel
 
 
@@ -44,6 +46,12 @@ def test_operations_that_need_the_broker_raise() -> None:
     ):  # fmt: skip
         with pytest.raises(RecoverableConnectionError, match="unreachable"):
             call()
+
+
+@pytest.mark.parametrize("unbind", [QueueUnbind, ExchangeUnbind])
+def test_an_unbind_warns_that_it_is_not_sent(unbind) -> None:
+    with pytest.warns(UsageWarning, match="unbind 'to' was not sent"):
+        OfflineChannel().call(unbind("to", "from", "key"))
 
 
 def test_acks_of_lost_deliveries_raise_lease_lost() -> None:
