@@ -62,7 +62,9 @@ A URL's query string can contain its transport's options:
 connection. `connect_timeout` and the other options apply only to their URL.
 
 - Functions, dicts and lists require `transport_options`.
-- A URL that contains a secret ({secrets}) raises `ValueError`.
+- So do secrets ({secrets}).
+- On SQS, MongoDB, Service Bus and NATS, so do `prefix`, `region`, `envelope` and the options that
+  need `envelope`. In a URL they cause a warning.
 - Names are case-sensitive. An unknown name, or another transport's option, raises `ValueError`. On
   SQS, Service Bus and NATS it causes a warning, and MongoDB passes it to pymongo.
 - A parameter without a value is ignored with a warning.

@@ -28,6 +28,7 @@ from .paths import absolute_path, file_url, parse_file_url
 from .queries import (
     SECRETS,
     discarded_parameters,
+    is_discarded_secret,
     options_for_urls,
     url_options,
     why_not_in_url,
@@ -123,7 +124,8 @@ class Parameters:
         }
         scheme, warnings = specified.get("transport", self.transport), self.warnings
         if "?" in url and "transport" in specified:
-            warnings += tuple(discarded_parameters(scheme, url))
+            is_shared = specified.get("query", "").startswith(SHARED_QUERY)
+            warnings += tuple(discarded_parameters(scheme, url, is_shared))
         if "ssl" in specified:
             specified["ssl"], discarded = self._tls_with_url(scheme, specified["ssl"])
             warnings += discarded
@@ -304,7 +306,7 @@ def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:
             rest[:0] = parse_qsl(SHARED_QUERY) if parse_flag(name, value) else ()
         elif name in options or (has_own_query(scheme) and name.lower() not in SECRETS):
             rest.append((name, value))
-        else:
+        elif not is_discarded_secret(scheme, name):
             raise _invalid_parameter(scheme, name)
     if tls:
         found["ssl"] = tls

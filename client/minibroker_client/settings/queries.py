@@ -29,6 +29,22 @@ MongoDB's and MQTT's own code reports unknown parameters, and other URLs reject 
 SECRETS = frozenset(each.name for each in OPTIONS if each.kind == "secret")
 _PARAMETER = re.compile(r"[?&]([\w.-]+)=([^&]*)")
 _MONGODB_TIMEOUTS = frozenset({"connecttimeoutms", "serverselectiontimeoutms"})
+_DATA_LOCATIONS = frozenset(
+    {"prefix", "region", "envelope", *(each.name for each in OPTIONS if each.envelope)}
+)
+"""The options that select where or how messages are stored. Version 0.2.0 ignored them in the URLs
+that accept any parameter, so applying them there would hide the messages that it has stored.
+"""
+
+
+def _accepts_any_parameter(scheme: str) -> bool:
+    return family_of(scheme) in {"mongodb", *_OTHER_PARAMETERS}
+
+
+def is_discarded_secret(scheme: str, name: str) -> bool:
+    """Return whether a parameter is a secret that causes only a warning, for compatibility."""
+    is_rejected = (scheme, name) == ("nats", "nkeys_seed_str")
+    return name.lower() in SECRETS and _accepts_any_parameter(scheme) and not is_rejected
 
 
 @cache
@@ -40,6 +56,8 @@ def options_for_urls(scheme: str) -> dict[str, Option]:
         for each in OPTIONS
         if each.is_for_any(families) and each.kind not in {"function", "object", "secret"}
     }
+    if _accepts_any_parameter(scheme):
+        options = {name: each for name, each in options.items() if name not in _DATA_LOCATIONS}
     if "mongodb" in families:
         del options["ssl"]  # pymongo has a parameter of this name
     if not families <= BUILT_IN:  # a third-party transport receives these in its `Address`
@@ -57,7 +75,7 @@ def url_options(scheme: str, query: str) -> dict[str, Any]:
 
 def without_options(scheme: str, query: str) -> str:
     """Return the part of a query string that a backend's own library interprets."""
-    known = options_for_urls(scheme)
+    known = _DATA_LOCATIONS.union(options_for_urls(scheme))
     pairs = parse_qsl(query, keep_blank_values=True)
     return urlencode([(name, text) for name, text in pairs if name not in known])
 
@@ -69,11 +87,13 @@ def why_not_in_url(scheme: str, name: str) -> str:
         return ""
     if not option.is_for_any(families_of(scheme)):
         return f"it is not an option of {scheme}://"
+    if name in _DATA_LOCATIONS and option.kind != "object":
+        return "pass it in transport_options"
     reason = "URLs appear in logs" if option.kind == "secret" else "its value is not text"
     return f"pass it in transport_options, because {reason}"
 
 
-def discarded_parameters(scheme: str, url: str) -> Iterator[str]:
+def discarded_parameters(scheme: str, url: str, is_shared_directory: bool) -> Iterator[str]:
     """Yield a warning for each parameter that parsing accepts, but does not pass on."""
     # Nothing in a password may be mistaken for a name, which the warning would show.
     pairs = _PARAMETER.findall(url.strip().rpartition("@")[2])
@@ -84,7 +104,9 @@ def discarded_parameters(scheme: str, url: str) -> Iterator[str]:
             yield f"{ignored}: it has no value"
         elif name in known and text != last[name]:
             yield f"the URL parameter {name!r} is repeated, and only its last value applies"
-        elif name == "heartbeat" and name not in known and text != "0":
+        elif is_discarded_secret(scheme, name):
+            yield f"{ignored}: {why_not_in_url(scheme, name.lower())}"
+        elif name == "heartbeat" and not (name in known or text == "0" or is_shared_directory):
             yield f"{ignored}: {scheme}:// has no configurable heartbeats"
         elif name.startswith("ssl_") and scheme in {"file", "memory"}:
             yield f"{ignored}: {scheme}:// does not use the network"

@@ -4,9 +4,13 @@ import threading
 from time import monotonic
 from urllib.parse import urlencode
 
+from minibroker_client.settings.options import OPTIONS
+
 from ...support.waiting import TIMEOUT, wait_until
 from .entry_points import BRIDGES, ENTRY_POINTS, REQUIRE_RECOVER
 
+DATA_LOCATIONS = {"prefix", "region", "envelope", *(each.name for each in OPTIONS if each.envelope)}
+"""The options that warn in the URLs of all backends except Redis."""
 SPELLINGS = "url", "transport_options"
 
 

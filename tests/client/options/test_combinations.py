@@ -15,6 +15,7 @@ from minibroker_client.settings.options import BUILT_IN, OPTIONS
 from minibroker_client.settings.queries import SECRETS, options_for_urls
 
 from ...support.servers.shared import shared_server
+from .runs import DATA_LOCATIONS
 
 SCHEMES = sorted(BUILT_IN - {"mqtt"})
 CA = {"ca_certs": "ca.pem"}
@@ -93,7 +94,7 @@ def test_an_option_is_the_default_for_the_urls_that_omit_it():
         ),
         ("redis://h?visibility_timeout=5", {"lease": 9}, "visibility_timeout"),
         ("azureservicebus://a:b@h?lease=9", {"peek_lock_seconds": 5}, "peek_lock_seconds"),
-        ("sqs://h?envelope=kombu", {"prefix": "a", "queue_name_prefix": "b"}, "prefix"),
+        ("sqs://h", {"envelope": "kombu", "prefix": "a", "queue_name_prefix": "b"}, "prefix"),
         ("redis://h", {"envelope": None, "sep": ":"}, "sep"),
         ("redis://h?sep=:", {}, "sep"),
         ("redis://h?lease=1&lease=2", {}, "lease"),
@@ -136,12 +137,25 @@ def test_a_blank_upper_case_or_foreign_parameter_is_reported(scheme):
 
 
 @pytest.mark.parametrize("scheme", sorted(BUILT_IN))
-def test_a_secret_in_a_url_is_rejected_without_being_shown(scheme):
+def test_a_secret_in_a_url_is_reported_without_being_shown(scheme):
     for name in (*SECRETS, *map(str.upper, SECRETS)):
         for create in (Connection, aio.connect, link_to):
-            with pytest.raises(ValueError, match=name) as caught:
+            with pytest.raises((UsageWarning, ValueError), match=name) as caught:
                 create(url_for(scheme, f"{name}=s3cret"))
             assert "s3cret" not in f"{caught.value} {caught.value.__context__}"
+
+
+@pytest.mark.parametrize("scheme", ["sqs", "mongodb", "azureservicebus", "nats"])
+def test_a_url_that_accepts_any_parameter_still_selects_the_released_queues(scheme):
+    for name in (*DATA_LOCATIONS, "manager_password", "NKEYS_SEED_STR"):
+        with pytest.warns(UsageWarning, match=f"{name!r} is ignored"):
+            connection = Connection(url_for(scheme, f"{name}=s3cret"))
+        assert address_of(connection).options == {}
+        assert name in DATA_LOCATIONS or "s3cret" not in connection.as_uri()
+
+
+def test_a_shared_directory_accepts_a_heartbeat():
+    assert address_of(Connection("file:unused?heartbeat=5&shared=true")).heartbeat == 5
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
@@ -175,8 +189,9 @@ def test_nats_does_not_silently_connect_without_tls():
 def test_sqs_warns_if_boto3_selects_an_endpoint_without_tls(monkeypatch):
     server = shared_server("moto")
     monkeypatch.setenv("AWS_ENDPOINT_URL", f"http://{server.host}:{server.port}")
+    monkeypatch.setenv("AWS_DEFAULT_REGION", "us-east-1")
     with pytest.warns(UsageWarning, match="'ssl' is ignored"):
-        Connection("sqs://key:secret@/?region=us-east-1&create=false", ssl=True).connect().close()
+        Connection("sqs://key:secret@/?create=false", ssl=True).connect().close()
 
 
 @pytest.mark.parametrize("query", ["", "?buffer=true"])

@@ -24,7 +24,7 @@ from minibroker_client.transport.memory import LocalTransport
 
 from . import common_probes, transport_probes
 from .entry_points import ALWAYS_RELIABLE, BRIDGES, ENTRY_POINTS, UNLIMITED
-from .runs import SPELLINGS, Run, quick_retries, spelled
+from .runs import DATA_LOCATIONS, SPELLINGS, Run, quick_retries, spelled
 from .sites import SERVER_KINDS, Site
 
 COMMON = [each for each in OPTIONS if each.schemes == ALL and each.name not in OPTION_PARAMETERS]
@@ -76,6 +76,7 @@ TRANSPORT_CASES = [
     for option in OF_TRANSPORTS
     for scheme in schemes_of(option)
     for spelling in spellings_of(option)
+    if spelling != "url" or option.name not in DATA_LOCATIONS or scheme in {"redis", "mqtt"}
 ]
 
 
