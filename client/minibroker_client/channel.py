@@ -69,52 +69,52 @@ class Channel:
 
     __slots__ = (
         "__weakref__",
+        "_client",
         "_connection_lifecycle",
+        "_consumers",
+        "_in_callback",
+        "_lifecycle",
+        "_pool",
         "_queue_waiter",
+        "_send",
+        "_transport",
         "_window",
         "ack",
-        "client",
-        "consumers",
-        "current",
         "events",
-        "in_callback",
-        "lifecycle",
         "nack",
-        "pool",
         "reject",
-        "send",
     )  # fmt: skip
 
-    current: TransportChannel
+    _transport: TransportChannel
     """The current transport channel, which may be closed."""
     ack: Callable[..., None]
     nack: Callable[..., None]
     reject: Callable[..., None]
-    send: Callable[[str, str, bytes, Any, bool, float | None], object]
-    """Publish with a record made by `raw.properties`; in confirm mode, wait for the confirm."""
+    _send: Callable[[str, str, bytes, Any, bool, float | None], object]
+    """Publish with a record from `_transport.properties`; in confirm mode, wait for a confirm."""
 
     def __init__(
         self, connection: Connection, transport: ChannelSource, confirm: bool = False
     ) -> None:
-        self.client = connection
+        self._client = connection
         """The connection that owns the channel, even while `connection` is falsy."""
-        self.pool: ChannelPool | None = None
+        self._pool: ChannelPool | None = None
         """The pool that the channel is released to."""
         self.events: dict[str, set[Callable[..., object]]] = {"basic_return": set()}
         """Event callbacks. Each function in `events["basic_return"]` is called with `(exception,
         exchange, routing_key, message)` when the broker returns a message.
         """
-        self.in_callback = False
+        self._in_callback = False
         """Whether a consumer's callbacks are processing a message."""
         self._window = 0
         self._connection_lifecycle = connection._engine.lifecycle
-        self.lifecycle = ChannelLifecycle(self, connection._engine.lifecycle, confirming=False)
+        self._lifecycle = ChannelLifecycle(self, connection._engine.lifecycle, confirming=False)
         self._queue_waiter = QueueWaiter(
-            connection._engine, self._connection_lifecycle, self.lifecycle
+            connection._engine, self._connection_lifecycle, self._lifecycle
         )
-        self.consumers = self.lifecycle.consumers.active
+        self._consumers = self._lifecycle.consumers.active
         """The channel's consumers by tag. Read-only."""
-        run(self.lifecycle.open(transport))
+        run(self._lifecycle.open(transport))
         if confirm:
             self.confirm_select()
 
@@ -127,41 +127,41 @@ class Channel:
         reconnect, and is truthy again once the channel has been restored.
         """
         is_usable = self.is_open and self._connection_lifecycle.connected
-        return self.client if is_usable else as_unavailable(self.client)
+        return self._client if is_usable else as_unavailable(self._client)
 
     @property
     def channel_id(self) -> int:
         """The channel number on its connection, starting at 1."""
-        return self.current.channel_id
+        return self._transport.channel_id
 
     @property
     def closed(self) -> bool:
         """Whether the channel was closed by the application, or by an error and not
         yet reopened.
         """
-        return self.current.closed
+        return self._transport.closed
 
     @property
-    def confirming(self) -> bool:
+    def _confirming(self) -> bool:
         """Whether the channel is in confirm mode."""
-        return self.lifecycle.confirming
+        return self._lifecycle.confirming
 
     @property
-    def transactional(self) -> bool:
+    def _transactional(self) -> bool:
         """Whether the channel is in transaction mode."""
-        return self.lifecycle.transaction.enabled
+        return self._lifecycle.transaction.enabled
 
     @property
-    def raw(self) -> TransportChannel:
+    def _usable_transport(self) -> TransportChannel:
         """The transport channel, reopened first if an error has closed it."""
-        if self.lifecycle.state is _FAILED:
+        if self._lifecycle.state is _FAILED:
             self._reopen()
-        return self.current
+        return self._transport
 
     # -- `ChannelFacade`
 
     def _open_transport(self, source: ChannelSource) -> ChannelIO:
-        lifecycle = self.lifecycle
+        lifecycle = self._lifecycle
         opened: ChannelIO | None = None
 
         def on_error() -> None:
@@ -172,19 +172,21 @@ class Channel:
         return opened
 
     def _discard_transport(self, channel: ChannelIO) -> None:
-        if self.lifecycle.closed:  # after a `KeyboardInterrupt`, do not block on the broker's reply
+        if (
+            self._lifecycle.closed
+        ):  # after a `KeyboardInterrupt`, do not block on the broker's reply
             with suppress(*TRANSPORT_ERRORS):
                 channel.close()
 
     def _reopen(self) -> None:
         """Reopen the channel if an error has closed it. Raises that error if no call has yet."""
-        lifecycle = self.lifecycle
-        with self.client._engine.lock:
+        lifecycle = self._lifecycle
+        with self._client._engine.lock:
             if lifecycle.state is not _FAILED:
                 return
             with suppress(RecoverableConnectionError):
                 # Any call on a closed channel raises the broker's error once.
-                self.current.call(spec.BasicRecover(requeue=True))
+                self._transport.call(spec.BasicRecover(requeue=True))
             run(lifecycle.reopen(self._connection_lifecycle.open_transport()))
             with ReplyDeadline(None):
                 lifecycle.consumers.notify_dropped()
@@ -198,11 +200,11 @@ class Channel:
         timeout: float | None = None,
     ) -> object:  # fmt: skip
         self._reopen_within(timeout)
-        return self.send(exchange, routing_key, body, record, mandatory, timeout)
+        return self._send(exchange, routing_key, body, record, mandatory, timeout)
 
     def _count_lost_publishes(self) -> int:
-        old, lifecycle = self.current, self.lifecycle
-        if not lifecycle.confirming or self.client.buffer is not None:
+        old, lifecycle = self._transport, self._lifecycle
+        if not lifecycle.confirming or self._client.buffer is not None:
             return 0
         if not (self._window or lifecycle.state is _FAILED):
             return 0  # each publisher was waiting, and has received the connection error
@@ -211,12 +213,12 @@ class Channel:
 
     def _on_state_change(self) -> None:
         """Bind the per-message methods for the current state. No other code assigns them."""
-        lifecycle, state = self.lifecycle, None
+        lifecycle, state = self._lifecycle, None
         while state is not lifecycle.state:  # repeat if another thread has changed it meanwhile
             state = lifecycle.state
-            raw = self.current = cast("TransportChannel", lifecycle.transport)
-            self._window = lifecycle.batch_size or self.client._engine.settings.confirm_window
-            self.send = self._choose_send(state)
+            raw = self._transport = cast("TransportChannel", lifecycle.transport)
+            self._window = lifecycle.batch_size or self._client._engine.settings.confirm_window
+            self._send = self._choose_send(state)
             if state is _FAILED:
                 self.ack = partial(self._reopen_and_call, "ack")
                 self.nack = partial(self._reopen_and_call, "nack")
@@ -229,15 +231,15 @@ class Channel:
     def _choose_send(
         self, state: ChannelState
     ) -> Callable[[str, str, bytes, Any, bool, float | None], object]:
-        buffer = self.client.buffer
-        if buffer is not None and not self.transactional:
+        buffer = self._client.buffer
+        if buffer is not None and not self._transactional:
             return partial(buffer.send, self, self._connection_lifecycle)
         if state is _FAILED:
             return self._reopen_and_send
-        if self.transactional:
+        if self._transactional:
             return self._send_in_transaction
-        if not self.confirming:
-            return self.current.publish
+        if not self._confirming:
+            return self._transport.publish
         return self._send_windowed if self._window else self._send_confirmed
 
     def _reopen_and_call(self, name: str, *args: Any, **named: Any) -> Any:
@@ -245,7 +247,7 @@ class Channel:
         return getattr(self, name)(*args, **named)
 
     def _on_queue_gone(self, consumer_tag: str) -> None:
-        self.client.declared_entities.clear()
+        self._client.declared_entities.clear()
 
     def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
         """Do nothing: in the blocking client, consumers restart with their channel."""
@@ -260,7 +262,7 @@ class Channel:
         Returns:
             The new producer.
         """
-        return self.client.Producer(self, *args, **kwargs)
+        return self._client.Producer(self, *args, **kwargs)
 
     def Consumer(self, queues: Any = None, *args: Any, **kwargs: Any) -> Consumer:  # noqa: N802 -- Kombu's name
         """Create a consumer on this channel.
@@ -273,16 +275,16 @@ class Channel:
         Returns:
             The new consumer, not yet started.
         """
-        return self.client.Consumer(queues, self, *args, **kwargs)
+        return self._client.Consumer(queues, self, *args, **kwargs)
 
     # -- declaring
 
     def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method, and record it so that its effect is restored after a reconnect."""
-        reply = self.raw.call(method)
-        self.lifecycle.record(method, reply)
+        reply = self._usable_transport.call(method)
+        self._lifecycle.record(method, reply)
         if isinstance(method, spec.QueueDelete | spec.ExchangeDelete):
-            self.client.declared_entities.clear()
+            self._client.declared_entities.clear()
         return reply
 
     def declare_exchange(  # noqa: PLR0913 -- the fields of exchange.declare
@@ -434,7 +436,7 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
-        purged: spec.QueuePurgeOk = self.raw.call(spec.QueuePurge(name))
+        purged: spec.QueuePurgeOk = self._usable_transport.call(spec.QueuePurge(name))
         return purged.message_count
 
     def delete_queue(self, name: str, if_unused: bool = False, if_empty: bool = False) -> int:
@@ -467,19 +469,19 @@ class Channel:
         """
         self._call(spec.ConfirmSelect())
 
-    def begin_batch(self, size: int) -> None:
-        """Allow `size` unconfirmed publishes, until `lifecycle.end_batch` is called."""
-        if not self._window and self.client.buffer is None:
-            _ = self.raw  # reopening counts the lost publishes
-            self.lifecycle.publishes.forget_lost()
-        self.lifecycle.begin_batch(size)
+    def _begin_batch(self, size: int) -> None:
+        """Allow `size` unconfirmed publishes, until `_lifecycle.end_batch` is called."""
+        if not self._window and self._client.buffer is None:
+            _ = self._usable_transport  # reopening counts the lost publishes
+            self._lifecycle.publishes.forget_lost()
+        self._lifecycle.begin_batch(size)
 
     def _send_in_transaction(self, *message: Any) -> None:
-        raw, transaction = self.current, self.lifecycle.transaction
+        raw, transaction = self._transport, self._lifecycle.transaction
         try:
             raw.publish(*message)
         except BaseException:
-            if raw.lost and not self.client._engine.is_retrying():
+            if raw.lost and not self._client._engine.is_retrying():
                 transaction.discard()
             raise
         transaction.record_publish(raw)
@@ -514,14 +516,14 @@ class Channel:
             MessageReturned: In confirm mode, a mandatory message was unroutable and
                 `events["basic_return"]` has no callback.
         """
-        if self.lifecycle.state is _FAILED:
+        if self._lifecycle.state is _FAILED:
             self._reopen_within(timeout)
-        record = self.current.properties(properties or {})
-        self.publish_record(
+        record = self._transport.properties(properties or {})
+        self._publish_record(
             exchange, routing_key, body, record, mandatory, timeout, confirm_timeout
         )
 
-    def publish_record(  # noqa: PLR0913 -- as publish
+    def _publish_record(  # noqa: PLR0913 -- as publish
         self,
         exchange: str,
         routing_key: str,
@@ -531,16 +533,16 @@ class Channel:
         timeout: float | None,
         confirm_timeout: float | None,
     ) -> None:
-        """Publish like `publish`, with a properties record from `raw.properties`."""
-        lifecycle = self.lifecycle
+        """Publish like `publish`, with a properties record from `_transport.properties`."""
+        lifecycle = self._lifecycle
         if lifecycle.state is _FAILED:
             self._reopen_within(timeout)
         if confirm_timeout is None or not lifecycle.confirming:
-            self.send(exchange, routing_key, body, record, mandatory, timeout)
+            self._send(exchange, routing_key, body, record, mandatory, timeout)
             return
-        if self.client.capabilities.lease:  # a backend's channel may wait for it in `publish`
+        if self._client.capabilities.lease:  # a backend's channel may wait for it in `publish`
             timeout = min(timeout or confirm_timeout, confirm_timeout)
-        elif confirm_timeout and (socket := as_socket_channel(self.current)) is not None:
+        elif confirm_timeout and (socket := as_socket_channel(self._transport)) is not None:
             socket.wait_while_blocked(timeout, record)  # `confirm_timeout` applies only after this
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         self._send_confirmed(
@@ -558,9 +560,9 @@ class Channel:
         confirm_timeout: float | None = None,
     ) -> None:
         """Publish a message and wait for its confirm."""
-        raw, publishes = self.current, self.lifecycle.publishes
+        raw, publishes = self._transport, self._lifecycle.publishes
         expected = returned = acked = None
-        if mandatory and not self.has_return_callbacks:
+        if mandatory and not self._has_return_callbacks:
             if not self._window:  # their publishers have already received an error
                 publishes.unawaited_returns.clear()
             expected = publishes.expect_return(exchange, routing_key, body_bytes(body), record)
@@ -595,9 +597,9 @@ class Channel:
 
         An error from that wait may refer to an earlier message. This one has been published.
         """
-        raw = self.current
+        raw = self._transport
         if mandatory:
-            self.lifecycle.publishes.expect_unawaited_return()
+            self._lifecycle.publishes.expect_unawaited_return()
         raw.publish(exchange, routing_key, body, record, mandatory, timeout)
         if raw.unconfirmed >= self._window:
             if timeout is not None and (socket := as_socket_channel(raw)):
@@ -618,13 +620,13 @@ class Channel:
             RecoverableConnectionError: An error closed the channel before all confirms arrived.
             TimeoutError: The timeout expired first.
         """
-        if self.client.buffer is not None:
-            flush = partial(self.client.buffer.flush, timeout)
-            self.client._engine.call_in_scope(flush, lifecycle=self._connection_lifecycle)
+        if self._client.buffer is not None:
+            flush = partial(self._client.buffer.flush, timeout)
+            self._client._engine.call_in_scope(flush, lifecycle=self._connection_lifecycle)
             return
-        if self.lifecycle.state is _FAILED:
+        if self._lifecycle.state is _FAILED:
             self._reopen_within(timeout)
-        raw, publishes = self.current, self.lifecycle.publishes
+        raw, publishes = self._transport, self._lifecycle.publishes
         publishes.raise_if_lost()
         nacked = raw.wait_for_confirms(outstanding, timeout)
         if nacked:
@@ -634,20 +636,20 @@ class Channel:
             raise returned_error(returned)
 
     def _on_returned(self, returned: Returned) -> None:
-        publishes = self.lifecycle.publishes
-        if self.has_return_callbacks or not self.confirming:
-            error = self.dispatch_return(returned)
+        publishes = self._lifecycle.publishes
+        if self._has_return_callbacks or not self._confirming:
+            error = self._dispatch_return(returned)
             if error is not None:
                 raise error
         elif not publishes.record_return(returned):
             publishes.unawaited_returns.append(returned)
 
     @property
-    def has_return_callbacks(self) -> bool:
+    def _has_return_callbacks(self) -> bool:
         """Whether the application handles returned messages with a callback."""
         return bool(self.events["basic_return"])
 
-    def dispatch_return(self, returned: Returned) -> MessageReturned | None:
+    def _dispatch_return(self, returned: Returned) -> MessageReturned | None:
         """Pass a returned message to the callbacks, or return its error if there are none."""
         error = returned_error(returned)
         callbacks = tuple(self.events["basic_return"])
@@ -670,11 +672,13 @@ class Channel:
             PreconditionFailed: An error closed the channel after some of the publishes. The
                 transaction is rolled back.
         """
-        run(self.lifecycle.transaction.end(lambda call: call(self.raw), commit=True))
+        run(self._lifecycle.transaction.end(lambda call: call(self._usable_transport), commit=True))
 
     def tx_rollback(self) -> None:
         """Discard the publishes and acknowledgements of the current transaction (`tx.rollback`)."""
-        run(self.lifecycle.transaction.end(lambda call: call(self.raw), commit=False))
+        run(
+            self._lifecycle.transaction.end(lambda call: call(self._usable_transport), commit=False)
+        )
 
     # -- consuming
 
@@ -695,7 +699,7 @@ class Channel:
         Args:
             requeue: Must be true. RabbitMQ closes the connection otherwise.
         """
-        self.raw.call(spec.BasicRecover(requeue))
+        self._usable_transport.call(spec.BasicRecover(requeue))
 
     def consume(  # noqa: PLR0913 -- the fields of basic.consume
         self,
@@ -725,9 +729,9 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
-        consumer = self.lifecycle.new_consumer(queue, callback, no_ack, exclusive, arguments)
-        tag = cast("str", consumer.start(self.raw, tag))
-        self.lifecycle.consumers.add(tag, consumer, on_cancel)
+        consumer = self._lifecycle.new_consumer(queue, callback, no_ack, exclusive, arguments)
+        tag = cast("str", consumer.start(self._usable_transport, tag))
+        self._lifecycle.consumers.add(tag, consumer, on_cancel)
         return tag
 
     def cancel(self, tag: str) -> None:
@@ -740,21 +744,21 @@ class Channel:
         Args:
             tag: The consumer tag. An unknown tag is ignored.
         """
-        self.stop_consumer(tag, dispatch=not self.in_callback)
+        self._stop_consumer(tag, dispatch=not self._in_callback)
 
-    def stop_consumer(
+    def _stop_consumer(
         self, tag: str, buffer: DeliveryBuffer[Any] | None = None, *, dispatch: bool = False
     ) -> None:
         """Cancel a consumer, and requeue its prefetched messages and those in `buffer` in order.
 
         With `dispatch`, or in auto-ack mode, the callback receives the prefetched messages instead.
         """
-        run(self.lifecycle.cancel(tag, buffer, dispatch))
+        run(self._lifecycle.cancel(tag, buffer, dispatch))
 
-    def stop_consumers(self) -> None:
+    def _stop_consumers(self) -> None:
         """Stop all consumers, so that another user of a pool can have the channel."""
-        for tag in [*self.lifecycle.consumers.missing, *self.consumers]:
-            self.stop_consumer(tag)
+        for tag in [*self._lifecycle.consumers.missing, *self._consumers]:
+            self._stop_consumer(tag)
 
     def get(self, queue: str, no_ack: bool = False) -> Message | None:
         """Fetch one message from a queue without waiting for one to arrive (`basic.get`).
@@ -769,14 +773,14 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
-        if self.lifecycle.state is _FAILED:
+        if self._lifecycle.state is _FAILED:
             self._reopen()
-        fetched = self.current.get(queue, no_ack)
+        fetched = self._transport.get(queue, no_ack)
         if fetched is None:
             return None
         build = SettledMessage if no_ack else ReceivedMessage
         message = build(fetched.delivery, self)
-        message.left = fetched.message_count
+        message._left = fetched.message_count
         return message
 
     # -- The names used by Kombu and py-amqp. The defaults are py-amqp's too, so declared entities
@@ -785,14 +789,14 @@ class Channel:
     @property
     def cancel_callbacks(self) -> dict[str, Callable[[str], object]]:
         """The consumers' `on_cancel` callbacks, by consumer tag."""
-        return self.lifecycle.consumers.cancel_callbacks
+        return self._lifecycle.consumers.cancel_callbacks
 
     @property
     def is_open(self) -> bool:
         """Whether the channel is usable. Also true if an error closed it and it will
         be reopened.
         """
-        return self.lifecycle.state is _FAILED or not self.current.closed
+        return self._lifecycle.state is _FAILED or not self._transport.closed
 
     def exchange_declare(  # noqa: PLR0913 -- its fields in AMQP
         self, exchange: str, type: str = "direct", passive: bool = False,  # noqa: A002 -- AMQP's
@@ -1131,15 +1135,15 @@ class Channel:
 
     def release(self) -> None:
         """Return the channel to its pool, or close it if it has no pool."""
-        if self.pool is None:
+        if self._pool is None:
             self.close()
         else:
-            self.pool.release(self)
+            self._pool.release(self)
 
     def close(self) -> None:
         """Close the channel and requeue its unacked messages. Closing it again has no effect."""
-        self.lifecycle.close()
-        self.current.close()
+        self._lifecycle.close()
+        self._transport.close()
 
     def __enter__(self) -> Self:
         return self
@@ -1149,7 +1153,7 @@ class Channel:
         self.release()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.channel_id} of {self.client!r}>"
+        return f"<{type(self).__name__} {self.channel_id} of {self._client!r}>"
 
 
 def _contents(message: Any) -> tuple[bytes, dict[str, Any]]:

@@ -161,7 +161,7 @@ def maybe_declare(
         return False  # Checked first to avoid the copy that `bind` makes.
     bound = entity.bind(entity.channel if channel is None else channel)
     if retry:
-        engine, policy = bound.channel.client._engine, RetryPolicy.of(retry_policy)
+        engine, policy = bound.channel._client._engine, RetryPolicy.of(retry_policy)
         declared: bool = engine.call_by_policy(bound, partial(_declare_once, bound), policy)
     else:
         declared = _declare_once(bound)
@@ -176,12 +176,12 @@ def _declare_once(entity: Exchange | Queue) -> bool:
     entity.declare(channel=channel)
     if entity.can_cache_declaration:
         # Hash again: the broker may have just generated the name.
-        channel.client.declared_entities.add(hash(entity))
+        channel._client.declared_entities.add(hash(entity))
     return True
 
 
 def _is_declared(entity: Exchange | Queue, channel: Channel) -> bool:
-    known = channel.client.declared_entities
+    known = channel._client.declared_entities
     return hash(entity) in known and bool(entity.name) and entity.can_cache_declaration
 
 
@@ -249,7 +249,7 @@ def drain_consumer(
         with ReplyDeadline(timeout):
             consumer._start_prefetching(max_messages=limit)
         for _ in eventloop(
-            consumer.channel.client, limit=limit, timeout=timeout, ignore_timeouts=True
+            consumer.channel._client, limit=limit, timeout=timeout, ignore_timeouts=True
         ):
             while buffer:
                 prefetched = buffer.popleft()

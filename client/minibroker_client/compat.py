@@ -77,7 +77,7 @@ class _CarrotConsumer(consumers.Consumer):
         """Start consuming and yield after each event, at most `limit` times if a limit is given."""
         self.consume(no_ack)
         for _ in range(limit) if limit else count():
-            self.backend.client.drain_events()
+            self.backend._client.drain_events()
             yield
 
     def discard_all(self) -> int:

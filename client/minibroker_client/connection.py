@@ -113,7 +113,7 @@ class Connection:
         ```
     """
 
-    pool: ConnectionPool | None = None
+    _pool: ConnectionPool | None = None
     """The pool that the connection is released to."""
     failover_strategies = FAILOVER_STRATEGIES
 
@@ -137,7 +137,7 @@ class Connection:
     monotonic: Callable[[], float] = staticmethod(monotonic)
     """The function that returns the monotonic time in seconds. Tests can replace it."""
 
-    transport_of: Callable[[str], Transport] = staticmethod(get_transport)
+    _transport_of: Callable[[str], Transport] = staticmethod(get_transport)
     """The function that returns the transport for a URL scheme."""
 
     hostname = Parameter["str | None"]()
@@ -173,13 +173,13 @@ class Connection:
             None, userid, password, virtual_host or "/", port, ssl, transport, connect_timeout,
             heartbeat, broker,
         )  # fmt: skip
-        self.base = base = base.with_options(transport_options or {})
+        self._base = base = base.with_options(transport_options or {})
         """The defaults for the parts that a URL omits."""
         first = base.with_url(urls[0]) if urls else base
         if self._copied_query:
             first = replace(first, query=self._copied_query)
         self.parameters = self._first = first
-        self.scheme = _scheme(urls[0]) if urls else None
+        self._scheme = _scheme(urls[0]) if urls else None
         """The scheme of the current URL, as it was written."""
         self.alt = [*(urls if len(urls) > 1 else ()), *(alternates or ())]
         places = [self.parameters, *(base.with_url(each) for each in self.alt)]
@@ -200,7 +200,7 @@ class Connection:
 
     def _transport_for(self, parameters: Parameters) -> Transport:
         if not parameters.is_shared_directory:
-            return self.transport_of(parameters.transport)
+            return self._transport_of(parameters.transport)
         from .transport import shared_directory  # noqa: PLC0415 -- like every transport
 
         return shared_directory.transport
@@ -213,10 +213,10 @@ class Connection:
                 raise ValueError(f"unknown failover strategy {strategy!r} (available: {known})")
             strategy = FAILOVER_STRATEGIES[strategy]
         for place in places:
-            self.transport_of(place.transport)  # fails now, not at the failover
+            self._transport_of(place.transport)  # fails now, not at the failover
         urls = strategy(self.alt)
         first = next(urls)
-        in_use = self.base.with_url(first).identity() == self.parameters.identity()
+        in_use = self._base.with_url(first).identity() == self.parameters.identity()
         return urls if in_use else chain((first,), urls)
 
     @property
@@ -451,7 +451,7 @@ class Connection:
             return
         end = None if timeout is None else monotonic() + timeout
         for channel in self._engine.open_channels():
-            if channel.confirming:
+            if channel._confirming:
                 channel.wait_for_confirms(0, timeout)
                 timeout = None if end is None else max(0.0, end - monotonic())
 
@@ -484,14 +484,14 @@ class Connection:
         Raises:
             ValueError: The URL is invalid, or no transport supports its scheme.
         """
-        known = self.base if is_url(conn_str) else self._first  # completes a bare host name
+        known = self._base if is_url(conn_str) else self._first  # completes a bare host name
         parameters = known.with_url(conn_str)
         transport = self._transport_for(parameters)  # an error changes nothing
         if conn_str not in self.alt:
             check_url(self.transport_options, parameters)
         self._engine.drop()
         self.parameters, self._transport = parameters, transport
-        self.scheme = _scheme(conn_str) or self.scheme
+        self._scheme = _scheme(conn_str) or self._scheme
 
     @property
     def client(self) -> Self:
@@ -632,7 +632,7 @@ class Connection:
     @property
     def transport_cls(self) -> str:
         """The URL scheme as it was written, for example `pyamqp` rather than `amqp`."""
-        return self.scheme or self.parameters.transport
+        return self._scheme or self.parameters.transport
 
     def get_transport_cls(self) -> type[KombuTransport]:
         """Return the class of the `transport` attribute."""
@@ -715,7 +715,7 @@ class Connection:
 
     def _overridden(self) -> dict[str, Any]:
         """Return the arguments and options that the current URL overrides."""
-        base = {name: getattr(self.base, name) for name in (*URL_PARTS, *QUERY_PARTS)}
+        base = {name: getattr(self._base, name) for name in (*URL_PARTS, *QUERY_PARTS)}
         return {name: said for name, said in base.items() if said != getattr(self.parameters, name)}
 
     # -- transport and broker information
@@ -959,10 +959,10 @@ class Connection:
 
     def release(self) -> None:
         """Return the connection to its pool, or close it if it has no pool."""
-        if self.pool is None:
+        if self._pool is None:
             self._close()
         else:
-            self.pool.release(self)
+            self._pool.release(self)
 
     def close(self) -> None:
         """Close the connection, or return it to its pool if it has one. Equivalent to `release`.
@@ -977,8 +977,8 @@ class Connection:
 
         This has no effect on a connection without a pool.
         """
-        if self.pool is not None:
-            self.pool.replace(self)
+        if self._pool is not None:
+            self._pool.replace(self)
 
     def __enter__(self) -> Self:
         return self
@@ -1017,7 +1017,7 @@ def _unpickled(
     connection = Connection.__new__(Connection)
     connection._copied_query = query
     Connection.__init__(connection, **settings)
-    connection.base = replace(connection.base, **base or {})
+    connection._base = replace(connection._base, **base or {})
     connection.parameters = connection._first = replace(
         connection.parameters, **{name: settings[name] for name in base or ()}
     )

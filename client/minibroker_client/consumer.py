@@ -132,7 +132,7 @@ class Consumer:
     @property
     def connection(self) -> Connection | None:
         """The connection of the consumer's channel, or `None` if it has no channel."""
-        return None if self._channel is None else self._channel.client
+        return None if self._channel is None else self._channel._client
 
     @property
     def queues(self) -> list[Queue]:
@@ -171,7 +171,7 @@ class Consumer:
         channel = self._channel
         for tag, _ in self._active.values():  # An explicit loop takes a third of the time of all().
             if channel is None or not (
-                tag in channel.consumers or tag in channel.lifecycle.consumers
+                tag in channel._consumers or tag in channel._lifecycle.consumers
             ):
                 return False
         return bool(self._active)
@@ -239,7 +239,7 @@ class Consumer:
         """
         channel = self.channel
         self._ack_on_read_tags &= {tag for tag, _ in self._active.values()}
-        if not channel.lifecycle.prefetch and any(
+        if not channel._lifecycle.prefetch and any(
             has_delivery_limit(each.queue_arguments) for each in self.queues
         ):
             channel.qos(min(max_messages or QUORUM_PREFETCH, QUORUM_PREFETCH))
@@ -247,7 +247,7 @@ class Consumer:
                 self._start_prefetching(no_ack)
             finally:
                 channel.qos(0)
-                channel.lifecycle.clear_prefetch()
+                channel._lifecycle.clear_prefetch()
             return
         no_ack = self.no_ack if no_ack is None else no_ack
         for queue in self._queues.values():
@@ -256,7 +256,7 @@ class Consumer:
             auto_ack = queue.no_ack if no_ack is None else no_ack
             ends_with_consumer = queue.exclusive or queue.auto_delete
             if auto_ack and should_ack_on_read(
-                queue.name, ends_with_consumer, channel.transactional
+                queue.name, ends_with_consumer, channel._transactional
             ):
                 self._consume_with_ack_on_read(queue)
             else:
@@ -293,12 +293,12 @@ class Consumer:
         def receive(delivery: Delivery) -> None:
             nonlocal content_type, encoding, accept, changes, read
             message = build(delivery, channel, self.accept)
-            before, channel.in_callback = channel.in_callback, True
+            before, channel._in_callback = channel._in_callback, True
             try:
                 on_message, payload, carried = self.on_message, None, delivery.message
                 try:
                     if on_message is None:
-                        properties, rules = carried.properties, registry.changes
+                        properties, rules = carried.properties, registry._changes
                         if (
                             properties.content_type == content_type
                             and properties.content_encoding == encoding
@@ -317,7 +317,7 @@ class Consumer:
                                 properties.content_encoding,
                             )
                             accept, changes = copy(message.accept), rules
-                            read = registry.reader(content_type, encoding)
+                            read = registry._reader(content_type, encoding)
                     elif message._decompression_failed():
                         message._reraise_error()
                 except Exception as error:  # noqa: BLE001 -- reported or re-raised below
@@ -328,7 +328,7 @@ class Consumer:
                 else:
                     on_message(message)
             finally:
-                channel.in_callback = before
+                channel._in_callback = before
 
         return receive
 
@@ -382,7 +382,7 @@ class Consumer:
             self.on_message or self.callbacks or type(self).receive is not Consumer.receive
         )
         return bool(has_handler) and not (
-            self._failed or self._channel is None or self._channel.in_callback
+            self._failed or self._channel is None or self._channel._in_callback
         )
 
     def _stop_consuming(
@@ -390,7 +390,7 @@ class Consumer:
     ) -> None:
         """Cancel the subscriptions to the named queues, or to all queues.
 
-        See `Channel.stop_consumer` for `dispatch`. If several cancels fail, the first error is
+        See `Channel._stop_consumer` for `dispatch`. If several cancels fail, the first error is
         raised after all have been attempted.
         """
         failed: BaseException | None = None
@@ -399,10 +399,10 @@ class Consumer:
             if not tag:
                 continue
             try:
-                self.channel.stop_consumer(tag, self._buffer, dispatch=dispatch and failed is None)
+                self.channel._stop_consumer(tag, self._buffer, dispatch=dispatch and failed is None)
             except BaseException as error:  # noqa: BLE001 -- raised below
                 failed = failed or error
-                if tag in self.channel.consumers:  # The cancel failed; allow another attempt.
+                if tag in self.channel._consumers:  # The cancel failed; allow another attempt.
                     self._active[name] = tag, no_ack
         if failed is not None:
             raise failed
@@ -417,7 +417,7 @@ class Consumer:
             `True` if the subscription is active.
         """
         active = self._active.get(queue if isinstance(queue, str) else queue.name)
-        return active is not None and active[0] in self.channel.lifecycle.consumers
+        return active is not None and active[0] in self.channel._lifecycle.consumers
 
     def purge(self) -> int:
         """Remove all ready messages from the consumer's queues and return the number removed."""

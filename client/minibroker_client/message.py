@@ -364,7 +364,7 @@ class ReceivedMessage(Message):
 
     content_encoding: Any = Lazy[Any]("_fill_content_encoding")
     content_type: Any = Lazy[Any]("_fill_content_type")
-    left: int | None = None
+    _left: int | None = None
     """The number of ready messages left in the queue. Set only on messages fetched with `get`."""
 
     def __init__(
@@ -443,8 +443,8 @@ class ReceivedMessage(Message):
             "exchange": published.exchange,
             "routing_key": published.routing_key,
         }
-        if self.left is not None:
-            info["message_count"] = self.left
+        if self._left is not None:
+            info["message_count"] = self._left
         else:  # `SimpleQueue.get` has no consumer when it fetches a ready message
             info["consumer_tag"] = "" if consumer is None else consumer.tag
         self.delivery_info = info

@@ -260,7 +260,7 @@ class Producer:
         record = self._property_cache.get(kind) or self._cache_record(kind)
         if own is not None:
             record = with_message_properties(record, own) or self._record(kind, own)
-        channel.send(name, key, body, record, mandatory, timeout)
+        channel._send(name, key, body, record, mandatory, timeout)
 
     def batch(self, max_size: int = DEFAULT_BATCH_SIZE) -> Batch:
         """Create a context manager in which `publish` does not wait for each confirm.
@@ -338,7 +338,7 @@ class Producer:
         mode, reply_to = values["delivery_mode"], values["reply_to"]
         values["delivery_mode"] = maybe_delivery_mode(mode or self._exchange.delivery_mode)
         values["reply_to"] = getattr(reply_to, "name", reply_to)
-        return self.channel.raw.properties(values)
+        return self.channel._usable_transport.properties(values)
 
     def _encode(
         self,
@@ -395,8 +395,8 @@ class Producer:
         else:
             with ReplyDeadline(request.timeout):
                 channel, record = self._declare_for(request)
-            timeout = channel.client._engine.time_left()
-        channel.publish_record(
+            timeout = channel._client._engine.time_left()
+        channel._publish_record(
             request.exchange, request.routing_key, request.body, record, request.mandatory, timeout,
             request.confirm_timeout,
         )  # fmt: skip
@@ -421,7 +421,7 @@ class Producer:
         With a publish buffer, a lost connection does not fail the declarations. The client
         reconnects, or records them for the next connection.
         """
-        connection = channel.client
+        connection = channel._client
         for losses in count():
             try:
                 for entity in needed:
@@ -473,7 +473,7 @@ class Producer:
     def connection(self) -> Connection | None:
         """The producer's connection, or `None` if it has none."""
         if self.__connection__ is None and self._channel is not None:
-            return self.channel.client
+            return self.channel._client
         return self.__connection__
 
     def revive(self, channel: Channel | Connection) -> None:
@@ -577,7 +577,7 @@ class Batch:
 
     def __enter__(self) -> Self:
         channel = self.producer.channel
-        channel.begin_batch(self.max_size)
+        channel._begin_batch(self.max_size)
         self._channels.append(channel)
         return self
 
@@ -587,7 +587,7 @@ class Batch:
             if exc_type is None:
                 self.flush()
         finally:
-            self._channels.pop().lifecycle.end_batch(self.max_size)
+            self._channels.pop()._lifecycle.end_batch(self.max_size)
 
     def flush(self) -> None:
         """Block until all published messages are confirmed.
@@ -600,5 +600,5 @@ class Batch:
             MessageReturned: A mandatory message was unroutable and no callback handled it.
         """
         channel = self.producer.channel
-        if channel.confirming or channel.client.buffer is not None:
+        if channel._confirming or channel._client.buffer is not None:
             channel.wait_for_confirms()

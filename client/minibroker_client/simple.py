@@ -71,17 +71,17 @@ class SimpleBase:
         self.buffer = consumer._buffer
         """Prefetched messages that `get` has not yet returned."""
         self._consuming = False
-        self._in_process = self.channel.client.parameters.transport in PULLING_SCHEMES and (
-            not self.channel.client.parameters.is_shared_directory
+        self._in_process = self.channel._client.parameters.transport in PULLING_SCHEMES and (
+            not self.channel._client.parameters.is_shared_directory
         )
-        if can_pull(self.queue, self.channel.client.parameters.transport):
+        if can_pull(self.queue, self.channel._client.parameters.transport):
             self._puller = Puller(consumer, self.queue, self._in_process)
         me = ref(self)
 
         def receive(_: Any, message: Any) -> None:
             simple = me()
             if simple is not None:
-                buffer, raw = simple.buffer, simple.channel.current
+                buffer, raw = simple.buffer, simple.channel._transport
                 if raw is not buffer.source:
                     buffer.discard_stale(raw)
                 buffer.append(message)
@@ -127,7 +127,7 @@ class SimpleBase:
         if not block:
             return self.get_nowait()
         if self.buffer:
-            self.buffer.discard_stale(self.channel.current)
+            self.buffer.discard_stale(self.channel._transport)
         if not (self._consuming or self.buffer):
             if self._puller is not None:
                 pulled = self._puller.pull(self.no_ack, timeout)
@@ -169,7 +169,7 @@ class SimpleBase:
                 # was deleted and not declared again.
                 timeout = self._start_consuming(timeout)
             try:
-                self.channel.client.drain_events(timeout)
+                self.channel._client.drain_events(timeout)
             except TimeoutError:
                 raise Empty from None
             if not buffer and end is not None:
@@ -185,7 +185,7 @@ class SimpleBase:
         Raises:
             queue.Empty: The queue is empty.
         """
-        self.buffer.discard_stale(self.channel.current)
+        self.buffer.discard_stale(self.channel._transport)
         if self.buffer:
             return self.consumer._hand_out(self.buffer.popleft())
         message = self.queue.get(no_ack=self.no_ack, accept=self.consumer.accept)

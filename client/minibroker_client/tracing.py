@@ -64,7 +64,7 @@ def _start_span(kind: str, delivery: Delivery, channel: Channel | AsyncChannel) 
     message = delivery.message
     properties = message.properties
     consumer = delivery.consumer
-    started = None if consumer is None else channel.lifecycle.consumers.active.get(consumer.tag)
+    started = None if consumer is None else channel._lifecycle.consumers.active.get(consumer.tag)
     queue = "" if started is None else started.queue
     attributes = _attributes(kind, message.exchange, message.routing_key, queue)
     attributes["messaging.message.body.size"] = len(message.body)

@@ -57,8 +57,8 @@ class Watcher:
         except BaseException:
             self._wakeup.close()
             raise
-        self._lifecycle.watcher = self
-        forks.on_fork(self)
+        self._lifecycle.set_watcher(self)
+        forks.on_fork(self._forked)
         self._wake()  # events may be pending already
 
     def fileno(self) -> int:
@@ -116,10 +116,11 @@ class Watcher:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def forked(self, parent: int) -> None:
+    def _forked(self, parent: int) -> None:
         """Stop watching in a forked child, which has none of the watcher's threads."""
         self._stopped = True
-        self._source = self._redialler = self._lifecycle.watcher = None
+        self._source = self._redialler = None
+        self._lifecycle.set_watcher(None)
 
     # -- Called by the connection, from any thread
 
@@ -132,7 +133,7 @@ class Watcher:
         if self._stopped:
             return
         self._stopped = True
-        self._lifecycle.watcher = None
+        self._lifecycle.set_watcher(None)
         self._detach()
         if isinstance(self._wakeup, CallbackWakeup):
             self._wakeup.close()

@@ -292,7 +292,7 @@ class Broker:
         with self._lock:
             host, access = self._admit(vhost, user)
             connection = LocalConnection(host, self._lock, user, access)
-            connection.broker_ref = self
+            connection._broker_ref = self
             self._register(connection)
             return connection
 
@@ -301,7 +301,7 @@ class Broker:
         return self._model.admit(vhost, user, client_id)
 
     def _register(self, connection: Connection) -> None:
-        connection.may_impersonate = self.users.may_impersonate(connection.user)
+        connection._may_impersonate = self.users.may_impersonate(connection.user)
         connection.vhost.connections.add(connection)
 
     def connections(self, vhost: str | None = None) -> list[Connection]:
@@ -320,7 +320,7 @@ class Broker:
         """
         with self._lock:
             hosts = self.vhosts.values() if vhost is None else (self._model.vhost(vhost),)
-            found = [each for host in hosts for each in host.connections if each.listed]
+            found = [each for host in hosts for each in host.connections if each._listed]
         return sorted(found, key=lambda each: each.number)
 
     def close_connection(self, name: str, reason: str = "closed by an administrator") -> None:
@@ -334,7 +334,7 @@ class Broker:
         Raises:
             KeyError: There is no such connection.
         """
-        found = [each for each in self.connections() if name in {each.address, each.name}]
+        found = [each for each in self.connections() if name in {each._address, each.name}]
         if not found:
             raise KeyError(f"no connection {name!r}")
         self._model.close_connections(found, ConnectionForced(reason))
@@ -523,7 +523,7 @@ class Broker:
                 connection.user, connection.vhost.name, self.profile
             )
             for channel in connection.channels:
-                channel.access_changed()
+                channel._access_changed()
 
     # -- Virtual hosts
 

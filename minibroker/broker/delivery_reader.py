@@ -47,7 +47,7 @@ class DeliveryReader:
         translate_error: Callable[[MiniBrokerError], Exception],
     ) -> None:
         self._connection = connection
-        self._index = connection.delivery_index
+        self._index = connection._delivery_index
         # The test kit's subclass of the deque must see every delivery that is popped.
         self._index.enabled = type(connection.delivery_queue) is deque
         self._handle_event = handle_event
@@ -74,7 +74,7 @@ class DeliveryReader:
         """
         if not self._connection.delivery_queue:
             try:
-                self._connection.wait(timeout)
+                self._connection._wait(timeout)
             except MiniBrokerError as error:
                 raise self._translate_error(error) from error
         return self._with_read_lock(self._take_next)
@@ -116,7 +116,7 @@ class DeliveryReader:
             if not self._has_event():
                 seconds = max(0, min(remaining, POLL_INTERVAL))
                 try:
-                    self._connection.wait_until(
+                    self._connection._wait_until(
                         lambda: self._has_event() or done(), seconds, may_commit=timeout is None
                     )
                 except MiniBrokerError as error:

@@ -37,7 +37,7 @@ class LocalConnection(WaitableConnection):
         access: The user's permissions in the virtual host.
     """
 
-    is_local: ClassVar[bool] = True
+    _is_local: ClassVar[bool] = True
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class LocalConnection(WaitableConnection):
         self._arrived = threading.Condition(lock)
         self._waiting = 0
         self._wake_callbacks: list[Callable[[], None]] = []
-        self.broker_ref: object = None
+        self._broker_ref: object = None
         """A reference that keeps the broker, and therefore its timers, alive as long as the
         connection.
         """
@@ -81,10 +81,10 @@ class LocalConnection(WaitableConnection):
         except IndexError:
             self._commit_pending_confirms()
         with self.vhost.lock:
-            self._wait(timeout)
+            self._wait_for_event(timeout)
             return self.delivery_queue.popleft()
 
-    def wait(self, timeout: float | None = None) -> None:
+    def _wait(self, timeout: float | None = None) -> None:
         """Block until a delivery or event is available, without removing it.
 
         With a timeout, a pending commit is left to the commit thread, because the disk may stall.
@@ -95,9 +95,9 @@ class LocalConnection(WaitableConnection):
         """
         self._commit_pending_confirms(in_this_thread=timeout is None)
         if not self.delivery_queue:
-            self._wait(timeout)
+            self._wait_for_event(timeout)
 
-    def wait_until(
+    def _wait_until(
         self, condition: Callable[[], bool], seconds: float, *, may_commit: bool = True
     ) -> None:
         """Wait for a condition, which is checked whenever a delivery or event arrives.
@@ -118,7 +118,7 @@ class LocalConnection(WaitableConnection):
             if not self._sleep(condition, seconds) and self.closed:
                 raise ConnectionForced("the connection is closed")
 
-    def add_wake_callback(self, callback: Callable[[], None]) -> None:
+    def _add_wake_callback(self, callback: Callable[[], None]) -> None:
         """Register a callback for when an item arrives or the connection closes, to wake an event
         loop.
 
@@ -126,7 +126,7 @@ class LocalConnection(WaitableConnection):
         """
         with self.vhost.lock:
             self._wake_callbacks.append(callback)
-            self.needs_wakeup = True
+            self._needs_wakeup = True
 
     def _wake_owner(self) -> None:
         if self._waiting:
@@ -144,7 +144,7 @@ class LocalConnection(WaitableConnection):
         elif journal.confirms:
             journal.committer.request_commit()
 
-    def _wait(self, timeout: float | None) -> None:
+    def _wait_for_event(self, timeout: float | None) -> None:
         with self.vhost.lock:
             if self._sleep(self.delivery_queue.__len__, inf if timeout is None else timeout):
                 return
@@ -159,7 +159,7 @@ class LocalConnection(WaitableConnection):
         Requires the broker lock.
         """
         self._waiting += 1
-        self.needs_wakeup = True
+        self._needs_wakeup = True
         try:
             while not self._arrived.wait_for(
                 lambda: condition() or self.closed, min(remaining, MAX_WAIT_SLICE)
@@ -169,7 +169,7 @@ class LocalConnection(WaitableConnection):
                     return False
         finally:
             self._waiting -= 1
-            self.needs_wakeup = bool(self._waiting or self._wake_callbacks)
+            self._needs_wakeup = bool(self._waiting or self._wake_callbacks)
         return not self.closed or bool(condition())
 
     def close(self, error: AMQPError | None = None) -> None:
@@ -183,11 +183,11 @@ class LocalConnection(WaitableConnection):
         """
         super().close(error)
         if self.vhost.settlement_backlog:
-            self.run_to_completion(self.vhost.settlement_backlog.step)
+            self._run_to_completion(self.vhost.settlement_backlog.step)
         with self._arrived:
             self._arrived.notify_all()
 
-    def run_to_completion(self, step: Callable[[], bool]) -> None:
+    def _run_to_completion(self, step: Callable[[], bool]) -> None:
         """Call a step function until it returns False, releasing the broker lock periodically."""
         run_in_slices(self.vhost.lock, step)
 

@@ -10,15 +10,7 @@ import os
 import threading
 from collections.abc import Callable
 from types import MethodType
-from typing import Protocol
 from weakref import WeakKeyDictionary
-
-
-class ForkAware(Protocol):
-    """An object that must be notified when a forked child inherits it."""
-
-    def forked(self, parent: int) -> None:
-        """Handle a fork. See `on_fork`."""
 
 
 class _ForkRegistry:
@@ -44,16 +36,14 @@ class _ForkRegistry:
 _registry = _ForkRegistry()
 
 
-def on_fork(listener: Callable[[int], None] | ForkAware) -> None:
+def on_fork(listener: Callable[[int], None]) -> None:
     """Register a bound method to be called once, in a forked child, with the parent's process ID.
 
     Only the thread that forked exists in the child, so any lock may be held by a thread that no
     longer exists. The method's object is held by weak reference, and has at most one listener.
-    Passing a `ForkAware` object registers its `forked` method.
     """
-    method = getattr(listener, "forked", listener)
-    assert isinstance(method, MethodType)
-    _registry.listeners[method.__self__] = method.__func__
+    assert isinstance(listener, MethodType)
+    _registry.listeners[listener.__self__] = listener.__func__
 
 
 def reset_lock_after_fork(lock: threading.RLock) -> None:

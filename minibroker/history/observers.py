@@ -134,10 +134,10 @@ class HistoryObserver(Observer):
         """Start a run if every publish to `queues` is certain to create exactly one entry."""
         if len(queues) != 1 or queues[0].settings.overflow != "drop-head":
             return False
-        if not (channel.fast_path and self.may_start_run(queues[0])):
+        if not (channel._fast_path and self.may_start_run(queues[0])):
             return False
         Run(cast("HistoryQueueObserver", queues[0].observer), (channel, source))
-        channel.unreported_route = queues
+        channel._unreported_route = queues
         return True
 
     def on_return(self, message: Message) -> None:
@@ -161,17 +161,17 @@ class HistoryObserver(Observer):
 
 def _source_of(channel: Channel) -> Source:
     connection = channel.connection
-    served = connection.server_connection
+    served = connection._server_connection
     client = served and served.client_properties.get("connection_name")
-    local = "in process" if connection.listed or connection.name else "HTTP API"
+    local = "in process" if connection._listed or connection.name else "HTTP API"
     publisher = Publisher(
-        connection.address,
+        connection._address,
         client if isinstance(client, str) else "",
         connection.user,
         local if served is None else served.protocol,
         channel.number,
     )
-    expects_confirm = channel.confirm_mode or channel.transaction is not None
+    expects_confirm = channel._confirm_mode or channel._transaction is not None
     return Source(channel.vhost.name, publisher, describe_channel(channel), expects_confirm)
 
 

@@ -70,7 +70,7 @@ class Run:
         self._parent.min_streak = 2 if was_long else MIN_STREAK
         if self._publisher is not None:
             channel, source = self._publisher
-            channel.unreported_route = None
+            channel._unreported_route = None
             for start in range(0, len(self._entered), BULK_SIZE):
                 self._record_publishes(self._entered[start : start + BULK_SIZE], source)
         are_new = self._delivered == self._entered

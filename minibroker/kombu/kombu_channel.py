@@ -144,7 +144,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
         connection.check_process()
         with self.inner.lock:  # no other thread may handle the confirm before it is registered
             inner, outstanding = self.inner, self._outstanding
-            if not inner.confirm_mode:
+            if not inner._confirm_mode:
                 self.confirm_select()
             timeout = confirm_timeout or timeout
             tag = self.call(spec.BasicPublish, inner.publish, *message, timeout, immediate)
@@ -297,7 +297,7 @@ class Channel(base.StdChannel):  # type: ignore[misc]  # Kombu has no type hints
             return
         self.call(spec.BasicCancel, self.inner.cancel, consumer_tag)
         with self.inner.lock:
-            prefetched = deque(connection.inner.take_pending(self.inner, consumer_tag))
+            prefetched = deque(connection.inner._take_pending(self.inner, consumer_tag))
         try:
             while prefetched:
                 self._delivered(prefetched.popleft())

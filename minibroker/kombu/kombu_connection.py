@@ -54,7 +54,7 @@ class Connection:
         self.reader = DeliveryReader(inner, self._dispatch, lambda _: self.close_error())
         self._pipe: WakeupPipe | None = None
         self._close_reported = False
-        inner.add_wake_callback(self._wake_hub)
+        inner._add_wake_callback(self._wake_hub)
 
     @property
     def connected(self) -> bool:
@@ -83,7 +83,7 @@ class Connection:
     def close_error(self) -> Any:
         """Return the error to raise for a wait that was interrupted by the connection closing."""
         self._close_reported = True
-        return as_amqp_error(self.inner.close_reason())
+        return as_amqp_error(self.inner._close_reason())
 
     def fail(self) -> None:
         """Close the connection for a connection-level error that the caller is about to raise."""
@@ -132,8 +132,8 @@ class Connection:
     def pop_channel_error(self, channel: Inner) -> AMQPError | None:
         """Remove and return the error that closed a channel, if its event is still queued."""
         with self.inner.vhost.lock:
-            if self.inner.delivery_index.holds(None):  # replace the placeholders by their items
-                self.inner.delivery_queue.extend(self.inner.take_all())
+            if self.inner._delivery_index.holds(None):  # replace the placeholders by their items
+                self.inner.delivery_queue.extend(self.inner._take_all())
             for item in list(self.inner.delivery_queue):
                 if isinstance(item, ChannelClosed) and item.channel is channel:
                     with suppress(ValueError):  # a draining thread took it first

@@ -76,7 +76,7 @@ def unacked_by_queue(channel: Channel) -> UnackedByQueue:
     """Return a sample of a channel's unacked messages, grouped by queue."""
     found: UnackedByQueue = defaultdict(list)
     for entry in islice(
-        channel.unacked.values(), SAMPLE_SIZE if len(channel.consumers) == 1 else None
+        channel._unacked.values(), SAMPLE_SIZE if len(channel.consumers) == 1 else None
     ):
         if len(found[entry.queue]) < SAMPLE_SIZE:
             found[entry.queue].append(entry.queue.original_message(entry))

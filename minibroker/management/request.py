@@ -124,7 +124,7 @@ class ApiRequest:
         if not self._has_access(vhost):
             raise not_authorised(NO_ACCESS)
         with self.broker.connect(vhost.name, self.login.name) as connection:
-            connection.listed = False
+            connection._listed = False
             yield connection.channel()
 
     def _has_access(self, vhost: VHost) -> bool:

@@ -73,7 +73,7 @@ def resend(request: ApiRequest, message: Message, target: Row | None = None) -> 
     with request.channel() as channel:
         connection = channel.connection
         connection.access.check("write", "exchange", exchange)
-        if properties.user_id not in {None, connection.user} and not connection.may_impersonate:
+        if properties.user_id not in {None, connection.user} and not connection._may_impersonate:
             raise bad_request(
                 f"the message has the user_id {properties.user_id!r}, which user "
                 f"{connection.user!r} may not publish: remove or change the user_id property"

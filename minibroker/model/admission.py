@@ -63,7 +63,7 @@ def wait_until_admitted(
         PublisherRefused: Waiting would not help.
         PublishDeferred: The server must repeat the publish when the disk has space.
     """
-    flow_control, journal, transaction = channel.flow_control, channel.journal, channel.transaction
+    flow_control, journal, transaction = channel.flow_control, channel.journal, channel._transaction
     size += RECORD_OVERHEAD
     if transaction is not None:
         size += transaction.body_bytes + RECORD_OVERHEAD * len(transaction.published)
@@ -82,7 +82,7 @@ def wait_until_admitted(
 
     if recheck():
         return
-    defers = channel.defers_publishes or (is_large and not channel.connection.is_local)
+    defers = channel.defers_publishes or (is_large and not channel.connection._is_local)
     if defers and flow_control.is_disk_full:
         deferred = PublishDeferred(flow_control.detail)
         deferred.size, deferred.recheck = size, recheck

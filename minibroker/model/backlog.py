@@ -40,7 +40,7 @@ def _vhost_sizes(vhost: VHost) -> Iterator[int]:
         yield from _queue_sizes(queue)
     for connection in vhost.connections:
         for channel in connection.channels:
-            yield _entries_size(channel.unacked.values())
+            yield _entries_size(channel._unacked.values())
     for exchange in vhost.exchanges.values():
         if isinstance(exchange, DelayedExchange):
             first = islice(exchange.held_from(0, 0), SAMPLES)

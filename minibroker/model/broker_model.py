@@ -186,7 +186,7 @@ class BrokerModel:
         with self.lock:
             ending = list(connections)
             for connection in ending:
-                connection.stop_deliveries()
+                connection._stop_deliveries()
         return ending
 
     def close_connections(self, connections: Iterable[Connection], error: AMQPError) -> None:
@@ -204,7 +204,7 @@ class BrokerModel:
         for vhost in self.vhosts.values():
             vhost.lock = lock
         for connection in self.connections():
-            connection.disable_after_fork(lock)
+            connection._disable_after_fork(lock)
 
     # -- Flow control
 
@@ -243,7 +243,7 @@ class BrokerModel:
             return
         self._announced_reason = reason
         for connection in self.connections():
-            connection.send(Unblocked() if reason is None else Blocked(reason))
+            connection._send(Unblocked() if reason is None else Blocked(reason))
 
     def _check(self) -> None:
         for vhost in self.vhosts.values():

@@ -101,42 +101,42 @@ class Channel:
 
     # An instance dict with more than 30 keys would slow publish, deliver and ack by 9 %.
     __slots__ = (
+        "_confirm_mode",
+        "_dropped",
+        "_fast_path",
         "_first_tag_at_rebuild",
+        "_gets",
+        "_had_consumers",
+        "_has_published",
+        "_last_queue",
+        "_last_tag",
+        "_on_publish",
+        "_prefetch",
+        "_published",
+        "_reply_queue",
+        "_returned",
         "_skipped_slots",
+        "_tracks_deliveries",
+        "_transaction",
+        "_unacked",
+        "_unreported_route",
         "acquire",
         "closed",
-        "confirm_mode",
         "connection",
         "consumers",
         "defers_publishes",
-        "dropped",
         "exchanges",
-        "fast_path",
         "flow_control",
         "get_no_ack",
-        "gets",
         "global_prefetch",
-        "had_consumers",
-        "has_published",
         "journal",
-        "last_queue",
-        "last_tag",
         "lock",
         "max_fast_size",
         "max_message_size",
         "number",
-        "on_publish",
-        "prefetch",
-        "published",
         "release",
-        "reply_queue",
-        "returned",
         "source",
         "timeouts",
-        "tracks_deliveries",
-        "transaction",
-        "unacked",
-        "unreported_route",
         "vhost",
     )
 
@@ -153,73 +153,73 @@ class Channel:
         self.journal: ChannelJournal | None = vhost.journal
         self.max_message_size = vhost.profile.max_message_size
         self.closed = False
-        self.confirm_mode = False
+        self._confirm_mode = False
         """Whether the channel is in confirm mode."""
-        self.has_published = False
+        self._has_published = False
         """Whether the channel has published. The first publish takes the slow path
         and sets this.
         """
-        self.published = 0
+        self._published = 0
         """The last publish sequence number, which counts messages published in confirm mode."""
-        self.returned = 0
+        self._returned = 0
         """The number of unroutable messages that were returned to the publisher."""
-        self.dropped = 0
+        self._dropped = 0
         """The number of unroutable messages that were dropped."""
-        self.transaction: Transaction | None = None
+        self._transaction: Transaction | None = None
         """The current transaction, or None if the channel is not transactional."""
-        self.last_queue = ""
+        self._last_queue = ""
         """The most recently declared queue, which an empty queue name refers to."""
-        self.last_tag = 0
+        self._last_tag = 0
         """The last delivery tag."""
         self.source: BaseQueue | None = None
         """The queue that `get` last read from, cached for the next call."""
-        self.gets = 0
+        self._gets = 0
         """The number of `get` deliveries. `get_no_ack` counts the auto-ack ones among them."""
         self.get_no_ack = 0
-        self.had_consumers = False, False
+        self._had_consumers = False, False
         """Whether the channel ever had a manual-ack consumer, and an auto-ack consumer."""
-        self.unacked: dict[int, Entry] = {}
+        self._unacked: dict[int, Entry] = {}
         """Unacked entries by delivery tag, in ascending order."""
         self._first_tag_at_rebuild = 0
-        """The lowest tag in `unacked` when the dict was last rebuilt."""
+        """The lowest tag in `_unacked` when the dict was last rebuilt."""
         self._skipped_slots = 0
         """Empty dict slots skipped by searches since then; see `_compact_unacked`."""
         self.consumers: dict[str, Consumer] = {}
-        self.prefetch = 0
+        self._prefetch = 0
         """The prefetch count for new consumers. 0 means unlimited."""
         self.global_prefetch = GlobalPrefetch()
-        self.reply_queue: ReplyQueue | None = None
+        self._reply_queue: ReplyQueue | None = None
         """The channel's direct reply-to address, if it has one."""
         self.timeouts = AckTimeouts()
-        self.tracks_deliveries = True
-        """Whether queues must call `track_delivery` for each manual-ack delivery."""
-        self.fast_path = False
+        self._tracks_deliveries = True
+        """Whether queues must call `_track_delivery` for each manual-ack delivery."""
+        self._fast_path = False
         """Whether `publish` may use the fast path. One flag replaces several separate checks."""
         self.max_fast_size = 0
         """The largest body for the fast path, which checks neither limits nor disk space."""
         self.defers_publishes = False
         """Whether the channel's server handles `PublishDeferred`."""
-        self.on_publish: PublishObserver | None = None
+        self._on_publish: PublishObserver | None = None
         """Reports publishes to the message history, once the channel has published."""
-        self.unreported_route: tuple[BaseQueue, ...] | None = None
+        self._unreported_route: tuple[BaseQueue, ...] | None = None
         """Queues to which publishes need no report, because the history collects their entries."""
 
-    def update_fast_path(self) -> None:
-        """Recompute `fast_path` and `on_publish` after a change to the state they depend on."""
-        usual = self.transaction is None and not self.connection.access.restricted
-        self.fast_path = usual and self.has_published and not self.closed
+    def _update_fast_path(self) -> None:
+        """Recompute `_fast_path` and `_on_publish` after a change to the state they depend on."""
+        usual = self._transaction is None and not self.connection.access.restricted
+        self._fast_path = usual and self._has_published and not self.closed
         self.max_fast_size = self.max_message_size
         if self.journal is not None:
             self.max_fast_size = min(self.max_message_size, self.journal.large_size)
-        if self.has_published and self.vhost.observer is not None:
-            self.on_publish = self.vhost.observer.for_publisher(self)
+        if self._has_published and self.vhost.observer is not None:
+            self._on_publish = self.vhost.observer.for_publisher(self)
 
     @property
-    def is_in_memory(self) -> bool:
+    def _is_in_memory(self) -> bool:
         """Whether the channel has neither a socket nor a journal, so messages are never encoded."""
-        return self.journal is None and self.connection.is_local
+        return self.journal is None and self.connection._is_local
 
-    def ensure_open(self) -> None:
+    def _ensure_open(self) -> None:
         """Raise `ChannelInvalid` (504) if the channel is closed."""
         if self.closed:
             raise ChannelInvalid("the channel is closed")
@@ -256,7 +256,7 @@ class Channel:
             AccessRefused: The name is reserved, or the user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             self.vhost.declarations.declare_exchange(
                 ExchangeDeclaration(name, type, durable, auto_delete, internal, arguments or {}),
                 self.connection,
@@ -275,7 +275,7 @@ class Channel:
             AccessRefused: The exchange is predeclared, or the user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             self.vhost.declarations.delete_exchange(name, self.connection, if_unused)
 
     def declare_queue(
@@ -309,7 +309,7 @@ class Channel:
             AccessRefused: The name is reserved, or the user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             name = normalize_name("queue name", name)
             server_named = not name and not passive
             declaration = QueueDeclaration(
@@ -325,7 +325,7 @@ class Channel:
                 prefix = parse_name_prefix(declaration, self.vhost.profile)
                 declaration.name = (prefix or SERVER_NAMED_PREFIX) + self.vhost.broker.unique_name()
             queue = self.vhost.declarations.declare_queue(declaration, self.connection, passive)
-            self.last_queue = declaration.name
+            self._last_queue = declaration.name
             if queue is None:
                 return DeclareOk(declaration.name, 0, 1)
             consumers = len(queue.consumers)
@@ -333,13 +333,13 @@ class Channel:
                 consumers = count_consumers(queue, self.vhost.unacked_entries())
             return DeclareOk(queue.name, queue.message_count, consumers)
 
-    def resolve_queue_name(self, name: str) -> str:
+    def _resolve_queue_name(self, name: str) -> str:
         """Return `name`, or the queue last declared on this channel if `name` is empty."""
         if name:
             return name
-        if not self.last_queue:
+        if not self._last_queue:
             raise NotFound("no previously declared queue")
-        return self.last_queue
+        return self._last_queue
 
     def delete_queue(self, name: str, if_unused: bool = False, if_empty: bool = False) -> int:
         """Delete a queue (`queue.delete`). A missing queue is not an error.
@@ -359,9 +359,9 @@ class Channel:
             AccessRefused: The user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             return self.vhost.declarations.delete_queue(
-                self.resolve_queue_name(name), self.connection, if_unused, if_empty
+                self._resolve_queue_name(name), self.connection, if_unused, if_empty
             )
 
     def purge_queue(self, name: str) -> int:
@@ -380,9 +380,9 @@ class Channel:
             AccessRefused: The user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             return self.vhost.declarations.purge_queue(
-                self.resolve_queue_name(name), self.connection
+                self._resolve_queue_name(name), self.connection
             )
 
     def bind_queue(
@@ -404,8 +404,8 @@ class Channel:
             AccessRefused: The exchange is the default exchange, or the user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
-            name = self.resolve_queue_name(queue)
+            self._ensure_open()
+            name = self._resolve_queue_name(queue)
             key = routing_key if queue or routing_key else name
             self._bind("queue", name, exchange, key, arguments or {})
 
@@ -426,8 +426,8 @@ class Channel:
             AccessRefused: The exchange is the default exchange, or the user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
-            name = self.resolve_queue_name(queue)
+            self._ensure_open()
+            name = self._resolve_queue_name(queue)
             key = routing_key if queue or routing_key else name
             self.vhost.declarations.unbind(
                 "queue", name, exchange, key, arguments or {}, self.connection
@@ -450,7 +450,7 @@ class Channel:
             AccessRefused: One exchange is the default exchange, or the user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             self._bind("exchange", destination, source, routing_key, arguments or {})
 
     def _bind(
@@ -477,7 +477,7 @@ class Channel:
             AccessRefused: One exchange is the default exchange, or the user lacks permission.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             self.vhost.declarations.unbind(
                 "exchange", destination, source, routing_key, arguments or {}, self.connection
             )
@@ -493,11 +493,11 @@ class Channel:
             PreconditionFailed: The channel is transactional.
         """
         with self.lock:
-            self.ensure_open()
-            if self.transaction is not None:
+            self._ensure_open()
+            if self._transaction is not None:
                 raise PreconditionFailed("cannot switch from tx to confirm mode")
-            self.confirm_mode = True
-            self.update_fast_path()
+            self._confirm_mode = True
+            self._update_fast_path()
 
     def publish(  # noqa: PLR0913 -- the fields of basic.publish
         self,
@@ -541,11 +541,11 @@ class Channel:
             self.vhost.broker.wait_for_lock(self.lock)
         try:
             if self.closed:
-                self.ensure_open()
+                self._ensure_open()
             if properties.headers or not properties.checked:
                 properties = _private_properties(self, properties)
             if (
-                not self.fast_path
+                not self._fast_path
                 or self.flow_control.blocked
                 or properties.inspect
                 or immediate
@@ -567,9 +567,11 @@ class Channel:
                 to.published += 1
             except KeyError:
                 queues = self._route(message)
-            if (on_publish := self.on_publish) is not None and queues is not self.unreported_route:
+            if (
+                on_publish := self._on_publish
+            ) is not None and queues is not self._unreported_route:
                 on_publish(message, queues, mandatory)
-            if self.confirm_mode:
+            if self._confirm_mode:
                 return self._publish_confirmed(message, queues, mandatory)
             if len(queues) == 1:
                 queues[0].push(message)
@@ -584,10 +586,10 @@ class Channel:
     ) -> int:
         """Enqueue a message and confirm it, either immediately or once it is on disk.
 
-        A `Connection.channel_type` whose queues are stored elsewhere overrides this method. It must
-        advance `published`, call `_enqueue_or_return`, and eventually send `Confirmed`.
+        A `Connection._channel_type` whose queues are stored elsewhere overrides this method. It
+        must advance `_published`, call `_enqueue_or_return`, and eventually send `Confirmed`.
         """
-        self.published = tag = self.published + 1
+        self._published = tag = self._published + 1
         if len(queues) == 1:
             accepted = queues[0].push(message)
         else:
@@ -599,10 +601,10 @@ class Channel:
             if first:
                 journal.committer.notify_work()
         else:
-            connection = self.connection  # `Connection.send`, inlined to save a call per message
+            connection = self.connection  # `Connection._send`, inlined to save a call per message
             connection.delivery_queue.append(Confirmed(self, tag, False, accepted))
-            if connection.needs_wakeup:
-                connection.wake()
+            if connection._needs_wakeup:
+                connection._wake()
         return tag
 
     def _publish_slow_path(  # noqa: PLR0913 -- the parameters of publish
@@ -615,11 +617,11 @@ class Channel:
         timeout: float | None,
         immediate: bool,
     ) -> int:
-        self.ensure_open()
+        self._ensure_open()
         if not isinstance(body, bytes | bytearray | memoryview):
             raise TypeError(f"body must be bytes, not {type(body).__name__}")
         if self.flow_control.blocked or (
-            self.journal is not None and (self.transaction or len(body) > self.max_fast_size)
+            self.journal is not None and (self._transaction or len(body) > self.max_fast_size)
         ):
             stored = partial(is_stored, self, exchange, routing_key, properties)
             try:
@@ -630,24 +632,26 @@ class Channel:
                 arguments = exchange, routing_key, body, properties, mandatory
                 deferred.retry = partial(self._publish_slow_path, *arguments, immediate=immediate)
                 raise
-            self.ensure_open()  # waiting releases the lock
+            self._ensure_open()  # waiting releases the lock
         if immediate:
             raise NotImplementedByBroker("immediate=true")
         message = validate_publish(self, exchange, routing_key, properties, bytes(body))
-        if not self.has_published:
-            self.has_published = True
-            self.update_fast_path()
+        if not self._has_published:
+            self._has_published = True
+            self._update_fast_path()
         if self.journal is not None:
             encode_properties_cached(message.properties)
-        if self.transaction is not None:
-            self.transaction.publish(message, mandatory)
+        if self._transaction is not None:
+            self._transaction.publish(message, mandatory)
             self.exchanges[exchange].published += 1
             return 0
         self.exchanges[exchange].published += 1
         queues = self.vhost.router.route(self.exchanges[exchange], message)
-        return self.enqueue(message, queues, mandatory)
+        return self._report_and_enqueue(message, queues, mandatory)
 
-    def enqueue(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
+    def _report_and_enqueue(
+        self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
+    ) -> int:
         """Enqueue a validated, routed message. Returns the sequence number, like `publish`."""
         self._report_publish(message, queues, mandatory)
         return self._enqueue(message, queues, mandatory)
@@ -656,11 +660,11 @@ class Channel:
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> None:
         if self.vhost.observer is not None:
-            on_publish = self.on_publish or self.vhost.observer.for_publisher(self)
+            on_publish = self._on_publish or self.vhost.observer.for_publisher(self)
             on_publish(message, queues, mandatory)
 
     def _enqueue(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
-        if self.confirm_mode:
+        if self._confirm_mode:
             return self._publish_confirmed(message, queues, mandatory)
         self._enqueue_or_return(message, queues, mandatory)
         return 0
@@ -677,13 +681,13 @@ class Channel:
             exchange.extra_copies += len(queues) - 1
         if not queues and queues is not HELD:
             if mandatory and not counts_as_routed(message, self.vhost):
-                self.returned += 1
+                self._returned += 1
                 returned = Returned(self, message, NoRoute.reply_code, NoRoute.reply_name)
                 if self.vhost.observer is not None:
                     self.vhost.observer.on_return(message)
-                self.connection.send(returned)
+                self.connection._send(returned)
             else:
-                self.dropped += 1
+                self._dropped += 1
         return self.vhost.dead_letters.deliver(message, queues)
 
     def _route(self, message: Message) -> tuple[BaseQueue, ...]:
@@ -695,10 +699,10 @@ class Channel:
         exchange.published += 1
         return self.vhost.router.route(exchange, message)
 
-    def on_written(self, tag: int, ok: bool) -> None:
+    def _on_written(self, tag: int, ok: bool) -> None:
         """Confirm all messages up to `tag` after a disk write, or nack them if the write failed."""
         if not self.closed:
-            self.connection.send(Confirmed(self, tag, True, ok))
+            self.connection._send(Confirmed(self, tag, True, ok))
 
     # -- Transactions (see `commits.py`)
 
@@ -711,12 +715,12 @@ class Channel:
             PreconditionFailed: The channel is in confirm mode.
         """
         with self.lock:
-            self.ensure_open()
-            if self.confirm_mode:
+            self._ensure_open()
+            if self._confirm_mode:
                 raise PreconditionFailed("cannot switch from confirm to tx mode")
-            if self.transaction is None:
-                self.transaction = Transaction(self.vhost)
-            self.update_fast_path()
+            if self._transaction is None:
+                self._transaction = Transaction(self.vhost)
+            self._update_fast_path()
 
     def tx_commit(self) -> None:
         """Commit the current transaction and start a new one (`tx.commit`).
@@ -733,9 +737,9 @@ class Channel:
             InternalError: The transaction could not be written to disk. It may or may not be
                 written later.
         """
-        commit = self.begin_commit()
+        commit = self._begin_commit()
         commits = self.vhost.broker.atomic_jobs
-        self.connection.run_to_completion(lambda: not commit.done and commits.step())
+        self.connection._run_to_completion(lambda: not commit.done and commits.step())
         with self.lock:
             while not commit.done:  # this connection cannot wait, so finish under the lock
                 commits.step()
@@ -744,15 +748,15 @@ class Channel:
         if commit.error is not None:
             raise commit.error
 
-    def begin_commit(self, send_event: bool = False) -> Commit:
+    def _begin_commit(self, send_event: bool = False) -> Commit:
         """Start committing the current transaction without waiting for the result.
 
         With `send_event`, a `Committed` event reports the result. Raises `PreconditionFailed` if
         the channel is not transactional.
         """
         with self.lock:
-            self.ensure_open()
-            commit = Commit(self, self.begin_transaction(), send_event)
+            self._ensure_open()
+            commit = Commit(self, self._begin_transaction(), send_event)
             self.vhost.broker.atomic_jobs.add(commit)
             return commit
 
@@ -765,26 +769,26 @@ class Channel:
             PreconditionFailed: The channel is not transactional.
         """
         with self.lock:
-            self.ensure_open()
-            ended = self.begin_transaction()
+            self._ensure_open()
+            ended = self._begin_transaction()
             ended.release_memory()
             self._restore_unacked(ended.settled)
             for settlement in ended.settled:
                 for entry in settlement.entries:
                     self._watch_timeouts(entry)
 
-    def begin_transaction(self) -> Transaction:
+    def _begin_transaction(self) -> Transaction:
         """Start a new transaction and return the previous one.
 
         Raises `PreconditionFailed` if the channel is not transactional.
         """
-        ended = self.transaction
+        ended = self._transaction
         if ended is None:
             raise PreconditionFailed("channel is not transactional")
-        self.transaction = Transaction(self.vhost)
+        self._transaction = Transaction(self.vhost)
         return ended
 
-    def publish_all(
+    def _publish_all(
         self, transaction: Transaction, published: list[tuple[Message, Destinations]]
     ) -> bool:
         """Publish a batch of a transaction's messages. Returns False if a queue rejected one."""
@@ -815,8 +819,8 @@ class Channel:
     def _restore_unacked(self, settlements: list[Settlement]) -> None:
         for settlement in settlements:
             for entry in settlement.entries:
-                self.unacked[entry.tag] = entry
-        self.unacked = dict(sorted(self.unacked.items()))
+                self._unacked[entry.tag] = entry
+        self._unacked = dict(sorted(self._unacked.items()))
 
     # -- Consuming
 
@@ -860,7 +864,7 @@ class Channel:
             NotImplementedByBroker: The queue type does not support auto-ack or a global prefetch.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             if tag and tag in self.consumers:
                 raise NotAllowed(f"attempt to reuse consumer tag '{tag}'")
             try:
@@ -879,23 +883,23 @@ class Channel:
                 settings,
                 no_ack=no_ack,
                 exclusive=exclusive,
-                prefetch=self.prefetch,
+                prefetch=self._prefetch,
                 callback=callback,
                 credited=credited,
                 arguments=copy_table(arguments or {}),
             )
             check_consumer(consumer)
             if reply is not None:
-                self.reply_queue = vhost.replies[reply.name] = reply
+                self._reply_queue = vhost.replies[reply.name] = reply
             self._subscribe(consumer)
         if source.message_count and consumer in source.waiting:
-            self.connection.run_to_completion(source.run_deferred)
+            self.connection._run_to_completion(source.run_deferred)
         return tag
 
     def _new_reply_queue(self, no_ack: bool) -> ReplyQueue:
         if not no_ack:
             raise PreconditionFailed("reply consumer cannot acknowledge")
-        if self.reply_queue is not None:
+        if self._reply_queue is not None:
             raise PreconditionFailed("reply consumer already set")
         return ReplyQueue(self.vhost.broker.unique_name(), self.vhost)
 
@@ -903,10 +907,10 @@ class Channel:
         self.consumers[consumer.tag] = consumer
         if self.vhost.observer is not None:
             consumer.receiver = receiver_of(consumer)
-        manual_ack, auto_ack = self.had_consumers
-        self.had_consumers = manual_ack or not consumer.no_ack, auto_ack or consumer.no_ack
+        manual_ack, auto_ack = self._had_consumers
+        self._had_consumers = manual_ack or not consumer.no_ack, auto_ack or consumer.no_ack
         self.global_prefetch.move_to_back(consumer)
-        self.tracks_deliveries = True
+        self._tracks_deliveries = True
         self.timeouts.expect(ack_timeout_for(consumer.queue, consumer))
         try:
             consumer.queue.subscribe(consumer)
@@ -915,7 +919,7 @@ class Channel:
             raise
 
     def _readable_queue(self, name: str) -> BaseQueue:
-        name = self.resolve_queue_name(name)
+        name = self._resolve_queue_name(name)
         self.connection.access.check("read", "queue", name)
         return self.vhost.declarations.queue(name, self.connection)
 
@@ -926,13 +930,13 @@ class Channel:
             tag: The consumer tag. An unknown tag is ignored.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             consumer = self.consumers.pop(tag, None)
             if consumer is None:
                 return
             consumer.queue.unsubscribe(consumer)
-            if self.reply_queue is consumer.queue:
-                self.drop_reply_queue()
+            if self._reply_queue is consumer.queue:
+                self._drop_reply_queue()
 
     def get(self, queue: str, no_ack: bool = False) -> GetOk | None:
         """Fetch the next message from a queue (`basic.get`). Prefetch limits do not apply.
@@ -964,17 +968,17 @@ class Channel:
                 return self._take(source, no_ack)
         finally:
             self.release()
-        self.connection.run_to_completion(source.expire_head)
+        self.connection._run_to_completion(source.expire_head)
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             return self._take(source, no_ack)
 
     def _choose_source(self, name: str) -> BaseQueue:
-        self.ensure_open()
+        self._ensure_open()
         source = self._readable_queue(name)
         check_get(source)
         self.source = source
-        self.tracks_deliveries = True  # this queue may have a shorter ack timeout
+        self._tracks_deliveries = True  # this queue may have a shorter ack timeout
         return source
 
     def _take(self, source: BaseQueue, no_ack: bool) -> GetOk | None:
@@ -983,8 +987,8 @@ class Channel:
             source.get_empty += 1
             return None
         source.gets += 1
-        self.gets += 1
-        self.last_tag = entry.tag = tag = self.last_tag + 1
+        self._gets += 1
+        self._last_tag = entry.tag = tag = self._last_tag + 1
         entry.consumer = None
         if source.observer is not None:
             source.observer.on_get(entry, self, no_ack)
@@ -995,10 +999,10 @@ class Channel:
         else:
             if source.listener is not None:
                 source.listener.on_deliver(entry)
-            self.unacked[tag] = entry
+            self._unacked[tag] = entry
             source.delivered_manual_ack += 1
-            if self.tracks_deliveries:
-                self.track_delivery(entry)
+            if self._tracks_deliveries:
+                self._track_delivery(entry)
         remaining = source.count_after_get(entry)
         if source.expiring:
             source.expire_head()
@@ -1007,23 +1011,23 @@ class Channel:
                 remaining = source.count_after_get(entry)
         return tuple.__new__(GetOk, (entry, remaining))  # half the cost of `GetOk(...)`
 
-    def drop_reply_queue(self) -> None:
+    def _drop_reply_queue(self) -> None:
         """Delete the channel's direct reply-to address, if it has one."""
-        if self.reply_queue is not None:
-            self.vhost.replies.pop(self.reply_queue.name, None)
-            self.reply_queue.delete()
-            self.reply_queue = None
+        if self._reply_queue is not None:
+            self.vhost.replies.pop(self._reply_queue.name, None)
+            self._reply_queue.delete()
+            self._reply_queue = None
 
-    def access_changed(self) -> None:
+    def _access_changed(self) -> None:
         """Apply changed permissions, cancelling consumers that have lost read access."""
         self.source = None
-        self.update_fast_path()
+        self._update_fast_path()
         for consumer in list(self.consumers.values()):
             queue = consumer.queue
             if queue.stores_messages and not self.connection.access.allows("read", queue.name):
                 del self.consumers[consumer.tag]
                 queue.unsubscribe(consumer)
-                self.connection.send(Cancelled(self, consumer.tag))
+                self.connection._send(Cancelled(self, consumer.tag))
 
     # -- Settling
 
@@ -1042,15 +1046,15 @@ class Channel:
         if multiple:
             with self.lock:
                 self._settle(tag, True, "ack")
-            self.wait_for_settlements()
+            self._wait_for_settlements()
             return
         if not self.acquire(False):
             self.vhost.broker.wait_for_lock(self.lock)
         try:
-            if self.transaction is not None:
+            if self._transaction is not None:
                 self._settle(tag, False, "ack")
                 return
-            entry = self.unacked.pop(tag, None)
+            entry = self._unacked.pop(tag, None)
             if entry is None:
                 raise self._unknown_tag_error(tag)
             queue = entry.queue
@@ -1066,7 +1070,7 @@ class Channel:
             if self.global_prefetch.limit is not None:
                 self._ack_under_global_prefetch(consumer)
             elif consumer.paused and (
-                not self.connection.congested or consumer is queue.consumers.yielding
+                not self.connection._congested or consumer is queue.consumers.yielding
             ):
                 consumer.queue.dispatch(consumer)
         finally:
@@ -1086,7 +1090,7 @@ class Channel:
         """
         with self.lock:
             self._settle(tag, multiple, "nack", requeue)
-        self.wait_for_settlements()
+        self._wait_for_settlements()
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """Reject one delivery (`basic.reject`).
@@ -1112,14 +1116,14 @@ class Channel:
             NotImplementedByBroker: `requeue` is false and the profile does not allow that.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             if not requeue and not self.vhost.profile.recover_without_requeue:
                 raise NotImplementedByBroker("requeue=false")
-            entries = list(self.unacked.values())
-            self.unacked.clear()
-            self.connection.discard_pending(self)
-            self.settle(Settlement(entries, "recover", requeue=True))
-        self.wait_for_settlements()
+            entries = list(self._unacked.values())
+            self._unacked.clear()
+            self.connection._discard_pending(self)
+            self._settle_and_resume(Settlement(entries, "recover", requeue=True))
+        self._wait_for_settlements()
 
     def accept(self, tags: Iterable[int]) -> None:
         """Acknowledge deliveries to credit-based consumers, bypassing any transaction.
@@ -1131,7 +1135,7 @@ class Channel:
         """
         credit.settle(self, tags, "ack")
 
-    def requeue_unseen(self, tags: Iterable[int]) -> None:
+    def _requeue_unseen(self, tags: Iterable[int]) -> None:
         """Requeue deliveries that never reached the application, bypassing any transaction.
 
         Tags that are not unacked are ignored.
@@ -1139,9 +1143,9 @@ class Channel:
         credit.settle(self, tags, "unseen", requeue=True)
 
     def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
-        self.ensure_open()
+        self._ensure_open()
         tags = self._resolve_tags(tag, multiple)
-        unacked = self.unacked
+        unacked = self._unacked
         settles_all = len(tags) == len(unacked)
         entries = list(unacked.values()) if settles_all else [unacked[each] for each in tags]
         if cause != "ack":
@@ -1153,41 +1157,41 @@ class Channel:
             for each in tags:
                 del unacked[each]
         settlement = Settlement(entries, cause, requeue)
-        if self.transaction is None:
-            self.settle(settlement)
+        if self._transaction is None:
+            self._settle_and_resume(settlement)
         elif entries:
-            self.transaction.settled.append(settlement)
+            self._transaction.settled.append(settlement)
 
     def _resolve_tags(self, tag: int, multiple: bool) -> list[int]:
         """Return the unacked delivery tags that `tag` and `multiple` select."""
         if not multiple:
-            if tag not in self.unacked:
+            if tag not in self._unacked:
                 raise self._unknown_tag_error(tag)
             return [tag]
         if not tag:
-            return list(self.unacked)
-        if tag not in self.unacked:  # an error even if lower tags are unacked
+            return list(self._unacked)
+        if tag not in self._unacked:  # an error even if lower tags are unacked
             raise self._unknown_tag_error(tag)
-        tags = list(takewhile(lambda outstanding: outstanding <= tag, self.unacked))
+        tags = list(takewhile(lambda outstanding: outstanding <= tag, self._unacked))
         self._compact_unacked(tags[0])
         return tags
 
     def _unknown_tag_error(self, tag: int) -> Exception:
-        self.ensure_open()
+        self._ensure_open()
         return PreconditionFailed(f"unknown delivery tag {tag}")
 
     def _compact_unacked(self, first: int) -> None:
-        """Rebuild the `unacked` dict once searches skip too many empty slots before tag `first`.
+        """Rebuild the `_unacked` dict once searches skip too many empty slots before tag `first`.
 
         A dict keeps the slots of removed keys. If 100,000 deliveries are acked one at a time with
         `multiple`, each search would otherwise skip over all earlier ones.
         """
         self._skipped_slots += max(first - self._first_tag_at_rebuild, 0)
-        if self._skipped_slots > 1000 + 32 * len(self.unacked):
-            self.unacked = dict(self.unacked.items())  # dict(unacked) may copy the empty slots
+        if self._skipped_slots > 1000 + 32 * len(self._unacked):
+            self._unacked = dict(self._unacked.items())  # dict(unacked) may copy the empty slots
             self._first_tag_at_rebuild, self._skipped_slots = first, 0
 
-    def settle(self, settlement: Settlement) -> None:
+    def _settle_and_resume(self, settlement: Settlement) -> None:
         """Apply a settlement, and resume the consumers that regain credit.
 
         A large settlement goes to the `SettlementBacklog`, which applies it in batches.
@@ -1200,13 +1204,13 @@ class Channel:
         if is_large and settlement.entries:
             self.vhost.settlement_backlog.add(self, settlement)
             return
-        self.apply_settlement(settlement)
+        self._apply_settlement(settlement)
         if (
             self.global_prefetch.limit is not None
         ):  # otherwise only the settling consumers regained credit
-            self.resume()
+            self._resume()
 
-    def apply_settlement(self, settlement: Settlement) -> None:
+    def _apply_settlement(self, settlement: Settlement) -> None:
         """Apply a settlement, or one batch of it, to the queues."""
         for entries in group_by_consumer(settlement):
             self._settle_group(entries, settlement)
@@ -1247,22 +1251,22 @@ class Channel:
             consumer.max_credit -= count
         else:
             consumer.credit += count
-            if self.can_resume(consumer):
+            if self._can_resume(consumer):
                 return True
         return consumer is consumer.queue.consumers.yielding
 
-    def wait_for_settlements(self) -> None:
+    def _wait_for_settlements(self) -> None:
         """Work off the settlement backlog, if this connection's thread may wait.
 
         Do not call this with the lock held: that would stall all other clients.
         """
         if self.vhost.settlement_backlog:
-            self.connection.run_to_completion(self.vhost.settlement_backlog.step)
+            self.connection._run_to_completion(self.vhost.settlement_backlog.step)
 
-    def unacked_entries(self) -> Iterator[Entry]:
+    def _unacked_entries(self) -> Iterator[Entry]:
         """Iterate over unacked entries, including those settled in the open transaction."""
-        settled = () if self.transaction is None else self.transaction.settled
-        return chain(self.unacked.values(), *[each.entries for each in settled])
+        settled = () if self._transaction is None else self._transaction.settled
+        return chain(self._unacked.values(), *[each.entries for each in settled])
 
     # -- Prefetch and credit
 
@@ -1282,7 +1286,7 @@ class Channel:
             ValueError: `prefetch_count` is out of range.
         """
         with self.lock:
-            self.ensure_open()
+            self._ensure_open()
             if prefetch_size:
                 raise NotImplementedByBroker(f"prefetch_size!=0 ({prefetch_size})")
             if not 0 <= prefetch_count <= 0xFFFF:
@@ -1290,42 +1294,42 @@ class Channel:
             if global_ and self.vhost.profile.global_qos:
                 self._set_global_prefetch(prefetch_count or None)
             else:
-                self.prefetch = prefetch_count
+                self._prefetch = prefetch_count
                 if self.global_prefetch.limit is not None:
                     self._set_global_prefetch(None)
 
     def _set_global_prefetch(self, limit: int | None) -> None:
-        self.global_prefetch.set(limit, len(self.unacked))
-        self.tracks_deliveries = True
+        self.global_prefetch.set(limit, len(self._unacked))
+        self._tracks_deliveries = True
         for queue in {
             consumer.queue for consumer in self.consumers.values() if consumer.uses_global_prefetch
         }:
             queue.on_global_prefetch_change()
         for consumer in self.consumers.values():
-            if not self.can_deliver_to(consumer):
+            if not self._can_deliver_to(consumer):
                 consumer.queue.consumers.pause(consumer)
-        self.resume()
+        self._resume()
 
-    def can_deliver_to(self, consumer: Consumer) -> bool:
+    def _can_deliver_to(self, consumer: Consumer) -> bool:
         """Return whether a consumer of this channel can receive a delivery now."""
         if self.closed or self.connection.closed:
             return False
-        if self.connection.congested and consumer.queue.stores_messages:
+        if self.connection._congested and consumer.queue.stores_messages:
             return False
         if consumer in self.global_prefetch.individually_paused and self.global_prefetch.is_reached:
             return False
         return consumer.credit > 0
 
-    def can_resume(self, consumer: Consumer) -> bool:
+    def _can_resume(self, consumer: Consumer) -> bool:
         """Return whether a paused or stopped consumer can receive deliveries again."""
         if consumer in consumer.queue.consumers.stopped:
             return not self.global_prefetch.is_reached
-        return consumer.paused and self.can_deliver_to(consumer)
+        return consumer.paused and self._can_deliver_to(consumer)
 
-    def track_delivery(self, entry: Entry) -> None:
+    def _track_delivery(self, entry: Entry) -> None:
         """Record a delivery for the global prefetch limit and the ack timeouts.
 
-        Called only while `tracks_deliveries` is set.
+        Called only while `_tracks_deliveries` is set.
         """
         consumer = entry.consumer
         limited = self.global_prefetch.limit is not None
@@ -1335,7 +1339,7 @@ class Channel:
             self.consumers[consumer.tag] = self.consumers.pop(consumer.tag)
             self.global_prefetch.on_deliver(consumer)
         self._watch_timeouts(entry)
-        self.tracks_deliveries = limited
+        self._tracks_deliveries = limited
 
     def _ack_under_global_prefetch(self, consumer: Consumer) -> None:
         """Account for one ack under a global prefetch limit, and resume consumers."""
@@ -1343,9 +1347,9 @@ class Channel:
         if consumer is consumer.queue.consumers.yielding:
             consumer.queue.dispatch(consumer)
         candidates = {consumer: None, **self.global_prefetch.individually_paused}
-        self.resume(sorted(candidates, key=_channel_turn) if len(candidates) > 1 else candidates)
+        self._resume(sorted(candidates, key=_channel_turn) if len(candidates) > 1 else candidates)
 
-    def resume(self, candidates: Iterable[Consumer] | None = None) -> None:
+    def _resume(self, candidates: Iterable[Consumer] | None = None) -> None:
         """Resume the paused consumers that have credit again.
 
         All consumers of a queue are resumed before the queue dispatches; otherwise the first one
@@ -1354,11 +1358,11 @@ class Channel:
         """
         paused: dict[BaseQueue, list[Consumer]] = {}
         for consumer in self.consumers.values() if candidates is None else candidates:
-            if consumer.paused and self.can_deliver_to(consumer):
+            if consumer.paused and self._can_deliver_to(consumer):
                 paused.setdefault(consumer.queue, []).append(consumer)
         for queue, consumers in paused.items():
             self.global_prefetch.dispatch_starved(consumers[0].channel_turn)
-            queue.consumers.resume([each for each in consumers if self.can_deliver_to(each)])
+            queue.consumers.resume([each for each in consumers if self._can_deliver_to(each)])
             queue.dispatch()
         self.global_prefetch.dispatch_starved()
 
@@ -1374,27 +1378,29 @@ class Channel:
             timeouts.expect(ack_timeout_for(other.queue, other))
         shortest, timeouts.shortest_expected = timeouts.shortest_expected, None
         if shortest is not None:
-            timeouts.watch(vhost.timers, vhost.now(), self.last_tag, shortest, self._check_timeouts)
+            timeouts.watch(
+                vhost.timers, vhost.now(), self._last_tag, shortest, self._check_timeouts
+            )
 
     def _check_timeouts(self, now: int) -> None:
-        first = next(iter(self.unacked), None)
+        first = next(iter(self._unacked), None)
         if first is None:
             self.timeouts.stop()
-            self.tracks_deliveries = True
+            self._tracks_deliveries = True
             return
         self.timeouts.discount_suspension(now)
         overdue = self.timeouts.find_overdue(
-            now, self.unacked, lambda entry: ack_timeout_for(entry.queue, entry.consumer)
+            now, self._unacked, lambda entry: ack_timeout_for(entry.queue, entry.consumer)
         )
         if overdue is None:
-            self.timeouts.add_sample(now, self.last_tag, first)
+            self.timeouts.add_sample(now, self._last_tag, first)
             return
         entry, timeout = overdue
         if self.vhost.profile.consumer_timeout_cancels and entry.consumer is not None:
             self._cancel_overdue(entry.consumer)
-            self.timeouts.add_sample(now, self.last_tag, first)
+            self.timeouts.add_sample(now, self._last_tag, first)
             return
-        self.close_with_error(
+        self._close_with_error(
             PreconditionFailed(
                 f"delivery acknowledgement on channel {self.number} timed out. "
                 f"Timeout value used: {timeout} ms. This timeout value can be configured, see "
@@ -1403,20 +1409,20 @@ class Channel:
         )
 
     def _cancel_overdue(self, consumer: Consumer) -> None:
-        tags = [tag for tag, entry in self.unacked.items() if entry.consumer is consumer]
-        entries = [self.unacked.pop(tag) for tag in tags]
-        self.connection.discard_pending(self, consumer)
+        tags = [tag for tag, entry in self._unacked.items() if entry.consumer is consumer]
+        entries = [self._unacked.pop(tag) for tag in tags]
+        self.connection._discard_pending(self, consumer)
         self.consumers.pop(consumer.tag, None)
         consumer.queue.unsubscribe(consumer)
-        self.connection.send(Cancelled(self, consumer.tag))
-        self.settle(Settlement(entries, "lost", requeue=True))
+        self.connection._send(Cancelled(self, consumer.tag))
+        self._settle_and_resume(Settlement(entries, "lost", requeue=True))
 
     # -- Closing
 
-    def close_with_error(self, error: AMQPError) -> None:
+    def _close_with_error(self, error: AMQPError) -> None:
         """Close the channel from the broker's side and report `error` to the client."""
         self.close()
-        self.connection.send(ChannelClosed(self, error))
+        self.connection._send(ChannelClosed(self, error))
 
     def close(self) -> None:
         """Close the channel (`channel.close`), cancelling its consumers.
@@ -1428,20 +1434,20 @@ class Channel:
             return
         with self.lock:
             if not self.closed:
-                queues = self.begin_close()
-                self.connection.discard_pending(self)
-                self.finish_close(queues)
+                queues = self._begin_close()
+                self.connection._discard_pending(self)
+                self._finish_close(queues)
                 self.connection.channels.remove(self)
-        self.wait_for_settlements()
+        self._wait_for_settlements()
 
-    def begin_close(self) -> list[BaseQueue]:
+    def _begin_close(self) -> list[BaseQueue]:
         """Run the first phase of closing: mark the channel closed and detach its consumers.
 
         Returns the queues that the channel consumed from, where other consumers may now be served.
         """
         self.closed = True
         self.source = None
-        self.update_fast_path()
+        self._update_fast_path()
         self.timeouts.stop()
         self.vhost.deleted_counts.update(publish_outcomes(self))
         self.vhost.broker.churn.channel_closed += 1
@@ -1450,30 +1456,30 @@ class Channel:
             del self.consumers[consumer.tag]
             consumer.queue.detach_consumer(consumer)
             queues.append(consumer.queue)
-        self.drop_reply_queue()
+        self._drop_reply_queue()
         if self.flow_control.blocked:
             self.flow_control.interrupt()  # a thread may be blocked publishing on this channel
         return queues
 
-    def finish_close(self, queues: list[BaseQueue], in_batches: bool = False) -> None:
+    def _finish_close(self, queues: list[BaseQueue], in_batches: bool = False) -> None:
         """Run the second phase of closing: requeue unacked messages for the remaining consumers.
 
-        `queues` is the result of `begin_close`. For `in_batches`, see `Settlement`.
+        `queues` is the result of `_begin_close`. For `in_batches`, see `Settlement`.
         """
-        if self.transaction is not None:
-            self._restore_unacked(self.transaction.settled)
-            self.transaction.release_memory()
-            self.transaction = None
-        entries = list(self.unacked.values())
-        self.unacked.clear()
-        self.settle(Settlement(entries, "lost", requeue=True, in_batches=in_batches))
+        if self._transaction is not None:
+            self._restore_unacked(self._transaction.settled)
+            self._transaction.release_memory()
+            self._transaction = None
+        entries = list(self._unacked.values())
+        self._unacked.clear()
+        self._settle_and_resume(Settlement(entries, "lost", requeue=True, in_batches=in_batches))
         for queue in dict.fromkeys(queues):
             if not queue.deleted:
                 queue.dispatch()
 
     def _check(self) -> None:
-        assert list(self.unacked) == sorted(self.unacked), "tags out of order"
-        assert self.fast_path <= (not self.closed), "a closed channel on the fast path"
+        assert list(self._unacked) == sorted(self._unacked), "tags out of order"
+        assert self._fast_path <= (not self.closed), "a closed channel on the fast path"
 
 
 def _any_stores_transient(queues: tuple[BaseQueue, ...]) -> bool:
@@ -1522,7 +1528,7 @@ def _private_properties(channel: Channel, properties: Properties) -> Properties:
 
 def _raise_or_warn_unencodable(channel: Channel, error: Exception) -> None:
     """Raise an encoding error, or only warn if the value never reaches a socket or the disk."""
-    if not channel.is_in_memory:
+    if not channel._is_in_memory:
         raise error
     warn_user(
         f"{error}: only an in-memory broker accepts this value; a server or a broker with a data "
@@ -1542,9 +1548,9 @@ def validate_publish(
     if profile.sender_checked_first:
         _check_topic(channel, exchange, routing_key)
     if properties.reply_to == PSEUDO_QUEUE:
-        if channel.reply_queue is None:
+        if channel._reply_queue is None:
             raise PreconditionFailed("fast reply consumer does not exist")
-        properties = properties.replace(reply_to=channel.reply_queue.name)
+        properties = properties.replace(reply_to=channel._reply_queue.name)
     if profile.sender_checked_first:
         _check_user(channel, properties)
     message = build_message(exchange, routing_key, properties, body)
@@ -1569,7 +1575,7 @@ def _check_topic(channel: Channel, exchange: str, key: str, copies: tuple[str, .
 
 def _check_user(channel: Channel, properties: Properties) -> None:
     connection, user = channel.connection, properties.user_id
-    if user not in {None, connection.user} and not connection.may_impersonate:
+    if user not in {None, connection.user} and not connection._may_impersonate:
         raise PreconditionFailed(
             f"user_id property set to '{user}' but authenticated user was '{connection.user}'"
         )

@@ -114,7 +114,7 @@ class Commit(AtomicJob):
         self._published_count += len(batch)
         self._raise_journal_allowance([message for message, _ in batch])
         with self.channel.vhost.broker.publish_batch, self._transaction.handing_over(len(batch)):
-            if not self.channel.publish_all(self._transaction, batch):
+            if not self.channel._publish_all(self._transaction, batch):
                 self.error = PreconditionFailed("partial tx completion")
         return self._published_count < len(published)
 
@@ -126,7 +126,7 @@ class Commit(AtomicJob):
             settlement = self._settled.popleft()
             budget -= len(settlement.entries)
             self._raise_journal_allowance([entry.message for entry in settlement.entries])
-            self.channel.settle(settlement)
+            self.channel._settle_and_resume(settlement)
         return backlog.step() or bool(self._settled)
 
     def _raise_journal_allowance(self, messages: list[Message]) -> None:
@@ -151,14 +151,14 @@ class Commit(AtomicJob):
             return
         journal = self.channel.journal
         if journal is None or not journal.has_work:
-            self.on_written(0, ok=True)
+            self._on_written(0, ok=True)
         elif journal.committer.failed:
-            self.on_written(0, ok=False)
+            self._on_written(0, ok=False)
         else:
             journal.confirms[self] = 0
             journal.committer.notify_work()
 
-    def on_written(self, _: int, ok: bool) -> None:
+    def _on_written(self, _: int, ok: bool) -> None:
         """Send the `Committed` event after the disk write.
 
         If the write failed (`ok` is false), the transaction may or may not be persisted later.
@@ -169,4 +169,4 @@ class Commit(AtomicJob):
             error = InternalError("internal broker error; see the broker's log for details")
         if not self.channel.closed:
             event: Any = Committed(self.channel, error)  # only requested with `send_event`
-            self.channel.connection.send(event)
+            self.channel.connection._send(event)

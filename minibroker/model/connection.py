@@ -52,9 +52,9 @@ class AbstractServerConnection(ABC):
 class Connection:
     """A connection to one virtual host. Thread-safe: client calls acquire the broker lock."""
 
-    channel_type: type[Channel] = Channel
+    _channel_type: type[Channel] = Channel
     """The class that `channel` instantiates. The test kit and backends substitute a subclass."""
-    is_local: ClassVar[bool] = False
+    _is_local: ClassVar[bool] = False
     """Whether publishers are in this process, and so may modify objects after publishing them."""
 
     def __init__(
@@ -71,45 +71,45 @@ class Connection:
         """The connection's name in logs and reports."""
         vhost.broker.churn.connection_created += 1
         self.number = next(vhost.broker.connection_numbers)
-        self.address = f"in process {self.number}"
+        self._address = f"in process {self.number}"
         """The name shown in the management interfaces: for TCP, both socket addresses."""
-        self.opened_at = vhost.now()
+        self._opened_at = vhost.now()
         """When the connection was opened, in milliseconds since the epoch."""
-        self.listed = True
+        self._listed = True
         """Whether the management interfaces list the connection. Their own connections
         are hidden.
         """
-        self.server_connection = server_connection
+        self._server_connection = server_connection
         """The server's state for this client, or None for an in-process connection."""
-        self.may_impersonate = False
+        self._may_impersonate = False
         """Whether the user may publish with another user's `user_id`."""
         self.waives_default_timeout = False
         """Whether consumers time out only if a consumer timeout is configured explicitly."""
         self.delivery_queue: deque[Entry | Event] = deque()
         """Pending deliveries and events for the client, in order."""
-        self.delivery_index = DeliveryIndex(_index_key, enabled=False)
+        self._delivery_index = DeliveryIndex(_index_key, enabled=False)
         """Speeds up removals from the delivery queue, once a `DeliveryReader` has enabled it."""
-        self.needs_wakeup = server_connection is not None
+        self._needs_wakeup = server_connection is not None
         """Whether to wake the owner when an item is added to the delivery queue."""
         self.channels: list[Channel] = []
-        self.channels_opened = 0
+        self._channels_opened = 0
         """The total number of channels opened so far."""
-        self.exclusive_queues: dict[str, BaseQueue] = {}
+        self._exclusive_queues: dict[str, BaseQueue] = {}
         """The exclusive queues, which are deleted when the connection closes."""
         self.closed = False
-        self.error: AMQPError | None = None
+        self._error: AMQPError | None = None
         """The reason, if the broker closed the connection."""
-        self.send_budget: int | None = None
+        self._send_budget: int | None = None
         """Bytes that may still be added to the delivery queue before consumers are paused. None
-        means unlimited. The owner renews the budget with `refill_send_budget`.
+        means unlimited. The owner renews the budget with `_refill_send_budget`.
         """
-        self.congested = False
+        self._congested = False
         """Whether consumers are paused because the send budget is used up."""
         self._closing = False
         self._unsent_reply_bytes = 0
         """The bytes of direct replies that count towards the memory limit until they are sent."""
 
-    def count_unsent_reply(self, size: int) -> None:
+    def _count_unsent_reply(self, size: int) -> None:
         """Count a direct reply towards the memory limit while the connection is congested."""
         alarm = self.vhost.broker.alarm
         if alarm is not None:
@@ -121,32 +121,32 @@ class Connection:
         if size and self.vhost.broker.alarm is not None:
             self.vhost.broker.alarm.release(size)
 
-    def pause_consumers(self) -> None:
+    def _pause_consumers(self) -> None:
         """Pause the connection's consumers because its delivery queue is full."""
-        self.congested = True
+        self._congested = True
         for channel in self.channels:
             for consumer in channel.consumers.values():
                 if consumer.queue.stores_messages:
                     consumer.queue.consumers.pause(consumer)
 
-    def refill_send_budget(self, send_budget: int) -> None:
+    def _refill_send_budget(self, send_budget: int) -> None:
         """Set a new send budget in bytes and resume consumers, after the queue was drained."""
-        self.send_budget = send_budget
-        if self.congested and not self._closing:
-            self.congested = False
+        self._send_budget = send_budget
+        if self._congested and not self._closing:
+            self._congested = False
             self._release_unsent_replies()
             with self.vhost.broker.publish_batch:  # the history records the deliveries together
                 for channel in list(self.channels):
-                    channel.resume()
+                    channel._resume()
 
-    def stop_deliveries(self) -> None:
+    def _stop_deliveries(self) -> None:
         """Pause the consumers permanently; see `BrokerModel.stop_deliveries`. Requires the lock."""
         self._closing = True
-        self.pause_consumers()
+        self._pause_consumers()
 
-    def close_reason(self) -> AMQPError:
+    def _close_reason(self) -> AMQPError:
         """Return the error with which the broker closed the connection."""
-        return self.error or ConnectionForced("the connection was closed by the broker")
+        return self._error or ConnectionForced("the connection was closed by the broker")
 
     def channel(self, number: int | None = None) -> Channel:
         """Open a new channel.
@@ -165,19 +165,19 @@ class Connection:
             if self.closed:
                 raise ConnectionForced("the connection is closed")
             check_channel_limits(self.vhost.broker, self.user)
-            self.channels_opened += 1
-            channel = self.channel_type(self, self.channels_opened if number is None else number)
+            self._channels_opened += 1
+            channel = self._channel_type(self, self._channels_opened if number is None else number)
             self.channels.append(channel)
             self.vhost.broker.churn.channel_created += 1
             return channel
 
-    def send(self, event: Event) -> None:
+    def _send(self, event: Event) -> None:
         """Append an event to the delivery queue."""
         self.delivery_queue.append(event)
-        if self.needs_wakeup:
-            self.wake()
+        if self._needs_wakeup:
+            self._wake()
 
-    def wake(self) -> None:
+    def _wake(self) -> None:
         """Wake the owner. Errors are logged, not raised: the caller may be another client."""
         try:
             self._wake_owner()
@@ -185,19 +185,19 @@ class Connection:
             self.vhost.broker.on_error(f"waking the client of {self.name or 'a connection'}", error)
 
     def _wake_owner(self) -> None:
-        """Wake the server once. It sets `needs_wakeup` again after draining the delivery queue."""
-        self.needs_wakeup = False
-        if self.server_connection is not None:
-            self.server_connection.wake()
+        """Wake the server once. It sets `_needs_wakeup` again after draining the delivery queue."""
+        self._needs_wakeup = False
+        if self._server_connection is not None:
+            self._server_connection.wake()
 
-    def discard_pending(self, channel: Channel, only: Consumer | None = None) -> None:
+    def _discard_pending(self, channel: Channel, only: Consumer | None = None) -> None:
         """Remove a channel's pending manual-ack deliveries from the delivery queue.
 
         If `only` is given, remove only that consumer's deliveries.
         """
-        if not channel.had_consumers[0]:  # there are none, so skip the scan
+        if not channel._had_consumers[0]:  # there are none, so skip the scan
             return
-        index, queue = self.delivery_index, self.delivery_queue
+        index, queue = self._delivery_index, self.delivery_queue
         if only is None and index.update(queue):
             index.take(queue, [key for key in index.keys if key and key[::2] == (channel, False)])
         else:
@@ -205,25 +205,25 @@ class Connection:
                 lambda each: each.channel is channel and not each.no_ack and only in {None, each}
             )
 
-    def take_pending(self, channel: Channel, tag: str) -> list[Entry]:
+    def _take_pending(self, channel: Channel, tag: str) -> list[Entry]:
         """Remove a consumer's pending deliveries from the delivery queue and return them in order.
 
         The caller must settle or requeue them. Requires the lock.
         """
         keys = (channel, tag, False), (channel, tag, True)
-        return cast("list[Entry]", self.delivery_index.take(self.delivery_queue, keys))
+        return cast("list[Entry]", self._delivery_index.take(self.delivery_queue, keys))
 
-    def take_all(self) -> list[Entry | Event]:
+    def _take_all(self) -> list[Entry | Event]:
         """Empty the delivery queue and return its items in order. Requires the lock.
 
         A thread that concurrently drains the head without the lock loses nothing, and still gets
         items in order after the caller has re-added some.
         """
-        return self.delivery_index.take_all(self.delivery_queue)
+        return self._delivery_index.take_all(self.delivery_queue)
 
     def _discard(self, predicate: Callable[[Consumer], bool]) -> None:
         """Remove the pending deliveries of consumers that match `predicate`."""
-        items = self.take_all()
+        items = self._take_all()
         consumers = {item.consumer for item in items if isinstance(item, Entry)}
         selected = {each for each in consumers if each is not None and predicate(each)}
         self.delivery_queue.extend(
@@ -246,31 +246,31 @@ class Connection:
             if self.closed:
                 return
             self.closed = True
-            self.error = error
+            self._error = error
             channels, self.channels = self.channels, []
-            consumed_queues = [channel.begin_close() for channel in channels]
-            in_batches = sum(len(each.unacked) for each in channels) > self.vhost.work_batch_size
+            consumed_queues = [channel._begin_close() for channel in channels]
+            in_batches = sum(len(each._unacked) for each in channels) > self.vhost.work_batch_size
             for channel, queues in zip(channels, consumed_queues, strict=True):
-                channel.finish_close(queues, in_batches)
-            for queue in list(self.exclusive_queues.values()):
+                channel._finish_close(queues, in_batches)
+            for queue in list(self._exclusive_queues.values()):
                 self.vhost.remove_queue(queue)
             self.vhost.connections.discard(self)
             self._release_unsent_replies()
             self.vhost.broker.churn.connection_closed += 1
-            if self.needs_wakeup:
-                self.wake()
+            if self._needs_wakeup:
+                self._wake()
         self._discard(lambda consumer: not consumer.no_ack)  # slow, so done outside the lock
 
-    def run_to_completion(self, step: Callable[[], bool]) -> None:
+    def _run_to_completion(self, step: Callable[[], bool]) -> None:
         """Call `step` until it returns False, letting other threads run between the calls.
 
         Only subclasses whose thread may wait implement this. The base class does nothing, and
         timers finish the work.
         """
 
-    def disable_after_fork(self, lock: BrokerLock) -> None:
+    def _disable_after_fork(self, lock: BrokerLock) -> None:
         """Disable the connection in a forked child; see `BrokerModel.disable_after_fork`."""
-        self.take_all()
+        self._take_all()
         for channel in self.channels:
             channel.lock = lock
             channel.acquire, channel.release = lock.acquire, lock.release
@@ -278,7 +278,7 @@ class Connection:
     def _check(self) -> None:
         for channel in self.channels:
             channel._check()
-        for name, queue in self.exclusive_queues.items():
+        for name, queue in self._exclusive_queues.items():
             assert self.vhost.queues.get(name) is queue, f"{name!r} is not a queue any more"
             assert queue.owner is self, f"{name!r} belongs to another connection"
 
@@ -287,11 +287,11 @@ class WaitableConnection(Connection):
     """A connection whose client runs in this process, and blocks until the delivery queue fills."""
 
     @abstractmethod
-    def wait(self, timeout: float | None = None) -> None:
+    def _wait(self, timeout: float | None = None) -> None:
         """Block until a delivery or event is queued. Raises `TimeoutError` after `timeout`."""
 
     @abstractmethod
-    def wait_until(
+    def _wait_until(
         self, condition: Callable[[], bool], seconds: float, *, may_commit: bool = True
     ) -> None:
         """Let pending confirms arrive, and wait at most `seconds` for `condition` to hold."""

@@ -28,7 +28,7 @@ def grant(consumer: Consumer, credit: int) -> None:
         if not credit:
             consumer.queue.consumers.pause(consumer)
         else:
-            channel.resume((consumer,))
+            channel._resume((consumer,))
 
 
 def available(consumer: Consumer) -> int:
@@ -54,10 +54,10 @@ def annotate(
     """
     with channel.lock:
         for tag in tags:
-            entry = channel.unacked.get(tag)
+            entry = channel._unacked.get(tag)
             queue = None if entry is None else entry.queue
             if entry is not None and isinstance(queue, QuorumQueue) and not queue.deleted:
-                channel.unacked[tag] = queue.annotate(
+                channel._unacked[tag] = queue.annotate(
                     entry, transform(queue.original_message(entry))
                 )
 
@@ -69,8 +69,8 @@ def settle(channel: Channel, tags: Iterable[int], cause: str, requeue: bool = Fa
     `nack` towards the delivery limit.
     """
     with channel.lock:
-        unacked = channel.unacked
+        unacked = channel._unacked
         entries = [unacked.pop(tag) for tag in tags if tag in unacked]
         if entries:
-            channel.settle(Settlement(entries, cause, requeue))
-    channel.wait_for_settlements()
+            channel._settle_and_resume(Settlement(entries, cause, requeue))
+    channel._wait_for_settlements()

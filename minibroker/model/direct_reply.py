@@ -46,9 +46,9 @@ class ReplyQueue(BaseQueue):
         """Deliver a reply immediately, or drop it if the consumer is gone."""
         if self.waiting:
             channel = self.waiting[0].channel
-            if channel.connection.congested:  # replies cannot be paused, so they accumulate
-                channel.connection.count_unsent_reply(ENTRY_BYTES + message_size(message))
+            if channel.connection._congested:  # replies cannot be paused, so they accumulate
+                channel.connection._count_unsent_reply(ENTRY_BYTES + message_size(message))
             self.deliver(Entry(self, message, 0))
             if self.vhost.profile.replies_leave_at_once:
-                channel.last_tag -= 1  # a reply carries the next tag without using it up
+                channel._last_tag -= 1  # a reply carries the next tag without using it up
         return True

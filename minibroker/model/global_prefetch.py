@@ -87,7 +87,7 @@ class GlobalPrefetch:
             self.unacked -= count
             for consumer in self._in_dispatch_order(paused=True):
                 consumers = consumer.queue.consumers
-                if consumer.channel.can_deliver_to(consumer) and consumers.has_kept_turn(consumer):
+                if consumer.channel._can_deliver_to(consumer) and consumers.has_kept_turn(consumer):
                     consumers.resume((consumer,))
 
     def _in_dispatch_order(self, paused: bool) -> list[Consumer]:

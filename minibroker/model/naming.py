@@ -35,14 +35,14 @@ def describe_connection(connection: Connection) -> str:
     """Describe a connection by its name, followed by its client's name in parentheses, if any."""
     name = connection.name
     if name.startswith("("):  # only a test broker numbers its network connections
-        return f"{connection.address.partition(' -> ')[0]} {name}"
+        return f"{connection._address.partition(' -> ')[0]} {name}"
     return name or f"a connection of {connection.user}"
 
 
 def describe_channel(channel: Channel) -> str:
     """Describe a channel by its number and its connection."""
     connection = channel.connection
-    if not connection.name and not connection.listed:
+    if not connection.name and not connection._listed:
         return f"user {connection.user!r} over the HTTP API"
     return f"channel {channel.number} of {describe_connection(connection)}"
 

@@ -90,27 +90,27 @@ def channel_counts(channel: Channel) -> Counts:
     `publish` is only available in confirm mode. `deliver` and `deliver_no_ack` are omitted if the
     channel has had both manual-ack and auto-ack consumers.
     """
-    sent = {"publish": channel.published} if channel.confirm_mode else {}
+    sent = {"publish": channel._published} if channel._confirm_mode else {}
     delivered = {}
-    if channel.had_consumers != (True, True):
-        kind = "deliver" if channel.had_consumers[0] else "deliver_no_ack"
-        delivered[kind] = channel.last_tag - channel.gets
+    if channel._had_consumers != (True, True):
+        kind = "deliver" if channel._had_consumers[0] else "deliver_no_ack"
+        delivered[kind] = channel._last_tag - channel._gets
     return {
         **sent,
         **publish_outcomes(channel),
         **delivered,
-        "get": channel.gets - channel.get_no_ack,
+        "get": channel._gets - channel.get_no_ack,
         "get_no_ack": channel.get_no_ack,
-        "deliver_get": channel.last_tag,
+        "deliver_get": channel._last_tag,
     }
 
 
 def publish_outcomes(channel: Channel) -> Counts:
     """Return how many of a channel's publishes were confirmed, returned and dropped."""
     return {
-        "confirm": channel.published,
-        "return_unroutable": channel.returned,
-        "drop_unroutable": channel.dropped,
+        "confirm": channel._published,
+        "return_unroutable": channel._returned,
+        "drop_unroutable": channel._dropped,
     }
 
 

@@ -112,7 +112,7 @@ class VHost:
         """Iterate over all unacked entries, including settled ones that are not yet applied."""
         for connection in self.connections:
             for channel in connection.channels:
-                yield from channel.unacked_entries()
+                yield from channel._unacked_entries()
         yield from self.settlement_backlog.entries()
         yield from (entry for entry, _ in self.dead_letters.postponed)
         for commit in self.broker.atomic_jobs.pending:
@@ -220,7 +220,7 @@ class VHost:
         queue.declared_settings = settings
         self.register_queue(queue)
         if owner is not None:
-            owner.exclusive_queues[queue.name] = queue
+            owner._exclusive_queues[queue.name] = queue
         return queue
 
     def register_queue(self, queue: BaseQueue) -> None:
@@ -233,7 +233,7 @@ class VHost:
         del self.queues[queue.name]
         del self.default_exchange.route_cache[queue.name]
         if queue.owner is not None:
-            queue.owner.exclusive_queues.pop(queue.name, None)
+            queue.owner._exclusive_queues.pop(queue.name, None)
         self._unbind_everywhere(queue)
         self.deleted_counts.update(queue_counts((queue,)))
         self.broker.churn.queue_deleted += 1
@@ -245,7 +245,7 @@ class VHost:
         for consumer in consumers:
             channel = consumer.channel
             del channel.consumers[consumer.tag]
-            channel.connection.send(Cancelled(channel, consumer.tag))
+            channel.connection._send(Cancelled(channel, consumer.tag))
         for listener in self._deletion_listeners.pop(queue.name, ()):
             listener.queue_deleted()
 

@@ -358,7 +358,7 @@ class MethodConnection(ServerConnection):
         """
         self.owner.log("dropped", queue=entry.queue.name, reason=str(error))
         consumer = entry.consumer
-        if consumer is not None and consumer.channel.unacked.get(entry.tag) is entry:
+        if consumer is not None and consumer.channel._unacked.get(entry.tag) is entry:
             consumer.channel.ack(entry.tag)
 
     def _forward_event(self, event: object) -> None:
@@ -483,7 +483,7 @@ class ServerChannel:
             end = first + number - 1
             # Unacked tags are in ascending order. If the lowest `number` of them are exactly this
             # range, one `multiple` ack settles them at a third of the cost.
-            run = list(islice(model.unacked, number)) if number > BULK_ACK_THRESHOLD else []
+            run = list(islice(model._unacked, number)) if number > BULK_ACK_THRESHOLD else []
             if len(run) == number and run[0] == first and run[-1] == end:
                 model.ack(end, multiple=True)
             else:
@@ -549,7 +549,7 @@ def _flow(channel: ServerChannel, method: spec.ChannelFlow) -> MethodRecord | No
 
 
 def _tx_commit(channel: ServerChannel, _: spec.TxCommit) -> None:
-    channel.model.begin_commit(send_event=True)
+    channel.model._begin_commit(send_event=True)
     channel.connection.drain()  # returns precede commit-ok (66); see `_forward_event`
 
 

@@ -656,7 +656,7 @@ class _Socket(asyncio.BufferedProtocol):
         protocol = self.protocol
         with protocol.lock:
             channels = () if protocol.model is None else protocol.model.channels
-            holds_messages = any(next(each.unacked_entries(), None) for each in channels)
+            holds_messages = any(next(each._unacked_entries(), None) for each in channels)
             may_drop = protocol.is_blocked and (self.via_directory or holds_messages)
             if may_drop and has_hung_up(self.transport.get_extra_info("socket")):
                 protocol.abort("the client disconnected while it was blocked")

@@ -263,7 +263,7 @@ class ServerConnection(AbstractServerConnection):
         """
         if self._answered and self.model is not None:
             for channel in self.model.channels[:4]:
-                if len(channel.unacked) >= BUSY_UNACKED:
+                if len(channel._unacked) >= BUSY_UNACKED:
                     return False
         return self._answered
 
@@ -274,11 +274,11 @@ class ServerConnection(AbstractServerConnection):
     def attach(self, vhost: str, client_id: str | None = None) -> None:
         """Open the model connection to a virtual host. Raises `NotAllowed`."""
         self.model = model = self.broker._attach(vhost, self.user, client_id, self)
-        model.send_budget = self.delivery_capacity()
+        model._send_budget = self.delivery_capacity()
         properties = self.client_properties
         library = f"{properties.get('product', 'unknown')} {properties.get('version', '')}".rstrip()
         model.name = f"{model.name} ({properties.get('connection_name') or library})".lstrip()
-        model.address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
+        model._address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
         self._deadline.clear()
         self.owner.log("connected", user=self.user, vhost=vhost)
 
@@ -302,10 +302,10 @@ class ServerConnection(AbstractServerConnection):
             model = self.model
             if model is not None and self.state is OPEN:
                 self.drain()
-                model.needs_wakeup = True
+                model._needs_wakeup = True
                 room = self.delivery_capacity()
                 if room > 0:
-                    model.refill_send_budget(room)
+                    model._refill_send_budget(room)
             out, self.out = self.out, []
             if self.full:
                 self.owner.wake()  # reading can resume
@@ -435,7 +435,7 @@ class ServerConnection(AbstractServerConnection):
         """Check whether the broker has closed this connection or lifted flow control, and react."""
         with self.lock:
             if self.state is OPEN and self.model is not None and self.model.closed:
-                self.fail(self.model.close_reason())
+                self.fail(self.model._close_reason())
             if self._blocked and self.stays_blocked():
                 self._wait_until_unblocked()  # it may have been lifted briefly, or changed cause
             elif self._blocked:
@@ -465,7 +465,7 @@ class ServerConnection(AbstractServerConnection):
         """Encode the remaining deliveries and events, then close the model connection."""
         if self.model is not None:
             self.drain()
-            self.model.needs_wakeup = False
+            self.model._needs_wakeup = False
             self.model.close()
             self.incomplete.clear()
 
@@ -518,4 +518,4 @@ class ServerConnection(AbstractServerConnection):
 
 def server_connection_of(connection: Connection) -> ServerConnection | None:
     """Return the server's side of a model connection, or `None` for an in-process connection."""
-    return cast("ServerConnection | None", connection.server_connection)
+    return cast("ServerConnection | None", connection._server_connection)

@@ -190,7 +190,7 @@ class TestBroker(Broker, VHostInspector):
     def _register(self, connection: Connection) -> None:
         connection.name = f"connection {next(self._numbers)}"
         connection.delivery_queue = FaultyDeliveryQueue(self.faults, connection)
-        connection.channel_type = FaultyChannel
+        connection._channel_type = FaultyChannel
         self.recorder.errors.connected(connection)
         self.faults._on_connect(connection)
         super()._register(connection)

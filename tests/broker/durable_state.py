@@ -179,8 +179,8 @@ def _positions(broker: Broker) -> Iterator[int]:
                 yield from filter(None, _positions_of(queue))
         for connection in vhost.connections:
             for channel in connection.channels:
-                settled = channel.transaction.settled if channel.transaction is not None else []
-                entries = [*channel.unacked.values()]
+                settled = channel._transaction.settled if channel._transaction is not None else []
+                entries = [*channel._unacked.values()]
                 entries += [entry for settlement in settled for entry in settlement.entries]
                 positions = [entry.queue.original_message(entry).position for entry in entries]
                 yield from filter(None, positions)

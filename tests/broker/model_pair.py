@@ -169,7 +169,7 @@ class Pair:
             assert queue.unacked == expected.unacked
             assert len(queue.consumers) == len(expected.consumers)
         for channel, state in self.channels:
-            assert list(channel.unacked) == list(state.unacked)
+            assert list(channel._unacked) == list(state.unacked)
         self.advance(TICK)
 
     def end(self) -> None:

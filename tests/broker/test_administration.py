@@ -139,7 +139,7 @@ def test_deleting_a_user_closes_its_connections(broker: Broker) -> None:
     ada, bob = broker.connect(user="ada"), broker.connect(user="bob")
     broker.delete_user("ada")
     assert (ada.closed, bob.closed) == (True, False)
-    assert str(ada.close_reason()) == "user 'ada' is deleted"
+    assert str(ada._close_reason()) == "user 'ada' is deleted"
     with pytest.raises(NotAllowed, match="refused for user 'ada'"):
         broker.connect(user="ada")
     with pytest.raises(KeyError, match="no user 'ada'"):

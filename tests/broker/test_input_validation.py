@@ -144,7 +144,7 @@ def test_unencodable_message_is_rejected_with_a_data_directory(
             channel.publish("", "q", b"", MESSAGES[what])
     if mode == "a transaction":
         channel.tx_commit()
-    assert channel.published == 0
+    assert channel._published == 0
     assert channel.declare_queue("q", passive=True).message_count == 0
 
 

@@ -30,7 +30,7 @@ def test_drain_returns_queued_items_in_order(connection: LocalConnection, channe
 def test_drain_raises_timeout_error_if_nothing_arrives(connection: LocalConnection) -> None:
     with pytest.raises(TimeoutError, match="nothing arrived within 0 seconds"):
         connection.drain(0)
-    assert not connection.needs_wakeup
+    assert not connection._needs_wakeup
 
 
 def test_drain_raises_on_a_closed_connection(connection: LocalConnection) -> None:

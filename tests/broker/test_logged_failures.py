@@ -123,7 +123,7 @@ def test_failing_wake_callback_does_not_affect_the_publisher(logged: RecordingHa
         channel.declare_queue("q")
         consumer = broker.connect()
         consumer.channel().consume("q", no_ack=True)
-        consumer.add_wake_callback(fail)
+        consumer._add_wake_callback(fail)
         for _ in range(3):
             channel.publish("", "q", b"m")
         broker._model.flow_control.block("memory", lambda: "")
@@ -145,7 +145,7 @@ def test_broker_closes_despite_failures_during_close(
     broker.connect().channel()
     for callback in (lambda: called.append(1), fail, lambda: called.append(2)):
         broker.on_close(callback)
-    monkeypatch.setattr(Channel, "begin_close", fail)
+    monkeypatch.setattr(Channel, "_begin_close", fail)
     broker.close()
     assert broker.closed
     assert called == [2, 1]

@@ -200,7 +200,7 @@ def test_clients_are_served_while_a_transaction_is_committed(
     broker: Broker, clock: ManualClock
 ) -> None:
     channel = transaction(server_channel(with_batch_size(broker)))
-    channel.begin_commit(send_event=True)
+    channel._begin_commit(send_event=True)
     assert counts(broker) == {"dead": BATCH_SIZE, "q": 0}
     broker._check()
     assert broker.connect().channel().get("dead", no_ack=True) is not None
@@ -214,7 +214,7 @@ def test_clients_are_served_while_a_transaction_is_committed(
 def test_transaction_is_logged_atomically(world: RestartableBroker, after: int) -> None:
     channel = transaction(server_channel(with_batch_size(world.broker)))
     world.broker.sync()
-    channel.begin_commit(send_event=True)
+    channel._begin_commit(send_event=True)
     for _ in range(after):
         world.broker._model.atomic_jobs.step()
     if after % 4:
@@ -228,7 +228,7 @@ def test_transaction_is_logged_atomically(world: RestartableBroker, after: int) 
 
 def test_network_tx_commit_is_answered_after_it_is_logged(world: RestartableBroker) -> None:
     channel = transaction(server_channel(with_batch_size(world.broker)))
-    channel.begin_commit(send_event=True)
+    channel._begin_commit(send_event=True)
     while world.broker._model.atomic_jobs.step():
         pass
     assert not channel.connection.delivery_queue

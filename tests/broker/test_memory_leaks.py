@@ -50,7 +50,7 @@ def a_consumer_that_meets_a_shared_limit(broker, channel, name):
     channel.publish("", name, b"waits")
     channel.cancel(tag)
     channel.delete_queue(name)
-    assert len(channel.unacked) == 1, "the very first delivery keeps the limit reached"
+    assert len(channel._unacked) == 1, "the very first delivery keeps the limit reached"
 
 
 def a_reader_of_a_stream(broker, channel, name):

@@ -137,13 +137,13 @@ def test_messages_with_large_headers_are_paged_out(clock, kind):
 def test_headers_count_towards_a_connections_send_budget(make_broker, kind):
     channel = make_broker().connect().channel()
     channel.declare_queue("q", durable=True, arguments={"x-queue-type": kind})
-    channel.connection.send_budget = 250_000
+    channel.connection._send_budget = 250_000
     channel.qos(100)
     channel.consume("q")
     for _ in range(20):
         encoded = encode_properties(Properties(headers={"h": bytes(100_000)}))
         channel.publish("", "q", b"", decode_header_properties(encoded))
-    assert len(channel.unacked) == 3
+    assert len(channel._unacked) == 3
 
 
 # -- Delayed messages
@@ -214,13 +214,13 @@ def test_unacked_stream_deliveries_count_after_retention_removed_them(broker, ch
 def test_direct_replies_count_while_their_client_is_not_reading(broker, channel, ending):
     caller = broker.connect().channel()
     caller.consume("amq.rabbitmq.reply-to", no_ack=True)
-    caller.connection.send_budget = 1000
+    caller.connection._send_budget = 1000
     for _ in range(3):
-        channel.publish("", caller.reply_queue.name, bytes(LIMIT // 2))
+        channel.publish("", caller._reply_queue.name, bytes(LIMIT // 2))
     assert broker.blocked
     if ending == "reads":
         with broker._model.lock:
-            caller.connection.refill_send_budget(1000)
+            caller.connection._refill_send_budget(1000)
     else:
         caller.connection.close()
     assert (broker.memory_used, broker.blocked) == (0, None)
@@ -252,7 +252,7 @@ def test_a_commit_in_batches_hands_over_every_byte(broker, channel):
     for size in range(7):
         channel.publish("", "q", bytes(size))
     used = broker.memory_used
-    commit = channel.begin_commit()
+    commit = channel._begin_commit()
     while not commit.done:
         broker._check()
         broker._model.atomic_jobs.step()

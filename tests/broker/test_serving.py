@@ -32,8 +32,8 @@ def test_impersonator_tag_is_applied_on_connect(broker: Broker) -> None:
     for name, tags in (("boss", ("impersonator",)), ("bob", ())):
         broker.add_user(name, tags)
         broker.set_permissions(name)
-    assert broker._attach("/", "boss").may_impersonate
-    assert not broker._attach("/", "bob").may_impersonate
+    assert broker._attach("/", "boss")._may_impersonate
+    assert not broker._attach("/", "bob")._may_impersonate
 
 
 def test_refreshing_a_connection_reloads_its_permissions(broker: Broker) -> None:

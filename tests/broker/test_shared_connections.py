@@ -92,7 +92,7 @@ def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
 ):
     publishing, channel = start_unconfirmed()
     with channel.lock:  # so that this thread is first
-        channel.close_with_error(PreconditionFailed("too late"))
+        channel._close_with_error(PreconditionFailed("too late"))
         with pytest.raises(Exception, match="too late"):
             connection.drain_events(timeout=0)
     with pytest.raises(Exception, match="closed"):
@@ -102,8 +102,8 @@ def test_wait_for_a_confirm_ends_if_another_thread_received_the_channel_error(
 def test_multiple_ack_does_not_override_an_earlier_nack(connection, start_unconfirmed):
     (first, channel), (second, _) = start_unconfirmed(), start_unconfirmed()
     with channel.lock:
-        channel.on_written(1, ok=False)
-        channel.on_written(2, ok=True)
+        channel._on_written(1, ok=False)
+        channel._on_written(2, ok=True)
         with suppress(TimeoutError):
             while True:
                 connection.drain_events(timeout=0)

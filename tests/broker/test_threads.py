@@ -139,7 +139,7 @@ def test_a_drain_that_waits_is_woken_by_a_delivery(
     channel.declare_queue("jobs")
     channel.consume("jobs", no_ack=True)
     waiting = threads.submit(body_of, connection)
-    wait_until(lambda: connection.needs_wakeup)
+    wait_until(lambda: connection._needs_wakeup)
     channel.publish("", "jobs", b"x")
     assert waiting.result(TIMEOUT) == b"x"
 
@@ -151,7 +151,7 @@ def test_threads_draining_one_connection_receive_distinct_items(
     channel = connection.channel()
     channel.declare_queue("jobs")
     waiting = [threads.submit(body_of, connection) for _ in range(4)]
-    wait_until(lambda: connection.needs_wakeup)
+    wait_until(lambda: connection._needs_wakeup)
     for number in range(4):
         channel.publish("", "jobs", b"%d" % number)
     channel.consume("jobs", no_ack=True)
@@ -164,7 +164,7 @@ def test_a_drain_that_waits_ends_when_its_connection_is_closed(
 ) -> None:
     connection = broker.connect()
     waiting = [threads.submit(connection.drain) for _ in range(2)]
-    wait_until(lambda: connection.needs_wakeup)
+    wait_until(lambda: connection._needs_wakeup)
     (connection if closes == "connection" else broker).close()
     for each in waiting:
         with pytest.raises(ConnectionForced, match="the connection is closed"):

@@ -127,8 +127,8 @@ def test_a_log_record_replaces_the_status_line() -> None:
 def test_the_status_line_fits_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     terminal, health = Terminal(), Health("up")
-    health.record_error("it is away " * 20)
-    health.set_state("retrying")
+    health._record_error("it is away " * 20)
+    health._set_state("retrying")
     Progress(terminal, now=0.0).show([health], now=1.0)
     assert len(terminal.getvalue()) == 40
 
@@ -193,7 +193,7 @@ def store_messages(directory: Path, *bodies: bytes) -> str:
     """Store messages in queue `q` of a data directory, and return the directory's URL."""
     url = f"file://{directory}"
     with Connection(url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         raw.call(QueueDeclare("q", durable=True))
         raw.call(ConfirmSelect())
         for body in bodies:
@@ -235,7 +235,7 @@ def test_it_forwards_from_a_directory_until_a_signal(
 
 def exchange_exists(connection: Connection, exchange: str) -> bool:
     try:
-        connection.channel().raw.call(ExchangeDeclare(exchange, passive=True))
+        connection.channel()._usable_transport.call(ExchangeDeclare(exchange, passive=True))
     except NotFound:
         return False
     return True
@@ -252,11 +252,11 @@ def test_one_command_sets_up_a_new_data_directory(
     )  # fmt: skip
     with Connection(server_url) as there:
         wait_until(lambda: exchange_exists(there, "readings"))  # the target is opened last
-        there.channel().raw.call(ExchangeDeclare("readings", "topic", durable=True))
+        there.channel()._usable_transport.call(ExchangeDeclare("readings", "topic", durable=True))
     process.terminate()
     process.communicate(timeout=TIMEOUT)
     with Connection(url) as own:
-        raw = own.channel().raw
+        raw = own.channel()._usable_transport
         raw.publish("readings", "a.x", b"1", raw.properties({}))
         raw.publish("readings", "b", b"2", raw.properties({}))
         assert raw.call(QueueDeclare("out", durable=True)).message_count == 2

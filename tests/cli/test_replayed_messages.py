@@ -170,7 +170,7 @@ def test_a_rejected_message_does_not_affect_other_messages(
                 targets.publish(published("", jobs, b"%d" % number))
             targets.publish(wrong)
         targets.wait_for_confirms()
-        raw = targets.target("/").connection.channel().raw
+        raw = targets.target("/").connection.channel()._usable_transport
         count = raw.call(QueueDeclare(jobs, passive=True)).message_count
         raw.call(QueueDelete(jobs))
     assert count == 120

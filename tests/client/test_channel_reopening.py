@@ -71,7 +71,7 @@ def test_messages_unconfirmed_when_the_channel_closed_are_reported(
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     channel.publish("", channel.declare_queue(exclusive=True, arguments=full).queue, b"1")
     if answer_was_read:
-        channel.raw.wait_for_answers(0, TIMEOUT)
+        channel._usable_transport.wait_for_answers(0, TIMEOUT)
     else:
         with suppress(NotFound):
             channel.publish("nowhere", "", b"2")

@@ -35,9 +35,9 @@ def test_the_window_limits_unconfirmed_messages(windowed: Connection) -> None:
     channel.declare_queue("q")
     for _ in range(20):
         channel.publish("", "q", b"x")
-        assert channel.raw.unconfirmed < 4
+        assert channel._usable_transport.unconfirmed < 4
     windowed.wait_for_confirms(timeout=20)
-    assert channel.raw.unconfirmed == 0
+    assert channel._usable_transport.unconfirmed == 0
     assert channel.declare_queue("q", passive=True).message_count == 20
 
 
@@ -64,7 +64,7 @@ def test_publish_with_confirm_timeout_waits_despite_the_window(
     channel = windowed.default_channel
     channel.declare_queue("q")
     channel.publish("", "q", b"x", confirm_timeout=20)
-    assert channel.raw.unconfirmed == 0
+    assert channel._usable_transport.unconfirmed == 0
     reported: list[Any] = []
     channel.events["basic_return"].add(lambda *what: reported.append(what))
     channel.publish("", "nowhere", b"x", mandatory=True, confirm_timeout=20)

@@ -47,10 +47,10 @@ class Network:
         """Make an existing connection use this network and its clock."""
         connection.sleep = self.sleep
         connection.monotonic = lambda: self.now
-        own: Any = type(connection).transport_of
+        own: Any = type(connection)._transport_of
         simulated: Any = partial(_SimulatedTransport, self)
-        connection.transport_of = lambda scheme: simulated(own(scheme))
-        connection._transport = connection.transport_of("memory")
+        connection._transport_of = lambda scheme: simulated(own(scheme))
+        connection._transport = connection._transport_of("memory")
 
     def time_to_fail(self, call: Callable[[], Any]) -> float:
         """Assert that a call fails to connect, and return its duration in simulated seconds."""
@@ -150,7 +150,7 @@ def test_connection_time_is_deducted_from_the_publish_timeout(
     down: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     given: list[Any] = []
-    monkeypatch.setattr(Channel, "publish_record", lambda _, *args: given.append(args[-2]))
+    monkeypatch.setattr(Channel, "_publish_record", lambda _, *args: given.append(args[-2]))
     down.available_at = 3
     with down.connection(transport_options={"interval_start": 4}) as connection:
         connection.Producer().publish(1, routing_key="q", timeout=10)

@@ -475,7 +475,7 @@ def test_a_consumer_that_could_not_be_cancelled_may_be_cancelled_again(
     consumer = Consumer(connection, Queue("q"), callbacks=[received])
     consumer.consume()
     with monkeypatch.context() as patched:
-        patched.setattr(consumer.channel.raw, "cancel", busy)
+        patched.setattr(consumer.channel._usable_transport, "cancel", busy)
         with pytest.raises(RuntimeError):
             consumer.cancel()
     assert consumer.consuming_from("q")

@@ -463,7 +463,7 @@ def test_workers_that_stop_do_not_use_up_the_deliveries_of_the_next_message(
     while len(got) < seen * len(workers):
         connection.drain_events(timeout=100)
     for channel in workers:
-        channel.stop_consumer("t", dispatch=not seen)
+        channel._stop_consumer("t", dispatch=not seen)
     assert unseen in take_remaining(url)
 
 
@@ -477,7 +477,7 @@ def test_a_simple_queue_waits_for_a_quorum_queue(connection: Connection) -> None
         connection.Producer().publish(1, routing_key="go")
         assert simple.get(timeout=5).payload == "came"
         assert simple.qsize() == 0
-        assert not connection.default_channel.lifecycle.prefetch
+        assert not connection.default_channel._lifecycle.prefetch
 
 
 def test_a_stream_consumer_can_be_cancelled(url: str, connection: Connection) -> None:

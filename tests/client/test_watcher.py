@@ -116,7 +116,7 @@ def publish(broker: Broker, *bodies: bytes) -> None:
 
 def disconnect(broker: Broker) -> None:
     (connection,) = broker.connections()
-    broker.close_connection(connection.address, "for a test")
+    broker.close_connection(connection._address, "for a test")
 
 
 # -- Waking

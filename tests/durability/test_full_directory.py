@@ -43,7 +43,7 @@ def finish(number):
 
 def has_blocked_client(broker):
     return any(
-        each.server_connection and each.server_connection.is_blocked
+        each._server_connection and each._server_connection.is_blocked
         for each in broker.connections()
     )
 

@@ -79,12 +79,12 @@ class Program:
         self.channel.qos(self.random.choice([2, 40]))
         no_ack = name != "stream" and self.random.random() < 0.3
         self.channel.consume(
-            name, tag=f"c{self.channel.last_tag}-{self.random.random()}", no_ack=no_ack
+            name, tag=f"c{self.channel._last_tag}-{self.random.random()}", no_ack=no_ack
         )
 
     def settle(self):
-        if self.channel.unacked:
-            tag, multiple = self.random.choice(list(self.channel.unacked)), self.flip()
+        if self.channel._unacked:
+            tag, multiple = self.random.choice(list(self.channel._unacked)), self.flip()
             if self.flip():
                 self.channel.ack(tag, multiple)
             else:

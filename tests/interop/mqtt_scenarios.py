@@ -79,7 +79,7 @@ class ClientFactory(ExitStack):
 
     def amqp(self):
         """Open an AMQP channel."""
-        return self.enter_context(Connection(self._url)).channel().raw
+        return self.enter_context(Connection(self._url)).channel()._usable_transport
 
 
 def connecting(clients):

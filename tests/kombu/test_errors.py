@@ -78,7 +78,7 @@ def test_channel_closed_by_the_broker_raises_once(connection: Any, channel: Any)
         partial(channel.queue_declare, "q"),
     ):
         with channel.inner.lock:
-            channel.inner.close_with_error(PreconditionFailed("for a reason"))
+            channel.inner._close_with_error(PreconditionFailed("for a reason"))
         with pytest.raises(exceptions.PreconditionFailed, match="for a reason"):
             use_it()
         assert channel.queue_declare("q").queue == "q"
@@ -88,7 +88,7 @@ def test_channel_error_is_raised_even_after_the_connection_closed(
     connection: Any, channel: Any
 ) -> None:
     with channel.inner.lock:
-        channel.inner.close_with_error(PreconditionFailed("for a reason"))
+        channel.inner._close_with_error(PreconditionFailed("for a reason"))
     channel.inner.connection.close()
     with pytest.raises(exceptions.PreconditionFailed, match="for a reason"):
         connection.drain_events(timeout=0)

@@ -36,7 +36,7 @@ def test_a_publish_is_confirmed_before_it_returns(confirming: Any) -> None:
     channel = confirming.channel()
     channel.queue_declare("q")
     channel.basic_publish(message(channel), "", "q")
-    assert channel.inner.confirm_mode
+    assert channel.inner._confirm_mode
     assert channel.queue_declare("q", passive=True).message_count == 1
     with pytest.raises(TimeoutError):
         confirming.drain_events(timeout=0)  # the confirm was already processed

@@ -137,7 +137,7 @@ def test_storage_error_is_raised_and_not_retried(host, jobs, error, closed, oper
     message = jobs.get_nowait()
     [served] = host.connections()
     with host._model.lock:
-        close = served.close if closed == "connection" else served.channels[0].close_with_error
+        close = served.close if closed == "connection" else served.channels[0]._close_with_error
         close(error("no space left"))
     with pytest.raises(exceptions.AMQPError, match="no space left"):
         message.ack() if operation == "ack" else jobs.put("b", retry=True)

@@ -90,7 +90,7 @@ def test_the_connections_of_a_user_are_closed_together(broker, api):
     with patch.object(model, "close_connections", wraps=broker._model.close_connections) as closing:
         assert api("DELETE", "/connections/username/guest", X_Reason="bye").status == 204
     assert closing.call_count == 1
-    assert {str(each.error) for each in connections} == {"bye"}
+    assert {str(each._error) for each in connections} == {"bye"}
 
 
 def test_listing_connections_survives_a_concurrent_vhost_deletion(broker, api, monkeypatch):

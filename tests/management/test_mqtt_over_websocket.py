@@ -90,7 +90,7 @@ def test_a_client_is_notified_when_the_broker_closes() -> None:
         hosted = serve(broker, "127.0.0.1", 0)
         client, events = connect_paho(("127.0.0.1", urlsplit(hosted.url).port or 0), 5)
         assert events.get(timeout=TIMEOUT) is False
-        assert [each.address.partition(":")[0] for each in broker.vhosts["/"].connections] == [
+        assert [each._address.partition(":")[0] for each in broker.vhosts["/"].connections] == [
             "127.0.0.1"
         ]
         hosted.close()

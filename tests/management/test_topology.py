@@ -144,7 +144,7 @@ def test_listing_queues_scans_a_channels_unacked_messages_only_once(broker, api)
             return super().values()
 
     channel = broker.connect().channel()
-    held = channel.unacked = Counting()
+    held = channel._unacked = Counting()
     for size in range(1, 6):
         channel.declare_queue(f"q{size}")
         channel.consume(f"q{size}")

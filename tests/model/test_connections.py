@@ -45,7 +45,7 @@ def test_channels_get_the_next_or_the_requested_number(
 def test_a_connection_stores_its_user_and_virtual_host(broker: Broker) -> None:
     broker.add_vhost("v")
     connection = broker.connect("v", "bob")
-    assert (connection.vhost.name, connection.user, connection.may_impersonate) == (
+    assert (connection.vhost.name, connection.user, connection._may_impersonate) == (
         "v",
         "bob",
         False,
@@ -60,9 +60,9 @@ def test_events_and_deliveries_are_queued_in_order(
 ) -> None:
     channel.declare_queue("q")
     channel.consume("q")
-    connection.send(Blocked("why"))
+    connection._send(Blocked("why"))
     channel.publish("", "q", b"")
-    connection.send(Unblocked())
+    connection._send(Unblocked())
     blocked, entry, unblocked = connection.delivery_queue
     assert (blocked, unblocked) == (Blocked("why"), Unblocked())
     assert isinstance(entry, Entry)
@@ -72,10 +72,10 @@ def test_the_owner_is_woken_by_events_and_deliveries(
     connection: LocalConnection, channel: Channel
 ) -> None:
     woken: list[int] = []
-    connection.add_wake_callback(lambda: woken.append(len(connection.delivery_queue)))
+    connection._add_wake_callback(lambda: woken.append(len(connection.delivery_queue)))
     channel.declare_queue("q")
     channel.consume("q")
-    connection.send(Unblocked())
+    connection._send(Unblocked())
     channel.publish("", "q", b"")
     connection.close()
     assert woken[:2] == [1, 2]
@@ -92,14 +92,14 @@ def test_discarding_pending_deliveries_keeps_the_rest_in_order(connection: Local
     for _ in range(4):
         first.publish("", "q", b"")
     event = Unblocked()
-    connection.send(event)
+    connection._send(event)
     first.get("q")
     for _ in range(4):
         first.publish("", "q", b"")
     assert tags(connection) == ["A", "B", "N", "C"] * 2
-    connection.discard_pending(first, first.consumers["C"])
+    connection._discard_pending(first, first.consumers["C"])
     assert tags(connection) == ["A", "B", "N"] * 2
-    connection.discard_pending(first)
+    connection._discard_pending(first)
     assert tags(connection) == ["B", "N"] * 2
     assert connection.delivery_queue[2] is event
     first.close()
@@ -119,11 +119,11 @@ def test_unseen_deliveries_are_requeued_in_order_and_not_counted(
     for _ in range(3):
         channel.consume("q", tag="mine")
         channel.cancel("mine")
-        entries = connection.take_pending(channel, "mine")
+        entries = connection._take_pending(channel, "mine")
         assert [entry.message.body for entry in entries] == [b"0", b"1", b"2", b"3"]
         assert [entry.message.properties.headers for entry in entries] == [None] * 4
-        channel.requeue_unseen([*(entry.tag for entry in entries), 99])
-    assert not channel.unacked
+        channel._requeue_unseen([*(entry.tag for entry in entries), 99])
+    assert not channel._unacked
     assert not connection.delivery_queue
 
 
@@ -136,19 +136,19 @@ def test_consumers_of_a_congested_connection_get_nothing_more(
 ) -> None:
     channel.declare_queue("q", durable=True)
     channel.consume("q", no_ack=no_ack)
-    connection.send_budget = 100_000
+    connection._send_budget = 100_000
     other = broker.connect().channel()
     for _ in range(20):
         other.publish("", "q", bytes(40_000))
-    assert connection.congested
+    assert connection._congested
     assert len(delivered_bodies(connection)) == 3
     assert channel.vhost.queues["q"].message_count == 17
     broker._check()
-    connection.refill_send_budget(100_000)
+    connection._refill_send_budget(100_000)
     assert len(delivered_bodies(connection)) == 3
     broker._check()
-    connection.refill_send_budget(1 << 30)
-    assert not connection.congested
+    connection._refill_send_budget(1 << 30)
+    assert not connection._congested
     assert len(delivered_bodies(connection)) == 14
     broker._check()
 
@@ -160,12 +160,12 @@ def test_messages_bypass_a_congested_connection_for_other_consumers(
     other = broker.connect()
     channel.consume("q")
     other.channel().consume("q")
-    connection.send_budget = 1
+    connection._send_budget = 1
     for number in range(6):
         channel.publish("", "q", bytes((number,)))
     assert delivered_bodies(connection) == [b"\x00"]
     assert delivered_bodies(other) == [b"\x01", b"\x02", b"\x03", b"\x04", b"\x05"]
-    connection.refill_send_budget(1 << 20)
+    connection._refill_send_budget(1 << 20)
     channel.publish("", "q", b"x")
     channel.publish("", "q", b"y")
     assert sorted(delivered_bodies(connection) + delivered_bodies(other)) == [b"x", b"y"]
@@ -179,12 +179,12 @@ def test_acks_do_not_resume_a_congested_connection(
     channel.consume("q")
     for number in range(4):
         channel.publish("", "q", bytes((number,)))
-    connection.pause_consumers()
+    connection._pause_consumers()
     channel.ack(1)
     channel.ack(2)
     assert delivered_bodies(connection) == [b"\x00", b"\x01"]
     broker._check()
-    connection.refill_send_budget(1 << 20)
+    connection._refill_send_budget(1 << 20)
     assert delivered_bodies(connection) == [b"\x02", b"\x03"]
 
 
@@ -193,11 +193,11 @@ def test_a_new_consumer_on_a_congested_connection_is_paused_too(
 ) -> None:
     channel.declare_queue("q", durable=True)
     channel.publish("", "q", b"m")
-    connection.pause_consumers()
+    connection._pause_consumers()
     channel.consume("q")
     assert delivered_bodies(connection) == []
     broker._check()
-    connection.refill_send_budget(1 << 20)
+    connection._refill_send_budget(1 << 20)
     assert delivered_bodies(connection) == [b"m"]
 
 
@@ -205,9 +205,9 @@ def test_direct_replies_are_delivered_to_a_congested_connection(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.consume("amq.rabbitmq.reply-to", no_ack=True)
-    assert channel.reply_queue is not None
-    connection.pause_consumers()
-    broker.connect().channel().publish("", channel.reply_queue.name, b"answer")
+    assert channel._reply_queue is not None
+    connection._pause_consumers()
+    broker.connect().channel().publish("", channel._reply_queue.name, b"answer")
     assert delivered_bodies(connection) == [b"answer"]
     broker._check()
 
@@ -217,11 +217,11 @@ def test_a_congested_connection_can_be_closed(
 ) -> None:
     channel.declare_queue("q", durable=True)
     channel.consume("q")
-    connection.send_budget = 1
+    connection._send_budget = 1
     for _ in range(3):
         channel.publish("", "q", b"m")
     connection.close()
-    connection.refill_send_budget(1 << 20)
+    connection._refill_send_budget(1 << 20)
     other = broker.connect().channel()
     assert other.declare_queue("q", passive=True).message_count == 3
 
@@ -236,13 +236,13 @@ def test_closing_closes_channels_and_deletes_exclusive_queues(
     channel.declare_queue("all")
     channel.publish("", "all", b"")
     channel.get("all")
-    assert list(connection.exclusive_queues) == ["mine"]
+    assert list(connection._exclusive_queues) == ["mine"]
     connection.close()
     connection.close()
     assert connection.closed
     assert channel.closed
     assert connection.channels == []
-    assert connection.exclusive_queues == {}
+    assert connection._exclusive_queues == {}
     other = broker.connect().channel()
     assert "mine" not in other.vhost.queues
     assert other.declare_queue("all", passive=True).message_count == 1
@@ -282,13 +282,13 @@ def test_the_invariant_check_detects_a_wrong_exclusive_queue(
 ) -> None:
     channel.declare_queue("mine", exclusive=True)
     other = broker.connect()
-    other.exclusive_queues = dict(connection.exclusive_queues)
+    other._exclusive_queues = dict(connection._exclusive_queues)
     with pytest.raises(AssertionError, match="'mine' belongs to another connection"):
         other._check()
-    other.exclusive_queues = {"gone": connection.exclusive_queues["mine"]}
+    other._exclusive_queues = {"gone": connection._exclusive_queues["mine"]}
     with pytest.raises(AssertionError, match="'gone' is not a queue any more"):
         other._check()
-    other.exclusive_queues = {}
+    other._exclusive_queues = {}
 
 
 # -- closing a channel
@@ -307,7 +307,7 @@ def test_the_broker_reports_why_it_closes_a_channel(
     connection: LocalConnection, q: Channel
 ) -> None:
     error = ResourceError("enough")
-    q.close_with_error(error)
+    q._close_with_error(error)
     assert list(connection.delivery_queue) == [ChannelClosed(q, error)]
     assert q.closed
 
@@ -325,8 +325,8 @@ def test_closing_releases_all_of_the_channels_state(
     q.publish("", "q", b"4")
     q.close()
     q.close()
-    assert (q.closed, q.fast_path, q.unacked, q.consumers) == (True, False, {}, {})
-    assert (q.reply_queue, q.transaction, q.timeouts.running) == (None, None, False)
+    assert (q.closed, q._fast_path, q._unacked, q.consumers) == (True, False, {}, {})
+    assert (q._reply_queue, q._transaction, q.timeouts.running) == (None, None, False)
     assert connection.channels == [other]
     assert list(connection.delivery_queue) == []
     assert other.declare_queue("q", passive=True) == ("q", 3, 0)

@@ -91,13 +91,13 @@ def test_a_reply_is_delivered_immediately_and_also_returned_if_mandatory(
     broker: Broker, connection: LocalConnection, channel: Channel
 ) -> None:
     channel.consume(REPLY_TO, no_ack=True)
-    assert channel.reply_queue is not None
+    assert channel._reply_queue is not None
     other = broker.connect()
     responder = other.channel()
-    responder.publish("", channel.reply_queue.name, b"a", mandatory=True)
+    responder.publish("", channel._reply_queue.name, b"a", mandatory=True)
     assert isinstance(other.delivery_queue.pop(), Returned)
     responder.tx_select()
-    responder.publish("", channel.reply_queue.name, b"b")
+    responder.publish("", channel._reply_queue.name, b"b")
     assert bodies(connection) == "ab"
     responder.tx_commit()
     assert bodies(connection) == ""
@@ -180,7 +180,7 @@ def test_quorum_queues_count_holders_of_unacked_messages_as_consumers(
 @pytest.mark.semantics(115)
 def test_the_arguments_of_a_direct_reply_consumer_are_ignored(channel: Channel) -> None:
     channel.consume(REPLY_TO, no_ack=True, arguments={"x-priority": "1"})
-    assert channel.reply_queue is not None
+    assert channel._reply_queue is not None
 
 
 @pytest.mark.semantics(101)

@@ -302,7 +302,7 @@ def _remaining(url: str) -> set[int]:
     """Remove the remaining readings from a data directory, and return their numbers."""
     left = set()
     with Connection(url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         while (fetched := raw.get("out", no_ack=True)) is not None:
             left.add(number_in(fetched.delivery.message.body))
     return left

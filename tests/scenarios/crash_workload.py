@@ -154,7 +154,7 @@ class Workload:
 
     def confirm(self) -> None:
         """Wait until all published messages are confirmed."""
-        published = self.channel.published
+        published = self.channel._published
         while self.waiting:
             event = self.connection.drain(0)
             if isinstance(event, Confirmed) and event.tag == published:

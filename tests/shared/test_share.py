@@ -113,7 +113,7 @@ def test_a_connection_gets_a_stronger_fsync_policy(broker, directory, url, is_sh
         url = url.partition("?")[0]
     with Connection(f"{url}{'&' if is_shared else '?'}fsync=never").connect() as first:
         if not is_shared:
-            broker = first._engine.transport_connection.inner.broker_ref
+            broker = first._engine.transport_connection.inner._broker_ref
         writer = broker._durability._writer
         assert not writer.policy.always
         Connection(url).connect().close()

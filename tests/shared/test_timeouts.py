@@ -91,7 +91,7 @@ def blocked(server, connection=None):
     """Raise the memory alarm, and make the broker block `connection` by publishing on it."""
     with Connection(server.tcp) as admin, Connection(server.tcp) as publisher:
         ballast = admin.SimpleQueue("ballast")
-        raw = connection and connection.channel().raw
+        raw = connection and connection.channel()._transport
         publisher.SimpleQueue("ballast").put(LARGE * 5, delivery_mode=1)
         wait_until(ballast.qsize)
         with resumed_by(ballast.clear):
@@ -156,13 +156,13 @@ def test_get_times_out_at_each_step_of_waiting(server, monkeypatch, kind, step):
         monkeypatch.undo()
         fill(server, name)
         stop(server)
-        return getattr(queue.channel.raw, step)(*args, **options)
+        return getattr(queue.channel._transport, step)(*args, **options)
 
     with Connection(server.directory) as connection:
         queue, received = QUEUES[kind](connection, name := uuid4().hex), []
-        monkeypatch.setattr(queue.channel.raw, step, stop_first)
+        monkeypatch.setattr(queue.channel._transport, step, stop_first)
         with stoppable(server):
-            while getattr(queue.channel.raw, step) is stop_first:
+            while getattr(queue.channel._transport, step) is stop_first:
                 with suppress(Empty):
                     received.append(queue.get(timeout=SHORT).payload)
         received += [queue.get(timeout=TIMEOUT).payload for _ in range(3 - len(received))]

@@ -170,7 +170,7 @@ class Client:
         world, intent, self.transaction = self.world, self.transaction, Intent()
         if self.random.random() < 0.3:
             self._call("rollback", self.channel.tx_rollback)
-            self.held = list(self.channel.unacked.values())
+            self.held = list(self.channel._unacked.values())
             return
         if self._call("commit", self.channel.tx_commit, intent) and intent.batch is not None:
             world.confirmed(intent.batch)
@@ -242,7 +242,7 @@ class Client:
         if not self.held:
             return
         entry = self.held.pop(self.random.randrange(len(self.held)))
-        if entry.tag not in self.channel.unacked:
+        if entry.tag not in self.channel._unacked:
             return
         how = self.random.choice(("ack", "ack", "ack", "requeue", "reject"))
         if entry.queue.kind == "stream":

@@ -125,7 +125,7 @@ def test_reset_closes_connections_and_clears_state_and_history() -> None:
         broker.reset()
         assert connection.closed
         with pytest.raises(ConnectionForced, match="the broker was reset by the test"):
-            raise connection.close_reason()
+            raise connection._close_reason()
         assert list(broker.vhosts) == ["/"]
         assert not broker.vhosts["/"].queues
         assert "x" not in broker.vhosts["/"].exchanges

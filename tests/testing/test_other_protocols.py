@@ -243,9 +243,9 @@ def test_pending_data_is_read_and_a_clock_jump_disconnects_no_client(
         broker.assert_published(body=b"21", times=1)
         broker.clock.advance("1h")
         assert "socket" in [
-            each.server_connection.client_properties["connection_name"]
+            each._server_connection.client_properties["connection_name"]
             for each in broker.connections()
-            if each.server_connection is not None
+            if each._server_connection is not None
         ]
 
 

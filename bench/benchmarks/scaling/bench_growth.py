@@ -8,6 +8,7 @@ from __future__ import annotations
 import gc
 import tempfile
 import time
+from itertools import count
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -148,11 +149,12 @@ def shared_prefetch(env: Environment, number: int) -> Work:
     names = [channel.declare_queue().queue for _ in range(number // 100)]
     for name in names:
         channel.consume(name)
+    tags = count(1)
 
     def work() -> None:
         for each in range(100):
             channel.publish("", names[each % len(names)], b"")
-            channel.ack(channel.last_tag)
+            channel.ack(next(tags))
 
     return work
 
@@ -163,13 +165,14 @@ def shared_prefetch_on_one_queue(env: Environment, number: int) -> Work:
     channel.qos(1, global_=True)
     for _ in range(number // 100):
         channel.consume("q")
+    tags = count(1)
 
     def work() -> None:
         for _ in range(100):
             channel.publish("", "q", b"")
             channel.publish("", "q", b"")
-            channel.ack(channel.last_tag)
-            channel.ack(channel.last_tag)
+            channel.ack(next(tags))
+            channel.ack(next(tags))
 
     return work
 

@@ -67,17 +67,17 @@ class Channel:
         confirm: Enable publisher confirms.
     """
 
-    raw: ChannelIO
+    _transport: ChannelIO
     """The current transport channel, which may be closed."""
-    shell: Shell[ChannelIO]
-    """The shell that `raw` was opened on."""
-    settled: Awaitable[None]
-    """Completes when the acks and rejects on `raw` have; see `Shell.settled`."""
+    _shell: Shell[ChannelIO]
+    """The shell that `_transport` was opened on."""
+    _settled: Awaitable[None]
+    """Completes when the acks and rejects on `_transport` have; see `Shell.settled`."""
 
     def __init__(self, connection: Connection, confirm: bool) -> None:
-        self.client = connection
+        self._client = connection
         """The connection that owns the channel, even while `connection` is falsy."""
-        self.lifecycle = ChannelLifecycle(self, connection.lifecycle, confirm)
+        self._lifecycle = ChannelLifecycle(self, connection._lifecycle, confirm)
         """The channel's state, modes and consumers."""
         self.on_return: Callable[[MessageReturned], object] | None = None
         """A callback for unroutable mandatory messages. If it is set, it receives the
@@ -92,88 +92,89 @@ class Channel:
         self._checking_queues: set[asyncio.Task[None]] = set()
         self._reopening: asyncio.Task[None] | None = None
 
-    async def open(self) -> None:
+    async def _open(self) -> None:
         """Open the channel for the first time."""
-        await self.lifecycle.open(self.client.shell)
+        await self._lifecycle.open(self._client._shell)
 
     @property
     def connection(self) -> Connection:
         """The channel's connection. The value is falsy while the channel is `closed`."""
-        return as_unavailable(self.client) if self.raw.closed else self.client
+        return as_unavailable(self._client) if self._transport.closed else self._client
 
     @property
     def closed(self) -> bool:
         """Whether the channel has been closed, by the application or by the broker."""
-        return self.raw.closed
+        return self._transport.closed
 
     @property
-    def confirming(self) -> bool:
+    def _confirming(self) -> bool:
         """Whether the channel is in confirm mode."""
-        return self.lifecycle.confirming
+        return self._lifecycle.confirming
 
     @property
-    def transactional(self) -> bool:
+    def _transactional(self) -> bool:
         """Whether the channel is in transaction mode."""
-        return self.lifecycle.transaction.enabled
+        return self._lifecycle.transaction.enabled
 
     # -- `ChannelFacade`
 
     async def _open_transport(self, source: ChannelSource) -> ChannelIO:
-        lifecycle = self.lifecycle
+        lifecycle = self._lifecycle
         opened: ChannelIO | None = None
         listener = Listener(
             self._on_returned,
             self._on_cancelled,
             closed=lambda error: lifecycle.fail(opened, error),
         )
-        opened = await self.client.undoing.claim(source.channel(listener), _close)
+        opened = await self._client.undoing.claim(source.channel(listener), _close)
         return opened
 
     def _discard_transport(self, channel: ChannelIO) -> None:
-        self.client.undoing.undo(_close(channel))
+        self._client.undoing.undo(_close(channel))
 
     async def _reopen(self) -> None:
-        connection = self.client
+        connection = self._client
         if self._reopening is None or self._reopening.done():
-            self._reopening = connection.undoing.start(self.lifecycle.reopen(connection.shell))
+            self._reopening = connection.undoing.start(self._lifecycle.reopen(connection._shell))
         try:
             await connection.undoing.end_of(self._reopening)
         except CONNECTION_ERRORS:
-            if not connection.shell.closed:
+            if not connection._shell.closed:
                 raise
 
     def _count_lost_publishes(self) -> int:
         return 0  # every publish awaits its own confirm, and has raised or is being retried
 
     def _on_state_change(self) -> None:
-        lifecycle = self.lifecycle
-        self.raw, self.shell = lifecycle.transport, cast("Shell[ChannelIO]", lifecycle.source)
-        self.settled = self.shell.settled(self.raw)
+        lifecycle = self._lifecycle
+        self._transport = lifecycle.transport
+        self._shell = cast("Shell[ChannelIO]", lifecycle.source)
+        self._settled = self._shell.settled(self._transport)
         is_polling = self._awaiting_queues is not None and not self._awaiting_queues.done()
         if lifecycle.state is ChannelState.OPEN and lifecycle.consumers.missing and not is_polling:
-            backoff = Backoff(self.client._settings.background_retry)
+            backoff = Backoff(self._client._settings.background_retry)
             polling = await_missing_queues(
                 lifecycle,
-                self.client.topology,
+                self._client._topology,
                 backoff,
                 asyncio.sleep,
                 lifecycle.consumers.notify_dropped,
             )
-            self._awaiting_queues = self.client.loop.create_task(polling)
+            self._awaiting_queues = self._client._loop.create_task(polling)
 
     def _on_cancelled(self, tag: str) -> None:
         """Handle the broker's `basic.cancel`: end the consumer, unless its queue's node is down."""
-        waits = self.client.recovers or tag not in self.lifecycle.consumers.cancel_callbacks
-        if waits and may_have_lost_its_node(self.lifecycle, tag):
-            task = self.client.loop.create_task(self._check_cancelled(tag))
+        waits = self._client.recovers or tag not in self._lifecycle.consumers.cancel_callbacks
+        if waits and may_have_lost_its_node(self._lifecycle, tag):
+            task = self._client._loop.create_task(self._check_cancelled(tag))
             self._checking_queues.add(task)
             task.add_done_callback(self._checking_queues.discard)
         else:
-            self.lifecycle.consumers.on_cancelled(tag)
+            self._lifecycle.consumers.on_cancelled(tag)
 
     async def _check_cancelled(self, tag: str) -> None:
-        if not await suspend_if_node_is_down(self.lifecycle, tag, self.client.loop.time):
-            self.lifecycle.consumers.on_cancelled(tag)
+        if not await suspend_if_node_is_down(self._lifecycle, tag, self._client._loop.time):
+            self._lifecycle.consumers.on_cancelled(tag)
 
     def _on_queue_gone(self, consumer_tag: str) -> None:
         if not self._backlogs.get(consumer_tag):  # otherwise `cancel` can still requeue messages
@@ -181,11 +182,11 @@ class Channel:
 
     def _on_consumers_ended(self, callbacks: dict[str, CancelCallback], error: Exception) -> None:
         for tag, callback in callbacks.items():
-            self.client.loop.call_soon(callback, tag)
-        self.interrupt(error)
+            self._client._loop.call_soon(callback, tag)
+        self._interrupt(error)
         self._backlogs.clear()
 
-    def interrupt(self, error: Exception | None) -> None:
+    def _interrupt(self, error: Exception | None) -> None:
         """Discard prefetched messages after the transport channel has ended.
 
         With an `error`, the consumers will not be restored, and iterators raise the error.
@@ -193,22 +194,22 @@ class Channel:
         if self._awaiting_queues is not None:
             self._awaiting_queues.cancel()
             self._awaiting_queues = None
-        self.lifecycle.notice_loss()
+        self._lifecycle.notice_loss()
         for backlog in self._backlogs.values():
             backlog.discard_unacked()
         for iterator in list(self.iterators):  # garbage collection can shrink the set at any time
-            iterator.interrupt(error)
+            iterator._interrupt(error)
 
-    def on_error(self, raw: ChannelIO, error: Exception) -> bool:
+    def _on_error(self, raw: ChannelIO, error: Exception) -> bool:
         """Fail the channel if `error` has closed `raw`. Returns whether the error is handled."""
-        return raw.closed and not raw.lost and self.lifecycle.fail(raw, error)
+        return raw.closed and not raw.lost and self._lifecycle.fail(raw, error)
 
     # -- calling
 
-    async def call(self, method: spec.MethodRecord) -> Any:
+    async def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method, and record it so that its effect is restored after a reconnect."""
         reply = await self._request(lambda raw: raw.call(method))
-        self.lifecycle.record(method, reply)
+        self._lifecycle.record(method, reply)
         return reply
 
     async def _request(
@@ -220,45 +221,45 @@ class Channel:
 
         If the calling task is cancelled, `undo` receives the reply when it arrives.
         """
-        connection = self.client
+        connection = self._client
         while True:
-            raw = self.raw
+            raw = self._transport
             if (
                 raw.closed
                 or connection.undoing.tasks
-                or asyncio._get_running_loop() is not connection.loop
+                or asyncio._get_running_loop() is not connection._loop
             ):
                 raw = await self._ready()
             try:
                 reply = send(raw)
-                if self.shell.is_synchronous:
+                if self._shell.is_synchronous:
                     return cast("T", reply)
                 if undo is None:
                     return await cast("Awaitable[T]", reply)
                 return await connection.undoing.claim(reply, undo)
             except ERRORS as error:
-                self.on_error(raw, error)
+                self._on_error(raw, error)
                 if not self._will_recover(raw, error):
                     raise
 
     async def _ready(self) -> ChannelIO:
         """Return the transport channel, after restoring or reopening it if that is possible."""
-        connection = self.client
-        connection.check_loop()
+        connection = self._client
+        connection._check_loop()
         if connection.undoing.tasks:
             await connection.undoing.finished()
-        while self.raw.closed and connection.recovers and not self.lifecycle.closed:
-            await connection.available()
-            if self.raw.closed:
+        while self._transport.closed and connection.recovers and not self._lifecycle.closed:
+            await connection._available()
+            if self._transport.closed:
                 await self._reopen()
-        return self.raw
+        return self._transport
 
     def _will_recover(self, raw: ChannelIO, error: Exception) -> bool:
         """Return whether a call failed because of a connection loss that will be recovered."""
         return (
-            self.client.recovers
+            self._client.recovers
             and raw.lost
-            and not self.lifecycle.closed
+            and not self._lifecycle.closed
             and isinstance(error, CONNECTION_ERRORS)
         )
 
@@ -293,7 +294,7 @@ class Channel:
             PreconditionFailed: The queue exists with different properties.
             ResourceLocked: The queue is exclusive to another connection.
         """
-        declared: Declared = await self.call(spec.QueueDeclare(
+        declared: Declared = await self._call(spec.QueueDeclare(
             name, passive, durable, exclusive, auto_delete, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return Queue(self, declared)
@@ -327,7 +328,7 @@ class Channel:
             NotFound: `passive` is set and the exchange does not exist.
             PreconditionFailed: The exchange exists with different properties.
         """
-        await self.call(spec.ExchangeDeclare(
+        await self._call(spec.ExchangeDeclare(
             name, type, passive, durable, auto_delete, internal, arguments=to_field_table(arguments)
         ))  # fmt: skip
         return Exchange(self, name)
@@ -352,7 +353,7 @@ class Channel:
             NotFound: The queue or the exchange does not exist.
         """
         table = to_field_table(arguments)
-        await self.call(spec.QueueBind(queue, exchange, routing_key, arguments=table))
+        await self._call(spec.QueueBind(queue, exchange, routing_key, arguments=table))
 
     async def unbind_queue(
         self, queue: str, exchange: str, routing_key: str = "", arguments: Arguments = None
@@ -365,7 +366,7 @@ class Channel:
             routing_key: The key that the binding was created with.
             arguments: The arguments that the binding was created with.
         """
-        await self.call(spec.QueueUnbind(queue, exchange, routing_key, to_field_table(arguments)))
+        await self._call(spec.QueueUnbind(queue, exchange, routing_key, to_field_table(arguments)))
 
     async def bind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
@@ -382,7 +383,7 @@ class Channel:
             NotFound: One of the exchanges does not exist.
         """
         table = to_field_table(arguments)
-        await self.call(spec.ExchangeBind(destination, source, routing_key, arguments=table))
+        await self._call(spec.ExchangeBind(destination, source, routing_key, arguments=table))
 
     async def unbind_exchange(
         self, destination: str, source: str, routing_key: str = "", arguments: Arguments = None
@@ -396,7 +397,7 @@ class Channel:
             arguments: The arguments that the binding was created with.
         """
         table = to_field_table(arguments)
-        await self.call(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
+        await self._call(spec.ExchangeUnbind(destination, source, routing_key, arguments=table))
 
     async def delete_exchange(self, name: str, if_unused: bool = False) -> None:
         """Delete an exchange.
@@ -408,7 +409,7 @@ class Channel:
         Raises:
             PreconditionFailed: `if_unused` is set and the exchange has bindings.
         """
-        await self.call(spec.ExchangeDelete(name, if_unused))
+        await self._call(spec.ExchangeDelete(name, if_unused))
 
     async def purge_queue(self, name: str) -> int:
         """Remove all ready messages from a queue.
@@ -422,7 +423,7 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
-        purged: spec.QueuePurgeOk = await self.call(spec.QueuePurge(name))
+        purged: spec.QueuePurgeOk = await self._call(spec.QueuePurge(name))
         return purged.message_count
 
     async def delete_queue(self, name: str, if_unused: bool = False, if_empty: bool = False) -> int:
@@ -439,7 +440,7 @@ class Channel:
         Raises:
             PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
         """
-        deleted: spec.QueueDeleteOk = await self.call(spec.QueueDelete(name, if_unused, if_empty))
+        deleted: spec.QueueDeleteOk = await self._call(spec.QueueDelete(name, if_unused, if_empty))
         return deleted.message_count
 
     # -- publishing
@@ -483,27 +484,27 @@ class Channel:
         """
         if type(body) is not bytes:
             body = body_bytes(body)
-        connection = self.client
-        if asyncio._get_running_loop() is not connection.loop:
-            connection.check_loop()  # raises
+        connection = self._client
+        if asyncio._get_running_loop() is not connection._loop:
+            connection._check_loop()  # raises
         values = dict(properties or {})
-        if connection.recovers and self.lifecycle.confirming and not values.get("message_id"):
-            values["message_id"] = connection.new_id()
+        if connection.recovers and self._lifecycle.confirming and not values.get("message_id"):
+            values["message_id"] = connection._new_id()
         while True:
-            raw = self.raw
+            raw = self._transport
             if raw.closed:
                 raw = await self._ready()
             try:
                 await self._publish(raw, exchange, routing_key, body, values, mandatory, timeout)
             except ERRORS as error:
-                self.on_error(raw, error)
+                self._on_error(raw, error)
                 if self._will_recover(raw, error):
                     continue
                 if not self._may_be_collateral(raw, error):
                     raise
             else:
                 return
-            async with connection.retry_lock, await connection.channel() as channel:
+            async with connection._retry_lock, await connection.channel() as channel:
                 channel._for_one_publish = True
                 channel.on_return = self.on_return
                 await channel.publish(exchange, routing_key, body, values, mandatory, timeout)
@@ -515,9 +516,9 @@ class Channel:
         The broker does not say which publish it rejected. If several were unconfirmed, each is
         retried on a channel of its own.
         """
-        if not (self.client.recovers and self.confirming and raw.closed):
+        if not (self._client.recovers and self._confirming and raw.closed):
             return False
-        if self._for_one_publish or self.lifecycle.closed:
+        if self._for_one_publish or self._lifecycle.closed:
             return False
         if isinstance(error, RecoverableConnectionError):  # the channel was already closed
             return True
@@ -534,7 +535,7 @@ class Channel:
         timeout: float | None,  # noqa: ASYNC109 -- as publish
     ) -> None:
         """Make one attempt to publish a message on a transport channel."""
-        shell, lifecycle = self.shell, self.lifecycle
+        shell, lifecycle = self._shell, self._lifecycle
         publishes, confirming = lifecycle.publishes, lifecycle.confirming
         record = raw.properties(properties)
         expected = returned = acked = deadline = None
@@ -576,14 +577,14 @@ class Channel:
             raise type(blocked)(str(blocked).replace("after 0 s", f"after {seconds} s")) from None
         if deadline is None:
             deadline = inf if seconds is None else now + seconds
-        await self.shell.wait_for_disk(deadline - now)
+        await self._shell.wait_for_disk(deadline - now)
         return deadline
 
     def _on_returned(self, returned: Returned) -> None:
         if self.on_return is not None:
             self.on_return(returned_error(returned))
         else:
-            self.lifecycle.publishes.record_return(returned)
+            self._lifecycle.publishes.record_return(returned)
 
     # -- consuming
 
@@ -625,22 +626,22 @@ class Channel:
         """
         if not callable(callback):
             raise TypeError(f"callback must be callable, got {callback!r}")
-        backlog = self.new_backlog()
+        backlog = self._new_backlog()
         handler = ConsumerCallback(callback, limit, backlog)
-        tag = await self.start_consumer(
+        tag = await self._start_consumer(
             queue, handler, tag, no_ack, exclusive, arguments, on_cancel, backlog
         )
         self._backlogs[tag] = backlog
         return tag
 
-    def new_backlog(self) -> Backlog:
+    def _new_backlog(self) -> Backlog:
         """Create a backlog that takes part in the connection's flow control."""
-        connection = self.client
+        connection = self._client
         return Backlog(
-            partial(connection.on_backlog_full, self), partial(connection.on_backlog_room, self)
+            partial(connection._on_backlog_full, self), partial(connection._on_backlog_room, self)
         )
 
-    async def start_consumer(  # noqa: PLR0913 -- as consume
+    async def _start_consumer(  # noqa: PLR0913 -- as consume
         self,
         queue: str,
         callback: Callable[[Any], object],
@@ -657,12 +658,12 @@ class Channel:
         If the calling task is cancelled, the consumer is stopped and its messages are requeued.
         With `limit_prefetch`, the limit is `QUORUM_PREFETCH` unless the channel has one.
         """
-        lifecycle = self.lifecycle
-        if lifecycle.prefetch or no_ack or self.shell.is_synchronous:
+        lifecycle = self._lifecycle
+        if lifecycle.prefetch or no_ack or self._shell.is_synchronous:
             limit_prefetch = False
         limit = spec.BasicQos(0, QUORUM_PREFETCH, False)
         build = SettledIncomingMessage if no_ack else IncomingMessage
-        accept = self.client.accept
+        accept = self._client._accept
         is_abandoned = False
 
         def receive(delivery: Delivery) -> None:
@@ -694,9 +695,9 @@ class Channel:
         if lifecycle.state not in {ChannelState.FAILED, ChannelState.CLOSED}:
             lifecycle.consumers.add(started, consumer, on_cancel)
         elif on_cancel is not None:  # the channel ended before this task could resume
-            self.client.loop.call_soon(on_cancel, started)
+            self._client._loop.call_soon(on_cancel, started)
         backlog.tag = started
-        self.client.apply_backpressure()
+        self._client._apply_backpressure()
         return started
 
     async def cancel(self, tag: str) -> None:
@@ -711,26 +712,26 @@ class Channel:
         """
         backlog = self._backlogs.pop(tag, None)
         dispatch = not backlog  # otherwise the messages would only join the backlog
-        await self.client.undoing.end_of(self.stop_consumer(tag, backlog, dispatch))
+        await self._client.undoing.end_of(self._stop_consumer(tag, backlog, dispatch))
 
-    def stop_consumer(
+    def _stop_consumer(
         self, tag: str, backlog: Backlog | None, dispatch: bool = False
     ) -> asyncio.Task[None]:
         """Start a task that cancels a consumer and requeues its unread messages in order."""
-        cancelling = self.lifecycle.cancel(tag, backlog, dispatch)
-        return self.client.undoing.start(cancelling, cancels_consumer=True)
+        cancelling = self._lifecycle.cancel(tag, backlog, dispatch)
+        return self._client.undoing.start(cancelling, cancels_consumer=True)
 
-    def pause(self, tag: str) -> bool:
-        """Cancel a consumer at the broker until `resume`. Returns `False` if that is not safe."""
-        consumer = self.lifecycle.consumers.pause(tag)
+    def _pause(self, tag: str) -> bool:
+        """Cancel a consumer at the broker until `_resume`. Returns `False` if that is not safe."""
+        consumer = self._lifecycle.consumers.pause(tag)
         if consumer is not None:
-            self.client.undoing.undo(consumer.stop(self.raw, tag, dispatch=True))
+            self._client.undoing.undo(consumer.stop(self._transport, tag, dispatch=True))
         return consumer is not None
 
-    def resume(self, tag: str) -> None:
+    def _resume(self, tag: str) -> None:
         """Restart a consumer if it is paused."""
-        if tag in self.lifecycle.consumers.paused:
-            self.client.undoing.undo(self.lifecycle.resume_consumer(tag))
+        if tag in self._lifecycle.consumers.paused:
+            self._client.undoing.undo(self._lifecycle.resume_consumer(tag))
 
     async def get(self, queue: str, no_ack: bool = False) -> IncomingMessage | None:
         """Fetch one message from a queue without waiting for one to arrive.
@@ -747,19 +748,19 @@ class Channel:
         Raises:
             NotFound: The queue does not exist.
         """
-        if no_ack and self.transactional and not (await self._ready()).closed:
-            other = await self.client.channel(confirm=False)  # the transaction would delay the ack
+        if no_ack and self._transactional and not (await self._ready()).closed:
+            other = await self._client.channel(confirm=False)  # the transaction would delay the ack
             try:
                 fetched = await other._fetch(queue, no_ack)
             finally:
-                self.client.undoing.undo(other.close())
+                self._client.undoing.undo(other.close())
         else:
             fetched = await self._fetch(queue, no_ack)
         if fetched is None:
             return None
         build = SettledIncomingMessage if no_ack else IncomingMessage
-        message = build(fetched.delivery, self, self.client.accept)  # type: ignore[arg-type]  # has ack and reject
-        message.left = fetched.message_count
+        message = build(fetched.delivery, self, self._client._accept)  # type: ignore[arg-type]  # has ack and reject
+        message._left = fetched.message_count
         return message
 
     async def _fetch(self, queue: str, no_ack: bool) -> Fetched | None:
@@ -768,12 +769,12 @@ class Channel:
             lambda raw: raw.get(queue, False), self._undo_fetch
         )
         if fetched is not None and no_ack:
-            self.raw.ack(fetched.delivery.tag)
+            self._transport.ack(fetched.delivery.tag)
         return fetched
 
     async def _undo_fetch(self, fetched: Fetched | None) -> None:
         if fetched is not None:
-            await self.lifecycle.undo_get(fetched.delivery)
+            await self._lifecycle.undo_get(fetched.delivery)
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Acknowledge a delivery. This may also be called from a thread without an event loop.
@@ -782,14 +783,14 @@ class Channel:
             tag: The delivery tag.
             multiple: Also acknowledge all earlier deliveries on this channel.
         """
-        raw = self.raw
-        if asyncio._get_running_loop() is not self.client.loop:
-            self.client.hand_over(self.ack, tag, multiple)
+        raw = self._transport
+        if asyncio._get_running_loop() is not self._client._loop:
+            self._client._hand_over(self.ack, tag, multiple)
             return
         try:
             raw.ack(tag, multiple)
         except ERRORS as error:
-            self.on_error(raw, error)
+            self._on_error(raw, error)
             raise
 
     def nack(self, tag: int, multiple: bool = False, requeue: bool = True) -> None:
@@ -800,7 +801,7 @@ class Channel:
             multiple: Also reject all earlier deliveries on this channel.
             requeue: Requeue the messages. If false, the broker dead-letters or drops them.
         """
-        self._settle(self.raw.nack, tag, multiple, requeue)
+        self._settle(self._transport.nack, tag, multiple, requeue)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
         """Reject a delivery (`basic.reject`).
@@ -809,17 +810,17 @@ class Channel:
             tag: The delivery tag.
             requeue: Requeue the message. If false, the broker dead-letters or drops it.
         """
-        self._settle(self.raw.reject, tag, requeue)
+        self._settle(self._transport.reject, tag, requeue)
 
     def _settle(self, call: Callable[..., None], *args: Any) -> None:
-        connection = self.client
-        if asyncio._get_running_loop() is not connection.loop:
-            connection.hand_over(self._settle, call, *args)
+        connection = self._client
+        if asyncio._get_running_loop() is not connection._loop:
+            connection._hand_over(self._settle, call, *args)
             return
         try:
             call(*args)
         except ERRORS as error:
-            self.on_error(self.raw, error)
+            self._on_error(self._transport, error)
             raise
 
     async def qos(self, prefetch_count: int, global_: bool = False) -> None:
@@ -830,7 +831,7 @@ class Channel:
             global_: Apply the limit to the channel as a whole. By default it applies separately to
                 each consumer that is started afterwards.
         """
-        await self.call(spec.BasicQos(0, prefetch_count, global_))
+        await self._call(spec.BasicQos(0, prefetch_count, global_))
 
     async def recover(self, requeue: bool = True) -> None:
         """Requeue the channel's unacked messages at their original positions.
@@ -838,11 +839,11 @@ class Channel:
         Args:
             requeue: Must be true. RabbitMQ closes the connection otherwise.
         """
-        await self.call(spec.BasicRecover(requeue))
+        await self._call(spec.BasicRecover(requeue))
 
     async def tx_select(self) -> None:
         """Put the channel in transaction mode. It must have been opened with `confirm=False`."""
-        await self.call(spec.TxSelect())
+        await self._call(spec.TxSelect())
 
     async def tx_commit(self) -> None:
         """Commit the publishes and acknowledgements of the current transaction.
@@ -854,11 +855,11 @@ class Channel:
                 connection.
             PreconditionFailed: An error closed the channel after some of the publishes.
         """
-        await self.lifecycle.transaction.end(self._request, commit=True)
+        await self._lifecycle.transaction.end(self._request, commit=True)
 
     async def tx_rollback(self) -> None:
         """Discard the publishes and acknowledgements of the current transaction."""
-        await self.lifecycle.transaction.end(self._request, commit=False)
+        await self._lifecycle.transaction.end(self._request, commit=False)
 
     # -- closing
 
@@ -867,19 +868,19 @@ class Channel:
 
         Closing completes even if the calling task is cancelled.
         """
-        self.client.check_loop()
-        self.lifecycle.close()
-        shell = self.shell
+        self._client._check_loop()
+        self._lifecycle.close()
+        shell = self._shell
         try:
-            await self.client.undoing.finish(self._close_last(self.raw))
+            await self._client.undoing.finish(self._close_last(self._transport))
         except CONNECTION_ERRORS:  # the loss has closed the channel too
-            if not (self.client.recovers and shell.closed):
+            if not (self._client.recovers and shell.closed):
                 raise
         finally:
             shell.on_channel_closed()
 
     async def _close_last(self, raw: ChannelIO) -> None:
-        await self.client.undoing.before_closing()
+        await self._client.undoing.before_closing()
         await _close(raw)
 
     async def __aenter__(self) -> Self:

@@ -71,7 +71,7 @@ class Connection:
         ```
     """
 
-    shell: Shell[ChannelIO]
+    _shell: Shell[ChannelIO]
     """The latest transport connection, which may be closed."""
     buffer: AsyncBuffer | None = None
     """The buffer of unconfirmed messages, or `None` without the `buffer` transport option. It
@@ -81,17 +81,17 @@ class Connection:
     def __init__(
         self, urls: list[Parameters], options: dict[str, Any], recover: bool, accept: Any
     ) -> None:
-        self.loop = asyncio.get_running_loop()
+        self._loop = asyncio.get_running_loop()
         """The event loop that the connection belongs to."""
         self._settings = settings_for(options, urls)
         self.recovers = recover or self._settings.recover
         self.options = options
-        self.accept: set[str] | None = prepare_accept_content(accept)
+        self._accept: set[str] | None = prepare_accept_content(accept)
         """The content types that messages may decode, or `None` for the safe ones."""
-        self.lifecycle: ConnectionLifecycle[Shell[ChannelIO]] = ConnectionLifecycle(ASYNCIO)
+        self._lifecycle: ConnectionLifecycle[Shell[ChannelIO]] = ConnectionLifecycle(ASYNCIO)
         """The connection's state."""
         self.undoing = UndoTasks()
-        self.retry_lock = asyncio.Lock()
+        self._retry_lock = asyncio.Lock()
         """Held by a publish that is retried on a channel of its own."""
         self._urls = deque(urls)
         """The URLs in failover order, starting with the current one."""
@@ -120,17 +120,17 @@ class Connection:
     @property
     def connected(self) -> bool:
         """Whether the connection is currently open."""
-        return not self.shell.closed
+        return not self._shell.closed
 
     @property
-    def topology(self) -> Topology:
+    def _topology(self) -> Topology:
         """The declarations that are restored after a reconnect."""
-        return self.lifecycle.topology
+        return self._lifecycle.topology
 
     @property
-    def channels(self) -> set[Channel]:
+    def _channels(self) -> set[Channel]:
         """The channels that are open, or that will be restored with the connection."""
-        return {cast("Channel", each.facade) for each in self.lifecycle.channels()}
+        return {cast("Channel", each.facade) for each in self._lifecycle.channels()}
 
     async def channel(self, confirm: bool = True) -> Channel:
         """Open a channel.
@@ -142,13 +142,13 @@ class Connection:
             The new channel.
         """
         while True:
-            await self.available()
+            await self._available()
             channel = Channel(self, confirm)
             try:
-                await channel.open()
+                await channel._open()
                 return channel
             except CONNECTION_ERRORS:
-                if not (self.recovers and self.shell.closed):
+                if not (self.recovers and self._shell.closed):
                     raise
             await asyncio.sleep(0)  # an in-process shell reports its loss in a later iteration
 
@@ -187,17 +187,17 @@ class Connection:
             ChannelException: A message made the broker close the channel.
             TimeoutError: The timeout expired first. The unconfirmed messages stay in the buffer.
         """
-        self.check_loop()
+        self._check_loop()
         if self.buffer is not None:
             await self.buffer._flush(timeout)
 
-    def new_id(self) -> str:
+    def _new_id(self) -> str:
         """Generate a `message_id` for a message that may be published twice."""
         return f"{self._prefix}-{next(self._ids)}"
 
     # -- connecting and reconnecting
 
-    async def open(self) -> Connection:
+    async def _open(self) -> Connection:
         """Connect to the first reachable URL. If there is none, raise the last one's error."""
         await self._connect(self._attempt, TEMPORARY_ERRORS, ONE_ROUND.over(self._settings.retry))
         return self
@@ -208,9 +208,9 @@ class Connection:
         errors: tuple[type[Exception], ...],
         retry: RetrySettings,
     ) -> None:
-        now, urls = self.loop.time, self._urls
+        now, urls = self._loop.time, self._urls
         await reconnect(
-            Connector(attempt, errors, self.lifecycle.raise_if_closed, asyncio.sleep, now),
+            Connector(attempt, errors, self._lifecycle.raise_if_closed, asyncio.sleep, now),
             # Waiting for an exclusive queue has its own time limit.
             Outage(retry, now(), len(urls), partial(urls.rotate, -1), (ExclusiveQueueLocked,)),
         )
@@ -220,15 +220,15 @@ class Connection:
         build = partial(parameters.address, self.options, limit, len(self._urls) > 1)
         # A password function may fetch a token over the network.
         address = await asyncio.to_thread(build) if callable(parameters.password) else build()
-        self.shell = await open_shell(address, self._dispatch, self._on_lost)
-        await self.lifecycle.establish(self.shell, self.loop.time())
+        self._shell = await open_shell(address, self._dispatch, self._on_lost)
+        await self._lifecycle.establish(self._shell, self._loop.time())
 
-    async def available(self) -> None:
+    async def _available(self) -> None:
         """With `recover`, wait until a lost connection is restored, or raise why it won't be."""
-        self.check_loop()
+        self._check_loop()
         if not self.recovers:
             return
-        lifecycle = self.lifecycle
+        lifecycle = self._lifecycle
         while self._reconnecting is not None and not lifecycle.closed:
             await asyncio.wait([self._reconnecting])
         lifecycle.raise_if_closed()
@@ -237,29 +237,29 @@ class Connection:
 
     def _on_lost(self) -> None:
         """Handle the end of a shell, whichever side has closed it."""
-        lifecycle = self.lifecycle
-        if not self.shell.closed:  # the shell of an earlier attempt
+        lifecycle = self._lifecycle
+        if not self._shell.closed:  # the shell of an earlier attempt
             return
         lifecycle.disconnect()
         if lifecycle.closed:
-            self._interrupt(self.shell.reason or ConnectionLost("the connection is closed"))
+            self._interrupt(self._shell.reason or ConnectionLost("the connection is closed"))
         elif lifecycle.failure is not None:
             return
         elif not self.recovers:
-            self._give_up(self.shell.reason or ConnectionLost("the connection was lost"))
+            self._give_up(self._shell.reason or ConnectionLost("the connection was lost"))
         else:
             self._interrupt(None)
             if self._reconnecting is None:
                 logger.warning("the connection to %s was lost, reconnecting", self.as_uri())
-                self._reconnecting = self.loop.create_task(self._reconnect())
+                self._reconnecting = self._loop.create_task(self._reconnect())
 
     def _give_up(self, error: Exception) -> None:
-        self.lifecycle.give_up(error)
+        self._lifecycle.give_up(error)
         self._interrupt(error)
 
     def _interrupt(self, error: Exception | None) -> None:
-        for channel in self.channels:
-            channel.interrupt(error)
+        for channel in self._channels:
+            channel._interrupt(error)
         if error is not None:
             self._ended.set()
 
@@ -268,15 +268,15 @@ class Connection:
         try:  # every error is retried, because a broker that is starting may reject a valid login
             await self._connect(self._attempt_recovery, (Exception,), retry)
         except Exception as error:  # noqa: BLE001 -- raised by the calls that wait
-            if not self.lifecycle.closed:
-                self.lifecycle.disconnect()
+            if not self._lifecycle.closed:
+                self._lifecycle.disconnect()
                 self._give_up(error)
         self._reconnecting = None
 
     async def _attempt_recovery(self, timeout: float | None) -> None:  # noqa: ASYNC109 -- `Connector`
         try:
             await self._attempt(timeout)
-            self.lifecycle.open_transport()  # raises if it was lost again at the last moment
+            self._lifecycle.open_transport()  # raises if it was lost again at the last moment
         except Exception as error:
             logger.warning("failed to reconnect to %s: %s", self.as_uri(), error)
             await asyncio.sleep(0)  # an in-process attempt and a delay of 0 would never yield
@@ -284,24 +284,24 @@ class Connection:
 
     # -- calls from other loops, threads and processes
 
-    def check_loop(self) -> None:
+    def _check_loop(self) -> None:
         """Raise `RuntimeError` unless this is the connection's event loop."""
-        if asyncio._get_running_loop() is self.loop:
+        if asyncio._get_running_loop() is self._loop:
             return
         if os.getpid() == self._process:
             raise RuntimeError(WRONG_LOOP)
-        if not self.shell.is_synchronous:  # an in-process broker raises its own error
+        if not self._shell.is_synchronous:  # an in-process broker raises its own error
             raise self._forked_error()
 
-    def hand_over(self, call: Callable[..., None], *args: Any) -> None:
+    def _hand_over(self, call: Callable[..., None], *args: Any) -> None:
         """Schedule a call in the connection's loop, from a thread that has no loop."""
         if os.getpid() != self._process:
             raise self._forked_error()
         if asyncio._get_running_loop() is not None:
             raise RuntimeError(WRONG_LOOP)
-        if self.loop.is_closed():
+        if self._loop.is_closed():
             raise RuntimeError("the event loop of this connection is closed")
-        self.loop.call_soon_threadsafe(call, *args)
+        self._loop.call_soon_threadsafe(call, *args)
 
     def _forked_error(self) -> ConnectionLost:
         return ConnectionLost(
@@ -311,19 +311,19 @@ class Connection:
 
     # -- flow control
 
-    def on_backlog_full(self, channel: Channel, backlog: Backlog) -> None:
+    def _on_backlog_full(self, channel: Channel, backlog: Backlog) -> None:
         """Apply backpressure for a consumer that has too many unread messages."""
-        if backlog.tag not in channel.lifecycle.consumers.paused:
+        if backlog.tag not in channel._lifecycle.consumers.paused:
             self._full[id(backlog)] = backlog, channel
-            self.apply_backpressure()
+            self._apply_backpressure()
 
-    def on_backlog_room(self, channel: Channel, backlog: Backlog) -> None:
+    def _on_backlog_room(self, channel: Channel, backlog: Backlog) -> None:
         """Release the backpressure for a consumer that has caught up or ended."""
-        channel.resume(backlog.tag)
+        channel._resume(backlog.tag)
         if self._full.pop(id(backlog), None) is not None:
-            self.apply_backpressure()
+            self._apply_backpressure()
 
-    def apply_backpressure(self) -> None:
+    def _apply_backpressure(self) -> None:
         """Stop reading while all consumers are full. While only some are, pause those.
 
         All messages share the connection, so reading for one consumer would also fill the backlog
@@ -332,13 +332,13 @@ class Connection:
         full = self._full
         if not (full or self._held):
             return
-        consumers = sum(len(each.consumers.active) for each in self.lifecycle.channels())
+        consumers = sum(len(each.consumers.active) for each in self._lifecycle.channels())
         if consumers > len(full):
             for key, (backlog, channel) in list(full.items()):
-                if channel.pause(backlog.tag):
+                if channel._pause(backlog.tag):
                     del full[key]
         self._held = 0 < consumers <= len(full) or any(each.overflows for each, _ in full.values())
-        self.shell.hold(self._held)
+        self._shell.hold(self._held)
 
     # -- events
 
@@ -348,15 +348,15 @@ class Connection:
         An error that closed a channel is passed to the channel's consumers. Any other error, or one
         that no consumer handles, goes to the loop's exception handler.
         """
-        shell = self.shell
+        shell = self._shell
         while True:
             try:
                 if not shell.dispatch():
                     return
             except Exception as error:  # noqa: BLE001 -- one callback must not stop the others
-                handled = [each.on_error(each.raw, error) for each in self.channels]
+                handled = [each._on_error(each._transport, error) for each in self._channels]
                 if not any(handled):
-                    self.loop.call_exception_handler({
+                    self._loop.call_exception_handler({
                         "message": "error while handling a connection event", "exception": error,
                     })  # fmt: skip
 
@@ -367,25 +367,25 @@ class Connection:
 
         Closing completes even if the calling task is cancelled. Closing again has no effect.
         """
-        self.check_loop()
+        self._check_loop()
         if self._closing is None:
-            self.lifecycle.close()
+            self._lifecycle.close()
             self._closing = self.undoing.start(self._close())
         await self.undoing.end_of(self._closing)
 
     async def wait_closed(self) -> None:
         """Wait until the connection is closed, or is lost and will not be recovered."""
-        self.check_loop()
+        self._check_loop()
         await self._ended.wait()
 
     async def _close(self) -> None:
         if self._reconnecting is not None:
             self._reconnecting.cancel()
             await asyncio.wait([self._reconnecting])
-        if self.shell.closed:  # a lost shell reports its end only once
+        if self._shell.closed:  # a lost shell reports its end only once
             self._interrupt(ConnectionLost("the connection is closed"))
         await self.undoing.before_closing()
-        await self.shell.close()
+        await self._shell.close()
 
     async def __aenter__(self) -> Self:
         return self
@@ -407,7 +407,7 @@ class PendingConnection(Coroutine[Any, Any, Connection]):
         self.settings = settings
 
     async def _connect(self) -> Connection:
-        return await self._make().open()
+        return await self._make()._open()
 
     def __await__(self) -> Generator[Any, None, Connection]:
         return self._connect().__await__()

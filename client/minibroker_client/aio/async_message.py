@@ -100,7 +100,7 @@ class IncomingMessage(ReceivedMessage):
             MessageStateError: The message is already settled.
         """
         super().ack(multiple)
-        return self.channel.settled
+        return self.channel._settled
 
     def reject(self, requeue: bool = False) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Reject the message.
@@ -116,7 +116,7 @@ class IncomingMessage(ReceivedMessage):
             MessageStateError: The message is already settled.
         """
         super().reject(requeue)
-        return self.channel.settled
+        return self.channel._settled
 
     def requeue(self) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Return the message to its original position in the queue.

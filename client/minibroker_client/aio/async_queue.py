@@ -159,9 +159,9 @@ class QueueIterator:
     def __init__(self, queue: Queue, no_ack: bool, exclusive: bool, arguments: Arguments) -> None:
         self._queue = queue
         self.channel = channel = queue.channel
-        declared = channel.client.topology.queues.get(queue.name)
+        declared = channel._client._topology.queues.get(queue.name)
         ends = declared is not None and (declared.exclusive or declared.auto_delete)
-        self._acks_on_read = no_ack and should_ack_on_read(queue.name, ends, channel.transactional)
+        self._acks_on_read = no_ack and should_ack_on_read(queue.name, ends, channel._transactional)
         """Whether each message is acked when it is read."""
         self._options = (
             (False, exclusive, without_consumer_timeout(arguments))
@@ -169,14 +169,14 @@ class QueueIterator:
             else (no_ack, exclusive, arguments)
         )
         self._limits_prefetch = declared is not None and has_delivery_limit(declared.arguments)
-        self._messages = channel.new_backlog()
+        self._messages = channel._new_backlog()
         self._waiters: deque[asyncio.Future[None]] = deque()
         self._tag: str | None = None
         """The consumer tag, while the consumer still has to be cancelled."""
         self._until_yield = MESSAGES_PER_ITERATION
         self._begun = False
         self._starting = asyncio.Lock()
-        self._loop = channel.client.loop
+        self._loop = channel._client._loop
         self._ended = False
         self._error: Exception | None = None
 
@@ -185,7 +185,7 @@ class QueueIterator:
         channel = self.channel
         channel.iterators.add(self)
         try:
-            self._tag = await channel.start_consumer(
+            self._tag = await channel._start_consumer(
                 self._queue.name, self._on_message, "", no_ack, exclusive, arguments, self._end,
                 self._messages, self._limits_prefetch,
             )  # fmt: skip
@@ -204,13 +204,13 @@ class QueueIterator:
         """Cancel the consumer and wait until unread prefetched messages have been requeued."""
         cancelling = self._start_cancelling()
         if cancelling is not None:
-            await self.channel.client.undoing.end_of(cancelling)
+            await self.channel._client.undoing.end_of(cancelling)
 
     async def aclose(self) -> None:
         """Close the iterator. This is the name for `close` that `contextlib.aclosing` calls."""
         await self.close()
 
-    def abandon(self) -> None:
+    def _abandon(self) -> None:
         """Start closing, from any thread. The connection's next call waits until that is done."""
         loop = self._loop
         if self._tag is None or loop.is_closed():
@@ -228,7 +228,7 @@ class QueueIterator:
         channel.iterators.discard(self)
         if tag is None:
             return None
-        return channel.stop_consumer(tag, self._messages)
+        return channel._stop_consumer(tag, self._messages)
 
     def __aiter__(self) -> AsyncIterator[IncomingMessage]:
         return self if self._begun else ForLoopIterator(self)
@@ -239,7 +239,7 @@ class QueueIterator:
         Raises the error that closed the channel, or the connection if it is not being recovered.
         """
         if asyncio._get_running_loop() is not self._loop:
-            self.channel.client.check_loop()
+            self.channel._client._check_loop()
         if not self._begun and not self._ended:
             async with self._starting:  # several tasks may ask first
                 if not self._begun:
@@ -284,7 +284,7 @@ class QueueIterator:
         self._ended = True
         self._wake(len(self._waiters))
 
-    def interrupt(self, error: Exception | None) -> None:
+    def _interrupt(self, error: Exception | None) -> None:
         """Discard the unacked messages after the channel or connection has ended.
 
         With an `error`, the consumer will not be restored, and iteration raises the error.
@@ -328,4 +328,4 @@ class ForLoopIterator:
         await self._messages.close()
 
     def __del__(self) -> None:
-        self._messages.abandon()
+        self._messages._abandon()

@@ -31,7 +31,7 @@ class ConnectionPool(Resource["Connection"]):
     def new(self) -> Connection:
         """Create a connection for the pool. It connects on first use."""
         connection = self.connection.clone()
-        connection.pool = self
+        connection._pool = self
         return connection
 
     def prepare(self, resource: Connection) -> Connection:
@@ -72,7 +72,7 @@ class ChannelPool(Resource[Channel]):
     def new(self) -> Channel:
         """Open a channel for the pool."""
         channel = self.connection.channel()
-        channel.pool = self
+        channel._pool = self
         return channel
 
     def prepare(self, resource: Channel) -> Channel:
@@ -90,7 +90,7 @@ def _stop_consumers(pool: Resource[T], resource: T, channels: list[Channel]) -> 
     if resource in pool._used:
         try:
             for channel in channels:
-                channel.stop_consumers()
+                channel._stop_consumers()
         except BaseException:
             pool.replace(resource)
             raise

@@ -44,6 +44,10 @@ class Lifecycle(ConnectionLifecycle[TransportConnection]):
 
     watcher: Watcher | None = None
 
+    def set_watcher(self, watcher: Watcher | None) -> None:
+        """Register the connection's watcher, or remove it."""
+        self.watcher = watcher
+
     def wake_watcher(self) -> None:
         """Have the watcher, if there is one, check the state in its event loop."""
         if (watcher := self.watcher) is not None:
@@ -84,7 +88,7 @@ class Engine:
         self.lifecycle = Lifecycle(BLOCKING)
         """The connection's state. Closing ends it, and creates another for any later use."""
         self._scope = _CallScope()
-        forks.on_fork(self)
+        forks.on_fork(self.forked)
 
     @property
     def settings(self) -> Settings:
@@ -234,7 +238,7 @@ class Engine:
 
     def _establish(self, lifecycle: Lifecycle, transport: TransportConnection) -> None:
         default = self.connection._default_channel
-        if default is not None and not default.lifecycle.needs_reopening():
+        if default is not None and not default._lifecycle.needs_reopening():
             self.connection._default_channel = None
         resume = (
             None
@@ -390,7 +394,7 @@ class Engine:
 
     def forked(self, parent: int) -> None:
         """Reset the lock and the outbox in a forked child. Both belong to the parent."""
-        forks.on_fork(self)  # for the child's own forks
+        forks.on_fork(self.forked)  # for the child's own forks
         self.lock = threading.RLock()
         if self.connection.buffer is not None:
             self.connection.buffer.forked()

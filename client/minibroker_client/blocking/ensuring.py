@@ -79,7 +79,7 @@ def _recover(
     channel = connection.default_channel
     own: Channel | None = getattr(obj, "_channel", None)
     if own is not None and own in connection._engine.open_channels():
-        channel = own if own.confirming or own.transactional else channel  # keep the mode
+        channel = own if own._confirming or own._transactional else channel  # keep the mode
     obj.revive(channel)
     if policy.on_revive is not None:
         policy.on_revive(channel)

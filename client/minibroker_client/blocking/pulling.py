@@ -78,7 +78,7 @@ class Puller:
         consumer, channel = self._consumer, self._channel
         if consumer._channel is not channel or no_ack or self._auto_ack:
             channel = self._update_receiver(no_ack)
-        prefetch = channel.lifecycle.prefetch
+        prefetch = channel._lifecycle.prefetch
         if prefetch and not self._ignores_prefetch and any(q.prefetch_count for q in prefetch):
             return None
         if consumer._active or len(consumer._queues) > 1:
@@ -88,11 +88,11 @@ class Puller:
         while not buffer:
             try:
                 fetched = (
-                    channel.raw.get(self._queue.name, self._auto_ack)
+                    channel._usable_transport.get(self._queue.name, self._auto_ack)
                     if deadline is None
                     else self._fetch_until(deadline)
                 )
-            except channel.client.recoverable_connection_errors:
+            except channel._client.recoverable_connection_errors:
                 if not self._is_handled_by_draining():
                     raise
                 fetched = None
@@ -114,7 +114,7 @@ class Puller:
     def _fetch_until(self, end: float) -> Fetched | None:
         token = current_deadline.set(end)  # `ReplyDeadline`, inlined for the hot path
         try:
-            return self._channel.raw.get(self._queue.name, self._auto_ack)
+            return self._channel._usable_transport.get(self._queue.name, self._auto_ack)
         except ReplyTimeout:
             raise Empty from None
         finally:
@@ -128,7 +128,7 @@ class Puller:
         channel = self._consumer.channel
         # Normally `no_ack` is emulated by an ack after decoding, so that an undecodable message is
         # not lost. A transaction would delay that ack.
-        auto_ack = no_ack and channel.transactional
+        auto_ack = no_ack and channel._transactional
         if channel is not self._channel or auto_ack != self._auto_ack:
             self._channel, self._auto_ack = channel, auto_ack
             self._receive = self._consumer._pull_receiver(auto_ack)
@@ -136,10 +136,10 @@ class Puller:
 
     def _is_handled_by_draining(self) -> bool:
         """Return whether `drain_events` will reconnect, or raise the channel's error."""
-        channel, raw = self._channel, self._channel.current
-        if channel.lifecycle.closed or not raw.closed:
+        channel, raw = self._channel, self._channel._transport
+        if channel._lifecycle.closed or not raw.closed:
             return False
-        return channel.client._engine.recovers or not raw.lost
+        return channel._client._engine.recovers or not raw.lost
 
     def _wait(self, end: float | None) -> list[Delivery]:
         """Wait for a message with a temporary consumer.
@@ -152,7 +152,7 @@ class Puller:
             queue.Empty: No message arrived before the monotonic time `end`.
         """
         channel, buffer = self._channel, self._consumer._buffer
-        if end is not None and end <= monotonic() and not channel.current.closed:
+        if end is not None and end <= monotonic() and not channel._transport.closed:
             raise Empty
         arrived: list[tuple[Delivery, TransportChannel]] = []
         tag, expired = f"{self._consumer.tag_prefix or 'ctag'}{next(Consumer._tags)}", False
@@ -160,21 +160,21 @@ class Puller:
 
         def on_delivery(delivery: Delivery) -> None:
             if is_waiting:
-                arrived.append((delivery, channel.current))
+                arrived.append((delivery, channel._transport))
             else:  # an auto-ack message from a broker that answered the cancel late
                 self._receive(delivery)
 
         try:
             with deadline:
                 self._consume(tag, on_delivery)
-            while not (arrived or expired or buffer) and tag in channel.consumers:
+            while not (arrived or expired or buffer) and tag in channel._consumers:
                 try:
-                    channel.client.drain_events(time_until(end))
+                    channel._client.drain_events(time_until(end))
                 except TimeoutError:
                     expired = True
             # A message that arrives during the cancel is returned too, instead of being requeued.
             with deadline:
-                channel.stop_consumer(tag, dispatch=True)
+                channel._stop_consumer(tag, dispatch=True)
         except BaseException:
             with deadline:
                 self._abandon(tag, arrived)
@@ -188,7 +188,7 @@ class Puller:
     def _consume(self, tag: str, callback: Callable[[Delivery], None]) -> None:
         """Start a consumer with a prefetch limit of 1, and keep the channel's own limits."""
         channel, queue, limit = self._channel, self._queue, (spec.BasicQos(0, 1, False),)
-        lifecycle, raw = channel.lifecycle, channel.raw
+        lifecycle, raw = channel._lifecycle, channel._usable_transport
         consumer = lifecycle.new_consumer(
             queue.name, callback, self._auto_ack, False, queue.consumer_arguments, limit
         )
@@ -200,7 +200,7 @@ class Puller:
             finally:
                 if not raw.closed:
                     run(change_prefetch(raw, limit, lifecycle.prefetch))
-        except channel.client.recoverable_connection_errors:
+        except channel._client.recoverable_connection_errors:
             if not self._is_handled_by_draining():
                 raise
 
@@ -210,7 +210,7 @@ class Puller:
         for delivery, _ in () if self._auto_ack else arrived:
             unread.hold(delivery)
         with suppress(*TRANSPORT_ERRORS):
-            self._channel.stop_consumer(tag, unread)
+            self._channel._stop_consumer(tag, unread)
         for delivery, _ in arrived if self._auto_ack else ():
             self._receive(delivery)
 
@@ -222,5 +222,5 @@ class Puller:
     def close(self) -> None:
         """Requeue the messages that failed to decode."""
         if self.holds_undecodable:
-            requeued = run(self._consumer._buffer.requeue(self._channel.current))
-            self._channel.lifecycle.transaction.record_requeue(requeued)
+            requeued = run(self._consumer._buffer.requeue(self._channel._transport))
+            self._channel._lifecycle.transaction.record_requeue(requeued)

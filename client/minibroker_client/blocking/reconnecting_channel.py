@@ -48,7 +48,7 @@ def _with_reconnects(
 ) -> T:
     """Repeat a call on a new transport connection for as long as it fails by losing the old one."""
     for _ in range(MAX_RECONNECTS):
-        transport, raw = lifecycle.transport, None if on is None else on.current
+        transport, raw = lifecycle.transport, None if on is None else on._transport
         try:
             return call()
         except connection.recoverable_connection_errors as error:
@@ -75,25 +75,27 @@ class ReconnectingChannel(Channel):
     _send_once: Callable[..., object]
 
     def _repeating(self, call: Callable[[], T], timeout: float | None = None) -> T:
-        if self.lifecycle.closed:
+        if self._lifecycle.closed:
             return call()
-        return _with_reconnects(self.client, self._connection_lifecycle, call, self, timeout)
+        return _with_reconnects(self._client, self._connection_lifecycle, call, self, timeout)
 
     def _choose_send(self, state: ChannelState) -> Callable[..., object]:
         self._send_once = super()._choose_send(state)
-        return self._send if self.client.buffer is None else self._send_once
+        return self._send_reconnecting if self._client.buffer is None else self._send_once
 
-    def _send(self, *message: Any) -> object:
-        if not self.transactional:
+    def _send_reconnecting(self, *message: Any) -> object:
+        if not self._transactional:
             return self._repeating(lambda: self._send_once(*message), *message[5:])
-        if self.current.lost and not self.lifecycle.closed:  # an earlier call has raised the loss
-            self.client._engine.reconnect(self._connection_lifecycle)
+        if (
+            self._transport.lost and not self._lifecycle.closed
+        ):  # an earlier call has raised the loss
+            self._client._engine.reconnect(self._connection_lifecycle)
         return self._send_once(*message)
 
-    def publish_record(self, *message: Any, **options: Any) -> None:
-        """Publish like `Channel.publish_record`."""
-        publish = partial(super().publish_record, *message, **options)
-        return publish() if self.transactional else self._repeating(publish, *message[5:6])
+    def _publish_record(self, *message: Any, **options: Any) -> None:
+        """Publish like `Channel._publish_record`."""
+        publish = partial(super()._publish_record, *message, **options)
+        return publish() if self._transactional else self._repeating(publish, *message[5:6])
 
     def _call(self, method: spec.MethodRecord) -> Any:
         return self._repeating(partial(super()._call, method))
@@ -110,7 +112,7 @@ class ReconnectingChannel(Channel):
         """Start a consumer like `Channel.consume`. A lost ack does not end `drain_events`."""
 
         def deliver(delivery: Delivery) -> None:
-            raw = self.current
+            raw = self._transport
             try:
                 callback(delivery)
             except LeaseLost as error:
@@ -120,11 +122,11 @@ class ReconnectingChannel(Channel):
 
         return self._repeating(partial(super().consume, queue, deliver, **options))
 
-    def stop_consumer(
+    def _stop_consumer(
         self, tag: str, buffer: DeliveryBuffer[Any] | None = None, *, dispatch: bool = False
     ) -> None:
-        """Cancel a consumer like `Channel.stop_consumer`."""
-        self._unless_lost(partial(super().stop_consumer, tag, buffer, dispatch=dispatch))
+        """Cancel a consumer like `Channel._stop_consumer`."""
+        self._unless_lost(partial(super()._stop_consumer, tag, buffer, dispatch=dispatch))
 
     def close(self) -> None:
         """Close the channel like `Channel.close`."""
@@ -135,6 +137,6 @@ class ReconnectingChannel(Channel):
         transport = self._connection_lifecycle.transport
         try:
             end()
-        except self.client.recoverable_connection_errors:
+        except self._client.recoverable_connection_errors:
             if transport is not None and not transport.closed:
                 raise

@@ -26,7 +26,7 @@ def with_directory_defaults(link: BridgeLink) -> BridgeLink:
     """
     if link.declare is not None:
         return link
-    ends = zip(SIDES, (link.source_connection(), link.target_connection()), strict=True)
+    ends = zip(SIDES, (link._source_connection(), link._target_connection()), strict=True)
     return replace(link, declare=[side for side, end in ends if end.parameters.transport == "file"])
 
 

@@ -257,7 +257,7 @@ class SourceEnd(End):
     side = "from"
 
     def __init__(self, link: BridgeLink) -> None:
-        super().__init__(link, link.source_connection())
+        super().__init__(link, link._source_connection())
         if any(map(_uses_native_protocol, parameters_of(self.connection))):
             options = self.connection.transport_options
             properties = options.get("client_properties", {})
@@ -456,7 +456,7 @@ class TargetEnd(End):
     side = "to"
 
     def __init__(self, link: BridgeLink) -> None:
-        super().__init__(link, link.target_connection())
+        super().__init__(link, link._target_connection())
         self._exchange = link.exchange
         self._returns: deque[Returned] = deque()
         """The returned messages that are not matched yet. Any reading thread may append to it."""

@@ -77,7 +77,7 @@ class Forwarder:
     def __init__(self, link: BridgeLink, clock: Callable[[], float] = time.monotonic) -> None:
         self.link = link
         self._health = Health(link.name)
-        self._reported_health = self._health.copy()
+        self._reported_health = self._health._copy()
         """The health as of the last `_report_health` call. It is replaced, never modified."""
         self._clock = clock
         self._stopping = threading.Event()
@@ -88,7 +88,7 @@ class Forwarder:
         self._window = SendWindow()
         self._source_queue = SourceQueue(link.queue_arguments)
         self._transforms = Transforms(link)
-        self._bucket = TokenBucket(link.rate, link.burst_size(), clock())
+        self._bucket = TokenBucket(link.rate, link._burst_size(), clock())
         self._backoff = Backoff(link._retry_settings())
         """The delays after all failures other than failed connection attempts."""
         self._measured_at = NEVER
@@ -107,7 +107,7 @@ class Forwarder:
 
     def health(self) -> Health:
         """Return a snapshot of the link's health."""
-        health = self._reported_health.copy()
+        health = self._reported_health._copy()
         stalled_for = self._clock() - self._last_iteration_at
         if (
             health.state == "running"
@@ -124,7 +124,7 @@ class Forwarder:
         Call this between steps and before waiting. A reader then never sees half of an update,
         such as the error of a lost connection together with the state "running".
         """
-        self._reported_health = self._health.copy()
+        self._reported_health = self._health._copy()
 
     def stop(self) -> None:
         """Ask `run` to return, after a short wait for outstanding confirms. Does not block."""
@@ -142,7 +142,7 @@ class Forwarder:
         with suppress(EndFailed):
             self._source.requeue_unsettled()
         self._source.shut_down()
-        self._health.set_state("stopped")
+        self._health._set_state("stopped")
         self._report_health()
         self.ended.set()
 
@@ -156,8 +156,8 @@ class Forwarder:
                     self._recover(error)
             self._finish()
         except BaseException as error:
-            self._health.record_error(f"{type(error).__name__}: {error}")
-            self._health.set_state("failed")
+            self._health._record_error(f"{type(error).__name__}: {error}")
+            self._health._set_state("failed")
             raise
         finally:
             self._report_health()
@@ -180,7 +180,7 @@ class Forwarder:
         source.consume()
         self._is_first_delivery = True
         if not self._held.size:
-            self._health.set_state("running")
+            self._health._set_state("running")
             if self._logged == "failure":
                 self._logged = ""
                 logger.info("bridge %s: reconnected to %s", self.link.name, target.url)
@@ -353,7 +353,7 @@ class Forwarder:
         if confirmed:
             health = self._health
             health.forwarded += confirmed
-            health.set_state("running")
+            health._set_state("running")
             self._backoff.reset()
             if self._logged != "forwarding":
                 self._logged = "forwarding"
@@ -433,7 +433,7 @@ class Forwarder:
         """
         health, name = self._health, self.link.name
         text = f"to {self._target.url}: {self._describe(outgoing)}: {reason}"
-        health.record_error(text)
+        health._record_error(text)
         outgoing.number, outgoing.returned = 0, None
         if policy == "retry":
             backoff = _exponential_backoff(self.link.interval_start)
@@ -443,7 +443,7 @@ class Forwarder:
             if self._held.set_aside(outgoing, by_key, waits, self._clock()):
                 logger.warning("bridge %s: message set aside for retry: %s", name, text)
             if not self._confirmed_count:
-                health.set_state("retrying")
+                health._set_state("retrying")
             return
         outcome = DROPPED if policy == "drop" else DEAD_LETTERED
         logger.warning("bridge %s: message %s: %s", name, outcome, text)
@@ -478,10 +478,10 @@ class Forwarder:
         errors = self._health.errors
         retry_now = isinstance(error, EndFailed) and self._close_end(error)
         if self._health.errors == errors:  # otherwise a more specific error was just recorded
-            self._health.record_error(str(error))
+            self._health._record_error(str(error))
         if retry_now or self._stopping.is_set():
             return
-        self._health.set_state("retrying")
+        self._health._set_state("retrying")
         if self._logged != "failure" and not idle:
             self._logged = "failure"
             logger.warning("bridge %s: %s; retrying", self.link.name, error)
@@ -575,7 +575,7 @@ class Forwarder:
                 try:
                     self._measure()
                 except EndFailed as error:
-                    self._health.record_error(str(error))
+                    self._health._record_error(str(error))
                     self._close_end(error)
 
     def _finish(self) -> None:
@@ -591,7 +591,7 @@ class Forwarder:
                 self._held.clear()
                 self._measured_at = NEVER
                 self._measure()
-        self._health.set_state("stopped")
+        self._health._set_state("stopped")
         logger.info("bridge %s: stopped, %d forwarded", self.link.name, self._health.forwarded)
 
 

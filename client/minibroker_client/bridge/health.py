@@ -68,18 +68,18 @@ class Health:
     them. They stay unacked at the source.
     """
 
-    def set_state(self, state: State) -> None:
+    def _set_state(self, state: State) -> None:
         """Set the state, and update `since` if the state changed."""
         if state != self.state:
             self.state, self.since = state, _now()
 
-    def record_error(self, error: str) -> None:
+    def _record_error(self, error: str) -> None:
         """Count an error and store its message and time."""
         self.errors += 1
         self.last_error = error
         self.last_error_at = _now()
 
-    def copy(self) -> Health:
+    def _copy(self) -> Health:
         """Return a snapshot of this record."""
         return replace(self)
 

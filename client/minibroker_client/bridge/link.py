@@ -299,11 +299,11 @@ class BridgeLink:
             raise ValueError(f"{subject} has an invalid value: {error}") from None
         return connection
 
-    def source_connection(self) -> Connection:
+    def _source_connection(self) -> Connection:
         """Create an unopened connection to the source."""
         return self._connection("from", self.source, self.source_options)
 
-    def target_connection(self) -> Connection:
+    def _target_connection(self) -> Connection:
         """Create an unopened connection to the target."""
         return self._connection("to", self.target, self.target_options)
 
@@ -348,7 +348,7 @@ class BridgeLink:
             self.interval_start, self.interval_step, self.interval_max, self.jitter
         )
 
-    def burst_size(self) -> float:
+    def _burst_size(self) -> float:
         """Return `burst`, or its default if it is unset."""
         return self.burst if self.burst is not None else max(1.0, self.rate / 10)
 
@@ -434,7 +434,7 @@ def _check_arguments(link: BridgeLink) -> None:
             "queue_arguments: a stream cannot be a source, because acks do not remove its "
             "messages; use a classic or quorum queue"
         )
-    if link.source_connection().parameters.transport in _IN_PROCESS_SCHEMES:
+    if link._source_connection().parameters.transport in _IN_PROCESS_SCHEMES:
         declared = QueueDeclaration(link.queue, durable=True, arguments=dict(arguments))
         try:
             parse_queue(declared, get_profile())

@@ -27,13 +27,13 @@ _NAMESPACE_OPTIONS = ("prefix", "region")
 class EndConnection(Connection):
     """A connection that also accepts bridge-only transports, such as MQTT."""
 
-    transport_of = staticmethod(get_end)
+    _transport_of = staticmethod(get_end)
 
 
 def parameters_of(connection: Connection) -> list[Parameters]:
     """Return the parameters of a connection's current URL and of all its failover URLs."""
     urls = [url for url in connection.alt if is_url(url)]
-    return [connection.parameters, *(connection.base.with_url(url) for url in urls)]
+    return [connection.parameters, *(connection._base.with_url(url) for url in urls)]
 
 
 def locations_of(connection: Connection) -> frozenset[tuple[object, ...]]:

@@ -40,7 +40,7 @@ def with_opposites(links: Sequence[BridgeLink]) -> list[BridgeLink]:
     opposites, because they typically pass messages on to each other.
     """
     routes = [
-        (one, _end_identity(one.source_connection()), _end_identity(one.target_connection()))
+        (one, _end_identity(one._source_connection()), _end_identity(one._target_connection()))
         for one in links
     ]
     result: list[BridgeLink] = []
@@ -63,10 +63,10 @@ def reject_cycles(links: Sequence[BridgeLink]) -> None:
     """Raise `LinkError` if the links would forward a message back into a queue that
     it came from.
     """
-    targets = [(locations_of(link.target_connection()), _feeds(link)) for link in links]
+    targets = [(locations_of(link._target_connection()), _feeds(link)) for link in links]
     graph: TopologicalSorter[int] = TopologicalSorter()
     for number, link in enumerate(links):
-        source = locations_of(link.source_connection())
+        source = locations_of(link._source_connection())
         before = [other for other, (to, feeds) in enumerate(targets) if source & to and feeds(link)]
         graph.add(number, *before)
     try:
@@ -74,7 +74,7 @@ def reject_cycles(links: Sequence[BridgeLink]) -> None:
     except CycleError as error:
         cycle = [links[number] for number in error.args[1][:-1]]
         first = cycle[0]
-        location = f"queue {first.queue!r} of {first.source_connection().as_uri()}"
+        location = f"queue {first.queue!r} of {first._source_connection().as_uri()}"
         if len(cycle) == 1:
             text = f"link {first.name!r} forwards"
         else:
@@ -87,9 +87,9 @@ def _feeds(link: BridgeLink) -> Callable[[BridgeLink], bool]:
 
     The predicate assumes that both links use the same broker.
     """
-    if _family(link.target_connection()) == "mqtt":
+    if _family(link._target_connection()) == "mqtt":
         keeps_keys = link.routing_key is None and not link.routing_keys
-        return lambda _: keeps_keys and _family(link.source_connection()) == "mqtt"
+        return lambda _: keeps_keys and _family(link._source_connection()) == "mqtt"
     keys: Iterable[str] = link.routing_keys.values() if link.routing_key is None else ()
     queues = {key_map(link.routing_key, link.routing_keys)(link.queue), *keys}
     return lambda other: not link.exchange and other.queue in queues
@@ -105,7 +105,7 @@ def reject_self_loop(connection: TransportConnection, link: BridgeLink, side: st
     Comparing URLs cannot detect this. With `side="from"`, declare an exclusive marker queue. With
     `side="to"`, raise `NotAllowed` if the target has that queue.
     """
-    families = {_family(link.source_connection()), _family(link.target_connection())}
+    families = {_family(link._source_connection()), _family(link._target_connection())}
     if not (families <= _BROKERS and _feeds(link)(link)):
         return
     marker = f"minibroker-bridge-{_THIS_PROCESS}-{id(link):x}"

@@ -84,7 +84,7 @@ class Buffer(Intake):
 
     # -- Publishing
 
-    def send(  # noqa: PLR0913 -- the publisher, and the arguments of `Channel.send`
+    def send(  # noqa: PLR0913 -- the publisher, and the arguments of `Channel._send`
         self,
         channel: Publisher,
         lifecycle: Session,

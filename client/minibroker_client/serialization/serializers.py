@@ -47,8 +47,8 @@ class SerializerRegistry:
 
     def __init__(self, group: str | None = None) -> None:
         self._group = group
-        self.changes = 0
-        """A change counter. A result of `reader` is valid until this value changes."""
+        self._changes = 0
+        """A change counter. A result of `_reader` is valid until this value changes."""
         self._encoders: dict[str, _Codec] = {}
         self._decoders: dict[str, Decoder] = {}
         self._disabled: frozenset[str] = frozenset()
@@ -85,7 +85,7 @@ class SerializerRegistry:
             self._decoders[content_type] = _wrap_decoder(decoder, content_type)
         self.name_to_type[name] = content_type
         self.type_to_name[content_type] = name
-        self.changes += 1
+        self._changes += 1
 
     def register_text(
         self, name: str, encoder: Encoder, decoder: Decoder, content_type: str
@@ -103,7 +103,7 @@ class SerializerRegistry:
         """
         self.register(name, encoder, decoder, content_type)
         self._text_types.add(content_type)
-        self.changes += 1
+        self._changes += 1
 
     def discover(self) -> None:
         """Register the serializers from entry points, skipping names that are already in use."""
@@ -145,7 +145,7 @@ class SerializerRegistry:
         self._decoders.pop(content_type, None)
         self.type_to_name.pop(content_type, None)
         self._text_types.discard(content_type)
-        self.changes += 1
+        self._changes += 1
 
     def enable(self, name: str) -> None:
         """Allow `loads` to decode a format when no `accept` list is given.
@@ -162,7 +162,7 @@ class SerializerRegistry:
             name: A serializer name or content type.
         """
         self._disabled |= {self.type_of(name)}
-        self.changes += 1
+        self._changes += 1
 
     def disable_all_but(self, allowed: Iterable[str]) -> None:
         """Disable every format that has a decoder, except for the given ones.
@@ -173,7 +173,7 @@ class SerializerRegistry:
         self.discover()
         kept = {type_for(name, self.name_to_type) for name in allowed}
         self._disabled = (self._disabled | self._decoders.keys()) - kept
-        self.changes += 1
+        self._changes += 1
 
     def set_default_serializer(self, name: str) -> None:
         """Set the serializer that `dumps` uses by default for values other than `bytes` and `str`.
@@ -273,7 +273,7 @@ class SerializerRegistry:
             data = _decode_text(data, content_type, content_encoding)
         return decoder(data)
 
-    def reader(
+    def _reader(
         self, content_type: str | None, content_encoding: str | None
     ) -> Callable[[Any], Any] | None:
         """Return a decoder for a content type that was already accepted, skipping the checks.

@@ -51,5 +51,5 @@ def ack_and_convert(message: ReceivedMessage, kind: type[Settled]) -> Settled:
     converted = kind(message._delivery, channel, message.accept)
     if "payload" in vars(message):
         converted.payload = message.payload
-    converted.left = message.left
+    converted._left = message._left
     return converted

@@ -54,7 +54,7 @@ class LocalSource:
             return True
         with inner.vhost.lock:  # another thread may have emptied the queue to search it
             if not inner.delivery_queue:
-                inner.refill_send_budget(SEND_BUDGET)
+                inner._refill_send_budget(SEND_BUDGET)
             return bool(inner.delivery_queue)
 
     def _refill_and_drain(self, timeout: float | None = None) -> None:

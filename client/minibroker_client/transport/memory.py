@@ -223,7 +223,7 @@ class MemoryConnection(ModelConnection):
         Any thread may call it, under the broker's lock. From then on, use `dispatch_one` instead of
         `drain`.
         """
-        self.inner.add_wake_callback(wake)
+        self.inner._add_wake_callback(wake)
 
     def when_unblocked(self, callback: Callable[[], None]) -> str | None:
         """Register a callback for the end of flow control, and return the reason for blocking.
@@ -244,7 +244,7 @@ class MemoryConnection(ModelConnection):
     def refill_send_budget(self, room: int) -> None:
         """Allow `room` more bytes of deliveries, after earlier deliveries were dispatched."""
         with self.inner.vhost.lock:
-            self.inner.refill_send_budget(room)
+            self.inner._refill_send_budget(room)
 
     @property
     def blocked(self) -> str | None:
@@ -308,11 +308,11 @@ class MemoryChannel(ReleasedMethods):
     @property
     def highest_tag(self) -> int:
         """The highest delivery tag issued so far."""
-        return self.inner.last_tag
+        return self.inner._last_tag
 
     def continue_delivery_tags(self, lost: TransportChannel) -> None:
         """Make the broker's channel continue from the lost channel's highest delivery tag."""
-        self.tag_offset = self.inner.last_tag = lost.highest_tag
+        self.tag_offset = self.inner._last_tag = lost.highest_tag
 
     def properties(self, values: Mapping[str, Any]) -> Properties:
         """Build the broker's properties record.
@@ -323,7 +323,7 @@ class MemoryChannel(ReleasedMethods):
         try:
             return local_record(values)
         except (TypeError, ValueError):
-            if not self.inner.is_in_memory:
+            if not self.inner._is_in_memory:
                 raise
         return make_record(values)
 
@@ -339,7 +339,7 @@ class MemoryChannel(ReleasedMethods):
         """Publish a message, and return its sequence number in confirm mode, otherwise 0."""
         inner = self.inner
         try:
-            if not inner.confirm_mode:
+            if not inner._confirm_mode:
                 return self._publish(exchange, routing_key, body, properties, mandatory, timeout)
             if not inner.acquire(False):
                 inner.vhost.broker.wait_for_lock(inner.lock)
@@ -386,7 +386,7 @@ class MemoryChannel(ReleasedMethods):
     def _wait_for(self, answered: Callable[[], bool], timeout: float | None) -> None:
         """Wait until `answered()` is true. Raises if the channel closes first."""
         if not self.connection.reader.wait_for(answered, self.inner, timeout):
-            self.call_model("basic.publish", self.inner.ensure_open)
+            self.call_model("basic.publish", self.inner._ensure_open)
 
     def answer(self, number: int) -> bool | None:
         """Return `True` for an acked publish, `False` for a nacked one, or `None` if unknown."""
@@ -434,13 +434,13 @@ class MemoryChannel(ReleasedMethods):
         with inner.lock:  # no delivery may arrive between the two steps
             if not inner.closed:
                 inner.cancel(tag)
-            return inner.connection.take_pending(inner, tag)
+            return inner.connection._take_pending(inner, tag)
 
     def requeue_unseen(self, tags: Sequence[int]) -> None:
         """Requeue the given deliveries immediately, even in transaction mode."""
         base = self.tag_offset
         mine = [tag for tag in tags if tag > base]
-        self.call_model("basic.nack", self.inner.requeue_unseen, mine)
+        self.call_model("basic.nack", self.inner._requeue_unseen, mine)
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
         """Fetch one message, or return `None` if the queue is empty."""

@@ -30,7 +30,7 @@ class SocketWakeup:
         self._lock = threading.RLock()
         """Prevents a write to a descriptor number that was closed and reused."""
         self._is_set = False
-        forks.on_fork(self)
+        forks.on_fork(self.forked)
 
     def fileno(self) -> int:
         """Return the descriptor to wait on, or -1 after `close`."""

@@ -44,10 +44,10 @@ def connection_fields(node: Node) -> Fields[Connection]:
         )
 
     def octets(name: str, get: Callable[[ServerConnection], int]) -> Fields[Connection]:
-        return node.with_rates(lambda found: found.address, {name: served(get)})
+        return node.with_rates(lambda found: found._address, {name: served(get)})
 
     return {
-        "name": lambda found: found.address,
+        "name": lambda found: found._address,
         "node": lambda _: node.name,
         "vhost": lambda found: found.vhost.name,
         "user": lambda found: found.user,
@@ -55,7 +55,7 @@ def connection_fields(node: Node) -> Fields[Connection]:
         "protocol": served(lambda it: it.protocol, "Direct 0-9-1"),
         "type": served(lambda _: "network", "direct"),
         "state": _state,
-        "connected_at": lambda found: found.opened_at,
+        "connected_at": lambda found: found._opened_at,
         "host": served(lambda it: it.peer.own_address and it.peer.own_address[0]),
         "port": served(lambda it: it.peer.own_address and it.peer.own_address[1]),
         "peer_host": served(lambda it: it.peer.address and it.peer.address[0]),
@@ -112,7 +112,7 @@ def connection_details(connection: Connection) -> Row:
     client = server_connection_of(connection)
     address = None if client is None else client.peer.address
     host, port = address or ("", 0)
-    return {"name": connection.address, "peer_host": host, "peer_port": port}
+    return {"name": connection._address, "peer_host": host, "peer_port": port}
 
 
 def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
@@ -121,7 +121,7 @@ def connections_of(vhosts: Iterable[VHost]) -> list[Connection]:
     for vhost in vhosts:
         with vhost.lock:
             found += sorted(vhost.connections, key=attrgetter("number"))
-    return [each for each in found if each.listed]
+    return [each for each in found if each._listed]
 
 
 def _visible(request: ApiRequest) -> list[Connection]:
@@ -135,7 +135,7 @@ def _visible(request: ApiRequest) -> list[Connection]:
 
 def _find(request: ApiRequest) -> Connection:
     for each in request.broker.connections():
-        if each.address == request.names["connection"]:
+        if each._address == request.names["connection"]:
             if each.user != request.login.name and not request.login.has("monitoring"):
                 raise not_authorised("User not authorised to access object")
             return each
@@ -181,7 +181,7 @@ def _sessions(request: ApiRequest) -> object:
 
 def channel_name(channel: Channel) -> str:
     """Return a channel's display name: the connection's name and the channel number."""
-    return f"{channel.connection.address} ({channel.number})"
+    return f"{channel.connection._address} ({channel.number})"
 
 
 def channel_fields(node: Node) -> Fields[Channel]:
@@ -196,11 +196,11 @@ def channel_fields(node: Node) -> Fields[Channel]:
         "connection_details": lambda channel: connection_details(channel.connection),
         "state": lambda channel: _state(channel.connection),
         "consumer_count": lambda channel: len(channel.consumers),
-        "confirm": lambda channel: channel.confirm_mode,
-        "transactional": lambda channel: channel.transaction is not None,
-        "prefetch_count": lambda channel: channel.prefetch,
+        "confirm": lambda channel: channel._confirm_mode,
+        "transactional": lambda channel: channel._transaction is not None,
+        "prefetch_count": lambda channel: channel._prefetch,
         "global_prefetch_count": lambda channel: channel.global_prefetch.limit or 0,
-        "messages_unacknowledged": lambda channel: len(channel.unacked),
+        "messages_unacknowledged": lambda channel: len(channel._unacked),
         "messages_unconfirmed": _unconfirmed,
         "messages_uncommitted": lambda channel: _uncommitted(channel)[0],
         "acks_uncommitted": lambda channel: _uncommitted(channel)[1],
@@ -217,7 +217,7 @@ def _unconfirmed(channel: Channel) -> int:
 
 def _uncommitted(channel: Channel) -> tuple[int, int]:
     """Return the numbers of messages and acks in the channel's open transaction."""
-    transaction = channel.transaction
+    transaction = channel._transaction
     if transaction is None:
         return 0, 0
     return len(transaction.published), sum(len(each.entries) for each in transaction.settled)
@@ -274,7 +274,7 @@ def consumer_fields(node: Node) -> Fields[Consumer]:
             **connection_details(consumer.channel.connection),
             "name": channel_name(consumer.channel),
             "number": consumer.channel.number,
-            "connection_name": consumer.channel.connection.address,
+            "connection_name": consumer.channel.connection._address,
             "node": node.name,
             "user": consumer.channel.connection.user,
         },

@@ -303,7 +303,7 @@ class Metrics:
         yield Group(channels_of(connections), metrics, lambda each: {"channel": channel_name(each)})
         metrics = chosen(CONNECTIONS, connection_fields(self._node))
         # RabbitMQ also uses the label `channel` for connections.
-        yield Group(connections, metrics, lambda each: {"channel": each.address})
+        yield Group(connections, metrics, lambda each: {"channel": each._address})
 
     def _of_objects(self, groups: Iterable[Group]) -> Iterator[Sample]:
         for objects, metrics, labels in groups:
@@ -402,7 +402,7 @@ def _published(vhosts: list[VHost], *prefixes: str) -> Iterator[Sample]:
 
 
 def _by_protocol(vhosts: list[VHost], channels: list[Channel], counts: Counts) -> Iterator[Sample]:
-    yield Sample("global_publishers", sum(each.has_published for each in channels), PROTOCOL)
+    yield Sample("global_publishers", sum(each._has_published for each in channels), PROTOCOL)
     yield Sample("global_messages_routed_total", _routed(vhosts), PROTOCOL)
     for name, count in GLOBAL_PUBLISHED.items():
         yield Sample(f"global_{name}", counts.get(count, 0), PROTOCOL)

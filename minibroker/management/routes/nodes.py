@@ -47,7 +47,7 @@ def node_row(node: Node) -> Row:
         "mem_used": memory_used(),
         "disk_free": shutil.disk_usage(broker.directory or Path.cwd()).free,
         "fd_used": open_files(),
-        "sockets_used": sum(each.server_connection is not None for each in broker.connections()),
+        "sockets_used": sum(each._server_connection is not None for each in broker.connections()),
         "proc_used": threading.active_count(),
         **asdict(broker._model.churn),
     }

@@ -254,7 +254,7 @@ class BaseQueue(ABC):
         consumer = waiting[0]
         channel = consumer.channel
         entry.consumer = consumer
-        channel.last_tag = entry.tag = tag = channel.last_tag + 1
+        channel._last_tag = entry.tag = tag = channel._last_tag + 1
         if self.observer is not None:
             self.observer.on_deliver(entry)
         if consumer.no_ack:
@@ -263,7 +263,7 @@ class BaseQueue(ABC):
         else:
             if self.listener is not None:
                 self.listener.on_deliver(entry)
-            channel.unacked[tag] = entry
+            channel._unacked[tag] = entry
             self.delivered_manual_ack += 1
             consumer.credit -= 1
         if self.consumers.has_rotation:
@@ -272,20 +272,20 @@ class BaseQueue(ABC):
             waiting.popleft()
             consumer.paused = True
             self.saturated_at_seq = self.seq
-        if channel.tracks_deliveries and not consumer.no_ack:
-            channel.track_delivery(entry)
+        if channel._tracks_deliveries and not consumer.no_ack:
+            channel._track_delivery(entry)
         connection = channel.connection
         connection.delivery_queue.append(entry)
-        if connection.send_budget is not None:
+        if connection._send_budget is not None:
             # `encoded_size`, inlined
             message = entry.message
             properties = message.properties
             encoded = properties.sections or properties.encoded or properties.packed or b""
-            connection.send_budget -= len(message.body) + len(encoded) + DELIVERY_BYTES
-            if connection.send_budget < 0 and not connection.congested:
-                connection.pause_consumers()
-        if connection.needs_wakeup:
-            connection.wake()
+            connection._send_budget -= len(message.body) + len(encoded) + DELIVERY_BYTES
+            if connection._send_budget < 0 and not connection._congested:
+                connection._pause_consumers()
+        if connection._needs_wakeup:
+            connection._wake()
 
     def subscribe(self, consumer: Consumer) -> None:
         """Add a validated consumer and start delivering to it."""

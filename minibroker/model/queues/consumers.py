@@ -253,7 +253,7 @@ class Consumers:
             self.mixed_limits = False
             (alone,) = self.all
             alone.channel.global_prefetch.individually_paused.pop(alone, None)
-            if alone.paused and alone.channel.can_deliver_to(alone):
+            if alone.paused and alone.channel._can_deliver_to(alone):
                 self.resume(self.all)
         if self.single_active and was_active and self.all:
             self._activate(self._ranked[0] if self.by_priority else self.all[0])
@@ -276,7 +276,7 @@ class Consumers:
         consumer.active = True
         self._turn += 1
         consumer.turn = self._turn
-        if consumer.channel.can_deliver_to(consumer):
+        if consumer.channel._can_deliver_to(consumer):
             self._insert(consumer)
         else:
             consumer.paused = True
@@ -390,7 +390,7 @@ class Consumers:
             "handover was not completed"
         )
         for consumer in self.all:
-            ready = consumer.active and consumer.channel.can_deliver_to(consumer)
+            ready = consumer.active and consumer.channel._can_deliver_to(consumer)
             ready &= consumer is not yielding
             waits = consumer in self.waiting or consumer in self.stopped
             assert waits == ready, f"{consumer!r} has the wrong waiting state"

@@ -256,9 +256,9 @@ class Stream(BaseQueue):
                 stored.message.with_headers({STREAM_OFFSET: offset}),
             )
         connection = consumer.channel.connection
-        if connection.send_budget is not None:  # the copy's headers are not encoded yet
+        if connection._send_budget is not None:  # the copy's headers are not encoded yet
             properties = stored.message.properties
-            connection.send_budget -= len(properties.encoded or properties.packed or b"")
+            connection._send_budget -= len(properties.encoded or properties.packed or b"")
         self.deliver(Entry(self, self.last_delivered[1], stored.seq))
 
     def requeue(self, entries: list[Entry], cause: str) -> None:

@@ -183,8 +183,8 @@ def _create_dynamic_node(session: Session, request: Attach, terminus: Source | T
         and request.snd_settle_mode == SETTLED
     ):
         model.consume(PSEUDO_QUEUE, tag=str(request.handle), no_ack=True)
-        queue, model.reply_queue = (
-            model.reply_queue,
+        queue, model._reply_queue = (
+            model._reply_queue,
             None,
         )  # a channel has one reply address; a session, many
         assert queue is not None

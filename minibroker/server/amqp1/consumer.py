@@ -192,7 +192,7 @@ class ConsumerLink(OutgoingLink):
         self.session.unsettled.pop(each for each in self.unacked.values() if each is not None)
         model, consumer = self.session.model, self.consumer
         credit.settle(model, self._pending_acks, "ack")
-        pending = model.connection.take_pending(model, consumer.tag)
+        pending = model.connection._take_pending(model, consumer.tag)
         if not model.closed:
             model.cancel(consumer.tag)
         if not consumer.no_ack:

@@ -181,7 +181,7 @@ class PublisherLink(IncomingLink):
             )
             raise ConditionError(INVALID_FIELD, text)
         user, connection = message.properties.user_id, self.session.model.connection
-        if user not in {None, connection.user.encode()} and not connection.may_impersonate:
+        if user not in {None, connection.user.encode()} and not connection._may_impersonate:
             raise AccessRefused(
                 f"user_id property set to {user!r:.300} but authenticated user was "
                 f"'{connection.user}'"

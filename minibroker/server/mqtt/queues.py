@@ -49,7 +49,7 @@ def consume_alone(
     for other in list(queue.consumers.all):
         del other.channel.consumers[other.tag]
         queue.detach_consumer(other)
-        other.channel.connection.send(Cancelled(other.channel, other.tag))
+        other.channel.connection._send(Cancelled(other.channel, other.tag))
     channel.consume(queue.name, tag=queue.name, no_ack=no_ack, exclusive=exclusive)
     channel.consumers[queue.name].settings = _NO_CONSUMER_TIMEOUT
 
@@ -61,6 +61,6 @@ def enqueue(channel: Channel, queue: str, properties: Properties, body: bytes) -
     """
     if channel.vhost.journal is not None:
         encode_properties_cached(properties)
-    return channel.enqueue(
+    return channel._report_and_enqueue(
         Message("", queue, properties, body), (channel.vhost.queues[queue],), False
     )

@@ -36,11 +36,11 @@ SEARCH_BATCH = 1000
 class _RetainingConnection(Connection):
     """The internal connection that holds retained messages. It completes deferred work at once."""
 
-    def run_to_completion(self, step: Callable[[], bool]) -> None:
+    def _run_to_completion(self, step: Callable[[], bool]) -> None:
         while step():
             pass
 
-    def stop_deliveries(self) -> None:
+    def _stop_deliveries(self) -> None:
         """Keep receiving while the broker closes, because wills may still replace messages."""
 
 
@@ -59,7 +59,7 @@ class RetainedMessages:
     def _open(self) -> None:
         vhost, queue = self._vhost, self._declare()
         connection = _RetainingConnection(vhost, user="")  # no user's limits apply
-        connection.name, connection.listed = "MQTT retained messages", False
+        connection.name, connection._listed = "MQTT retained messages", False
         vhost.connections.add(connection)
         self._channel = channel = connection.channel()
         vhost.add_deletion_listener(queue, self)

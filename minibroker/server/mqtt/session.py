@@ -265,7 +265,7 @@ class Session:
                 self._delay_will(retained, "", self._retained.queue(), kept, message.body, due)
             return
         queues = self._vhost.router.route(self._vhost.exchanges[exchange], published)
-        channel.enqueue(published, queues, False)
+        channel._report_and_enqueue(published, queues, False)
         if message.retain:
             self._retained.store(channel, message.topic, message.body, values)
 
@@ -307,7 +307,7 @@ class Session:
             elif type(item) is ChannelClosed:
                 raise item.error
             elif type(item) is Cancelled:
-                raise self._model.close_reason()
+                raise self._model._close_reason()
 
     def _confirmed(self, event: Confirmed) -> None:
         awaited, last = self._awaited, event.tag

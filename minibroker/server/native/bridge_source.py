@@ -48,7 +48,7 @@ class BridgeChannel(NativeChannel):
     def method(self, method: MethodRecord) -> None:
         """Execute a method and send its reply. Raises `AMQPError`."""
         if isinstance(method, BasicNack) and method.requeue and not method.multiple:
-            self.model.requeue_unseen([method.delivery_tag])
+            self.model._requeue_unseen([method.delivery_tag])
             return
         if isinstance(method, BasicCancel):
             self._send_without_credit()

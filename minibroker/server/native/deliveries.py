@@ -201,4 +201,4 @@ def _is_still_deliverable(entry: Entry) -> bool:
     consumer = entry.consumer
     if consumer is None or consumer.channel.closed:
         return False
-    return consumer.no_ack or consumer.channel.unacked.get(entry.tag) is entry
+    return consumer.no_ack or consumer.channel._unacked.get(entry.tag) is entry

@@ -124,7 +124,7 @@ class Durability:
         with writer.lock:
             for connection in writer.model.connections():
                 for channel in connection.channels:
-                    channel.update_fast_path()
+                    channel._update_fast_path()
         self.committer.request_commit()
 
     def is_in_place(self) -> bool:

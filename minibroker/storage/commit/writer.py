@@ -557,5 +557,5 @@ def _send_confirms(confirms: dict[Channel | Commit, int], ok: bool) -> None:
     answered only once.
     """
     for each, tag in confirms.items():
-        each.on_written(tag, ok)
+        each._on_written(tag, ok)
     confirms.clear()

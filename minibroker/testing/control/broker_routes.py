@@ -85,7 +85,7 @@ def _connections(target: Target, request: Request) -> object:
 def _close_connection(target: Target, request: Request) -> object:
     with target.broker._model.lock:
         connection = target.connection(request.name)
-    target.broker.close_connection(connection.address, "closed by the test")
+    target.broker.close_connection(connection._address, "closed by the test")
     return {"closed": connection.name}
 
 

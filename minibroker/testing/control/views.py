@@ -136,8 +136,8 @@ def connection_view(connection: Connection) -> dict[str, object]:
         "channels": [
             {
                 "number": channel.number,
-                "unacked": len(channel.unacked),
-                "confirms": channel.confirm_mode,
+                "unacked": len(channel._unacked),
+                "confirms": channel._confirm_mode,
                 "consumers": [consumer_view(each) for each in channel.consumers.values()],
             }
             for channel in connection.channels

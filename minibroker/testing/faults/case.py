@@ -124,7 +124,7 @@ class Case:
             raise error
         if self.channel is not None and isinstance(error, ChannelException):
             if not self.channel.closed:
-                self.channel.close_with_error(error)
+                self.channel._close_with_error(error)
         else:
             self.connection.close(error)
 

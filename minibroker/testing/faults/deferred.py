@@ -50,13 +50,13 @@ class DeferredFault:
         """Whether the consumer can no longer settle the delivery."""
         entry, channel = self.entry, self.channel
         auto_ack = entry.consumer is not None and entry.consumer.no_ack
-        return channel.closed or not (auto_ack or channel.unacked.get(entry.tag) is entry)
+        return channel.closed or not (auto_ack or channel._unacked.get(entry.tag) is entry)
 
     def note_progress(self) -> None:
         """Restart the grace period if the client has settled an earlier delivery."""
         others = (each for each in self.case.connection.channels if each is not self.channel)
-        earlier = sum(len(each.unacked) for each in others)
-        earlier += sum(tag < self.entry.tag for tag in self.channel.unacked)
+        earlier = sum(len(each._unacked) for each in others)
+        earlier += sum(tag < self.entry.tag for tag in self.channel._unacked)
         if self.earlier < 0 or earlier < self.earlier:
             self.earlier, self.progress_at = earlier, monotonic()
 

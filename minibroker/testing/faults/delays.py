@@ -41,7 +41,7 @@ class DelayedConfirms:
     def _send(self, timer: Timer) -> None:
         event = self._held.pop(timer)
         if not event.channel.closed:
-            event.channel.connection.send(event)
+            event.channel.connection._send(event)
 
     def reasons(self, vhosts: Container[VHost]) -> list[str]:
         """Describe each confirm that is held for an open channel in these virtual hosts."""

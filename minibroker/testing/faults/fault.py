@@ -65,7 +65,7 @@ def _confirm_action(text: str, before_event: Callable[[Case], None]) -> Action:
     return Action(
         text,
         before_event,
-        applies=lambda case: case.channel is not None and case.channel.confirm_mode,
+        applies=lambda case: case.channel is not None and case.channel._confirm_mode,
         precondition="publisher confirms to be enabled on the channel",
     )
 
@@ -410,7 +410,7 @@ class Fault:
             try:
                 function(case)
             except Exception as error:
-                if not (isinstance(error, AMQPError) or case.connection.is_local):
+                if not (isinstance(error, AMQPError) or case.connection._is_local):
                     self.raised = repr(error)  # the server would only log it
                     self._faults.awaited[self] = None
                 raise

@@ -72,29 +72,29 @@ class FaultyChannel(Channel):
         """The tags of deliveries that are to be redelivered after their ack."""
         super().__init__(connection, number)
 
-    def update_fast_path(self) -> None:
+    def _update_fast_path(self) -> None:
         """Disable the fast publish path, which would bypass the faults."""
-        super().update_fast_path()
-        self.fast_path = False
+        super()._update_fast_path()
+        self._fast_path = False
 
     # -- publishing
 
     def _enqueue(self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> int:
         """Apply faults to a validated and routed message, and enqueue it."""
-        if self.confirm_mode and self.journal is not None:
-            self.unconfirmed.add(self.published + 1)
+        if self._confirm_mode and self.journal is not None:
+            self.unconfirmed.add(self._published + 1)
         case = self._before_publish(message, queues)
         if case is None:
             return super()._enqueue(message, queues, mandatory)
-        if self.confirm_mode and case.confirm_outcome is not None:
-            self.confirm_faults[self.published + 1] = case
+        if self._confirm_mode and case.confirm_outcome is not None:
+            self.confirm_faults[self._published + 1] = case
         tag = super()._enqueue(
             message, () if case.dropped else queues, mandatory and not case.dropped
         )
         self._after_publish(case, message, queues)
         return tag
 
-    def publish_all(
+    def _publish_all(
         self, transaction: Transaction, published: list[tuple[Message, Destinations]]
     ) -> bool:
         """Commit a transaction's publishes, applying faults to each before it is enqueued."""
@@ -185,13 +185,13 @@ class FaultyChannel(Channel):
         """Ack one or several deliveries, and apply `ack` faults."""
         with self.lock:
             self._finish_deferred_fault(tag, multiple)
-            last = max(self.unacked, default=0) if multiple and not tag else tag
-            self._ack_unless_lost(self.unacked.get(last), lambda: self._ack(tag, multiple))
+            last = max(self._unacked, default=0) if multiple and not tag else tag
+            self._ack_unless_lost(self._unacked.get(last), lambda: self._ack(tag, multiple))
 
     def accept(self, tags: Iterable[int]) -> None:
         """Accept deliveries for an AMQP 1.0 client, and apply `ack` faults."""
         with self.lock:
-            known = [tag for tag in tags if tag in self.unacked]
+            known = [tag for tag in tags if tag in self._unacked]
             self.faults.deferred.on_settle(self, known)
             again = self.duplicate_tags.intersection(known)
 
@@ -200,7 +200,7 @@ class FaultyChannel(Channel):
                 credit.settle(self, again, "nack", requeue=True)
                 super(FaultyChannel, self).accept([tag for tag in known if tag not in again])
 
-            self._ack_unless_lost(self.unacked[known[-1]] if known else None, settle)
+            self._ack_unless_lost(self._unacked[known[-1]] if known else None, settle)
 
     def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
         self._finish_deferred_fault(tag, multiple)
@@ -243,10 +243,10 @@ class FaultyChannel(Channel):
         """
         self.duplicate_tags.difference_update(tags)
         for each in tags:
-            entry = self.unacked[each]
+            entry = self._unacked[each]
             self.faults.copies.add((entry.queue, original_of(entry)))
 
-    def settle(self, settlement: Settlement) -> None:
+    def _settle_and_resume(self, settlement: Settlement) -> None:
         """Apply `requeue` faults to a settlement. Single acks do not pass through here."""
         cases: list[Case] = []
         if settlement.requeue and self.faults.at["requeue"]:
@@ -255,7 +255,7 @@ class FaultyChannel(Channel):
                 by_queue.setdefault(entry.queue, []).append(entry)
             cases = [self._requeue_case(queue, entries) for queue, entries in by_queue.items()]
             settlement.entries = [entry for entries in by_queue.values() for entry in entries]
-        super().settle(settlement)
+        super()._settle_and_resume(settlement)
         for case in cases:
             case.finish()
 

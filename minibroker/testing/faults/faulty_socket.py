@@ -218,7 +218,7 @@ class FaultySocket(_Socket):
             errors.sent_by_server(
                 None, f"ACCESS_REFUSED - {reason}", f"a client of user {fields['user']!r}"
             )
-        elif event == "closing" and (connection is None or connection.error is None):
+        elif event == "closing" and (connection is None or connection._error is None):
             # If the connection has an error, the broker closed it (by a fault or a reset), and that
             # is recorded elsewhere.
             if connection is not None:

@@ -23,7 +23,7 @@ class LostConsumers:
         """Record the consumers of channels that a fault is about to close."""
         for channel in channels:
             for consumer in channel.consumers.values():
-                if consumer.queue is not channel.reply_queue:
+                if consumer.queue is not channel._reply_queue:
                     self._lost[consumer] = None
 
     def on_consume(self, queue: BaseQueue) -> None:

@@ -425,7 +425,7 @@ def leaked_unacked(usage: Usage) -> Findings:
     """A delivery was neither acked nor rejected."""
     for connection in sorted(usage.vhost.connections, key=describe_connection):
         for channel in connection.channels:
-            held = Counter(entry.queue.name for entry in channel.unacked.values())
+            held = Counter(entry.queue.name for entry in channel._unacked.values())
             for queue, number in held.items():
                 text = f"{pluralize(number, 'delivery', 'deliveries')} from queue {queue!r} on"
                 yield (

@@ -200,7 +200,7 @@ def _requeued_on_disconnect(vhost: VHost) -> Iterator[tuple[BaseQueue, list[Entr
     """
     for connection in _sorted_connections(vhost):
         for channel in connection.channels:
-            entries = sorted(channel.unacked_entries(), key=attrgetter("tag"))
+            entries = sorted(channel._unacked_entries(), key=attrgetter("tag"))
             for group in group_by_consumer(Settlement(entries, "lost", requeue=True)):
                 yield group[0].queue, group
             for consumer in channel.consumers.values():
@@ -216,7 +216,7 @@ def _first_held(connection: Connection) -> list[tuple[str, int]]:
     """Return the lowest sequence number that a connection has unacked, for each queue."""
     first: dict[str, int] = {}
     for channel in connection.channels:
-        for entry in channel.unacked_entries():
+        for entry in channel._unacked_entries():
             name = entry.queue.name
             first[name] = min(entry.seq, first.get(name, entry.seq))
     return sorted(first.items())

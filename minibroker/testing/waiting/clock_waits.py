@@ -143,7 +143,7 @@ class ClockWaits:
         """Return the channels to wait for, each with one of its unacked deliveries."""
         held = self._settler.held()
         for channel, entry in list(self._skipped.items()):
-            if channel.unacked.get(entry.tag) is entry and not channel.closed:
+            if channel._unacked.get(entry.tag) is entry and not channel.closed:
                 held.pop(channel, None)
             else:
                 del self._skipped[channel]

@@ -239,7 +239,7 @@ class Settler:
         with self._changed:
             clients = [each for vhost in vhosts for each in vhost.connections]
             channels = (channel for each in clients for channel in each.channels)
-            held = (entry for channel in channels for entry in channel.unacked_entries())
+            held = (entry for channel in channels for entry in channel._unacked_entries())
             return not all(map(self._is_parked, held)) or any(map(any, map(_undrained, clients)))
 
     def _is_settled(self, request: SettleRequest) -> bool:
@@ -276,7 +276,7 @@ class Settler:
                 for vhost in self.broker.vhosts.values()
                 for connection in vhost.connections
                 for channel in connection.channels
-                if (entry := next(filterfalse(self._is_parked, channel.unacked.values()), None))
+                if (entry := next(filterfalse(self._is_parked, channel._unacked.values()), None))
             }
 
     def describe_unacked(self, channels: Iterable[Channel]) -> list[str]:
@@ -349,8 +349,8 @@ def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -
     for connection in vhost.connections:
         for channel in connection.channels:
             yield from _describe_unacked(channel, parked)
-            if channel.transaction is not None and channel.transaction.published:
-                count = len(channel.transaction.published)
+            if channel._transaction is not None and channel._transaction.published:
+                count = len(channel._transaction.published)
                 yield f"{describe_channel(channel)} has not committed {count} publishes"
         if waiting := list(_undrained(connection)):
             name = describe_connection(connection)
@@ -367,7 +367,7 @@ def _undrained(connection: Connection) -> Iterator[Entry]:
 
 def _describe_unacked(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]:
     groups: dict[tuple[object, object], list[Entry]] = {}
-    for entry in channel.unacked_entries():
+    for entry in channel._unacked_entries():
         if not parked(entry):
             groups.setdefault((entry.consumer, entry.queue), []).append(entry)
     for entries in groups.values():

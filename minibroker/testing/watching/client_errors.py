@@ -70,7 +70,7 @@ class SentError:
     def unhandled(self) -> bool:
         """Whether the client has neither opened a new channel nor reconnected since the error."""
         connection = self.connection
-        if connection is None or connection.channels_opened > self.channels_opened:
+        if connection is None or connection._channels_opened > self.channels_opened:
             return False
         client = _client_of(connection)
         return all(_client_of(each) != client for each in self.later_connections)
@@ -152,7 +152,7 @@ class ErrorLog:
     ) -> SentError:
         entry = SentError(self._now(), "", code, text, to, awaited, connection=connection)
         if connection is not None:
-            entry.vhost, entry.channels_opened = connection.vhost.name, connection.channels_opened
+            entry.vhost, entry.channels_opened = connection.vhost.name, connection._channels_opened
         self._sent.append(entry)
         return entry
 
@@ -176,8 +176,8 @@ def _recording(method: Callable[..., Any], awaited: bool) -> Callable[..., Any]:
         except AMQPError as error:
             # otherwise the client receives nothing
             if not closed and not channel.connection.closed:
-                waits = awaited or channel.connection.is_local
-                waits = waits or (method.__name__ == "publish" and channel.confirm_mode)
+                waits = awaited or channel.connection._is_local
+                waits = waits or (method.__name__ == "publish" and channel._confirm_mode)
                 with channel.lock:
                     channel.recorder.errors.raised(channel, error, waits)
             raise

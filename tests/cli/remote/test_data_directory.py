@@ -237,7 +237,7 @@ def test_celery_url_names_the_shared_directory(sharing_broker, directory, run, m
     monkeypatch.setenv("MINIBROKER_URL", url)
     assert "jobs" in "".join(run.plain("definitions", "export"))
     link = BridgeLink(source=url, queue="jobs", target="memory://", exchange="")
-    with link.source_connection() as connection:
+    with link._source_connection() as connection:
         assert connection.SimpleQueue("jobs").qsize() == 1
 
 

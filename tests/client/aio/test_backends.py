@@ -45,7 +45,7 @@ def test_many_publishes_are_sent_together_and_each_is_confirmed(url: str) -> Non
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
-            driver = connection.shell._inner.remote.driver
+            driver = connection._shell._inner.remote.driver
             batches: list[int] = []
             put, all_started = driver.put, threading.Event()
 
@@ -71,7 +71,7 @@ def test_a_publish_and_its_confirm_need_one_trip_to_the_thread(url: str) -> None
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             await channel.declare_queue("q")
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             submitted: list[Any] = []
             submit = shell._queue._submit
 
@@ -92,7 +92,7 @@ def test_a_publish_is_sent_although_the_next_one_is_cancelled(url: str) -> None:
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             await channel.declare_queue("q")
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             free = threading.Event()
             shell._thread.submit(free.wait, TIMEOUT)
             first = asyncio.create_task(channel.publish("", "q", b"1"))
@@ -141,7 +141,7 @@ def test_an_ack_that_comes_too_late_is_reported_to_the_loop(url: str) -> None:
             await channel.publish("", "q", b"x")
             message = await queue.get()
             assert message is not None
-            shell = connection.shell
+            shell = connection._shell
             assert isinstance(shell, ThreadedShell)
             for entry in shell._inner.remote.leases.held.values():
                 entry.deadline = 0.0
@@ -159,7 +159,7 @@ def test_queued_acks_are_sent_to_the_backend_together(url: str) -> None:
             for _ in range(10):
                 await channel.publish("", "q", b"x")
             messages = [await queue.get() for _ in range(10)]
-            shell = connection.shell
+            shell = connection._shell
             assert isinstance(shell, ThreadedShell)
             driver = shell._inner.remote.driver
             acked: list[int] = []
@@ -195,7 +195,7 @@ def test_acks_are_sent_although_the_last_of_them_fails(url: str) -> None:
             first, late = await queue.get(), await queue.get()
             assert first is not None
             assert late is not None
-            shell = connection.shell
+            shell = connection._shell
             assert isinstance(shell, ThreadedShell)
             held = list(shell._inner.remote.leases.held.values())
             held[-1].deadline = 0.0
@@ -217,11 +217,11 @@ def test_nothing_is_leased_while_the_backlog_is_full(url: str) -> None:
             channel = await connection.channel()
             await channel.declare_queue("q")
             got: asyncio.Queue[Any] = asyncio.Queue()
-            connection.shell.hold(True)
+            connection._shell.hold(True)
             await channel.consume("q", got.put_nowait)
             await channel.publish("", "q", b"x")
             assert got.empty()
-            connection.shell.hold(False)
+            connection._shell.hold(False)
             assert (await got.get()).body == b"x"
 
     run_async(test)
@@ -259,7 +259,7 @@ def test_an_ack_lets_the_next_message_come_at_once(
             queue = await channel.declare_queue("q")
             for _ in range(5):
                 await channel.publish("", "q", b"x")
-            driver = connection.shell._inner.remote.driver
+            driver = connection._shell._inner.remote.driver
             driver.features = replace(driver.features, longest_wait=120.0)
             async with queue.iterator() as messages:
                 for _ in range(5):
@@ -275,7 +275,7 @@ def test_concurrent_gets_share_one_request(url: str) -> None:
             queue = await channel.declare_queue("q")
             for number in range(12):
                 await channel.publish("", "q", b"%d" % number)
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             driver = shell._inner.remote.driver
             requests: list[Any] = []
             lease = driver.lease
@@ -292,7 +292,7 @@ def test_concurrent_gets_share_one_request(url: str) -> None:
             free.set()
             got = await asyncio.gather(*gets)
             assert [each.body for each in got if each] == [b"%d" % each for each in range(10)]
-            assert [each.left for each in got if each] == list(range(11, 1, -1))
+            assert [each._left for each in got if each] == list(range(11, 1, -1))
             assert requests == [("q", 10)]
 
     run_async(test)
@@ -306,7 +306,7 @@ def test_publishes_and_acks_that_alternate_are_sent_once(url: str) -> None:
             for _ in range(10):
                 await channel.publish("", "q", b"x")
             messages = [await queue.get() for _ in range(10)]
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             driver = shell._inner.remote.driver
             sent: list[tuple[str, int]] = []
 
@@ -343,7 +343,7 @@ def test_cancelled_gets_requeue_their_messages(url: str) -> None:
             queue = await channel.declare_queue("q")
             for _ in range(3):
                 await channel.publish("", "q", b"x")
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             free = threading.Event()
             shell._thread.submit(free.wait, TIMEOUT)
             gets = [asyncio.create_task(queue.get()) for _ in range(5)]
@@ -369,7 +369,7 @@ def test_a_consumer_that_follows_another_gets_messages_at_once(
         async with aio.connect(url) as connection:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
-            driver = connection.shell._inner.remote.driver
+            driver = connection._shell._inner.remote.driver
             driver.features = replace(driver.features, longest_wait=120.0)
             for _ in range(5):
                 await channel.publish("", "q", b"x")
@@ -385,7 +385,7 @@ def test_a_lease_is_renewed_while_the_loop_is_busy(url: str) -> None:
             channel = await connection.channel()
             queue = await channel.declare_queue("q")
             await channel.publish("", "q", b"x")
-            driver = connection.shell._inner.remote.driver
+            driver = connection._shell._inner.remote.driver
             renewed = threading.Event()
             renew = driver.renew
 
@@ -408,7 +408,7 @@ def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> No
             channel = await connection.channel()
             await channel.declare_queue("q")
             tag = await channel.consume("q", print)
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             shell._inner.remote.on_backend_lost(OSError("it is gone"))
             shell._poll()
             await channel.cancel(tag)

@@ -177,7 +177,7 @@ def test_a_paused_consumer_can_be_cancelled(run: Run) -> None:
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator() as messages:
                 await wait_for_full_buffer(messages)
-                await async_wait_until(lambda: queue.channel.lifecycle.consumers.paused)
+                await async_wait_until(lambda: queue.channel._lifecycle.consumers.paused)
             declared = (await other.declare_queue("q", passive=True)).declared
             assert (declared.message_count, declared.consumer_count) == (100, 0)
 
@@ -195,7 +195,7 @@ def test_a_channel_may_be_closed_just_when_its_paused_consumer_has_room(run: Run
         queue = await filled_queue(connection, 50)
         other = await connection.channel()
         async with (await other.declare_queue("other")).iterator(), queue.iterator() as messages:
-            await async_wait_until(lambda: queue.channel.lifecycle.consumers.paused)
+            await async_wait_until(lambda: queue.channel._lifecycle.consumers.paused)
             await connection.undoing.finished()
             while len(messages._messages) > 10:
                 await anext(messages)
@@ -214,7 +214,7 @@ def test_a_paused_consumer_is_notified_that_its_queue_was_deleted(run: Run) -> N
         async with (await other.declare_queue("other")).iterator():
             async with queue.iterator(no_ack=True) as messages:
                 await wait_for_full_buffer(messages)
-                await async_wait_until(lambda: queue.channel.lifecycle.consumers.paused)
+                await async_wait_until(lambda: queue.channel._lifecycle.consumers.paused)
                 await other.delete_queue("q")
                 async for _ in messages:
                     pass

@@ -175,8 +175,8 @@ def test_a_wait_for_a_confirm_fails_when_none_can_arrive(real_broker: Broker, en
     async def main() -> None:
         async with asyncio.timeout(100), aio.connect(real_broker) as connection:
             channel = await connection.channel()
-            channel.raw.confirms.published(1)  # simulates a publish with a slow commit
-            waiting = asyncio.create_task(connection.shell.confirmed(channel.raw, 1))
+            channel._transport.confirms.published(1)  # simulates a publish with a slow commit
+            waiting = asyncio.create_task(connection._shell.confirmed(channel._transport, 1))
             await asyncio.sleep(0.01)
             if ends == "error":
                 with pytest.raises(NotFound):

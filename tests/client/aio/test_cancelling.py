@@ -202,7 +202,7 @@ def test_no_channel_is_leaked(
 
             async for _ in cancelled_at_each_await(use, mode):
                 await async_wait_until(lambda: counts() == (1, 0))
-            assert not connection.channels
+            assert not connection._channels
 
     asyncio.run(main(), debug=True)
 

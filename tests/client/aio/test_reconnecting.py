@@ -163,7 +163,7 @@ def test_an_error_is_raised_by_the_call_that_caused_it(proxy: Proxy, scheme: str
             ]
             assert sum(each is None for each in results) == 6
             await channel.publish("", "q", b"x")
-            assert connection.channels == {channel}
+            assert connection._channels == {channel}
 
     run_async(test)
 
@@ -177,10 +177,10 @@ def test_no_task_publishes_before_confirm_mode_is_restored(proxy: Proxy, scheme:
             channel = await connection.channel()
             full = {"x-max-length": 0, "x-overflow": "reject-publish"}
             await channel.declare_queue("full", arguments=full)
-            lost = channel.raw
+            lost = channel._transport
             proxy.cut()
             # Check on every event-loop iteration, because a timed poll would resume too late.
-            while channel.raw is lost:
+            while channel._transport is lost:
                 await asyncio.sleep(0)
             publishes = [channel.publish("", "full", b"") for _ in range(3)]
             answers = await asyncio.gather(*publishes, return_exceptions=True)
@@ -195,15 +195,17 @@ def test_an_error_during_channel_recovery_does_not_close_it_permanently(
     async def test() -> None:
         options: dict[str, Any] = {"recover": True, "transport_options": QUICK_RETRIES}
         async with aio.connect(proxy.url(scheme), **options) as connection:
-            channels = {each: each.raw for each in [await connection.channel() for _ in range(5)]}
+            channels = {
+                each: each._transport for each in [await connection.channel() for _ in range(5)]
+            }
             proxy.cut()
             # Check on every event-loop iteration, because a timed poll would resume too late.
-            while all(each.raw is lost for each, lost in channels.items()):
+            while all(each._transport is lost for each, lost in channels.items()):
                 await asyncio.sleep(0)
-            first = next(each for each, lost in channels.items() if each.raw is not lost)
+            first = next(each for each, lost in channels.items() if each._transport is not lost)
             with pytest.raises(NotFound):
                 await first.publish("missing", "", b"")
-            await connection.available()
+            await connection._available()
             await first.publish("", "q", b"")
 
     run_async(test)
@@ -219,7 +221,7 @@ def test_closing_a_channel_during_a_reconnect_does_not_raise(proxy: Proxy, schem
             await async_wait_until(lambda: channel.closed)
             proxy.cut_and_resume()
             await closing
-            await connection.available()
+            await connection._available()
             assert channel.closed
 
     run_async(test)

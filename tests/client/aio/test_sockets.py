@@ -77,7 +77,7 @@ def test_a_blocked_publisher_waits_or_times_out(
             with guard:
                 gate.block(MEMORY, lambda: "")
             first = asyncio.ensure_future(channel.publish("", "q", b"1"))
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             await async_wait_until(lambda: shell.protocol.blocked is not None)
             with pytest.raises(PublisherBlocked, match="low on memory"):
                 await channel.publish("", "q", b"2", timeout=0.01)
@@ -146,7 +146,7 @@ def test_a_return_that_precedes_the_end_of_the_connection_is_raised(
         with real_broker.listen(unix=path) as server:
             connection = await aio.connect(f"{scheme}+unix://{path}")
             channel = await connection.channel()
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             shell.transport.pause_reading()
             publishing = asyncio.ensure_future(channel.publish("", "nowhere", b"", mandatory=True))
             # Check on every event-loop iteration, because a timed poll would resume too late.
@@ -177,7 +177,7 @@ def test_a_blocked_publisher_fails_when_the_connection_closes(
             with guard:
                 gate.block(MEMORY, lambda: "")
             first = asyncio.create_task(channel.publish("", "q", b"1"))
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             await async_wait_until(lambda shell=shell: shell.protocol.blocked is not None)
             second = asyncio.create_task(channel.publish("", "q", b"2"))
             await asyncio.sleep(0)
@@ -228,7 +228,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing_more(
             channel = await connection.channel(confirm=False)
             proxy.stopped = True
             sending = asyncio.ensure_future(channel.publish("", "q", bytes(64 << 20)))
-            shell: Any = connection.shell
+            shell: Any = connection._shell
             await async_wait_until(lambda: shell.transport.get_write_buffer_size() > 0)
             shell._end(ConnectionLost("the broker closed it"))  # simulates connection.close
             await connection.close()

@@ -47,8 +47,8 @@ def stopped(ledger: str) -> bool:
 def produce(connection: Connection, file: Any, ledger: str) -> None:
     """Publish consecutive numbers, starting after the last confirmed one."""
     channel = connection.channel()
-    channel.raw.call(ConfirmSelect())
-    raw = channel.raw
+    channel._usable_transport.call(ConfirmSelect())
+    raw = channel._usable_transport
     raw.call(QueueDeclare("first", durable=True))
     raw.call(QueueDeclare("last", durable=True))
     confirmed = Path(ledger).read_bytes().split()
@@ -74,12 +74,12 @@ def latest(ledger: str) -> int:
 def consume(connection: Connection, file: Any, ledger: str) -> None:
     """Write each message to the ledger, then ack it."""
     channel = connection.channel()
-    channel.raw.call(QueueDeclare("last", durable=True))
+    channel._usable_transport.call(QueueDeclare("last", durable=True))
     channel.qos(PREFETCH)
 
     def write_and_ack(delivery: Any) -> None:
         file.write(delivery.message.body + b"\n")
-        channel.raw.ack(delivery.tag)
+        channel._usable_transport.ack(delivery.tag)
 
     channel.consume("last", write_and_ack)
     while not stopped(ledger):

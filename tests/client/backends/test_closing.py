@@ -176,9 +176,9 @@ from minibroker.wire.amqp.spec import QueueDeclare
 from minibroker_client import Connection
 from tests.client.backends.namespaces import howto_driver
 channel = Connection(f"{howto_driver()}:///{sys.argv[1]}/queues.db").channel()
-channel.raw.call(QueueDeclare("q"))
-channel.raw.publish("", "q", b"x", channel.raw.properties({}))
-assert channel.raw.get("q") is not None
+channel._transport.call(QueueDeclare("q"))
+channel._transport.publish("", "q", b"x", channel._transport.properties({}))
+assert channel._transport.get("q") is not None
 """
     done = subprocess.run(
         [sys.executable, "-W", "error", "-c", program, str(tmp_path)],
@@ -187,7 +187,7 @@ assert channel.raw.get("q") is not None
     )  # fmt: skip
     assert (done.stderr, done.returncode) == ("", 0)
     with Connection(f"{howto_driver()}:///{tmp_path}/queues.db") as connection:
-        fetched = connection.channel().raw.get("q")
+        fetched = connection.channel()._usable_transport.get("q")
     assert fetched is not None
     assert fetched.delivery.redelivered
 

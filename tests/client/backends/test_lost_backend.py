@@ -75,7 +75,7 @@ def test_a_lost_backend_receives_no_more_calls(client: FakeClient) -> None:
 def test_the_first_close_reason_is_kept(client: FakeClient) -> None:
     first = client.remote.on_backend_lost(RuntimeError("first"))
     assert isinstance(first, ConnectionForced)
-    assert client.remote.on_backend_lost(RuntimeError("second")) is first is client.remote.error
+    assert client.remote.on_backend_lost(RuntimeError("second")) is first is client.remote._error
 
 
 def test_a_driver_bug_is_not_treated_as_a_lost_backend(

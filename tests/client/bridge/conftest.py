@@ -25,7 +25,7 @@ class BrokerEnd:
     def __init__(self, where: Any) -> None:
         self.where = where
         self.connection = Connection(where)
-        self.raw = self.connection.channel().raw
+        self.raw = self.connection.channel()._usable_transport
         self.raw.call(QueueDeclare("q", durable=True))
         self.raw.call(ConfirmSelect())
 

@@ -42,7 +42,7 @@ def test_all_messages_survive_a_round_trip_through_a_backend(kind: str, tmp_path
         source_options=options, **common,
     )  # fmt: skip
     with Connection(source_url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         for number, body in enumerate(BODIES):
             values = {"message_id": str(number), "headers": {"n": number}}
             raw.publish("", "out", body, raw.properties({**values, "delivery_mode": 2}))

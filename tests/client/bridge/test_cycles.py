@@ -113,7 +113,7 @@ def test_links_without_a_loop_are_accepted(links: list[BridgeLink]) -> None:
 
 def test_a_self_loop_through_another_address_loses_no_messages() -> None:
     with Broker() as broker, broker.listen("127.0.0.1", 0) as server, Connection(broker) as own:
-        raw = own.channel().raw
+        raw = own.channel()._usable_transport
         raw.call(QueueDeclare("q", durable=True))
         raw.call(ConfirmSelect())
         for body in (b"1", b"2"):

@@ -35,8 +35,10 @@ def test_a_fresh_directory_gets_queue_exchange_and_bindings(
         wait_until(lambda: bridge.health()["up"].forwarded == 3)
     assert far.bodies() == [b"1", b"2", b"3"]
     with Connection(directory_url) as again:  # the declarations are durable
-        again.channel().raw.call(QueueDeclare("out", durable=True, arguments={"x-max-length": 9}))
-        again.channel().raw.call(ExchangeDeclare("readings", "topic", durable=True))
+        again.channel()._usable_transport.call(
+            QueueDeclare("out", durable=True, arguments={"x-max-length": 9})
+        )
+        again.channel()._usable_transport.call(ExchangeDeclare("readings", "topic", durable=True))
 
 
 @pytest.mark.parametrize(

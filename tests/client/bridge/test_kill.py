@@ -29,7 +29,7 @@ BODIES = [b"%d" % number for number in range(3000)]
 def fill(url: str, queue: str = "q") -> None:
     """Declare a queue and publish `BODIES` to it without message IDs."""
     with Connection(url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         raw.call(QueueDeclare(queue, durable=True))
         raw.call(ConfirmSelect())
         for body in BODIES:

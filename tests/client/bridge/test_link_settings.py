@@ -95,9 +95,9 @@ def test_an_invalid_setting_is_reported_with_its_value(
 
 
 def test_burst_defaults_to_a_tenth_of_the_rate() -> None:
-    assert BridgeLink(**DEFAULTS, rate=50).burst_size() == 5
-    assert BridgeLink(**DEFAULTS, rate=2).burst_size() == 1
-    assert BridgeLink(**DEFAULTS, rate=2, burst=9).burst_size() == 9
+    assert BridgeLink(**DEFAULTS, rate=50)._burst_size() == 5
+    assert BridgeLink(**DEFAULTS, rate=2)._burst_size() == 1
+    assert BridgeLink(**DEFAULTS, rate=2, burst=9)._burst_size() == 9
 
 
 def test_retry_delays_follow_the_settings() -> None:

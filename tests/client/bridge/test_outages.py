@@ -127,7 +127,7 @@ def test_a_nacked_message_is_republished_while_another_is_unconfirmed(
 ) -> None:
     monkeypatch.setattr("minibroker_client.bridge.forwarding.DRAIN_TIMEOUT", 0.05)
     with TestBroker() as target_broker, Connection(target_broker.url) as own:
-        raw = own.channel().raw
+        raw = own.channel()._usable_transport
         raw.call(QueueDeclare("q", arguments={"x-max-length": 2, "x-overflow": "reject-publish"}))
         target_broker.faults.after(publish=2).lose_confirm()
         near.publish(*NUMBERS[:10])

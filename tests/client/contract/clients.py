@@ -101,7 +101,7 @@ class ConnectionAdapter:
 
     @property
     def lifecycle(self) -> Any:
-        return self.real.lifecycle
+        return self.real._lifecycle
 
     @property
     def connected(self) -> bool:
@@ -152,12 +152,15 @@ class ChannelAdapter:
     """A channel of either client. `real` is the client's own object.
 
     The methods and attributes that both clients have are forwarded: `declare_exchange`,
-    `bind_queue`, `qos`, `publish`, `get`, `ack`, `cancel`, `tx_commit`, `closed`, `lifecycle` and
-    so on.
+    `bind_queue`, `qos`, `publish`, `get`, `ack`, `cancel`, `tx_commit`, `closed` and so on.
     """
 
     def __init__(self, client: Client, real: Any) -> None:
         self.client, self.real = client, real
+
+    @property
+    def lifecycle(self) -> Any:
+        return self.real._lifecycle
 
     def __getattr__(self, name: str) -> Any:
         value = getattr(self.real, name)
@@ -301,11 +304,11 @@ class BlockingChannel(ChannelAdapter):
 
     def start_waiting(self, queue):
         self.consume(queue, lambda _: None)
-        return self.client.start(self.real.client.drain_events)
+        return self.client.start(self.real._client.drain_events)
 
     def iterate(self, queue, handle, arguments=None):
         entity = Queue(queue, queue_arguments=arguments, no_declare=True)
-        for _, message in itermessages(self.real.client, self.real, entity, None, TIMEOUT):
+        for _, message in itermessages(self.real._client, self.real, entity, None, TIMEOUT):
             if handle(message):
                 break
 
@@ -382,7 +385,7 @@ class AsyncioConnection(ConnectionAdapter):
 
     def _wait_for_backend_thread(self):
         with suppress(RecoverableConnectionError):
-            self.client.call(self.real.shell.call, lambda: None)
+            self.client.call(self.real._shell.call, lambda: None)
 
     def wait_for_loss(self):
         if self.endpoint.capabilities.lease:  # only a call notices that a backend is lost

@@ -192,7 +192,7 @@ class SharedEndpoint(Endpoint):
 
     def cut(self) -> None:
         for connection in self._broker.connections()[1:]:
-            connection.server_connection.abort("the connection was cut")
+            connection._server_connection.abort("the connection was cut")
 
     def go_down(self) -> None:
         self._is_down = True

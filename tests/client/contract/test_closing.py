@@ -195,8 +195,8 @@ def test_closing_from_a_password_function_ends_the_reconnect(client, endpoint):
 
 
 CANCELLED_CALLS = {
-    "connection.channel": lambda channel, _: channel.client.channel(),
-    "connection.close": lambda channel, _: channel.client.close(),
+    "connection.channel": lambda channel, _: channel.connection.channel(),
+    "connection.close": lambda channel, _: channel.connection.close(),
     "close": lambda channel, _: channel.close(),
     "declare_queue": lambda channel, _: channel.declare_queue("other"),
     "publish": lambda channel, _: channel.publish("", "q", b"x"),

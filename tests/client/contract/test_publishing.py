@@ -111,7 +111,7 @@ def test_unencodable_bodies_and_unknown_arguments_are_rejected(publish):
 def test_a_confirmed_message_is_in_its_queue(client, channel):
     channel.publish("", "q", b"x", {"delivery_mode": 2, "headers": {"a": 1}})
     message = channel.get("q")
-    assert (message.body, message.headers, message.left) == (b"x", {"a": 1}, 0)
+    assert (message.body, message.headers, message._left) == (b"x", {"a": 1}, 0)
     client.call(message.ack)
     assert channel.get("q") is None
 

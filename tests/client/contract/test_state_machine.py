@@ -169,7 +169,7 @@ class Harness(RuleBasedStateMachine):
         """Wrap an in-process call, which never suspends, so that recovery can be cut before it."""
 
         def call(*args, **kwargs):
-            is_restoring = self.engine.lifecycle.state is ConnectionState.RESTORING
+            is_restoring = self.current_lifecycle.state is ConnectionState.RESTORING
             if is_restoring and self.calls_until_cut is not None:
                 self.calls_until_cut -= 1
                 if self.calls_until_cut == -1:
@@ -182,7 +182,7 @@ class Harness(RuleBasedStateMachine):
         url = self.broker if self.scheme == "memory" else f"{self.scheme}://simulated.invalid"
         endpoint = SimpleNamespace(url=url, options=NO_DELAYS)
         self.connection = self.client.connect(endpoint, recover).real
-        self.lifecycle = self.engine.lifecycle
+        self.lifecycle = self.current_lifecycle
 
     def cut_now(self):
         self.disruptions += 1
@@ -275,6 +275,10 @@ class ClientMachine(Harness):
         return not self.is_closed and (self.engine.recovers or self.connection.connected)
 
     @property
+    def current_lifecycle(self):
+        return self.connection._lifecycle if self.is_async else self.engine.lifecycle
+
+    @property
     def engine(self):
         return self.connection if self.is_async else self.connection._engine
 
@@ -284,7 +288,7 @@ class ClientMachine(Harness):
         self.perform(work, pace, must_succeed=self.is_usable and is_usable)
 
     def hold(self, channel, message):
-        self.held.append(Held(message, channel.real.lifecycle.transport))
+        self.held.append(Held(message, channel.real._lifecycle.transport))
 
     # -- Messages
 
@@ -295,7 +299,7 @@ class ClientMachine(Harness):
 
         async def work():
             real = await resolve(self.connection.channel())
-            if not real.confirming:
+            if not real._confirming:
                 real.confirm_select()
             channels.append(ChannelModel(real))
 
@@ -444,7 +448,7 @@ class ClientMachine(Harness):
         async def work():
             channel.closed = True
             self.disruptions += 1
-            self.closed_objects.append(channel.real.lifecycle)
+            self.closed_objects.append(channel.real._lifecycle)
             await resolve(channel.real.close())
 
         self.perform(work, pace)
@@ -516,7 +520,7 @@ class ClientMachine(Harness):
         at_broker = sum(len(each.channels) for each in self.vhost.connections)
         assert at_broker == len(self.open_channels()), "a transport channel has leaked"
         for channel in self.channels:
-            lifecycle = channel.real.lifecycle
+            lifecycle = channel.real._lifecycle
             lifecycle._check()
             assert lifecycle.closed == channel.closed
             assert not lifecycle.publishes._mandatory
@@ -534,7 +538,7 @@ class ClientMachine(Harness):
         recorded, expected = {}, {}
         for channel in self.channels if self.is_usable else ():
             if not channel.closed:
-                active = channel.real.lifecycle.consumers.active
+                active = channel.real._lifecycle.consumers.active
                 recorded |= {tag: each.queue for tag, each in active.items()}
                 expected |= channel.consumers
                 running = [each for each in channel.iterators if not (each._ended or each._error)]
@@ -585,13 +589,13 @@ def test_a_channel_error_ends_a_consumer_that_is_just_starting(scheme, iteration
 def test_opening_a_channel_waits_for_a_loss_that_is_not_yet_noticed(scheme):
     machine = ClientMachine(AsyncioClient, scheme)
     machine.start(recover=True)
-    attempts, available = count(), machine.connection.available
+    attempts, available = count(), machine.connection._available
 
     async def limited():
         assert next(attempts) < 10, "the call spins without yielding to the event loop"
         await available()
 
-    machine.connection.available = limited
+    machine.connection._available = limited
     machine.open_channel(pace=(0, False))
     machine.cut(pace=None, again=None)
     assert len(machine.channels) == 2

@@ -10,7 +10,7 @@ import pytest
 import minibroker_client
 
 PACKAGE = Path(minibroker_client.__file__).parent
-OWNERS = {"lifecycle", "_connection_lifecycle", "call_lifecycle", "confirms"}
+OWNERS = {"lifecycle", "_lifecycle", "_connection_lifecycle", "call_lifecycle", "confirms"}
 """The names through which client code reaches a lifecycle object."""
 INLINED = ("confirms.last", "confirms.outstanding[number]")
 """`OutputBuffer` inlines `PublishTracker.published`, as a call would let a signal handler in."""
@@ -88,7 +88,7 @@ def test_only_the_lifecycle_package_assigns_lifecycle_state():
     "code",
     [
         "self.lifecycle.state = OPEN",
-        "a, channel.lifecycle.closed = 1, True",
+        "a, channel._lifecycle.closed = 1, True",
         "self.call_lifecycle().transport = None",
         "raw, tracker = self.raw, self.lifecycle.publishes; tracker.lost += 1",
         "del self.lifecycle.consumers.active[tag]",

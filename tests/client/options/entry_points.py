@@ -108,7 +108,7 @@ def in_loop(program):
 
 async def connect(run):
     async with aio.connect(run.url, transport_options=run.options) as connection:
-        run.producer, run.loop = await connection.producer(), connection.loop
+        run.producer, run.loop = await connection.producer(), connection._loop
         run.begin_outage()
         run.started.set()
         await connection.wait_closed()

@@ -99,6 +99,6 @@ class Run:
         if self._thread.is_alive():
             self._thread.join(TIMEOUT)
         if self.connection is not None:
-            self.connection.pool = None
+            self.connection._pool = None
             self.connection.close()
         assert not self._thread.is_alive()

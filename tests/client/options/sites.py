@@ -74,7 +74,7 @@ class Site:
     def connect(self, value=None, **others):
         """Open a connection with a value for the option, or without the option."""
         if self.scheme == "mqtt":
-            connection = self.link("source", value, **others).source_connection()
+            connection = self.link("source", value, **others)._source_connection()
         else:
             url, options = self._spelled(value, others)
             connection = Connection(url, transport_options=options)

@@ -199,7 +199,7 @@ def test_a_bridge_creates_no_outbox(query, tmp_path):
     options = {} if query else {"buffer": {"directory": tmp_path / "outbox"}}
     with pytest.warns(UsageWarning, match="a bridge ignores the option 'buffer'"):
         link = link_to(f"amqp://h{query}", options)
-    assert link.target_connection().buffer is None
+    assert link._target_connection().buffer is None
     assert not any(tmp_path.iterdir())
 
 
@@ -211,4 +211,4 @@ def test_options_in_urls_do_not_hide_opposite_links():
 
 def test_an_mqtt_end_accepts_the_options_of_other_transports():
     link = link_to("mqtt://h?ssl_ca_certs=ca.pem&recover=true", {"lease": 5, "ssl": True})
-    assert settings_of(address_of(link.target_connection())).ssl == CA
+    assert settings_of(address_of(link._target_connection())).ssl == CA

@@ -92,14 +92,14 @@ def heartbeat(site):
 def connection_name(site):
     site.connect("till")
     assert (
-        site.broker.connections()[0].server_connection.client_properties["connection_name"]
+        site.broker.connections()[0]._server_connection.client_properties["connection_name"]
         == "till"
     )
 
 
 def client_properties(site):
     site.connect({"shop": 7})
-    assert site.broker.connections()[0].server_connection.client_properties["shop"] == 7
+    assert site.broker.connections()[0]._server_connection.client_properties["shop"] == 7
 
 
 def login_method(site):

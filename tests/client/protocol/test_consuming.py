@@ -32,7 +32,7 @@ def consume(pair: Pair, channel: ProtocolChannel, *bodies: bytes) -> list[int]:
 def unacked(pair: Pair) -> list[int]:
     """Return the delivery tags that are unacked at the broker."""
     pair.run_until_idle()
-    return list(pair.server.channels[1].model.unacked)
+    return list(pair.server.channels[1].model._unacked)
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -236,7 +236,7 @@ def test_delivery_tags_continue_from_a_lost_channel(pair: Pair, channel: Protoco
     again.ack(3)
     again.reject(4, requeue=False)
     pair.run_until_idle()
-    assert list(pair.server.channels[2].model.unacked) == []
+    assert list(pair.server.channels[2].model._unacked) == []
     assert again.highest_tag == 4
 
 

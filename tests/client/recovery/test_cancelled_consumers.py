@@ -94,7 +94,7 @@ def test_a_message_with_a_stream_offset_header_in_a_queue_is_not_lost(
             headers = {"x-stream-offset": 7}
             connection.Producer().publish(1, routing_key="jobs", declare=[JOBS], headers=headers)
             channel = connection.channel()
-            channel.stop_consumer(channel.consume("jobs", print))
+            channel._stop_consumer(channel.consume("jobs", print))
             channel.close()
         assert broker.connect().channel().declare_queue("jobs", passive=True).message_count == 1
 
@@ -115,5 +115,5 @@ def test_a_stream_consumer_is_cancelled_without_an_error(
         channel.qos(10)
         tag = channel.consume("jobs", print, arguments=arguments)
         channel.publish("", "jobs", b"1")
-        channel.stop_consumer(tag)
+        channel._stop_consumer(tag)
         channel.qos(10)

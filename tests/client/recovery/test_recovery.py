@@ -83,7 +83,7 @@ def test_everything_is_restored_after_a_reconnect(
             got[-1][1].ack()
             [model] = [each for each in real_broker.vhosts["/"].connections if each.channels
                        and any(each.channels[0].consumers)]  # fmt: skip
-            assert model.channels[0].confirm_mode
+            assert model.channels[0]._confirm_mode
             [seen] = model.channels[0].consumers.values()
             assert seen.prefetch == 3
             consumer.revive(connection.default_channel)
@@ -146,7 +146,7 @@ def test_an_exclusive_queue_that_the_lost_connection_still_has_is_waited_for(bro
         connection.collect()
         lingering.channel().declare_queue("mine", exclusive=True)
         connection.ensure_connection(interval_max=1)
-        assert (sum(waited), len(channel.consumers)) == ((10, 1) if held == 10 else (180, 0))
+        assert (sum(waited), len(channel._consumers)) == ((10, 1) if held == 10 else (180, 0))
 
 
 @pytest.mark.parametrize("held", [0, 1])
@@ -196,7 +196,7 @@ def test_any_number_of_consumers_may_be_missing(broker, caplog):
         connection.collect()
         inside.delete_queue("gone")
         connection.connect()
-        assert not channel.consumers
+        assert not channel._consumers
 
 
 def test_on_cancel_may_start_another_consumer_during_recovery(broker):
@@ -212,7 +212,7 @@ def test_on_cancel_may_start_another_consumer_during_recovery(broker):
         connection.collect()
         inside.delete_queue("q")
         connection.connect()
-        assert len(channel.consumers) == channel.declare_queue("q").consumer_count == 1
+        assert len(channel._consumers) == channel.declare_queue("q").consumer_count == 1
 
 
 def test_the_client_fails_over_between_urls(proxy: Proxy, scheme: str) -> None:

@@ -79,7 +79,7 @@ def test_a_draining_thread_may_republish_another_threads_return(
     channel = connection.default_channel
     channel.declare_queue("q")
     channel.confirm_select()
-    was_returned, confirmed = threading.Event(), channel.current.confirmed
+    was_returned, confirmed = threading.Event(), channel._transport.confirmed
 
     def publish_again(*_: object) -> None:
         was_returned.set()
@@ -90,7 +90,7 @@ def test_a_draining_thread_may_republish_another_threads_return(
         return confirmed(number, timeout)
 
     channel.events["basic_return"].add(publish_again)
-    channel.current = PatchedChannel(channel.current, confirmed=after_the_return)
+    channel._transport = PatchedChannel(channel._transport, confirmed=after_the_return)
     first = partial(channel.publish, "", "nowhere", b"first", mandatory=True)
     threads = [
         threading.Thread(target=function, daemon=True)
@@ -110,7 +110,7 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
 ) -> None:
     channel = connection.default_channel
     channel.confirm_select()
-    raw, stolen, recorded = channel.current, [], []
+    raw, stolen, recorded = channel._transport, [], []
     record_return = PublishTracker.record_return
 
     def record(*arguments: Any) -> bool:
@@ -133,7 +133,7 @@ def test_a_publisher_immediately_gets_a_return_that_another_thread_read(
         return number
 
     reader = threading.Thread(target=read)
-    channel.current = PatchedChannel(raw, publish=publish)
+    channel._transport = PatchedChannel(raw, publish=publish)
     with pytest.raises(MessageReturned):
         channel.publish("", "nowhere", b"", mandatory=True)
     reader.join(TIMEOUT)
@@ -146,16 +146,16 @@ def test_a_failed_publishs_return_is_not_raised_by_the_next(
     channel = connection.default_channel
     channel.declare_queue("q")
     channel.confirm_select()
-    raw = channel.current
+    raw = channel._transport
 
     def fails_when_it_is_sent(*arguments: Any) -> int:
         raw.confirmed(raw.publish(*arguments), TIMEOUT)
         raise ConnectionResetError
 
-    channel.current = PatchedChannel(raw, publish=fails_when_it_is_sent)
+    channel._transport = PatchedChannel(raw, publish=fails_when_it_is_sent)
     with pytest.raises(ConnectionResetError):
         channel.publish("", "nowhere", b"", mandatory=True)
-    channel.current = raw
+    channel._transport = raw
     channel.publish("", "q", b"", mandatory=True)
 
 
@@ -343,7 +343,7 @@ def test_a_handler_that_interrupts_the_reading_may_send_and_close_but_not_wait(
         connection = Connection(url)
         channel = connection.default_channel
         channel.declare_queue("q")
-        protocol: Any = channel.raw.connection
+        protocol: Any = channel._usable_transport.connection
         receive, closed_states = protocol.receive, []
 
         def interrupted(data: bytes) -> None:
@@ -373,6 +373,6 @@ def test_a_channel_may_be_opened_while_the_connection_iterates_its_channels() ->
     with Connection("memory://") as connection:
         opened = [connection.channel() for _ in range(3)]
         for channel in opened:
-            channel.lifecycle.consumers.active = Opening()
+            channel._lifecycle.consumers.active = Opening()
         assert not connection._engine.lifecycle.is_consumed("q")
         assert len(opened) == 6

@@ -78,7 +78,7 @@ def test_a_thread_waiting_on_an_aborted_connection_gets_an_error_immediately(
     proxied: tuple[StallingProxy, Connection], wait: Callable[[Any, Any], object]
 ) -> None:
     proxy, connection = proxied
-    raw = connection.channel().raw
+    raw = connection.channel()._usable_transport
     link: Any = connection._engine.transport_connection
     errors: list[BaseException] = []
 
@@ -103,7 +103,7 @@ def test_aborting_logs_the_publishes_that_may_be_lost(
     proxied: tuple[StallingProxy, Connection], caplog: pytest.LogCaptureFixture
 ) -> None:
     proxy, connection = proxied
-    raw = connection.channel().raw
+    raw = connection.channel()._usable_transport
     link: Any = connection._engine.transport_connection
     proxy.stopped = True
     raw.publish("", "q", b"1", raw.properties({}))
@@ -117,7 +117,7 @@ def test_closing_ends_in_time_though_the_broker_reads_nothing(
     proxied: tuple[StallingProxy, Connection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     proxy, connection = proxied
-    raw = connection.channel().raw
+    raw = connection.channel()._usable_transport
     link: Any = connection._engine.transport_connection
     monkeypatch.setattr(socket_connection, "CLOSE_TIMEOUT", 0.1)
 

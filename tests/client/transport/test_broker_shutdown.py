@@ -24,7 +24,7 @@ REASON = "broker forced connection closure with reason 'shutdown'"
 CALLS = {
     "request": lambda channel: channel.declare_queue("other"),
     "publish": lambda channel: channel.publish("", "q", b"late"),
-    "drain": lambda channel: channel.client.drain_events(timeout=10),
+    "drain": lambda channel: channel.connection.drain_events(timeout=10),
 }
 
 

@@ -43,7 +43,9 @@ def test_published_messages_survive_reopening_the_directory(tmp_path: Path) -> N
     assert received == [{"to": "Ada"}]
     with Connection(url) as connection:
         assert (
-            connection.default_channel.raw.call(QueueDeclare("mail", passive=True)).message_count
+            connection.default_channel._usable_transport.call(
+                QueueDeclare("mail", passive=True)
+            ).message_count
             == 0
         )
 
@@ -72,8 +74,11 @@ def test_connections_of_one_process_share_the_broker_of_a_directory(tmp_path: Pa
         one.connect()
         link.symlink_to(directory)
         with Connection(f"file://{link}") as other:
-            one.default_channel.raw.call(QueueDeclare("q"))
-            assert other.default_channel.raw.call(QueueDeclare("q", passive=True)).queue == "q"
+            one.default_channel._usable_transport.call(QueueDeclare("q"))
+            assert (
+                other.default_channel._usable_transport.call(QueueDeclare("q", passive=True)).queue
+                == "q"
+            )
             assert directories.names() == [os.path.realpath(directory)]
     assert directories.names() == []
 

@@ -32,7 +32,7 @@ def adapted(channel: object) -> Any:
 @pytest.mark.parametrize("name", ["requeue_unseen", "give_back"])
 def test_a_built_in_channel_requeues_under_either_name(name: str) -> None:
     with Connection("memory://renamed") as connection:
-        channel: Any = connection.channel().raw
+        channel: Any = connection.channel()._usable_transport
         channel.call(QueueDeclare("jobs"))
         channel.publish("", "jobs", b"work", channel.properties({}))
         getattr(channel, name)([channel.get("jobs").delivery.tag])

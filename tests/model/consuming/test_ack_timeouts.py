@@ -335,7 +335,7 @@ def test_checks_continue_while_any_delivery_is_unacked(q: Channel, clock: Manual
     assert not q.timeouts.running
     q.consume("q")
     assert q.timeouts.running
-    assert not q.tracks_deliveries
+    assert not q._tracks_deliveries
     clock.advance(HALF_AN_HOUR)
     assert q.closed
 
@@ -403,7 +403,7 @@ def deliveries(channel: Channel) -> dict[int, Entry]:
     for _ in range(5):
         channel.publish("", "q", b"")
         channel.get("q")
-    return dict(channel.unacked)
+    return dict(channel._unacked)
 
 
 def fixed_timeout(entry: Entry) -> int | None:

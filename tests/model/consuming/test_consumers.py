@@ -335,7 +335,7 @@ def test_a_consumer_on_a_congested_connection_is_still_preempted(
     channel.consume("q")
     channel.qos(shared, global_=True)
     publish(channel, 1)
-    channel.connection.pause_consumers()
+    channel.connection._pause_consumers()
     single_active_channel.consume("q", tag="B", arguments={"x-priority": 1})
     publish(single_active_channel, 1)
     channel.ack(1, multiple)
@@ -448,7 +448,7 @@ def test_a_rejected_consume_leaves_no_state_behind(q: Channel) -> None:
         with pytest.raises(error):
             call(q)
     assert list(q.consumers) == ["x"]
-    assert q.reply_queue is None
+    assert q._reply_queue is None
     assert q.declare_queue("q", passive=True).consumer_count == 1
 
 
@@ -470,7 +470,7 @@ def test_get_returns_the_head_or_none(q: Channel) -> None:
     assert (first.entry.message.body, first.entry.tag, first.message_count) == (b"0", 1, 2)
     assert (second.entry.message.body, second.entry.tag, second.message_count) == (b"1", 2, 1)
     assert first.entry.consumer is None
-    assert list(q.unacked) == [1]
+    assert list(q._unacked) == [1]
 
 
 def test_get_follows_a_deleted_and_redeclared_queue(q: Channel) -> None:

@@ -63,7 +63,7 @@ def test_requeued_messages_go_only_to_consumers_with_credit(channel: Channel) ->
     assert tags(channel) == []
     grant(other, 1)
     assert tags(channel) == [2]
-    assert channel.unacked[2].consumer is other
+    assert channel._unacked[2].consumer is other
 
 
 def test_a_batched_settlement_adds_no_credit_to_a_later_grant(channel: Channel) -> None:
@@ -73,7 +73,7 @@ def test_a_batched_settlement_adds_no_credit_to_a_later_grant(channel: Channel) 
     consumer = channel.consumers[channel.consume("q", credited=True)]
     grant(consumer, 4)
     channel.vhost.work_batch_size = 3  # larger settlements reach the queue later
-    channel.connection.run_to_completion = lambda _: None  # as on a server, where no thread waits
+    channel.connection._run_to_completion = lambda _: None  # as on a server, where no thread waits
     settle(channel, tags(channel), "ack")
     grant(consumer, 1)
     while channel.vhost.settlement_backlog.step():

@@ -32,7 +32,7 @@ def test_a_prefetch_size_is_not_implemented(channel: Channel, global_: bool) -> 
         channel.qos(1, global_=global_, prefetch_size=10)
     assert caught.value.reply_code == 540
     assert str(caught.value) == "prefetch_size!=0 (10)"
-    assert channel.prefetch == 0
+    assert channel._prefetch == 0
 
 
 @pytest.mark.semantics(77)
@@ -217,4 +217,4 @@ def test_get_reports_the_remaining_message_count(q: Channel) -> None:
     while (answer := q.get("q")) is not None:
         counts.append(answer.message_count)
     assert counts == [2, 1, 0]
-    assert len(q.unacked) == 3
+    assert len(q._unacked) == 3

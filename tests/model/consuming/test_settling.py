@@ -92,7 +92,7 @@ def test_a_tag_that_is_not_outstanding_is_unknown(q: Channel, method: str, tag: 
         getattr(q, method)(tag)
     assert caught.value.reply_code == 406
     assert str(caught.value) == f"unknown delivery tag {tag}"
-    assert list(q.unacked) == [unacked]
+    assert list(q._unacked) == [unacked]
 
 
 @pytest.mark.semantics(70)
@@ -103,7 +103,7 @@ def test_tag_0_with_multiple_means_all_even_if_there_is_none(q: Channel, method:
     tag_of_get(q)
     tag_of_get(q)
     getattr(q, method)(0, multiple=True)
-    assert q.unacked == {}
+    assert q._unacked == {}
 
 
 @pytest.mark.semantics(70)
@@ -117,11 +117,11 @@ def test_another_tag_must_be_outstanding_with_multiple_too(
         for _ in range(3):
             tag_of_get(q)
         q.ack(2)
-    before = list(q.unacked)
+    before = list(q._unacked)
     with pytest.raises(PreconditionFailed) as caught:
         getattr(q, method)(tag, multiple=True)
     assert str(caught.value) == f"unknown delivery tag {tag}"
-    assert list(q.unacked) == before
+    assert list(q._unacked) == before
 
 
 @pytest.mark.semantics(70)
@@ -131,7 +131,7 @@ def test_an_ack_settles_one_delivery_or_all_up_to_it(q: Channel) -> None:
         tag_of_get(q)
     q.ack(3)
     q.ack(2, multiple=True)
-    assert list(q.unacked) == [4]
+    assert list(q._unacked) == [4]
     q.close()
 
 
@@ -290,8 +290,8 @@ def test_recover_requeues_only_its_own_channels_deliveries(
     tag_of_get(other)
     q.get("r")
     q.recover()
-    assert q.unacked == {}
-    assert len(other.unacked) == 1
+    assert q._unacked == {}
+    assert len(other._unacked) == 1
     assert drain_ready(q) == [(b"1", True), (b"3", False)]
     assert drain_ready(q, "r") == [(b"r", True)]
 
@@ -415,12 +415,12 @@ def test_only_outstanding_tags_can_be_settled(q: Channel, tag: int, multiple: bo
     q.ack(1)
     if multiple and not tag:
         q.nack(tag, multiple=True)
-        assert q.unacked == {}
+        assert q._unacked == {}
         return
     for method in (q.ack, q.nack):
         with pytest.raises(PreconditionFailed, match=f"unknown delivery tag {tag}"):
             method(tag, multiple)
-    assert list(q.unacked) == [2, 3]
+    assert list(q._unacked) == [2, 3]
 
 
 CALLS: list[Callable[[Channel], object]] = [
@@ -463,7 +463,7 @@ def test_a_stream_accepts_acks_but_the_profile_may_reject_nacks(
         channel.reject(2)
     with pytest.raises(NotImplementedByBroker):
         channel.nack(2, multiple=True)
-    assert list(channel.unacked) == [1, 2]
+    assert list(channel._unacked) == [1, 2]
     channel.ack(2, multiple=True)
 
 
@@ -489,6 +489,6 @@ def test_get_deliveries_are_grouped_by_queue_unless_requeued(
     for name in ("q", "r", "q", "r"):
         publish(q, 1, name)
         q.get(name)
-    settled = list(group_by_consumer(Settlement(list(q.unacked.values()), "nack", requeue)))
+    settled = list(group_by_consumer(Settlement(list(q._unacked.values()), "nack", requeue)))
     assert len(settled) == number
     assert [entry.tag for group in settled for entry in group] == [1, 3, 2, 4]

@@ -115,7 +115,7 @@ def test_closing_a_connection_deletes_its_remaining_exclusive_queues(
     channel.declare_queue("q", exclusive=True)
     channel.declare_queue("p", exclusive=True)
     channel.delete_queue("p")
-    assert list(connection.exclusive_queues) == ["q"]
+    assert list(connection._exclusive_queues) == ["q"]
     connection.close()
     other = broker.connect().channel()
     with pytest.raises(NotFound):

@@ -336,12 +336,12 @@ def test_an_address_for_replies_is_one_per_channel_and_ends_with_its_consumer(
         tag = channel.consume("amq.rabbitmq.reply-to", no_ack=True)
         with pytest.raises(PreconditionFailed, match="reply consumer already set"):
             channel.consume("amq.rabbitmq.reply-to", no_ack=True)
-        assert channel.reply_queue is not None
-        assert list(channel.vhost.replies) == [channel.reply_queue.name]
+        assert channel._reply_queue is not None
+        assert list(channel.vhost.replies) == [channel._reply_queue.name]
         channel.cancel(tag)
-        assert channel.reply_queue is None
+        assert channel._reply_queue is None
         assert channel.vhost.replies == {}
-    channel.drop_reply_queue()
+    channel._drop_reply_queue()
 
 
 # -- `ReplyQueue` in isolation
@@ -354,8 +354,8 @@ REPLY = Message("", "address", PLAIN, b"reply")
 def reply_queue(channel: Channel) -> ReplyQueue:
     """Start a reply consumer and return the channel's reply queue."""
     channel.consume(PSEUDO_QUEUE, tag="replies", no_ack=True)
-    assert channel.reply_queue is not None
-    return channel.reply_queue
+    assert channel._reply_queue is not None
+    return channel._reply_queue
 
 
 def test_a_reply_queue_is_named_after_the_pseudo_queue_and_a_token(channel: Channel) -> None:
@@ -380,7 +380,7 @@ def test_with_a_consumer_a_reply_is_delivered_and_settled_immediately(
     (entry,) = connection.delivery_queue
     assert isinstance(entry, Entry)
     assert (entry.message, entry.queue, entry.tag) == (REPLY, reply_queue, 1)
-    assert not channel.unacked
+    assert not channel._unacked
     assert reply_queue.unacked == 0
     reply_queue._check()
 
@@ -411,5 +411,5 @@ def test_a_reply_queue_is_not_listed_in_the_vhost_and_is_deleted_once(
     channel.cancel("replies")
     assert not vhost.replies
     assert reply_queue.deleted
-    channel.drop_reply_queue()
+    channel._drop_reply_queue()
     assert not vhost.replies

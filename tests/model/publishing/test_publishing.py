@@ -300,7 +300,7 @@ def path(request: pytest.FixtureRequest, broker: Broker) -> Channel:
     channel.declare_queue("q")
     channel.publish("", "q", b"the first one always goes the long way")
     channel.purge_queue("q")
-    assert channel.fast_path is (request.param == "short")
+    assert channel._fast_path is (request.param == "short")
     return channel
 
 

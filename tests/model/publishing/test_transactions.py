@@ -235,7 +235,7 @@ def test_a_rollback_discards_acks_so_the_messages_are_unacked_again(
     tx.ack(second)
     tx.ack(first)
     tx.tx_rollback()
-    assert list(tx.unacked) == [first, second]
+    assert list(tx._unacked) == [first, second]
     tx.ack(second, multiple=True)
     tx.tx_commit()
     with pytest.raises(PreconditionFailed, match=f"unknown delivery tag {first}"):
@@ -274,7 +274,7 @@ def test_a_delivery_settled_in_a_transaction_cannot_be_settled_again(
     with pytest.raises(PreconditionFailed, match="unknown delivery tag 99"):
         tx.ack(99)
     tx.tx_commit()
-    assert tx.unacked == {}
+    assert tx._unacked == {}
 
 
 def test_a_channel_that_ends_discards_its_transaction(tx: Channel, channel: Channel) -> None:
@@ -400,7 +400,7 @@ def test_a_rollback_restores_settled_deliveries_in_tag_order(q: Channel) -> None
     q.ack(3)
     q.nack(1)
     q.tx_rollback()
-    assert list(q.unacked) == [1, 2, 3]
+    assert list(q._unacked) == [1, 2, 3]
 
 
 @pytest.mark.parametrize("call", ["tx_commit", "tx_rollback"])

@@ -139,7 +139,7 @@ def test_the_page_of_each_reader_stays_loaded_until_the_last_one_leaves(world, c
         channel.consume("s", arguments={"x-stream-offset": offset})
 
     def read_on() -> None:
-        for tag in list(channel.unacked):
+        for tag in list(channel._unacked):
             channel.ack(tag)
 
     assert [name for name in calls(read_on) if name.endswith("Place.load")] == []

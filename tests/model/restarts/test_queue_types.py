@@ -102,7 +102,7 @@ def test_an_unseen_requeued_quorum_message_stays_first_and_is_settled_durably(
     for body in "abc":
         publish(channel, body)
         world.checkpoint()  # each in a segment of its own
-    channel.requeue_unseen([taken(channel).tag])
+    channel._requeue_unseen([taken(channel).tag])
     if taken_again:
         taken(channel)
     world.checkpoint()
@@ -120,7 +120,7 @@ def test_an_unseen_requeued_message_without_a_checkpoint_row_is_not_lost(
     for body in "abc":
         publish(channel, body)
         world.checkpoint()
-    channel.requeue_unseen([taken(channel).tag])
+    channel._requeue_unseen([taken(channel).tag])
     ready = world.broker.vhosts["/"].queues["q"].ready
     ready.append(ready.take())  # so it is written as earlier versions did
     world.checkpoint()
@@ -352,7 +352,7 @@ def test_closing_a_broker_counts_one_delivery_however_many_consumers_wait(
         connection.channel().consume("q")
         if served:  # as a server closes its connections
             world.broker.on_close(connection.close)
-            world.broker.on_close(partial(connection.refill_send_budget, 1000))
+            world.broker.on_close(partial(connection._refill_send_budget, 1000))
     publish(channel, *["a"] * 30)
     world.restart()
     channel = world.channel()

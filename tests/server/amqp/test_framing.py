@@ -269,6 +269,6 @@ def test_acks_in_one_read_settle_the_same_as_separate_acks(
         assert together.send(1, *acks) == [
             received for ack in acks for received in alone.send(1, ack)
         ]
-        left = [list(client.server.channels[1].model.unacked) for client in (together, alone)]
+        left = [list(client.server.channels[1].model._unacked) for client in (together, alone)]
         assert left[0] == left[1]
         broker._check()

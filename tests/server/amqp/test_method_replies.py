@@ -323,7 +323,7 @@ def test_the_general_ack_path_matches_the_fast_path(prepared: Client) -> None:
     channel = prepared.server.channels[1]
     channel.method(spec.BasicAck(2, multiple=True))
     assert prepared.read() == []
-    assert channel.model.unacked == {}
+    assert channel.model._unacked == {}
 
 
 # -- Behaviour that is visible only in the replies

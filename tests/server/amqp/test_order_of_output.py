@@ -170,8 +170,8 @@ def test_events_of_a_closed_channel_are_dropped(client: Client, again: bool) -> 
     client.ask(1, spec.ChannelClose(), spec.ChannelCloseOk)
     if again:
         client.ask(1, spec.ChannelOpen(), spec.ChannelOpenOk)
-    gone.connection.send(Confirmed(gone, 1, False, True))
-    gone.connection.send(ChannelClosed(gone, NotFound("no more")))
+    gone.connection._send(Confirmed(gone, 1, False, True))
+    gone.connection._send(ChannelClosed(gone, NotFound("no more")))
     assert client.read() == []
 
 
@@ -266,7 +266,7 @@ def test_a_client_that_does_not_read_holds_at_most_one_window(broker: Broker, no
     (connection,) = (each for each in broker.vhosts["/"].connections if each.channels[0].consumers)
     held = len(connection.delivery_queue) * SIZE
     assert 0.9 * DELIVERY_WINDOW <= held <= DELIVERY_WINDOW + SIZE
-    assert connection.congested
+    assert connection._congested
     queue = broker.vhosts["/"].queues["q"]
     assert queue.message_count == MANY - held // SIZE
     broker._check()

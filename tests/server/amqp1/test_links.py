@@ -517,7 +517,7 @@ def test_detaching_a_link_does_not_cut_short_the_drain_of_another(client, channe
     channel.publish("", "q", b"1")
     client.receiver("/queues/other", 2, credit=0, max_message_size=100)
     client.receiver("/queues/q", credit=0)
-    client.server.model.pause_consumers()  # both links get deliveries after resuming
+    client.server.model._pause_consumers()  # both links get deliveries after resuming
     client.send_records(
         Flow(0, 1000, 0, 1000, 2, 0, 5), Flow(0, 1000, 0, 1000, 1, 0, 5, drain=True)
     )

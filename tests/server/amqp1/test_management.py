@@ -148,7 +148,7 @@ def test_the_queue_and_the_reply_address_of_another_connection_are_shown(manager
     channel.declare_queue("own", exclusive=True)
     assert manager.request("GET", "/queues/own")[1]["arguments"] == {"x-queue-type": "classic"}
     tag = channel.consume("amq.rabbitmq.reply-to", no_ack=True)
-    path = f"/queues/{channel.reply_queue.name}"
+    path = f"/queues/{channel._reply_queue.name}"
     assert manager.request("GET", path)[1]["consumer_count"] == 1
     channel.cancel(tag)
     assert manager.request("GET", path)[0] == 404

@@ -148,7 +148,7 @@ def test_ack_ranges_settle_exactly_their_tags(data: st.DataObject) -> None:
                 last += 1
             assert client.send([ACK, 1, [first, last]]) == []
             left = [tag for tag in left if not first <= tag <= last]
-            assert list(client.server.channels[1].model.unacked) == left
+            assert list(client.server.channels[1].model._unacked) == left
         broker._check()
 
 
@@ -204,7 +204,7 @@ def test_repeated_single_acks_settle_their_own_tags(broker: Broker) -> None:
     acks = [frame([ACK, 1, [high, high]]).replace(high.to_bytes(8, "big"), tag.to_bytes(8, "big"))
             for tag in (1, 2, 4, 5)]  # fmt: skip
     client.server.receive(b"".join(acks))
-    assert list(client.server.channels[1].model.unacked) == [3]
+    assert list(client.server.channels[1].model._unacked) == [3]
     client.server.receive(acks[0])
     [[_, _, close]] = client.read()
     assert close.reply_code == 406

@@ -49,7 +49,7 @@ def take(world: RestartableBroker, keep: int = 0) -> None:
     """Ack all messages, except that a nonzero `keep` requeues tags with `tag % 10 == keep`."""
     channel = world.channel()
     channel.consume("q", tag="t")
-    for tag in list(channel.unacked):
+    for tag in list(channel._unacked):
         if not keep or tag % 10 != keep:
             channel.ack(tag)
     channel.connection.close()

@@ -99,13 +99,13 @@ def test_ack_succeeds_and_the_next_delivery_follows_later(
     got: list[int] = []
     while (new := bodies(channel)) != []:
         got += new
-        channel.ack(channel.last_tag)
+        channel.ack(channel._last_tag)
     assert len(got) < NUMBER
     world.files.heal()
     clock.advance("1s")
     while (new := bodies(channel)) != []:
         got += new
-        channel.ack(channel.last_tag)
+        channel.ack(channel._last_tag)
     assert got == list(range(NUMBER))
 
 

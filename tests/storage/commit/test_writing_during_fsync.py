@@ -292,7 +292,7 @@ def test_waiting_with_a_timeout_leaves_the_fsync_to_the_commit_thread(world, cha
     publish(channel, "a")
     before = world.files.count
     with pytest.raises(TimeoutError):
-        channel.connection.wait(0)
+        channel.connection._wait(0)
     assert (world.files.count, world.committer.worker.requested) == (before, True)
 
 

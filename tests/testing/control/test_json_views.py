@@ -76,8 +76,8 @@ def connection() -> Iterator[LocalConnection]:
 
 
 def broker_of(connection: LocalConnection) -> TestBroker:
-    assert isinstance(connection.broker_ref, TestBroker)
-    return connection.broker_ref
+    assert isinstance(connection._broker_ref, TestBroker)
+    return connection._broker_ref
 
 
 def test_published_message_is_shown_with_its_queues(connection: LocalConnection) -> None:

@@ -130,7 +130,7 @@ def test_waiting_consumer_receives_a_message_that_the_queue_would_not_store() ->
             "delivers it to a consumer immediately (consumers: 1)"
         ]
         channel.publish("", "q", b"")
-        assert len(channel.unacked) == 1
+        assert len(channel._unacked) == 1
 
 
 def test_consumers_without_credit_leave_it_in_the_queue() -> None:

@@ -73,11 +73,11 @@ def test_close_faults_work_for_each_kind_of_client_request(
     with pytest.raises(Exception, match="an injected fault") as raised:
         channel.get("q")
     assert raised.value.reply_code == 404  # type: ignore[attr-defined]  # an AMQPError
-    assert list(channel.unacked) == [1]  # the message was dequeued before the fault
+    assert list(channel._unacked) == [1]  # the message was dequeued before the fault
     faults.after(ack=1).close_connection(541)
     with pytest.raises(Exception, match="an injected fault"):
         channel.ack(1)
-    assert not channel.unacked
+    assert not channel._unacked
     faults.after(declare=2).close_connection(506)
     channel.declare_queue("q", durable=True)
     with pytest.raises(Exception, match="an injected fault"):
@@ -112,7 +112,7 @@ def test_delivery_is_received_before_its_channel_or_connection_closes(
     other.consume("q")
     outbox.popleft()
     assert channel.connection.closed
-    assert str(channel.connection.close_reason()) == "gone"
+    assert str(channel.connection._close_reason()) == "gone"
     assert bodies(broker) == [b"1", b"2", b"3"]
 
 
@@ -220,7 +220,7 @@ def test_deliver_twice_at_a_delivery_redelivers_after_the_ack(
     (again,) = deliveries(channel)
     assert (again.tag, again.message.body, again.redelivered) == (3, b"1", True)
     channel.ack(3)
-    assert (deliveries(channel), bodies(broker), channel.unacked) == ([], [], {})
+    assert (deliveries(channel), bodies(broker), channel._unacked) == ([], [], {})
 
 
 def test_duplicate_is_not_duplicated_again(
@@ -232,7 +232,7 @@ def test_duplicate_is_not_duplicated_again(
     channel.consume("q")
     channel.ack(1)
     channel.ack(2)
-    assert (channel.unacked, bodies(broker)) == ({}, [])
+    assert (channel._unacked, bodies(broker)) == ({}, [])
     assert len(faults.happened) == 1
 
 
@@ -255,7 +255,7 @@ def test_lost_ack_leaves_the_delivery_unacked(
     faults.after(ack=1).lose_ack()
     channel.ack(1)
     channel.ack(2)
-    assert list(channel.unacked) == [1]
+    assert list(channel._unacked) == [1]
     channel.close()
     (left,) = broker.messages("q")
     assert (left.raw, left.redelivered) == (b"1", True)
@@ -437,7 +437,7 @@ def test_error_at_a_delivery_closes_the_channel_or_connection_directly(channel: 
     assert not channel.closed
     Case("delivery", channel.connection, channel, error=ConnectionForced("x")).finish()
     assert channel.connection.closed
-    assert channel.connection.close_reason().reply_code == 320
+    assert channel.connection._close_reason().reply_code == 320
 
 
 def test_case_str(channel: Channel) -> None:

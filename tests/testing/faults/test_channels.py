@@ -78,10 +78,10 @@ def test_empty_get_and_ack_without_a_delivery_do_not_count(
     with pytest.raises(PreconditionFailed):
         channel.ack(9)
     channel.ack(0, multiple=True)
-    assert list(channel.unacked) == [1], "the ack for the last delivery must be lost"
+    assert list(channel._unacked) == [1], "the ack for the last delivery must be lost"
     channel.ack(0, multiple=True)
     channel.ack(0, multiple=True)
-    assert not channel.unacked
+    assert not channel._unacked
 
 
 def test_journey_includes_faults(broker: TestBroker, faults: Faults, channel: Channel) -> None:
@@ -174,7 +174,7 @@ def test_in_process_connection_gets_the_error_at_its_next_wait(
         assert connection.drain(0).message.body == b"1"  # type: ignore[union-attr]  # an Entry
         with pytest.raises(ConnectionForced):
             connection.drain(0)
-        assert connection.close_reason().reply_code == 541
+        assert connection._close_reason().reply_code == 541
         broker.assert_queue("q", ready=1)
 
 

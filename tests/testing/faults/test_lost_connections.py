@@ -155,11 +155,11 @@ def test_now_closes_only_the_selected_connections(broker: TestBroker, faults: Fa
     third.name += " (orders)"
     faults.now(first).close_connection(541, "sorry")
     assert (first.closed, second.closed, third.closed) == (True, False, False)
-    assert str(first.close_reason()) == "sorry"
+    assert str(first._close_reason()) == "sorry"
     faults.now("orders").abort()
     assert (second.closed, third.closed) == (False, True)
     faults.now().close_connection()
-    assert second.close_reason().reply_code == 320
+    assert second._close_reason().reply_code == 320
     assert [each.text for each in faults.happened] == [
         "close_connection(541) of connection 1",
         "abort() of connection 3 (orders)",

@@ -60,7 +60,7 @@ def by_py_amqp(url: str) -> None:
 
 def by_our_client(url: str) -> None:
     with Connection(url) as connection:
-        connection.channel().raw.call(QueueDeclare("q"))
+        connection.channel()._usable_transport.call(QueueDeclare("q"))
 
 
 async def use_aio_pika(url: str) -> None:

@@ -40,7 +40,7 @@ def any_broker(request: pytest.FixtureRequest) -> Iterator[RealBroker | TestBrok
 def raw(any_broker: RealBroker | TestBroker) -> Iterator[Any]:
     """Yield a raw channel over TCP, with two messages in the queue `orders`."""
     with Connection(any_broker.url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         raw.call(QueueDeclare("dead"))
         raw.call(QueueDeclare("orders", arguments=DEAD_LETTERING))
         for body in (b'{"n": 1}', b'{"n": 2}'):
@@ -122,7 +122,7 @@ def test_dead_letters_are_asserted_and_reported(
 
 
 def test_a_dead_letter_that_was_consumed_counts_too(broker: RealBroker, connect: Connect) -> None:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("dead"))
     raw.call(QueueDeclare("orders", arguments=DEAD_LETTERING))
     raw.publish("", "orders", b"1", raw.properties({}))
@@ -162,7 +162,7 @@ def test_unknown_attribute_raises_attribute_error(broker: RealBroker) -> None:
 
 
 def test_exclusive_queue_skips_the_test(broker: RealBroker, connect: Connect) -> None:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("mine", exclusive=True))
     with pytest.raises(pytest.skip.Exception, match="^queue 'mine': the queue is exclusive"):
         broker.assert_queue("mine", ready=0)
@@ -188,7 +188,7 @@ def test_an_assertion_of_a_queue_may_take_a_moment_to_come_true(
     upstream: Broker, server: RealServer
 ) -> None:
     with RealBroker(server) as broker, Connection(broker.url) as connection:
-        connection.channel().raw.call(QueueDeclare("q"))
+        connection.channel()._usable_transport.call(QueueDeclare("q"))
         calls: list[str] = []
         state = server.control.state
 
@@ -208,7 +208,7 @@ def test_an_assertion_of_a_queue_may_take_a_moment_to_come_true(
 
 def test_summary_lists_published_messages_and_queues(broker: RealBroker, connect: Connect) -> None:
     assert broker._summary() == ""
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("q"))
     raw.call(QueueDeclare("mine", exclusive=True))
     for number in range(12):

@@ -21,7 +21,7 @@ def test_everything_a_test_created_is_deleted_afterward(
     upstream: Broker, server: RealServer
 ) -> None:
     with RealBroker(server) as broker, Connection(broker.url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         raw.call(QueueDeclare("durable", durable=True))
         raw.call(QueueDeclare("exclusive", exclusive=True))
         raw.call(QueueDeclare(""))
@@ -42,7 +42,7 @@ def test_preexisting_objects_are_kept(upstream: Broker, server: RealServer) -> N
     channel.declare_exchange("events", "fanout")
     for _ in range(2):
         with RealBroker(server) as broker, Connection(broker.url) as connection:
-            raw = connection.channel().raw
+            raw = connection.channel()._usable_transport
             raw.call(QueueDeclare("orders"))
             raw.call(ExchangeDeclare("events", "fanout"))
             raw.call(ExchangeDeclare("amq.topic", "topic", durable=True))
@@ -56,7 +56,7 @@ def test_preexisting_object_that_the_test_recreates_is_deleted(
 ) -> None:
     upstream.connect(user="bob").channel().declare_queue("orders")
     with RealBroker(server) as broker, Connection(broker.url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         raw.call(QueueDeclare("orders"))
         raw.call(QueueDelete("orders"))
         raw.call(QueueDeclare("orders"))
@@ -69,13 +69,13 @@ def test_another_virtual_host_is_left_alone(upstream: Broker, server: RealServer
     with RealBroker(server) as broker:
         url = broker.url.replace("%2F", "other")
         with Connection(url) as connection:
-            connection.channel().raw.call(QueueDeclare("q"))
+            connection.channel()._usable_transport.call(QueueDeclare("q"))
         assert broker._summary() == ""
     assert list(upstream.vhosts["other"].queues) == ["q"]
 
 
 def test_object_whose_declaration_was_rejected_is_not_deleted(server: RealServer) -> None:
     with RealBroker(server) as broker, Connection(broker.url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         with pytest.raises(AccessRefused):
             raw.call(ExchangeDeclare("amq.mine", "direct"))

@@ -32,7 +32,7 @@ def test_existence_is_checked_before_a_declaration_is_forwarded(
     queues = upstream.vhosts["/"].queues
     monkeypatch.setattr(server.control, "has", lambda *what: calls.append((*what, list(queues))))
     with Connection(proxy.guest_url) as connection:
-        channel = connection.channel().raw
+        channel = connection.channel()._usable_transport
         channel.declare_queue("q")
         channel.declare_exchange("amq.topic", passive=True)
         channel.declare_exchange("e", "topic")
@@ -41,7 +41,7 @@ def test_existence_is_checked_before_a_declaration_is_forwarded(
 
 def test_catch_up_waits_for_everything_that_was_sent(proxy: RealProxy) -> None:
     with Connection(proxy.guest_url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         for number in range(20):
             raw.publish("", "q", b"x", raw.properties({}))
             proxy.catch_up()

@@ -17,7 +17,7 @@ QUORUM = {"x-queue-type": "quorum"}
 
 @pytest.fixture
 def raw(connect: Connect) -> Any:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("dead"))
     raw.call(QueueDeclare("orders", arguments=DEAD_LETTERING))
     return raw

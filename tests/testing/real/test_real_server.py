@@ -24,7 +24,7 @@ def test_the_virtual_host_is_that_of_the_url(upstream: Broker, upstream_url: str
     front = RealProxy(server)
     assert server.vhost == "my tests"
     with Connection(front.guest_url) as connection:
-        connection.channel().raw.call(QueueDeclare("q"))
+        connection.channel()._usable_transport.call(QueueDeclare("q"))
         assert list(upstream.vhosts["my tests"].queues) == ["q"]
     front.clean_up()
     assert list(upstream.vhosts["my tests"].queues) == []

@@ -18,7 +18,7 @@ from .conftest import Connect
 
 def test_settle_waits_for_a_busy_consumer(broker: RealBroker, connect: Connect) -> None:
     connection = connect()
-    raw = connection.channel().raw
+    raw = connection.channel()._usable_transport
     raw.call(QueueDeclare("q"))
     done: list[bytes] = []
 
@@ -45,7 +45,7 @@ def test_settle_waits_for_a_busy_consumer(broker: RealBroker, connect: Connect) 
 
 def test_settle_drives_a_consumer_in_this_thread(broker: RealBroker, connect: Connect) -> None:
     connection = connect()
-    raw = connection.channel().raw
+    raw = connection.channel()._usable_transport
     raw.call(QueueDeclare("q"))
     raw.consume("q", lambda delivery: raw.ack(delivery.tag))
     raw.publish("", "q", b"1", raw.properties({}))
@@ -61,7 +61,7 @@ def test_settle_drives_a_consumer_in_this_thread(broker: RealBroker, connect: Co
 def test_timeout_reports_the_holders_of_unacked_messages(
     broker: RealBroker, connect: Connect
 ) -> None:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("q"))
     for body in (b"1", b"2"):
         raw.publish("", "q", body, raw.properties({}))
@@ -84,7 +84,7 @@ def test_timeout_reports_the_holders_of_unacked_messages(
 
 
 def test_settle_async_does_not_block_the_loop(broker: RealBroker, connect: Connect) -> None:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("q"))
     raw.publish("", "q", b"1", raw.properties({}))
     fetched = raw.get("q")
@@ -99,7 +99,7 @@ def test_settle_async_does_not_block_the_loop(broker: RealBroker, connect: Conne
 
 
 def test_queue_without_a_consumer_is_named(broker: RealBroker, connect: Connect) -> None:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("q"))
     for name in ("q", "other"):
         with pytest.raises(NotSettled, match=f"queue '{name}' has no consumer"):
@@ -116,7 +116,7 @@ def test_single_string_is_rejected_where_a_list_is_expected(broker: RealBroker) 
 
 
 def test_a_stream_that_is_read_to_its_end_is_settled(broker: RealBroker, connect: Connect) -> None:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("s", durable=True, arguments={"x-queue-type": "stream"}))
     raw.publish("", "s", b"1", raw.properties({}))
     raw.call(BasicQos(0, 1))
@@ -125,7 +125,7 @@ def test_a_stream_that_is_read_to_its_end_is_settled(broker: RealBroker, connect
 
 
 def test_settle_skips_ignored_queues(broker: RealBroker, connect: Connect) -> None:
-    raw = connect().channel().raw
+    raw = connect().channel()._usable_transport
     raw.call(QueueDeclare("jobs.DQ"))
     raw.call(BasicQos(prefetch_count=1))
     raw.consume("jobs.DQ", lambda _: None)

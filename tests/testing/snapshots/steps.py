@@ -162,7 +162,7 @@ class Driver:
         self.channels[number].recover()
 
     def _nth(self, number: int, index: int) -> int:
-        tags = list(self.channels[number].unacked)
+        tags = list(self.channels[number]._unacked)
         return tags[index % len(tags)] if tags else 99
 
     def do_ack(self, number: int, index: int) -> None:

@@ -90,7 +90,7 @@ def test_restore_replaces_the_state_and_closes_connections(
             assert contents(broker) == before
         assert other.closed
         with pytest.raises(ConnectionForced, match="restored from a snapshot"):
-            raise other.close_reason()
+            raise other._close_reason()
     assert channel.closed
     assert bodies(broker, "q") == [b"1"]
 

@@ -319,8 +319,8 @@ def test_direct_reply_is_published_before_it_is_delivered_in_every_profile() -> 
         with TestBroker(profile=profile) as broker:
             channel = broker.connect().channel()
             channel.consume("amq.rabbitmq.reply-to", no_ack=True)
-            assert channel.reply_queue is not None
-            channel.publish("", channel.reply_queue.name, b"1")
+            assert channel._reply_queue is not None
+            channel.publish("", channel._reply_queue.name, b"1")
             assert step_kinds(broker.recorder) == ["published", "delivered"]
             assert "unroutable" not in texts(broker.recorder)[0]
 

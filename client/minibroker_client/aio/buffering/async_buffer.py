@@ -43,9 +43,9 @@ class _PublishWaiter(Waiter):
     publisher: LoopPublisher
 
     def claim(self, error: Exception) -> bool:
-        is_handled = isinstance(error, MessageReturned) and self.publisher.has_return_callbacks
+        is_handled = isinstance(error, MessageReturned) and self.publisher._has_return_callbacks
         needs_confirms = isinstance(error, MessageNacked | MessageReturned) and not is_handled
-        return (self.publisher.channel.confirming or not needs_confirms) and self._is_awaited()
+        return (self.publisher.channel._confirming or not needs_confirms) and self._is_awaited()
 
     def finish(self, error: Exception | None) -> None:
         if self._is_awaited():

@@ -49,16 +49,16 @@ class BufferedConnection(Connection):
     ) -> None:
         super().__init__(urls, options, True, accept)
         self._unbuffered = partial(Connection, urls, options, recover, accept)
-        self.shell = OFFLINE
+        self._shell = OFFLINE
         self._loss: Exception | None = None
         """The error that calls raise until the next reconnect, if they do not wait for it."""
         self._untried_urls = len(urls)
-        """The number of attempts that `open` still waits for."""
+        """The number of attempts that `_open` still waits for."""
         self._has_deferred_calls = False
         self._changed = asyncio.Event()
         """Set when a connection attempt ends, or when waiting for one becomes pointless."""
 
-    async def open(self) -> Connection:
+    async def _open(self) -> Connection:
         """Open the store and try each URL once. If none is reachable, retry in the background."""
         try:
             self.buffer = self._buffer = AsyncBuffer(self)
@@ -66,7 +66,7 @@ class BufferedConnection(Connection):
         except (OperationalError, OSError, TypeError, ValueError) as error:
             # Not an error, because released programs pass such values.
             warn_user(f"aio.connect ignores the option 'buffer': {error}")
-            return await self._unbuffered().open()
+            return await self._unbuffered()._open()
         self._ensure_reconnecting()
         try:
             while self._untried_urls and self._loss is None:
@@ -74,7 +74,7 @@ class BufferedConnection(Connection):
         except BaseException:
             await self._release()
             raise
-        if self.lifecycle.closed and self._loss is not None:
+        if self._lifecycle.closed and self._loss is not None:
             await self._release()
             raise self._loss
         self._untried_urls = 0
@@ -83,34 +83,34 @@ class BufferedConnection(Connection):
     async def channel(self, confirm: bool = True) -> Channel:
         """Open a channel. During an outage, it is opened at the broker after the reconnect."""
         while await self._is_online():
-            channel, shell = BufferedChannel(self, confirm), self.shell
+            channel, shell = BufferedChannel(self, confirm), self._shell
             try:
-                await channel.open()
+                await channel._open()
                 return channel
             except CONNECTION_ERRORS:
                 if not shell.closed:
                     raise
         channel = BufferedChannel(self, confirm)
-        await channel.lifecycle.open(OFFLINE)
+        await channel._lifecycle.open(OFFLINE)
         return channel
 
     # -- Reconnecting
 
     async def _is_online(self) -> bool:
         """Return whether the connection is open, after any restoration in progress has ended."""
-        self.check_loop()
-        while self.lifecycle.state is ConnectionState.RESTORING:
+        self._check_loop()
+        while self._lifecycle.state is ConnectionState.RESTORING:
             await self._next_change()
-        self.lifecycle.raise_if_closed()
-        if self.shell.closed:
+        self._lifecycle.raise_if_closed()
+        if self._shell.closed:
             self._on_lost()  # a shell may report its loss only in a later iteration
-        return self.lifecycle.state is ConnectionState.OPEN
+        return self._lifecycle.state is ConnectionState.OPEN
 
     async def _next_change(self) -> None:
         self._changed.clear()
         await self._changed.wait()
 
-    async def available(self) -> None:
+    async def _available(self) -> None:
         """Wait until the connection is open, or raise the loss if calls do not wait for that."""
         while not await self._is_online():
             if self._loss is not None:
@@ -120,26 +120,26 @@ class BufferedConnection(Connection):
     async def _attempt(self, limit: float | None) -> None:
         try:
             await super()._attempt(limit)
-            self.lifecycle.open_transport()  # raises if it was lost again at the last moment
+            self._lifecycle.open_transport()  # raises if it was lost again at the last moment
         except TEMPORARY_ERRORS:
             self._untried_urls = max(0, self._untried_urls - 1)
             raise
         except Exception as error:
-            if self._untried_urls:  # `open` raises an error such as a rejected login
+            if self._untried_urls:  # `_open` raises an error such as a rejected login
                 self._loss = error
-                self.lifecycle.close()
+                self._lifecycle.close()
             raise
         finally:
             self._changed.set()
         self._loss, self._has_deferred_calls, self._untried_urls = None, False, 0
         self._ended.clear()
-        self._buffer._on_connected(self.shell)
+        self._buffer._on_connected(self._shell)
 
     def _on_lost(self) -> None:
-        lifecycle = self.lifecycle
+        lifecycle = self._lifecycle
         if lifecycle.closed:
             super()._on_lost()
-        elif self.shell.closed and lifecycle.transport is not None:
+        elif self._shell.closed and lifecycle.transport is not None:
             was_open = lifecycle.state is ConnectionState.OPEN
             lifecycle.disconnect()
             self._interrupt(None)
@@ -150,7 +150,7 @@ class BufferedConnection(Connection):
         logger.warning("the connection to %s was lost, buffering publishes", self.as_uri())
         self._buffer._on_stalled()
         if not self._settings.recover:
-            self._give_up(self.shell.reason or ConnectionLost("the connection was lost"))
+            self._give_up(self._shell.reason or ConnectionLost("the connection was lost"))
         if self._settings.recover or self._buffer._storing or len(self._buffer):
             self._ensure_reconnecting()
 
@@ -159,15 +159,15 @@ class BufferedConnection(Connection):
         self._loss = error
         self._changed.set()
         self._interrupt(error)
-        for channel in self.channels:
+        for channel in self._channels:
             for iterator in list(channel.iterators):
-                iterator.abandon()
+                iterator._abandon()
 
     def _ensure_reconnecting(self) -> None:
-        lifecycle, task = self.lifecycle, self._reconnecting
+        lifecycle, task = self._lifecycle, self._reconnecting
         is_down = lifecycle.state is not ConnectionState.OPEN and not lifecycle.closed
         if is_down and (task is None or task.done()):
-            self._reconnecting = self.loop.create_task(self._reconnect())
+            self._reconnecting = self._loop.create_task(self._reconnect())
 
     async def _reconnect(self) -> None:
         connect = partial(self._connect, self._attempt_recovery, (Exception,))
@@ -175,10 +175,10 @@ class BufferedConnection(Connection):
             try:
                 return await connect(self._settings.background_retry)
             except Exception as error:  # noqa: BLE001 -- raised by the calls that wait
-                if not self.lifecycle.closed:
+                if not self._lifecycle.closed:
                     self._give_up(error)
             has_work = self._buffer._expects_confirms or self._has_deferred_calls
-            if self.lifecycle.closed or not has_work:
+            if self._lifecycle.closed or not has_work:
                 return None
         retry = retry_settings(self._settings)
         if retry.warning:
@@ -193,9 +193,9 @@ class BufferedConnection(Connection):
 
     async def close(self) -> None:
         """Wait up to `connect_timeout` for the stored messages, then close the connection."""
-        self.check_loop()
+        self._check_loop()
         if self._closing is None:
-            self._closing = self.loop.create_task(self._flush_and_close())
+            self._closing = self._loop.create_task(self._flush_and_close())
         await self.undoing.end_of(self._closing)
 
     async def _flush_and_close(self) -> None:
@@ -210,7 +210,7 @@ class BufferedConnection(Connection):
             await self._release()
 
     async def _release(self) -> None:
-        self.lifecycle.close()
+        self._lifecycle.close()
         self._changed.set()
         try:
             await self._close()
@@ -225,29 +225,29 @@ class BufferedChannel(Channel):
         super().__init__(connection, confirm)
         self._owner = connection
 
-    async def call(self, method: spec.MethodRecord) -> Any:
+    async def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method. During an outage, only record a declaration for the reconnect."""
         owner, deferred = self._owner, _offline_reply(method)
-        if deferred is None or self.lifecycle.closed:
-            return await super().call(method)
+        if deferred is None or self._lifecycle.closed:
+            return await super()._call(method)
         reply = await self._call_if_online(method)
         if reply is None:
             reply, owner._has_deferred_calls = deferred, True
             owner._ensure_reconnecting()
-        self.lifecycle.record(method, reply)
+        self._lifecycle.record(method, reply)
         return reply
 
     async def _call_if_online(self, method: spec.MethodRecord) -> Any:
         while await self._owner._is_online():
-            await self.client.undoing.finished()
-            raw = self.raw
-            if raw.closed and not self.lifecycle.closed:
+            await self._client.undoing.finished()
+            raw = self._transport
+            if raw.closed and not self._lifecycle.closed:
                 await self._reopen()
                 continue
             try:
                 return await resolve(raw.call(method))
             except ERRORS as error:
-                self.on_error(raw, error)
+                self._on_error(raw, error)
                 if not self._will_recover(raw, error):
                     raise
         return None
@@ -263,17 +263,17 @@ class BufferedChannel(Channel):
     ) -> None:
         """Store a message and send it; see `Channel.publish`."""
         owner, values = self._owner, properties or {}
-        owner.check_loop()
+        owner._check_loop()
         if owner._closing is not None:
             raise ConnectionLost("the connection is closed")
-        if self.lifecycle.closed:
+        if self._lifecycle.closed:
             raise RecoverableConnectionError("the channel is closed", "basic.publish")
         # Direct reply-to is tied to the requester's channel, and cannot survive an outage.
         is_direct = values.get("reply_to") == PSEUDO_QUEUE or routing_key.startswith(PSEUDO_QUEUE)
-        if self.transactional or is_direct:
+        if self._transactional or is_direct:
             await super().publish(exchange, routing_key, body, properties, mandatory, timeout)
             return
-        buffer, record = owner._buffer, self.raw.properties(values)
+        buffer, record = owner._buffer, self._transport.properties(values)
         message = buffer._new_message(exchange, routing_key, body_bytes(body), record, mandatory)
         owner._ensure_reconnecting()
         await buffer._publish(self, message, timeout)

@@ -32,17 +32,17 @@ class LoopPublisher(Publisher):
     @property
     def channel_id(self) -> int:
         """The channel number."""
-        return self.channel.raw.channel_id
+        return self.channel._transport.channel_id
 
     @property
-    def has_return_callbacks(self) -> bool:
+    def _has_return_callbacks(self) -> bool:
         """Whether the channel has an `on_return` callback."""
         return self.channel.on_return is not None
 
-    def dispatch_return(self, returned: Returned) -> MessageReturned | None:
+    def _dispatch_return(self, returned: Returned) -> MessageReturned | None:
         """Run `notify` in the event loop, and return the error if no callback has received it."""
         error = returned_error(returned)
-        is_handled = call_in_loop(self.channel.client.loop, partial(self.notify, error))
+        is_handled = call_in_loop(self.channel._client._loop, partial(self.notify, error))
         return None if is_handled else error
 
     def notify(self, error: MessageReturned) -> bool:
@@ -54,7 +54,7 @@ class LoopPublisher(Publisher):
             callback(error)
         except Exception as failure:  # noqa: BLE001 -- as for any other callback
             context = {"message": "error in an on_return callback", "exception": failure}
-            self.channel.client.loop.call_exception_handler(context)
+            self.channel._client._loop.call_exception_handler(context)
         return True
 
 
@@ -65,7 +65,7 @@ class LoopHost(Host, Session):
         self, connection: Connection, on_answer: Callable[[], None], on_blocked: Callable[[], None]
     ) -> None:
         self._connection, self._callbacks = connection, (on_answer, on_blocked)
-        self.loop = connection.loop
+        self.loop = connection._loop
         self.lock = RLock()
         """Never acquired by the event loop."""
         self.connection_errors = ConnectionException, OSError
@@ -77,7 +77,7 @@ class LoopHost(Host, Session):
 
     def copy_topology(self) -> None:
         """Update `topology`. Only the event loop may call this."""
-        current = self._connection.topology
+        current = self._connection._topology
         if current.changes != self.topology.changes:
             snapshot = Topology()
             vars(snapshot).update({name: copy(value) for name, value in vars(current).items()})
@@ -118,7 +118,7 @@ class LoopHost(Host, Session):
 
     def publishers(self) -> Sequence[Publisher]:
         """Return the application's open channels."""
-        return [LoopPublisher(each) for each in self._connection.channels]
+        return [LoopPublisher(each) for each in self._connection._channels]
 
     def time_left(self) -> float:
         """Return 0, because waiting for the confirm window would delay storing other messages."""

@@ -109,7 +109,7 @@ class LocalShell(Shell["MemoryChannel"]):
             return False
         self._events_left -= 1
         found = self._inner.dispatch_one()
-        if not found and self._inner.inner.congested and not self._held:
+        if not found and self._inner.inner._congested and not self._held:
             self._inner.refill_send_budget(SEND_BUDGET)
         return found
 

@@ -212,7 +212,7 @@ class RemoteChannel(MemoryChannel):
 
     def _publish_until(self, deadline: Deadline, message: PublishArguments) -> int:
         """Publish without calling the backend in this thread."""
-        if self.inner.confirm_mode:
+        if self.inner._confirm_mode:
             try:
                 number = self.call_model("basic.publish", self._add_to_batch, deadline, message)
             except TimeoutError:
@@ -309,7 +309,7 @@ class RemoteChannel(MemoryChannel):
         tag = super().consume(
             queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
         )
-        self.call_model("basic.consume", self._update_registration, queue or self.inner.last_queue)
+        self.call_model("basic.consume", self._update_registration, queue or self.inner._last_queue)
         return tag
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
@@ -338,7 +338,7 @@ class RemoteChannel(MemoryChannel):
             remote.interrupt()
             remote.fetcher.wait_for_fetches()
         finally:
-            remote.writes.defer_requeues(bool(self.inner.unacked))
+            remote.writes.defer_requeues(bool(self.inner._unacked))
         self.flush("basic.cancel")
         self.call_model("basic.cancel", self._update_registration)
         return prefetched
@@ -393,7 +393,7 @@ class RemoteChannel(MemoryChannel):
 
     def _dead_letters_routable(self, tag: int, multiple: bool) -> bool:
         """Return whether the cached topology can route the dead letters for these deliveries."""
-        unacked = self.inner.unacked
+        unacked = self.inner._unacked
         with self.remote.lock:
             for each in [at for at in unacked if not tag or at <= tag] if multiple else [tag]:
                 entry = unacked.get(each)
@@ -411,11 +411,11 @@ class RemoteChannel(MemoryChannel):
     def _mark_expired_leases(self, tag: int, multiple: bool) -> int | None:
         """Mark the selected deliveries whose lease has expired, and return the lowest such tag."""
         if multiple:
-            tags = [each for each in self.inner.unacked if not tag or each <= tag]
+            tags = [each for each in self.inner._unacked if not tag or each <= tag]
             return min(
                 [each for each in tags if self._mark_expired_leases(each, False)], default=None
             )
-        entry = self.inner.unacked.get(tag)
+        entry = self.inner._unacked.get(tag)
         if isinstance(entry, RemoteEntry) and (entry.lost or entry.deadline < time.monotonic()):
             entry.lost = True
             return tag
@@ -485,6 +485,6 @@ class RemoteTransportConnection(ModelConnection):
         self, error: MiniBrokerError, method: str, channel: Channel | None = None
     ) -> Exception:
         """Convert a broker error to a client exception. If the backend was lost, report why."""
-        if self.remote.error is not None and self.remote.closed:
-            return to_client_error(self.remote.error, method)
+        if self.remote._error is not None and self.remote.closed:
+            return to_client_error(self.remote._error, method)
         return super().handle_error(error, method, channel)

@@ -52,7 +52,7 @@ class RemoteConnection(WaitableConnection):
     Only one thread at a time may drain it.
     """
 
-    channel_type = BatchingChannel
+    _channel_type = BatchingChannel
     vhost: RemoteVHost
 
     def __init__(self, driver: Driver, vhost: str) -> None:
@@ -95,13 +95,13 @@ class RemoteConnection(WaitableConnection):
             if not self.closed:
                 raise
             # Another thread closed the connection, and libraries then raise arbitrary errors.
-            raise self.close_reason() from error
+            raise self._close_reason() from error
         finally:
             self._leave_call(thread)
 
-    def close_reason(self) -> AMQPError:
+    def _close_reason(self) -> AMQPError:
         """Return the error that explains why the connection is closed."""
-        return self.error or ConnectionForced("the connection is closed")
+        return self._error or ConnectionForced("the connection is closed")
 
     def _leave_call(self, thread: int) -> None:
         """Mark a thread's driver call or wait as finished, and run a deferred `close`."""
@@ -119,7 +119,7 @@ class RemoteConnection(WaitableConnection):
             self.writes.discard()
             self.ownership.release()
             self.close(failure)
-        return self.error or failure
+        return self._error or failure
 
     def requeue_leases_of(self, lost: RemoteConnection) -> None:
         """Requeue the messages that a lost connection had leased, without waiting for expiry."""
@@ -156,7 +156,7 @@ class RemoteConnection(WaitableConnection):
         """Whether any channel has a consumer."""
         return any(channel.consumers for channel in self.channels)
 
-    def wait(self, timeout: float | None = None) -> None:
+    def _wait(self, timeout: float | None = None) -> None:
         """Block until a delivery or event is queued. A `timeout` of `None` waits indefinitely.
 
         Raises:
@@ -170,7 +170,7 @@ class RemoteConnection(WaitableConnection):
         finally:
             self._leave_call(thread)
 
-    def wait_until(
+    def _wait_until(
         self, condition: Callable[[], bool], seconds: float, *, may_commit: bool = True
     ) -> None:
         """Flush pending publishes so that they are confirmed, regardless of `may_commit`.
@@ -181,7 +181,7 @@ class RemoteConnection(WaitableConnection):
         self.writes.flush()
         if not condition():  # another thread is dispatching the confirms
             if self.closed:
-                raise self.close_reason()
+                raise self._close_reason()
             time.sleep(min(seconds, MIN_POLL_INTERVAL))
 
     def _wake_owner(self) -> None:
@@ -189,7 +189,7 @@ class RemoteConnection(WaitableConnection):
 
     def notify_credit(self) -> None:
         """Wake a thread that is waiting for consumer credit."""
-        if self.needs_wakeup:
+        if self._needs_wakeup:
             with self.lock:
                 self.fetcher.wake()
 
@@ -279,7 +279,7 @@ class RemoteConnection(WaitableConnection):
         self.lock = lock
         self.vhost.broker.vhosts[self.vhost.name] = self.vhost
         self.vhost.broker.disable_after_fork(lock)
-        self.error = ConnectionForced(text)
+        self._error = ConnectionForced(text)
         self.closed = True
         for channel in self.channels:
             channel.closed = True

@@ -57,7 +57,7 @@ class FetchScheduler:
         return leased[:limit]
 
     def fetch_until_event(self, timeout: float | None) -> None:
-        """Fetch until a delivery or event is queued; see `RemoteConnection.wait`."""
+        """Fetch until a delivery or event is queued; see `RemoteConnection._wait`."""
         connection = self._connection
         end = None if timeout is None else time.monotonic() + timeout
         longest = self._driver.features.longest_wait
@@ -65,11 +65,11 @@ class FetchScheduler:
         while True:
             connection.writes.flush()
             if connection.phase is Phase.CLOSE_REQUESTED:
-                raise connection.close_reason()
+                raise connection._close_reason()
             if connection.delivery_queue:
                 return
             if connection.closed:
-                raise connection.close_reason()
+                raise connection._close_reason()
             if timed_out:
                 raise TimeoutError(f"nothing arrived within {timeout} seconds")
             left = longest if end is None else min(end - time.monotonic(), longest)
@@ -166,9 +166,9 @@ class FetchScheduler:
             and (connection.has_fetch_thread or not connection.delivery_queue)
             and not connection.closed
         ):
-            connection.needs_wakeup = True
+            connection._needs_wakeup = True
             self._changed.wait(wait)
-            connection.needs_wakeup = False
+            connection._needs_wakeup = False
 
     def wait_for_fetches(self) -> None:
         """After a cancel, wait until fetches in other threads have requeued their messages."""

@@ -96,7 +96,7 @@ class Ownership:
             if owner.id == client:
                 del owners[queue]
                 queue.owner = self._connection
-                self._connection.exclusive_queues[queue.name] = queue
+                self._connection._exclusive_queues[queue.name] = queue
         return True
 
     def remove_lost_server_named_queues(self) -> None:

@@ -84,7 +84,7 @@ class RemoteTransport:
             driver.close()
             raise
         _open.add(connection)
-        forks.on_fork(connection)
+        forks.on_fork(connection.forked)
         return RemoteTransportConnection(connection, address)
 
 

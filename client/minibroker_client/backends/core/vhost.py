@@ -128,7 +128,7 @@ class RemoteVHost(VHost):
 
     def _check_exclusive_queues(self, entries: dict[str, str]) -> None:
         """End the connection if it has lost an exclusive queue, so that recovery declares it."""
-        for name in self.connection.exclusive_queues:
+        for name in self.connection._exclusive_queues:
             key = entity_key("q", name)
             if entries.get(key) != self.topology_entries.get(key):
                 text = (
@@ -350,7 +350,7 @@ class RemoteVHost(VHost):
         if settings.message_ttl is not None and settings.dead_letter_exchange is not None:
             self.expiring.add(queue)
         if owner is not None:
-            owner.exclusive_queues[queue.name] = queue
+            owner._exclusive_queues[queue.name] = queue
         return queue
 
     def remove_queue(self, queue: BaseQueue) -> None:

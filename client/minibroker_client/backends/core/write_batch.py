@@ -56,7 +56,7 @@ class BatchingChannel(Channel):
     def _publish_confirmed(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
     ) -> int:
-        self.published = number = self.published + 1
+        self._published = number = self._published + 1
         if len(queues) == 1:
             queues[0].push(message)
             return number
@@ -64,7 +64,7 @@ class BatchingChannel(Channel):
         writes = self.connection.writes
         # A delayed exchange has already added its puts, while the message was being routed.
         if not queues and len(writes.puts) == writes.publish_start:
-            self.connection.send(Confirmed(self, number, False, True))
+            self.connection._send(Confirmed(self, number, False, True))
         return number
 
 
@@ -201,7 +201,7 @@ class WriteBatch:
                 if index in refused_by_index
             ]
             if each.number:
-                self._connection.send(Confirmed(each.channel, each.number, False, not rejections))
+                self._connection._send(Confirmed(each.channel, each.number, False, not rejections))
             else:
                 refused += rejections
         if refused_by_index:

@@ -75,7 +75,7 @@ def test_a_user_may_be_in_admin_or_in_the_urls_database(
     server: MongoServer, options: dict[str, Any], user: str
 ) -> None:
     with Connection(url_of(server, user), transport_options=options) as connection:
-        channel = connection.channel().raw
+        channel = connection.channel()._usable_transport
         channel.declare_queue("q")
         channel.publish("", "q", b"hello", channel.properties({}))
         assert channel.delete_queue("q") == 1
@@ -92,7 +92,7 @@ def test_a_write_without_a_majority_is_not_confirmed(
     server: MongoServer, options: dict[str, Any], admin: Any
 ) -> None:
     with Connection(url_of(server, "boss"), transport_options=options) as connection:
-        channel = connection.channel().raw
+        channel = connection.channel()._usable_transport
         channel.declare_queue("q")
         fail_next(admin, "insert", writeConcernError={"code": 64, "errmsg": "timed out"})
         with pytest.raises(exceptions.ConnectionForced, match="MongoDB: timed out"):

@@ -102,7 +102,7 @@ def test_a_body_over_the_document_limit_is_rejected_without_side_effects(
     url = f"mongodb://{address.hostname}:{address.port}/?{address.query}"
     with Connection(url, transport_options=dict(address.options)) as connection:
         queue = connection.SimpleQueue("q")
-        channel = connection.channel().raw
+        channel = connection.channel()._usable_transport
         record, body = channel.properties({}), b"x" * (FEATURES.max_message_size + 1)
         with pytest.raises(exceptions.PreconditionFailed, match="larger than configured max size"):
             channel.publish("", "q", body, record)

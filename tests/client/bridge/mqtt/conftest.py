@@ -130,7 +130,7 @@ QUICK_RETRIES: dict[str, Any] = {
 
 def address_of(link: BridgeLink, side: str) -> Address:
     """Return the transport address of a link's source (`"from"`) or target (`"to"`)."""
-    connection = link.source_connection() if side == "from" else link.target_connection()
+    connection = link._source_connection() if side == "from" else link._target_connection()
     address: Address = connection.parameters.address(connection.transport_options)
     return address
 

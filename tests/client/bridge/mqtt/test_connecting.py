@@ -212,9 +212,9 @@ def test_a_bridge_only_scheme_is_not_a_client_transport(scheme: str) -> None:
 def test_a_link_connects_to_any_transport() -> None:
     link = BridgeLink(source="memory://a", queue="q", target="mqtt://127.0.0.1/", exchange="")
     assert get_end("memory") is memory.transport
-    source = link.source_connection()
+    source = link._source_connection()
     assert END_OPTION not in source.transport_options
-    assert link.target_connection().transport_options[END_OPTION] == (link, "to")
+    assert link._target_connection().transport_options[END_OPTION] == (link, "to")
     with source:
         assert source.connect().connected
 

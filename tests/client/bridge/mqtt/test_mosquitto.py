@@ -185,7 +185,7 @@ def assert_all_forwarded(messages: list[Any]) -> None:
 def fill(url: str) -> None:
     """Declare the queue `q` and publish `BODIES` to it without message IDs."""
     with Connection(url) as connection:
-        raw = connection.channel().raw
+        raw = connection.channel()._usable_transport
         raw.call(QueueDeclare("q", durable=True))
         raw.call(ConfirmSelect())
         for body in BODIES:

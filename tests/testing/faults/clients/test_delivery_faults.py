@@ -229,7 +229,7 @@ def test_consumer_that_settles_nothing_is_closed_after_its_handler_ran(
         publish(broker, b"1")
         broker.settle(TIMEOUT)
         assert calls[0] == (b"1", False)
-        assert first.close_reason().reply_code == 320
+        assert first._close_reason().reply_code == 320
         assert first.closed
 
 
