@@ -540,7 +540,7 @@ class Channel:
         if confirm_timeout is None or not lifecycle.confirming:
             self._send(exchange, routing_key, body, record, mandatory, timeout)
             return
-        if self._client.capabilities.lease:  # a backend's channel may wait for it in `publish`
+        if self._client.capabilities._is_backend:  # it may wait for the confirm in `publish`
             timeout = min(timeout or confirm_timeout, confirm_timeout)
         elif confirm_timeout and (socket := as_socket_channel(self._transport)) is not None:
             socket.wait_while_blocked(timeout, record)  # `confirm_timeout` applies only after this

@@ -279,7 +279,7 @@ class SourceEnd(End):
         """Whether each request to the source needs a network round trip."""
         capabilities = self.connection.capabilities
         is_local = self.connection.parameters.is_shared_directory
-        return not is_local and (capabilities.heartbeats or capabilities.lease)
+        return not is_local and (capabilities.heartbeats or capabilities._is_backend)
 
     @property
     def _is_backed_up(self) -> bool:
@@ -481,7 +481,7 @@ class TargetEnd(End):
     @property
     def uses_driver_timeout(self) -> bool:
         """Whether the target is a backend, whose client library decides how long a call blocks."""
-        return self.connection.capabilities.lease
+        return self.connection.capabilities._is_backend
 
     @property
     def unconfirmed(self) -> int:
@@ -497,7 +497,7 @@ class TargetEnd(End):
         """
         if self.raw is None:
             return lambda _: None
-        return self._answer_or_none if self.connection.capabilities.lease else self.raw.answer
+        return self._answer_or_none if self.connection.capabilities._is_backend else self.raw.answer
 
     def _answer_or_none(self, number: int) -> bool | None:
         """Return the confirm for a publish, or `None` if the channel raises an error.
@@ -594,7 +594,7 @@ class TargetEnd(End):
     def check_alive(self) -> None:
         """Probe a backend target periodically, as it has no heartbeats. May raise `EndFailed`."""
         if (
-            not self.connection.capabilities.lease
+            not self.connection.capabilities._is_backend
             or time.monotonic() - self._probed_at < PROBE_INTERVAL
         ):
             return

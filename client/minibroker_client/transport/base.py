@@ -281,6 +281,15 @@ class Capabilities:
     virtual_hosts: bool = False
     """Whether virtual hosts must exist. If not, any name selects a separate namespace."""
 
+    @property
+    def _is_backend(self) -> bool:
+        """Whether the client emulates the broker over a driver, whose calls block.
+
+        Every backend leases its messages. This is not a field, because released third-party
+        transports that wrap a backend only set `lease`.
+        """
+        return self.lease
+
 
 RABBITMQ_CAPABILITIES = Capabilities(
     exchange_types=frozenset({"direct", "fanout", "topic", "headers"}),

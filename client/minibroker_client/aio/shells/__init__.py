@@ -47,7 +47,7 @@ async def open_shell(
     elif transport.capabilities.asynchronous:
         sockets = cast("SocketTransport", transport)
         shell = await sockets.connect_async(address, SocketShell.connect, on_event, on_lost)
-    elif transport.capabilities.lease:
+    elif transport.capabilities._is_backend:
         backend = cast("RemoteTransport", transport)
         shell = await ThreadedShell.connect(backend, address, on_event, on_lost)
     else:
