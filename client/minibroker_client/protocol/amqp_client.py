@@ -30,10 +30,12 @@ from minibroker.wire.properties import PLAIN, Properties
 
 from .. import exceptions
 from ..transport.base import Address, Fetched, Listener
-from .core import MAX_CHANNELS, ProtocolChannel, ProtocolConnection, pop_pending
+from .channel import ProtocolChannel
+from .connection import MAX_CHANNELS, ProtocolConnection
 from .deliveries import Route, SocketDelivery, Subscription, cache_put
 from .login import check_offered, client_properties, sasl_response
 from .method_fields import body_bytes, check_names, is_finite
+from .replies import pop_pending
 from .shell import Shell
 
 FRAME_MAX = 131_072

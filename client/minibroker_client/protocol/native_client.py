@@ -45,7 +45,8 @@ from minibroker.wire.properties import Properties
 
 from .. import exceptions
 from ..transport.base import Address, Fetched, Listener
-from .core import ProtocolChannel, ProtocolConnection
+from .channel import ProtocolChannel
+from .connection import ProtocolConnection
 from .deliveries import Route, SocketDelivery, cache_put
 from .login import check_offered, client_properties, sasl_response
 from .method_fields import body_bytes, check_names

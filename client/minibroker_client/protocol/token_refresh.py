@@ -19,7 +19,7 @@ from collections.abc import Callable
 from math import inf, isnan
 
 from ..transport.dialling import masked_url
-from .core import ProtocolConnection
+from .connection import ProtocolConnection
 from .shell import PendingAnswer
 
 logger = logging.getLogger(__name__)

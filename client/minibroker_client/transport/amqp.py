@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from ..protocol.amqp_client import AMQPConnection
-from ..protocol.core import ProtocolConnection
+from ..protocol.connection import ProtocolConnection
 from .base import RABBITMQ_CAPABILITIES, Address, Capabilities
 from .socket_connection import SocketConnection
 

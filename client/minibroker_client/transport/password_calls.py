@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import partial
 from time import time
 
-from ..protocol.core import ProtocolConnection
+from ..protocol.connection import ProtocolConnection
 from ..protocol.shell import PendingAnswer
 from ..protocol.token_refresh import TokenRefresh
 

@@ -22,7 +22,8 @@ from minibroker.common.real_time import monotonic
 
 from .. import exceptions
 from ..protocol import deadlines
-from ..protocol.core import ProtocolChannel, ProtocolConnection
+from ..protocol.channel import ProtocolChannel
+from ..protocol.connection import ProtocolConnection
 from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline
 from ..protocol.deliveries import SocketDelivery
 from ..protocol.shell import PROGRESS_CHECKS, PendingAnswer

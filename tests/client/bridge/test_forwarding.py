@@ -17,7 +17,7 @@ from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare, 
 from minibroker_client.bridge import BridgeLink
 from minibroker_client.bridge.forwarding import Forwarder
 from minibroker_client.bridge.transforms import HOPS_HEADER
-from minibroker_client.transport.memory import MemoryChannel
+from minibroker_client.transport.model_channel import MemoryChannel
 
 from ...support.proxy import Proxy
 from ...support.waiting import wait_until

@@ -40,7 +40,7 @@ from minibroker_client.exceptions import MessageReturned, NotFound
 from minibroker_client.lifecycle.channel import ChannelState
 from minibroker_client.lifecycle.connection import ConnectionState
 from minibroker_client.lifecycle.steps import TRANSPORT_ERRORS, resolve, run
-from minibroker_client.transport.memory import MemoryChannel
+from minibroker_client.transport.model_channel import MemoryChannel
 
 from ...support.hanging import disable_watchdog
 from ..protocol.pair import PROTOCOLS

@@ -17,7 +17,8 @@ from minibroker_client.transport.base import Address, Listener, Returned
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
-    from minibroker_client.protocol.core import ProtocolChannel, ProtocolConnection
+    from minibroker_client.protocol.channel import ProtocolChannel
+    from minibroker_client.protocol.connection import ProtocolConnection
     from minibroker_client.protocol.shell import PendingAnswer
 
 __all__ = ["PROTOCOLS", "Pair"]

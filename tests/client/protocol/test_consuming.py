@@ -18,7 +18,7 @@ from .pair import PROTOCOLS, Pair
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker_client.protocol.core import ProtocolChannel
+    from minibroker_client.protocol.channel import ProtocolChannel
 
 
 def consume(pair: Pair, channel: ProtocolChannel, *bodies: bytes) -> list[int]:

@@ -22,7 +22,7 @@ from minibroker.wire.amqp.spec import (
 from minibroker_client.exceptions import NotFound, PreconditionFailed
 
 if TYPE_CHECKING:
-    from minibroker_client.protocol.core import ProtocolChannel
+    from minibroker_client.protocol.channel import ProtocolChannel
 
     from .pair import Pair
 

@@ -26,7 +26,7 @@ from minibroker_client.transport.base import name_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker_client.protocol.core import ProtocolChannel
+    from minibroker_client.protocol.channel import ProtocolChannel
 
     from .pair import Pair
 

@@ -28,7 +28,7 @@ from minibroker_client.transport.base import Listener, Returned
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from minibroker_client.protocol.core import ProtocolChannel
+    from minibroker_client.protocol.channel import ProtocolChannel
 
     from .pair import Pair
 

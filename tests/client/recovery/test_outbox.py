@@ -28,7 +28,7 @@ from minibroker_client.exceptions import (
 )
 from minibroker_client.outbox.sender import Sender
 from minibroker_client.outbox.spool import DECLARATIONS
-from minibroker_client.transport.memory import MemoryChannel
+from minibroker_client.transport.model_channel import MemoryChannel
 
 from ...support.counting import calls
 from ...support.forking import FORK_MARKS, run_in_fork

@@ -12,7 +12,9 @@ from minibroker import Broker, ManualClock
 from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare, QueueDelete, QueuePurge
 from minibroker_client import exceptions
 from minibroker_client.transport.base import Address, Listener
-from minibroker_client.transport.memory import MemoryChannel, MemoryConnection, brokers, transport
+from minibroker_client.transport.memory import brokers, transport
+from minibroker_client.transport.model_channel import MemoryChannel
+from minibroker_client.transport.model_connection import MemoryConnection
 from minibroker_client.transport.shared_brokers import NamedBrokers
 
 from ...support.waiting import wait_until

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from minibroker_client.protocol.core import ProtocolConnection
+from minibroker_client.protocol.connection import ProtocolConnection
 from minibroker_client.transport.base import Address
 from minibroker_client.transport.sender import Sender
 

@@ -13,7 +13,7 @@ import pytest
 from minibroker_client import Connection, Queue, aio
 from minibroker_client.exceptions import RecoverableConnectionError
 from minibroker_client.protocol import token_refresh
-from minibroker_client.protocol.core import ProtocolConnection
+from minibroker_client.protocol.connection import ProtocolConnection
 from minibroker_client.transport import password_calls
 from minibroker_client.transport.background import background
 

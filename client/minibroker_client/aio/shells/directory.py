@@ -25,7 +25,7 @@ from ...transport.shared_directory import (
 from .sockets import SocketShell
 
 if TYPE_CHECKING:
-    from ...protocol.core import ProtocolChannel
+    from ...protocol.channel import ProtocolChannel
 
 
 class _AsyncChannel(DirectoryChannel):

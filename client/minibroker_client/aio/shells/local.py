@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 from ...exceptions import PublisherBlocked, RecoverableConnectionError
 from ...transport.base import Listener
-from ...transport.memory import PersistentChannel
+from ...transport.model_channel import PersistentChannel
 from .base import COMPLETED, Shell
 
 if TYPE_CHECKING:
-    from ...transport.memory import MemoryChannel, MemoryConnection
+    from ...transport.model_channel import MemoryChannel
+    from ...transport.model_connection import MemoryConnection
 
 EVENTS_PER_ITERATION = 200
 """The maximum number of events dispatched in one event-loop iteration."""

@@ -28,7 +28,8 @@ from .base import Shell
 from .stalls import unless_stalled
 
 if TYPE_CHECKING:
-    from ...protocol.core import ProtocolChannel, ProtocolConnection
+    from ...protocol.channel import ProtocolChannel
+    from ...protocol.connection import ProtocolConnection
 
 MAX_MISSED_HEARTBEATS = 2
 """The number of heartbeat intervals without data after which the connection counts as lost."""

@@ -23,7 +23,8 @@ from minibroker.wire.properties import Properties
 from ... import exceptions
 from ...exceptions import NotPublished
 from ...transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
-from ...transport.memory import MemoryChannel, ModelConnection, to_client_error
+from ...transport.model_channel import MemoryChannel, to_client_error
+from ...transport.model_connection import ModelConnection
 from .connection import RemoteConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
 from .fetch_scheduler import MIN_POLL_INTERVAL

@@ -13,7 +13,7 @@ from minibroker.model.exchanges import TYPES
 
 from ... import exceptions
 from ...transport.base import Address, Capabilities
-from ...transport.memory import to_client_error
+from ...transport.model_channel import to_client_error
 from .channel import RemoteTransportConnection
 from .connection import RemoteConnection
 from .driver import Driver, DriverError, Features

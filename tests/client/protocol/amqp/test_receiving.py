@@ -20,7 +20,7 @@ from minibroker_client.protocol.deliveries import CACHE_SIZE, Route
 from ..pair import Pair
 
 if TYPE_CHECKING:
-    from minibroker_client.protocol.core import ProtocolChannel
+    from minibroker_client.protocol.channel import ProtocolChannel
 
 PLAIN = encode_properties(Properties())
 

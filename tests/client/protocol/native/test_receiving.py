@@ -28,7 +28,7 @@ from minibroker_client.protocol.native_client import MAX_CACHED_PROPERTIES
 from ..pair import Pair
 
 if TYPE_CHECKING:
-    from minibroker_client.protocol.core import ProtocolChannel
+    from minibroker_client.protocol.channel import ProtocolChannel
 
 ROUTE = ["e", "k", b"", False]
 

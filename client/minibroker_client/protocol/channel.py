@@ -1,17 +1,16 @@
-"""Connection and channel logic shared by both protocols: input, output and pending replies.
+"""The channel logic that both protocols share. It implements `transport.base.TransportChannel`.
 
-Reading and writing require the shell's guard. Channels implement `transport.base.TransportChannel`.
-A method that waits for a reply returns the result of `Shell.perform`.
+Reading and writing require the shell's guard. A method that waits for a reply returns the result of
+`Shell.perform`.
 """
 
 from __future__ import annotations
 
-import logging
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.common.follow_ups import is_retry
 from minibroker.wire.amqp import spec
@@ -20,9 +19,7 @@ from minibroker.wire.properties import STREAM_OFFSET, Properties
 
 from .. import exceptions
 from ..lifecycle.publishes import PublishTracker, Waiter
-from ..lifecycle.steps import MaybeAwaitable
 from ..transport.base import (
-    Address,
     Arguments,
     Fetched,
     Listener,
@@ -30,18 +27,18 @@ from ..transport.base import (
     TransportChannel,
     name_of,
 )
-from ..transport.dialling import masked_url
 from ..transport.property_records import make_record, to_field_table
 from ..transport.released import ReleasedMethods
 from . import deadlines
 from .deadlines import ReplyTimeout
-from .deliveries import Inbox, Route, SocketDelivery, Subscription
+from .deliveries import Route, SocketDelivery, Subscription
 from .method_fields import validate_fields
-from .output import OutputBuffer
-from .shell import PendingAnswer, Shell, answered, stall_error
+from .replies import close_error, pop_pending
+from .shell import PendingAnswer, answered, stall_error
 
-logger = logging.getLogger(__name__)
-MAX_CHANNELS = 0xFFFF
+if TYPE_CHECKING:
+    from .connection import ProtocolConnection
+
 WITHOUT_STREAM_NACKS = "3.9.", "3.10.", "3.11.", "3.12."
 """RabbitMQ versions that close the connection when a stream delivery is nacked."""
 
@@ -510,7 +507,7 @@ class ProtocolChannel(ReleasedMethods):
                 connection.send(self.number, spec.ChannelFlowOk(method.active))
             case spec.ChannelClose():
                 connection.send(self.number, spec.ChannelCloseOk())
-                error = _error_of(method, exceptions.ChannelException)
+                error = close_error(method, exceptions.ChannelException)
                 if self.closed:  # simultaneous close: the reply to the client's is still due
                     self.error = error
                 else:
@@ -621,274 +618,3 @@ class ProtocolChannel(ReleasedMethods):
         error, self.error = self.error, None
         if error is not None and not reported:
             raise error
-
-
-class ProtocolConnection(OutputBuffer):
-    """The protocol-independent part of a client connection."""
-
-    encode: Callable[[int, MethodRecord], bytes]
-    """Encodes a method frame. Raises `ValueError` or `TypeError` for an invalid field."""
-    receive: Callable[[bytes], None]
-    """Handles bytes from the broker. It never raises: invalid input closes the connection."""
-    heartbeat_frame: bytes
-    channel_type: type[ProtocolChannel]
-
-    def __init__(self, address: Address, shell: Shell) -> None:
-        super().__init__(shell)
-        self.address = address
-        self.channels: dict[int, ProtocolChannel] = {}
-        self.inbox = Inbox(self.on_consumed)
-        self.urgent: deque[Callable[[], None]] = deque()
-        """Events that are dispatched ahead of earlier deliveries: returns and blocked
-        notifications.
-        """
-        self.opened = PendingAnswer("connection.open")
-        """Completes when the handshake has finished."""
-        self.waiting: deque[PendingAnswer] = deque()
-        """Pending replies on channel 0."""
-        self.closed = False
-        self.error: Exception | None = None
-        """The error that ended the connection, until it has been raised to a caller."""
-        self.reason: Exception | None = None
-        """The error that ended the connection. Unlike `error`, it is never cleared."""
-        self.blocked: str | None = None
-        """The reason why the broker is blocking publishers, or `None` if it is not."""
-        self.cancelled = 0
-        """Number of consumers that this client has cancelled."""
-        self._unblocking: list[PendingAnswer] = []
-        self.heartbeat = 0.0
-        """The negotiated heartbeat timeout in seconds; 0 disables heartbeats."""
-        self.channel_max = MAX_CHANNELS
-        self.server_properties: dict[str, Any] = {}
-        self._last_channel = 0
-        self._closing = False
-        self._secret_updates = 0
-        """Number of unanswered `connection.update-secret` methods. They are not in `waiting`,
-        because no caller would receive the error that ends the connection.
-        """
-
-    # -- Output
-
-    def send(self, number: int, method: MethodRecord) -> None:
-        """Add a method that has no reply to the output buffer."""
-        self.put(self.encode(number, method))
-
-    def send_heartbeat(self) -> None:
-        """Add a heartbeat frame to the output buffer."""
-        self.put(self.heartbeat_frame)
-
-    def update_secret(self, secret: str) -> None:
-        """Add `connection.update-secret` to the output buffer, unless the connection is closing."""
-        with self.guard:
-            if not (self.closed or self._closing):
-                self._secret_updates += 1
-                self.send(0, spec.ConnectionUpdateSecret(secret.encode(), "token refresh"))
-
-    # -- Input (most of it goes through `receive`)
-
-    def direct_buffer(self) -> memoryview | None:
-        """Return the buffer for the next bytes of a large body, or `None` to use `receive`."""
-        return None
-
-    def direct_buffer_updated(self, size: int) -> None:
-        """Account for `size` bytes that were read into the buffer from `direct_buffer`."""
-
-    def method(self, number: int, method: MethodRecord) -> None:
-        """Dispatch a received method to the connection or to its channel."""
-        if number == 0:
-            self._connection_method(method)
-        elif (channel := self.channels.get(number)) is not None:  # ignore a closed channel
-            channel.receive(method)
-
-    def _connection_method(self, method: MethodRecord) -> None:
-        if isinstance(method, spec.ConnectionClose):
-            self.send(0, spec.ConnectionCloseOk())
-            self.end(_error_of(method, exceptions.ConnectionException))
-        elif isinstance(method, spec.ConnectionBlocked):
-            self._block(method.reason)
-        elif isinstance(method, spec.ConnectionUnblocked):
-            self._block(None)
-        elif isinstance(method, spec.ConnectionUpdateSecretOk) and self._secret_updates:
-            self._secret_updates -= 1
-        else:
-            pop_pending(self.waiting, method).succeed(method)
-
-    def _block(self, reason: str | None) -> None:
-        self.blocked = reason
-        options = self.address.options
-        on_blocked, on_unblocked = options.get("on_blocked"), options.get("on_unblocked")
-        if reason is not None:
-            if on_blocked is not None:
-                self.urgent.append(lambda: on_blocked(reason))
-            return
-        waiting, self._unblocking = self._unblocking, []
-        for pending in waiting:
-            pending.succeed(None)
-        if on_unblocked is not None:
-            self.urgent.append(on_unblocked)
-
-    @property
-    def directory_is_full(self) -> bool:
-        """Whether a shared directory is blocking only the messages that it would have to store.
-
-        Its broker announces that in advance, and keeps reading from the connection.
-        """
-        return self.blocked == "low on disk" and self.address.is_shared_directory
-
-    def when_unblocked(self) -> PendingAnswer:
-        """Return a pending result that completes when the broker unblocks the connection."""
-        pending = PendingAnswer("basic.publish")
-        with self.guard:  # otherwise the reading thread could unblock before this is registered
-            if self.blocked is None:
-                pending.succeed(None)
-            else:
-                self._unblocking.append(pending)
-        return pending
-
-    def wait_until_unblocked(self, timeout: float | None) -> None:
-        """Block until the broker unblocks the connection. Only for blocking shells.
-
-        The waiter is removed on timeout, so that neither it nor its message stays in memory.
-        """
-        pending = self.when_unblocked()
-        try:
-            self.shell.perform(pending, timeout)
-        finally:
-            with self.guard, suppress(ValueError):
-                self._unblocking.remove(pending)
-
-    def on_consumed(self, size: int) -> None:
-        """Account for `size` bytes of deliveries that were passed to the application."""
-
-    def on_discarded(self, size: int) -> None:
-        """Account for `size` bytes of deliveries that were discarded.
-
-        Does not write to the socket.
-        """
-
-    def take_prefetched(self, consumers: Collection[Subscription]) -> list[SocketDelivery]:
-        """Remove and return the prefetched deliveries of the given consumers, in order."""
-        with self.guard:
-            taken = self.inbox.take(consumers)
-        self.on_discarded(sum(len(each.body) for each in taken))
-        return taken
-
-    # -- Channels
-
-    def channel(self, listener: Listener) -> MaybeAwaitable[ProtocolChannel]:
-        """Open a channel with `channel.open`, and return it through the shell.
-
-        Raises `ChannelLimitExceeded` if all channel numbers are in use.
-        """
-        self.ensure_open()
-        channel = self.channel_type(self, self._free_number(), listener)
-        self.channels[channel.number] = channel
-        pending = channel.request(spec.ChannelOpen(), lambda _: channel)
-        try:
-            opened: MaybeAwaitable[ProtocolChannel] = self.shell.perform(pending)
-        except ReplyTimeout:
-            channel.close()
-            raise
-        return opened
-
-    def _free_number(self) -> int:
-        for _ in range(self.channel_max):
-            self._last_channel = self._last_channel % self.channel_max + 1
-            if self._last_channel not in self.channels:
-                return self._last_channel
-        raise exceptions.ChannelLimitExceeded(
-            f"all {self.channel_max} channels of the connection are in use"
-        )
-
-    def ensure_open(self) -> None:
-        """Raise if the connection is closed.
-
-        The first such call raises the original error, if any.
-        """
-        if self.closed:
-            raise self.closed_error()
-
-    def closed_error(self) -> Exception:
-        """Return the error for a closed connection: the original once, then a generic one."""
-        error, self.error = self.error, None
-        return error or exceptions.RecoverableConnectionError("the connection is closed")
-
-    # -- Closing
-
-    def close(self) -> PendingAnswer:
-        """Queue `connection.close` and return its pending reply.
-
-        Blocked publishers fail immediately.
-        """
-        self._closing = True
-        unblocking, self._unblocking = self._unblocking, []
-        for each in unblocking:
-            each.fail(
-                exceptions.RecoverableConnectionError("the connection is closed", each.method)
-            )
-        pending = PendingAnswer("connection.close", lambda _: self.end(None, arrived=True))
-        closing = spec.ConnectionClose(200, "closed by the client")
-        self.put(self.encode(0, closing), pending, self.waiting)
-        return pending
-
-    def end(self, error: Exception | None, arrived: bool = False) -> None:
-        """Mark the connection closed, with or without an error, and fail all pending requests.
-
-        Unless the broker is known to have read everything (`arrived`), log a warning about
-        publishes that may have been lost.
-        """
-        if self.closed:
-            return
-        self.closed = True
-        self.reason = error
-        if not arrived:
-            self._warn_in_doubt()
-        self.inbox.end()
-        gone = error or exceptions.RecoverableConnectionError("the connection is closed")
-        reported = bool(self.waiting) or not self.opened.done
-        for channel in list(self.channels.values()):
-            channel.lost = not channel.closed
-            channel.closed = True
-            reported |= channel.fail_all(gone)
-        for pending in (self.opened, *self.waiting, *self._unblocking):
-            pending.fail(gone)
-        self.waiting.clear()
-        self._unblocking.clear()
-        if not reported:
-            self.error = error
-
-    def _warn_in_doubt(self) -> None:
-        in_doubt, options = self.in_doubt, self.address.options
-        if options.get("confirm_window") and not options.get("buffer"):
-            in_doubt += sum(channel.unconfirmed for channel in self.channels.values())
-        if in_doubt:
-            logger.warning(
-                "the connection to %s ended, and messages published since the broker last "
-                "responded may have been lost (messages: %d). Set the transport option "
-                "confirm_publish to make publish wait until the broker has the message",
-                masked_url(self.address), in_doubt,
-            )  # fmt: skip
-
-
-def pop_pending(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
-    """Remove and return the pending request that a reply belongs to. Raises `UnexpectedFrame`.
-
-    RabbitMQ may answer consume, cancel and commit after methods that were sent later.
-    """
-    asked, tag = name_of(answer).rpartition("-")[0], getattr(answer, "consumer_tag", "")
-    if len(waiting) == 1 and waiting[0].method == asked:
-        return waiting.popleft()
-    for place in range(len(waiting)):  # a signal handler may append during the loop
-        pending = waiting[place]
-        if pending.method == asked and pending.tag in {tag, ""}:
-            del waiting[place]
-            return pending
-    raise exceptions.UnexpectedFrame(f"received {name_of(answer)} without a matching request")
-
-
-def _error_of(
-    close: spec.ChannelClose | spec.ConnectionClose, other: type[exceptions.AMQPError]
-) -> Exception:
-    """Convert a close method to an exception. `other` is the class for unknown reply codes."""
-    name = spec.method_name(close.class_id, close.method_id) if close.class_id else ""
-    return exceptions.error_for_code(close.reply_code, close.reply_text, name, other)
