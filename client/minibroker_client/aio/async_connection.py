@@ -95,6 +95,7 @@ class Connection:
         """Held by a publish that is retried on a channel of its own."""
         self._urls = deque(urls)
         """The URLs in failover order, starting with the current one."""
+        self._write_errors: set[str] = set()
         self._full: dict[int, tuple[Backlog, Channel]] = {}
         """The backlogs that are full but still receive messages, by their `id`."""
         self._held = False
@@ -217,7 +218,9 @@ class Connection:
 
     async def _attempt(self, limit: float | None) -> None:
         parameters = self._urls[0]
-        build = partial(parameters.address, self.options, limit, len(self._urls) > 1)
+        build = partial(
+            parameters.address, self.options, limit, len(self._urls) > 1, self._write_errors
+        )
         # A password function may fetch a token over the network.
         address = await asyncio.to_thread(build) if callable(parameters.password) else build()
         self._shell = await open_shell(address, self._dispatch, self._on_lost)

@@ -83,6 +83,7 @@ class Engine:
         self._parsed: tuple[dict[str, Any], Settings] | None = None
         self._outage: Outage | None = None
         """The outage that a `drain_events` call left unfinished when its timeout expired."""
+        self._write_errors: set[str] = set()
         self.lock = threading.RLock()
         """Held during a connection attempt, and while a channel is reopened."""
         self.lifecycle = Lifecycle(BLOCKING)
@@ -255,7 +256,9 @@ class Engine:
         options = self.connection.transport_options
         if self.connection.login_method is not None:
             options = {"login_method": self.connection.login_method, **options}
-        return self.connection.parameters.address(options, timeout, bool(self.connection.alt))
+        return self.connection.parameters.address(
+            options, timeout, bool(self.connection.alt), self._write_errors
+        )
 
     # -- The scope of one call
 

@@ -176,7 +176,11 @@ class Parameters:
         return {**own, **given} if has_own_query(self.transport) else {**given, **own}
 
     def address(
-        self, options: Mapping[str, Any], timeout: float | None = None, has_alternates: bool = False
+        self,
+        options: Mapping[str, Any],
+        timeout: float | None = None,
+        has_alternates: bool = False,
+        write_errors: set[str] | None = None,
     ) -> Address:
         """Build the `Address` for a transport, calling the password function if there is one.
 
@@ -184,9 +188,12 @@ class Parameters:
             options: The connection's transport options.
             timeout: An upper limit for `connect_timeout`, in seconds.
             has_alternates: Whether the connection has other URLs to fail over to.
+            write_errors: The set that the connection uses as `Address.write_errors`.
         """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         del values["warnings"]
+        if write_errors is not None:
+            values["write_errors"] = write_errors
         if callable(self.password):
             values.update(password=self.password(), password_function=self.password)
         if timeout is not None and (self.connect_timeout is None or timeout < self.connect_timeout):

@@ -195,6 +195,7 @@ class Address:
         broker: An in-process broker to connect to instead of a URL.
         password_function: The function that returned `password`, if the connection has one.
         has_alternates: The connection has other URLs to fail over to.
+        write_errors: The errors that have shown the connection's server to be read-only.
     """
 
     transport: str
@@ -217,6 +218,10 @@ class Address:
     """Returns the current password, for a transport that can replace an expiring one."""
     has_alternates: bool = field(default=False, compare=False)
     """Whether other URLs can be tried. If so, connecting to a read-only server must fail."""
+    write_errors: set[str] = field(default_factory=set, repr=False, compare=False)
+    """Shared by all attempts of a connection. A driver adds an error code if its server rejects all
+    writes. From then on, connecting to a read-only server must fail, so that retries are delayed.
+    """
 
     @property
     def is_shared_directory(self) -> bool:

@@ -15,7 +15,7 @@ import redis
 from minibroker_client import Connection, Queue, Worker, aio
 from minibroker_client.backends import mongodb, nats
 from minibroker_client.backends.redis import transport as redis_transport
-from minibroker_client.exceptions import ConnectionForced
+from minibroker_client.exceptions import ConnectionForced, OperationalError
 
 from ...support.servers.backends import MongoServer, NatsServer, RedisServer
 from ...support.servers.shared import shared_server
@@ -116,12 +116,11 @@ def receive_blocking(urls, options, on_consuming):
 
 def receive_asyncio(urls, options, on_consuming):
     async def receive():
-        got = asyncio.Queue()
         async with aio.connect(urls, recover=True, transport_options=options) as connection:
             queue = await (await connection.channel()).declare_queue("jobs", durable=True)
-            await queue.consume(got.put_nowait)
-            on_consuming()
-            return [(await got.get()).payload]
+            async with queue.iterator() as messages:
+                on_consuming()
+                return [(await anext(messages)).payload]
 
     return asyncio.run(asyncio.wait_for(receive(), TIMEOUT))
 
@@ -152,6 +151,37 @@ def test_a_consumer_moves_from_a_demoted_server_to_the_next_url(server, options,
         publish()
         assert "job" in receive(urls, options, lambda: stack.enter_context(server.demoted()))
         assert "job" in receive(urls, options, publish)  # a new client skips the first URL
+
+
+def publish_blocking(url, options, on_connected):
+    with Connection(url, transport_options=options) as connection:
+        Queue("jobs")(connection.default_channel).declare()
+        on_connected()
+        policy = {"timeout": TIMEOUT}
+        connection.Producer().publish(1, routing_key="jobs", retry=True, retry_policy=policy)
+
+
+def publish_asyncio(url, options, on_connected):
+    async def publish():
+        async with aio.connect(url, recover=True, transport_options=options) as connection:
+            channel = await connection.channel()
+            await channel.declare_queue("jobs", durable=True)
+            on_connected()
+            await channel.publish("", "jobs", b"")
+
+    asyncio.run(asyncio.wait_for(publish(), TIMEOUT))
+
+
+@pytest.mark.parametrize(
+    "use", [publish_blocking, publish_asyncio, receive_blocking, receive_asyncio]
+)
+def test_the_retry_options_apply_if_the_only_server_is_demoted(server, options, use):
+    delays = []
+    options |= {"max_retries": 2, "interval_start": 0.01, "interval_step": 0}
+    options["errback"] = lambda _, delay: delays.append(delay)
+    with ExitStack() as stack, pytest.raises((OperationalError, ConnectionForced)):
+        use(server.url, options, lambda: stack.enter_context(server.demoted()))
+    assert delays == [0.01, 0.01]
 
 
 PUBLISHER = "ACL SETUSER default -@all +get +hgetall +xadd"

@@ -23,6 +23,7 @@ WRITE_CONCERN_TIMEOUT_MS = 10_000
 """Milliseconds to wait until a majority of the replica set has a write."""
 CLOSE_TIMEOUT = 0.5
 """Seconds to spend ending the server sessions on close. They also expire by themselves."""
+NOT_WRITABLE_PRIMARY = 10107
 AUTHENTICATION_FAILED = 18
 DENIED = frozenset({13, 8000})
 """The error codes for a missing privilege, and for a limit or missing privilege on Atlas."""
@@ -37,6 +38,7 @@ class Database:
         self.errors = import_optional("pymongo.errors", "mongodb")
         self.is_lost = False
         """Whether the server has failed to reply. Another request could block just as long."""
+        self._write_errors = address.write_errors
         name = address.virtual_host.strip("/")
         try:
             self._open(address, name or default, "")
@@ -80,7 +82,7 @@ class Database:
                 read_preference=self.pymongo.ReadPreference.PRIMARY,
             )
             self.call(self.client.admin.command, "ping")
-            if address.has_alternates:
+            if address.has_alternates or address.write_errors:
                 self._check_writable()
         except BaseException:
             self.close()
@@ -103,6 +105,9 @@ class Database:
             raise ValueError(f"mongodb:// {error}") from error
         except self.errors.PyMongoError as error:
             self.is_lost |= isinstance(error, self.errors.ConnectionFailure)
+            details = getattr(error, "details", None)
+            if isinstance(details, dict) and details.get("code") == NOT_WRITABLE_PRIMARY:
+                self._write_errors.add("NotWritablePrimary")
             raise DriverError(f"MongoDB: {str(error).partition(', full error: ')[0]}") from error
 
     def find(

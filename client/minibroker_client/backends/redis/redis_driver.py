@@ -39,7 +39,15 @@ from .clients import (
     slot_owner,
     with_hash_tag,
 )
-from .errors import OUT_OF_MEMORY_REASON, is_denied, is_full, is_missing_group, is_unusable_key
+from .errors import (
+    OUT_OF_MEMORY_REASON,
+    error_code,
+    is_denied,
+    is_full,
+    is_missing_group,
+    is_unusable_key,
+    rejects_all_writes,
+)
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import Layout, StreamLayout, choose_layout
 from .registry import RedisRegistry
@@ -92,6 +100,7 @@ class RedisDriver:
         """The queues whose keys this client has written after another client deleted the queue."""
         self._put_version = b""
         self._round_robin = 0
+        self._write_errors = address.write_errors
         self.client = self._connect(address)
         self._script: Callable[[str], Any] = cache(self.client.register_script)
         self._acks = AckConnection(self.client, self.redis.exceptions)
@@ -108,7 +117,7 @@ class RedisDriver:
             server = self._call(server_properties, self.redis, probe)
             if server.get("mode") == "cluster":
                 address = self._cluster_node(probe, address)
-            elif address.has_alternates:
+            elif address.has_alternates or address.write_errors:
                 key = f"{self.prefix}:facts"
                 self._call(check_writable, self.redis, probe, key, server.get("role"))
         return create_client(self.redis, address)
@@ -143,7 +152,20 @@ class RedisDriver:
         try:
             return function(*arguments, **kwargs)
         except (self.redis.RedisError, OSError) as error:
-            raise DriverError(f"Redis: {error}") from error
+            raise self._failure(error) from error
+
+    def _failure(self, error: Exception) -> DriverError:
+        if rejects_all_writes(error) and error_code(error) not in {"LOADING", "MASTERDOWN"}:
+            self._write_errors.add(error_code(error))  # those two codes also answer reads
+        return DriverError(f"Redis: {error}")
+
+    def _refusal(self, index: int, error: Exception) -> Refused:
+        """Describe why a message was rejected. Raises `DriverError` if the server has failed."""
+        if is_full(error):
+            return Refused(index, OUT_OF_MEMORY_REASON, full=True)
+        if is_unusable_key(error):
+            return Refused(index, f"Redis rejected the message: {error}")
+        raise self._failure(error) from error
 
     def _run_script(self, layout: Layout, step: str, *arguments: Any) -> Any:
         script = self._script(layout.scripts[step])
@@ -240,7 +262,7 @@ class RedisDriver:
             for index, answer in zip(unstored, self._store(again, [])[0], strict=True):
                 answers[index] = answer
         failed = [each for each in enumerate(answers) if isinstance(each[1], Exception)]
-        return Put(version, [_refusal(index, error) for index, error in failed])
+        return Put(version, [self._refusal(index, error) for index, error in failed])
 
     def _store(
         self, batch: Sequence[Outgoing], probe: list[Command], *xadd_options: str
@@ -420,15 +442,6 @@ class RedisDriver:
             for layout in self._consumed_layouts():
                 self._delete_idle_consumers(layout, self.consumer, 0)
         self.client.close()
-
-
-def _refusal(index: int, error: Exception) -> Refused:
-    """Describe why a message was rejected. Raises `DriverError` if the server itself has failed."""
-    if is_full(error):
-        return Refused(index, OUT_OF_MEMORY_REASON, full=True)
-    if is_unusable_key(error):
-        return Refused(index, f"Redis rejected the message: {error}")
-    raise DriverError(f"Redis: {error}") from error
 
 
 transport = RemoteTransport(RedisDriver, FEATURES, PORT)
