@@ -219,10 +219,16 @@ class Consumers:
 
     def on_cancelled(self, tag: str) -> None:
         """Remove a consumer that the broker has cancelled, and call its `on_cancel` callback."""
+        consumer = self.active.get(tag)
         self.drop(tag)
         callback = self.cancel_callbacks.pop(tag, None)
         if callback is not None:
             callback(tag)
+        elif consumer is not None:
+            logger.warning(
+                "the broker cancelled the consumer of queue %r, which may have been deleted",
+                consumer.queue,
+            )
 
     def drop(self, tag: str) -> None:
         """Remove a consumer whose queue is gone. `notify_dropped` calls its `on_cancel`."""

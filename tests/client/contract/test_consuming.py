@@ -35,7 +35,7 @@ def test_the_prefetch_limit_bounds_unacked_messages(client, endpoint, connection
     assert endpoint.take_all("q") == [b"4"]
 
 
-def test_on_cancel_is_called_only_when_the_broker_cancels_the_consumer(connection, channel):
+def test_on_cancel_is_called_only_when_the_broker_cancels_the_consumer(connection, channel, caplog):
     cancelled = []
     channel.consume("q", print, tag="without a callback")
     channel.cancel(channel.consume("q", print, on_cancel=cancelled.append))
@@ -43,6 +43,7 @@ def test_on_cancel_is_called_only_when_the_broker_cancels_the_consumer(connectio
     connection.channel().delete_queue("q")
     connection.run_until(lambda: not channel.lifecycle.consumers.active)
     assert cancelled == [tag]
+    assert caplog.text.count("the broker cancelled the consumer of queue 'q'") == 1
 
 
 def test_a_callback_error_is_reported_and_consuming_continues(endpoint, recovering, channel):
