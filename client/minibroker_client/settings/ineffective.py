@@ -19,6 +19,8 @@ def url_warnings(options: Mapping[str, Any], place: Parameters) -> Iterator[str]
     yield from place.warnings
     yield from query_warnings(place.transport, place.query, bool(effective.get("envelope")))
     yield from _tls_warnings(place)
+    if isinstance(jitter := effective.get("jitter"), int | float) and jitter > 1:
+        yield f"the transport option 'jitter' is a fraction from 0 to 1, got {jitter}"
     for name, reason in _superseded(effective, place):
         if effective.get(name) is not None:
             yield f"the transport option {name!r} is ignored: {reason}"

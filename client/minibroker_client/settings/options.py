@@ -72,7 +72,8 @@ class Option:
 
 OPTIONS = (
     Option("confirm_publish", ALL,
-           "enable publisher confirms: `publish` waits for the broker's confirm", kind="flag"),
+           "enable publisher confirms: `publish` waits for the broker's confirm, unless "
+           "`confirm_window` or `buffer` is set", kind="flag"),
     Option("confirm_window", ALL,
            "with publisher confirms, the number of unconfirmed messages at which `publish` waits",
            kind="number"),

@@ -212,3 +212,9 @@ def test_options_in_urls_do_not_hide_opposite_links():
 def test_an_mqtt_end_accepts_the_options_of_other_transports():
     link = link_to("mqtt://h?ssl_ca_certs=ca.pem&recover=true", {"lease": 5, "ssl": True})
     assert settings_of(address_of(link._target_connection())).ssl == CA
+
+
+@pytest.mark.parametrize("create", [Connection, aio.connect])
+def test_a_jitter_above_one_warns(create):
+    with pytest.warns(UsageWarning, match="'jitter' is a fraction"):
+        create("amqp://h?jitter=5&recover=true")
