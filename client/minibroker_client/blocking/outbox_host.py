@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import cast
 
+from minibroker.wire.amqp.spec import ConfirmSelect
+
 from ..lifecycle.reconnect import Outage
 from ..lifecycle.recovery import restore_topology
 from ..lifecycle.steps import run
@@ -44,8 +46,10 @@ class EngineHost(ConnectingHost):
         return self._engine.temporary_errors
 
     def open_channel(self, session: Session, listener: Listener) -> SendingChannel:
-        """Open a channel on the session's transport connection."""
-        return cast("Lifecycle", session).open_transport().channel(listener)
+        """Open a confirm channel on the session's transport connection."""
+        channel = cast("Lifecycle", session).open_transport().channel(listener)
+        channel.call(ConfirmSelect())
+        return channel
 
     def declare(self, session: Session, topology: Topology) -> None:
         """Replay stored declarations."""

@@ -6,8 +6,6 @@ from collections.abc import Callable, Mapping, Sequence
 from threading import RLock
 from typing import Any, Protocol
 
-from minibroker.wire.amqp.spec import MethodRecord
-
 from ..exceptions import MessageReturned
 from ..lifecycle.reconnect import Outage
 from ..lifecycle.topology import Topology
@@ -50,10 +48,6 @@ class SendingChannel(Protocol):
     @property
     def closed(self) -> bool:
         """Whether either side has closed the channel."""
-        ...
-
-    def call(self, method: MethodRecord) -> Any:
-        """Execute an AMQP method and return the record of its reply."""
         ...
 
     def properties(self, values: Mapping[str, Any]) -> PropertyValues:
@@ -117,7 +111,7 @@ class Host(Protocol):
         ...
 
     def open_channel(self, session: Session, listener: Listener) -> SendingChannel:
-        """Open a channel, or raise one of `connection_errors`."""
+        """Open a channel in confirm mode, or raise one of `connection_errors`."""
         ...
 
     def declare(self, session: Session, topology: Topology) -> None:

@@ -17,7 +17,6 @@ from math import inf
 from typing import cast
 
 from minibroker.common.real_time import monotonic
-from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ..exceptions import ChannelException, NotFound, PublisherBlocked, PublisherRefused
 from ..lifecycle.publishes import MandatoryPublishes, PublishTracker
@@ -61,7 +60,6 @@ class ConfirmChannel:
         self.tracker, self.socket = PublishTracker.of(raw), as_socket_channel(raw)
         self.attempts: dict[int, Attempt] = {}
         """The publishes whose confirm has not been processed, by sequence number."""
-        self.raw.call(ConfirmSelect())
 
     def _on_returned(self, returned: Returned) -> None:
         self.tracker.record_return(returned)

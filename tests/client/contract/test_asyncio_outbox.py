@@ -168,14 +168,47 @@ def test_closing_ends_the_calls_that_wait_for_the_broker(start, client, endpoint
             client.result(task)
 
 
+@pytest.mark.parametrize("call", ["unbind_queue", "delete_exchange", "purge_queue", "delete_queue"])
+def test_a_removal_does_not_overtake_stored_messages(start, client, endpoint, call):
+    program = start({"directory": None}, recover=True, confirm_window=2)
+    channel = program.channel
+    channel.declare_exchange("x", "fanout", durable=True)
+    channel.bind_queue("q", "x")
+    endpoint.go_down()
+    for body in numbered(5):
+        channel.publish("x", "", body)
+    arguments = {"unbind_queue": ("q", "x"), "delete_exchange": ("x",)}.get(call, ("q",))
+    removal = client.start(getattr(channel.real, call), *arguments)
+    endpoint.come_up()
+    count = client.result(removal)
+    assert program.flush() == 0
+    assert (endpoint.message_count("q") if count is None else count) == 5
+
+
 @pytest.mark.parametrize("endpoint", ["amqp"], indirect=True)
 @pytest.mark.integration
-def test_a_silent_broker_delays_only_one_publish(start, endpoint):
-    program = start()
+def test_a_waiting_publish_fails_if_closing_discards_its_message(start, client, endpoint):
+    program = start({"directory": None}, connect_timeout=1)
     program.publish(b"0")
     endpoint.proxy.discarding = True
-    program.channel.publish("", "q", b"1", timeout=0.01)
-    program.publish(b"2")
+    publishing = client.start(program.channel.real.publish, "", "q", b"1")
+    closed = client.start(program.connection.real.close)
+    client.run_until(lambda: program.connection.lifecycle.closed)
+    endpoint.proxy.cut_and_resume()
+    client.result(closed)
+    with pytest.raises(RecoverableConnectionError, match="closed"):
+        client.result(publishing)
+
+
+@pytest.mark.parametrize("endpoint", ["amqp"], indirect=True)
+@pytest.mark.parametrize("earlier", [0, 1])
+@pytest.mark.integration
+def test_a_silent_broker_delays_only_one_publish(start, endpoint, earlier):
+    program, bodies = start(), numbered(3)
+    program.publish(*bodies[:earlier])
+    endpoint.proxy.discarding = True
+    program.channel.publish("", "q", bodies[earlier], timeout=0.01)
+    program.publish(*bodies[earlier + 1 :])
     endpoint.proxy.cut_and_resume()
     assert program.flush() == 0
     assert endpoint.take_all("q") == numbered(3)

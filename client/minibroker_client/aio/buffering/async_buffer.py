@@ -66,7 +66,7 @@ class AsyncBuffer(Intake):
         self._host = LoopHost(connection, self._on_answer, self._on_stalled)
         self._storing = 0
         """The number of publishes that the thread has not stored yet."""
-        self._publishes: set[Outcome] = set()
+        self._confirm_waits: set[Outcome] = set()
         self._flushes: set[Outcome] = set()
         self._is_stalled = True
         """Whether the broker is unreachable, blocking or silent, so that publishes do not wait."""
@@ -110,7 +110,7 @@ class AsyncBuffer(Intake):
 
     def _on_stalled(self) -> None:
         self._is_stalled = True
-        for each in self._publishes:
+        for each in self._confirm_waits:
             each.cancel()
 
     # -- Publishing
@@ -125,7 +125,7 @@ class AsyncBuffer(Intake):
         stored = self._submit(partial(self._store, message, publisher, outcome, seconds))
         self._storing += 1
         stored.add_done_callback(self._on_stored)
-        self._publishes.add(outcome)
+        self._confirm_waits.add(outcome)
         try:
             await result_of(stored)
             if not await _wait(outcome, seconds or CONFIRM_TIMEOUT) and not self._is_stalled:
@@ -136,7 +136,9 @@ class AsyncBuffer(Intake):
                 outcome.add_done_callback(lambda each: _log_unawaited(each.result()))
             raise
         finally:
-            self._publishes.remove(outcome)
+            self._confirm_waits.remove(outcome)
+        if outcome.cancelled() and not self._thread.sender.store.is_durable:
+            self._raise_if_closed()  # which has discarded the message
         error = None if outcome.cancelled() else outcome.result()
         if error and not (isinstance(error, MessageReturned) and publisher.notify(error)):
             raise error
@@ -164,6 +166,22 @@ class AsyncBuffer(Intake):
         except Exception:  # a publish that raises must not be sent later
             sender.outcomes.remove(key)
             raise
+
+    async def _wait_for_earlier(self) -> bool:
+        """Wait for the confirms of the earlier publishes. Return `False` if the broker stalls."""
+        if not self._expects_confirms:
+            return True
+        if self._is_stalled:
+            return False
+        outcome = Outcome()
+        self._submit(partial(self._thread.when_sent, outcome))
+        self._confirm_waits.add(outcome)
+        try:
+            await _wait(outcome, None)
+        finally:
+            outcome.cancel()
+            self._confirm_waits.remove(outcome)
+        return not outcome.cancelled()
 
     async def _flush(self, seconds: float | None) -> None:
         """Wait until all messages are confirmed or refused, and raise the oldest failure."""
@@ -201,7 +219,7 @@ class AsyncBuffer(Intake):
     async def _close(self) -> None:
         """Store the pending publishes and release the store. The shell must be closed."""
         self._host.closed = True
-        for each in self._publishes | self._flushes:
+        for each in self._confirm_waits | self._flushes:
             each.cancel()
         await result_of(self._submit(self._thread.stop))
 

@@ -24,6 +24,7 @@ from ...outbox.offline import OfflineChannel
 from ...outbox.retrying import call_and_log, retry_settings
 from ...protocol.method_fields import body_bytes
 from ...settings.parameters import Parameters
+from ...transport.base import name_of
 from ..async_channel import CONNECTION_ERRORS, ERRORS, Channel
 from ..async_connection import Connection
 from .async_buffer import AsyncBuffer
@@ -34,6 +35,10 @@ CLOSE_TIMEOUT = 5.0
 """Seconds that closing waits for the stored messages if `connect_timeout` is not set."""
 DEFERRED = spec.ExchangeDeclare, spec.QueueDeclare, spec.QueueBind, spec.ExchangeBind, spec.BasicQos
 """The methods that a reconnect replays, so that they can be accepted during an outage."""
+REMOVALS = (
+    spec.QueueUnbind, spec.ExchangeUnbind, spec.QueueDelete, spec.ExchangeDelete, spec.QueuePurge,
+)  # fmt: skip
+"""The methods that must not overtake the messages that were published before them."""
 
 
 class BufferedConnection(Connection):
@@ -93,6 +98,19 @@ class BufferedConnection(Connection):
         channel = BufferedChannel(self, confirm)
         await channel._lifecycle.open(OFFLINE)
         return channel
+
+    async def _send_earlier_messages(self, method: spec.MethodRecord) -> None:
+        while True:
+            await self._available()
+            shell = self._shell
+            if await self._buffer._wait_for_earlier():
+                return
+            if not shell.closed:  # a purge or a deletion may be the way to unblock the broker
+                logger.warning(
+                    "%s may overtake buffered messages, which the broker is not accepting",
+                    name_of(method),
+                )
+                return
 
     # -- Reconnecting
 
@@ -228,6 +246,8 @@ class BufferedChannel(Channel):
     async def _call(self, method: spec.MethodRecord) -> Any:
         """Execute a method. During an outage, only record a declaration for the reconnect."""
         owner, deferred = self._owner, _offline_reply(method)
+        if isinstance(method, REMOVALS) and not self._lifecycle.closed:
+            await owner._send_earlier_messages(method)
         if deferred is None or self._lifecycle.closed:
             return await super()._call(method)
         reply = await self._call_if_online(method)

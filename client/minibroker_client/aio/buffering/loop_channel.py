@@ -12,17 +12,20 @@ from itertools import count
 from math import inf
 from typing import Any
 
-from minibroker.wire.amqp.spec import MethodRecord
+from minibroker.wire.amqp.spec import ConfirmSelect
 
 from ...exceptions import ConnectionLost, PublisherBlocked, PublisherRefused
 from ...lifecycle.steps import ChannelIO, MaybeAwaitable, as_socket_channel, resolve
 from ...outbox.host import SendingChannel
+from ...outbox.offline import OfflineChannel
 from ...transport.base import Listener, PropertyValues, Returned
 from ..async_channel import CONNECTION_ERRORS
 from ..shells import Shell
 
 LOOP_CHECK_INTERVAL = 0.25
 """Seconds between a waiting thread's checks that the event loop has not been closed."""
+OPEN_TIMEOUT = 1.0
+"""Seconds that the thread waits for a new channel. It stores no message during that time."""
 
 
 def call_in_loop(loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> Any:
@@ -75,17 +78,14 @@ class LoopChannel(SendingChannel):
         self._returns: deque[Returned] = deque()
         self._error: Exception | None = None
         """The error that has ended the channel."""
-        own = Listener(self._returns.append, at_once=True, closed=self._on_closed)
-        self._raw: ChannelIO = call_in_loop(loop, partial(shell.channel, own))
+        self._raw: ChannelIO = OfflineChannel()
+        self._opening: asyncio.Task[None]
+        call_in_loop(loop, self._start_opening)
 
     @property
     def closed(self) -> bool:
         """Whether either side has closed the channel."""
         return self._raw.closed or self._error is not None
-
-    def call(self, method: MethodRecord) -> Any:
-        """Execute an AMQP method and return the record of its reply."""
-        return call_in_loop(self._loop, partial(self._raw.call, method))
 
     def properties(self, values: Mapping[str, Any]) -> PropertyValues:
         """Build a properties record for `publish`."""
@@ -101,7 +101,10 @@ class LoopChannel(SendingChannel):
         timeout: float | None = None,
     ) -> int:
         """Publish a message and return its number. Raises `PublisherBlocked` after `timeout`."""
-        send = partial(self._raw.publish, exchange, routing_key, body, properties, mandatory)
+
+        def send(wait: float | None) -> MaybeAwaitable[int]:
+            return self._raw.publish(exchange, routing_key, body, properties, mandatory, wait)
+
         number: int = call_in_loop(self._loop, partial(self._publish, send, timeout))
         return number
 
@@ -118,9 +121,29 @@ class LoopChannel(SendingChannel):
 
     def close(self) -> None:
         """Close the channel."""
-        call_in_loop(self._loop, self._raw.close)
+        call_in_loop(self._loop, self._close)
 
     # -- In the event loop
+
+    async def _start_opening(self) -> None:
+        """Open the channel. If the broker is slow, let that continue in the background."""
+        self._opening = self._loop.create_task(self._open())
+        await asyncio.wait([self._opening], timeout=OPEN_TIMEOUT)
+        if not self._opening.done():
+            self._opening.add_done_callback(lambda _: self._on_answer())
+        await self._raise_if_closed()
+
+    async def _open(self) -> None:
+        listener = Listener(self._returns.append, at_once=True, closed=self._on_closed)
+        try:
+            self._raw = await resolve(self._shell.channel(listener))
+            await resolve(self._raw.call(ConfirmSelect()))
+        except Exception as error:  # noqa: BLE001 -- passed to the outbox's thread
+            self._on_closed(error)
+
+    async def _close(self) -> None:
+        await asyncio.wait([self._opening])
+        await resolve(self._raw.close())
 
     async def _publish(
         self, send: Callable[[float | None], MaybeAwaitable[int]], seconds: float | None
@@ -146,6 +169,9 @@ class LoopChannel(SendingChannel):
     async def _send(
         self, send: Callable[[float | None], MaybeAwaitable[int]], seconds: float | None
     ) -> int:
+        if not self._opening.done():
+            await asyncio.wait([self._opening])
+            await self._raise_if_closed()
         while True:
             try:
                 return self._track(send(await self._shell.ready(None, True)))

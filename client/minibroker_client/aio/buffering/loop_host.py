@@ -107,7 +107,7 @@ class LoopHost(Host, Session):
         return get_transport(self._connection._urls[0].transport).capabilities
 
     def open_channel(self, session: Session, listener: Listener) -> SendingChannel:
-        """Open a channel on the restored transport connection."""
+        """Open a confirm channel on the restored transport connection."""
         if not self.connected:
             raise ConnectionLost("the connection was lost")
         return LoopChannel(self.loop, self.shell, listener, *self._callbacks)

@@ -40,6 +40,8 @@ class OutboxThread:
         self.final_count: int | None = None
         """The number of messages that `stop` has left in the directory."""
         self._flushes: list[Future[Exception | None]] = []
+        self._barriers: dict[Future[Exception | None], list[int]] = {}
+        """The futures of `when_sent`, each with the keys of the messages that it waits for."""
         self._failures: deque[Exception] = deque(maxlen=MAX_FAILURES)
         # A daemon, because at exit it may be waiting for an event loop that no longer runs.
         Thread(target=self._run, name="minibroker-outbox", daemon=True).start()
@@ -64,6 +66,11 @@ class OutboxThread:
     def when_flushed(self, result: Future[Exception | None]) -> None:
         """Complete a future with the oldest failure, if any, once no confirm is outstanding."""
         self._flushes = [*(each for each in self._flushes if not each.done()), result]
+        self.step()
+
+    def when_sent(self, result: Future[Exception | None]) -> None:
+        """Complete a future once the messages that are stored now are confirmed or refused."""
+        self._barriers[result] = [key for key, _ in self.sender.store.pending()]
         self.step()
 
     def stop(self) -> None:
@@ -93,6 +100,7 @@ class OutboxThread:
             with suppress(*self._host.connection_errors):  # the next connection resends
                 self._send()
             self._report()
+            self._end_barriers()
         except Exception as error:
             logger.exception("the publish buffer failed to send its messages, and will retry")
             failure = error
@@ -122,6 +130,16 @@ class OutboxThread:
             self._failures.append(error)
         if not self.sender.expects_confirms:
             self._end_flushes(partial(self._next_failure, waited=True))
+
+    def _end_barriers(self) -> None:
+        store, refused = self.sender.store, self.sender.outcomes.refusals.by_key
+        for result, keys in list(self._barriers.items()):
+            while keys and (store.get(keys[-1]) is None or keys[-1] in refused):
+                keys.pop()
+            if result.done() or not keys:
+                del self._barriers[result]
+                if result.set_running_or_notify_cancel():
+                    result.set_result(None)
 
     def _next_failure(self, waited: bool) -> Exception | None:
         if waited and self._failures:
