@@ -172,9 +172,8 @@ class Channel:
         return opened
 
     def _discard_transport(self, channel: ChannelIO) -> None:
-        if (
-            self._lifecycle.closed
-        ):  # after a `KeyboardInterrupt`, do not block on the broker's reply
+        if self._lifecycle.closed:
+            # After a `KeyboardInterrupt`, do not block on the broker's reply.
             with suppress(*TRANSPORT_ERRORS):
                 channel.close()
 

@@ -86,9 +86,8 @@ class ReconnectingChannel(Channel):
     def _send_reconnecting(self, *message: Any) -> object:
         if not self._transactional:
             return self._repeating(lambda: self._send_once(*message), *message[5:])
-        if (
-            self._transport.lost and not self._lifecycle.closed
-        ):  # an earlier call has raised the loss
+        if self._transport.lost and not self._lifecycle.closed:
+            # An earlier call has raised the loss.
             self._client._engine.reconnect(self._connection_lifecycle)
         return self._send_once(*message)
 

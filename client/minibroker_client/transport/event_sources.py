@@ -25,7 +25,7 @@ SEND_BUDGET = 256 << 10
 
 
 class LocalConnection(Connection, Protocol):
-    """The members of `memory.MemoryConnection` that a `LocalSource` uses."""
+    """The members of `MemoryConnection` that a `LocalSource` uses."""
 
     inner: Any
 

@@ -79,7 +79,7 @@ class RemoteConnection(WaitableConnection):
         self.has_fetch_thread = False
         """Whether one thread fetches messages while another thread dispatches them."""
         self._busy_threads: list[int] = []
-        """The threads that are currently in a driver call or in `wait`."""
+        """The threads that are currently in a driver call or in `_wait`."""
 
     # -- Driver calls
 
@@ -208,7 +208,7 @@ class RemoteConnection(WaitableConnection):
         """Close all channels, requeue unacked messages, and delete exclusive queues.
 
         Never raises: if the backend is unreachable, messages are redelivered when their leases
-        expire. If a signal handler calls this while its thread is in `wait` or `call_driver`, the
+        expire. If a signal handler calls this while its thread is in `_wait` or `call_driver`, the
         connection closes when that call returns.
         """
         if self.vhost.broker.inherited_by_fork:

@@ -89,9 +89,7 @@ class FetchScheduler:
                 connection.ownership.remove_abandoned_queues()
             wait = min(wait, sweep(connection.vhost.expiring))
         with connection.lock:
-            if (
-                connection.phase is Phase.CLOSING
-            ):  # another thread is closing, and notifies when done
+            if connection.phase is Phase.CLOSING:  # the closing thread notifies when it is done
                 self._changed.wait_for(lambda: connection.closed, CLOSE_TIMEOUT)
                 return False
             wanted = self._demand()
