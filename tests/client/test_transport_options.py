@@ -70,7 +70,7 @@ def test_kombu_options_work_or_warn_with_a_reason() -> None:
 
 @pytest.mark.parametrize("name", [each.name for each in OPTIONS if each.kind == "number"])
 def test_numbers_may_be_strings_and_invalid_ones_are_rejected_early(name: str) -> None:
-    assert Connection("memory://", transport_options={name: " 3\n"}).transport_options[name] == 3
+    assert Connection("memory://", transport_options={name: " 1\n"}).transport_options[name] == 1
     for wrong in ("3s", "-1", "nan"):
         with pytest.raises(
             ValueError, match=f"{name} must be a non-negative number, got '{wrong}'"
