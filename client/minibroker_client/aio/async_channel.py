@@ -25,7 +25,7 @@ from ..lifecycle.channel import ChannelLifecycle, ChannelState
 from ..lifecycle.consumers import QUORUM_PREFETCH, CancelCallback
 from ..lifecycle.missing_queues import (
     await_missing_queues,
-    may_have_lost_its_node,
+    needs_node_check,
     suspend_if_node_is_down,
 )
 from ..lifecycle.publishes import nack_error
@@ -164,8 +164,7 @@ class Channel:
 
     def _on_cancelled(self, tag: str) -> None:
         """Handle the broker's `basic.cancel`: end the consumer, unless its queue's node is down."""
-        waits = self._client.recovers or tag not in self._lifecycle.consumers.cancel_callbacks
-        if waits and may_have_lost_its_node(self._lifecycle, tag):
+        if needs_node_check(self._lifecycle, tag, self._client.recovers):
             task = self._client._loop.create_task(self._check_cancelled(tag))
             self._checking_queues.add(task)
             task.add_done_callback(self._checking_queues.discard)

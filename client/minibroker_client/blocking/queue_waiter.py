@@ -14,7 +14,7 @@ from ..lifecycle.channel import ChannelLifecycle
 from ..lifecycle.missing_queues import (
     PROMPT_REPLY,
     await_missing_queues,
-    may_have_lost_its_node,
+    needs_node_check,
     suspend_if_node_is_down,
 )
 from ..lifecycle.reconnect import Backoff
@@ -35,9 +35,7 @@ class QueueWaiter:
     def on_cancelled(self, tag: str) -> None:
         """Handle the broker's `basic.cancel`: end the consumer, unless its queue's node is down."""
         channel = self._channel
-        # Without `recover`, a program that has an `on_cancel` callback handles both cases itself.
-        waits = self._engine.recovers or tag not in channel.consumers.cancel_callbacks
-        if waits and may_have_lost_its_node(channel, tag):
+        if needs_node_check(channel, tag, self._engine.recovers):
             with ReplyDeadline(PROMPT_REPLY):
                 if run(suspend_if_node_is_down(channel, tag, monotonic)):
                     return

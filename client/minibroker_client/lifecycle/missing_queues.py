@@ -23,8 +23,10 @@ PROMPT_REPLY = 1.0
 """Seconds within which RabbitMQ answers a passive declare unless the queue's node is down."""
 
 
-def may_have_lost_its_node(channel: ChannelLifecycle, tag: str) -> bool:
-    """Return whether the broker may have cancelled a consumer although its queue still exists."""
+def needs_node_check(channel: ChannelLifecycle, tag: str, recovers: bool) -> bool:
+    """Return whether a cancelled consumer should wait if its queue's node turns out to be down."""
+    if not recovers and tag in channel.consumers.cancel_callbacks:
+        return False  # the application's `on_cancel` callback handles that case too
     socket = as_socket_channel(channel.transport)
     return tag in channel.consumers.active and socket is not None and socket.may_be_clustered()
 
