@@ -27,7 +27,7 @@ _THIS_PROCESS = secrets.token_hex(8)
 _BROKERS = frozenset({"amqp", "file", "memory", "minibroker"})
 """The URL schemes that support exclusive queues."""
 _IDENTIFYING_OPTIONS = frozenset({
-    "domain", "global_keyprefix", "master_name", "messages_collection", "queue_name_prefix",
+    "domain", "global_keyprefix", "master_name",
     "client_id", "protocol", "retain", "state_expiry",
 })  # fmt: skip
 """The URL options that distinguish two ends at one location: namespaces, and MQTT's options."""
