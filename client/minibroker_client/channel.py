@@ -172,8 +172,8 @@ class Channel:
         return opened
 
     def _discard_transport(self, channel: ChannelIO) -> None:
+        # Only after `close`: a `KeyboardInterrupt` must not wait for the broker's reply.
         if self._lifecycle.closed:
-            # After a `KeyboardInterrupt`, do not block on the broker's reply.
             with suppress(*TRANSPORT_ERRORS):
                 channel.close()
 

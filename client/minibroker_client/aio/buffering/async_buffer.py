@@ -138,7 +138,7 @@ class AsyncBuffer(Intake):
         finally:
             self._confirm_waits.remove(outcome)
         if outcome.cancelled() and not self._thread.sender.store.is_durable:
-            self._raise_if_closed()  # which has discarded the message
+            self._raise_if_closed()  # closing discards the messages in memory
         error = None if outcome.cancelled() else outcome.result()
         if error and not (isinstance(error, MessageReturned) and publisher.notify(error)):
             raise error

@@ -155,8 +155,9 @@ class RedisDriver:
             raise self._failure(error) from error
 
     def _failure(self, error: Exception) -> DriverError:
+        # Reads also fail with LOADING and MASTERDOWN, and a reader may reconnect to a replica.
         if rejects_all_writes(error) and error_code(error) not in {"LOADING", "MASTERDOWN"}:
-            self._write_errors.add(error_code(error))  # those two codes also answer reads
+            self._write_errors.add(error_code(error))
         return DriverError(f"Redis: {error}")
 
     def _refusal(self, index: int, error: Exception) -> Refused:
