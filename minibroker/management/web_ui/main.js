@@ -117,11 +117,12 @@ class Page {
 }
 
 function draw() {
-  if (drawScheduled || about === null) return;
+  if (drawScheduled) return;
   drawScheduled = true;
   // Not `requestAnimationFrame`: it is paused in background tabs.
   setTimeout(() => {
     drawScheduled = false;
+    if (about === null) return; // `start` is loading it, also after a logout, and then draws
     document.body.classList.toggle("login", state === "login");
     if (state === "login") return drawLogin();
     watch.watch(page.view.paths(page.names, page));

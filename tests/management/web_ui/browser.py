@@ -72,4 +72,4 @@ def open_page(chromium: Any) -> Iterator[Callable[..., Any]]:
     yield open_
     for context in contexts:
         context.close()
-    assert errors == []
+    assert not errors, errors

@@ -50,6 +50,25 @@ def test_a_user_logs_in_and_out_with_a_password(
     expect(page.get_by_role("heading", name="Log in")).to_be_visible()
 
 
+def test_logging_out_while_a_redraw_is_scheduled_causes_no_script_error(
+    open_page: Callable[..., Any], url: str, broker: Broker
+) -> None:
+    broker.add_user("ada", "administrator", password="secret")
+    page = open_page(url)
+    page.get_by_label("User").fill("ada")
+    page.get_by_label("Password").fill("secret")
+    page.get_by_role("button", name="Log in").click()
+    # A resize schedules the redraw. Requests wait until it has run.
+    page.get_by_role("button", name="Log out").evaluate("""(button) => {
+        dispatchEvent(new Event("resize"));
+        const redrawn = new Promise((resolve) => setTimeout(resolve));
+        const send = fetch;
+        window.fetch = (...request) => redrawn.then(() => send(...request));
+        button.click();
+    }""")
+    expect(page.get_by_role("heading", name="Log in")).to_be_visible()
+
+
 def test_a_policy_is_added_changed_and_deleted(
     open_page: Callable[..., Any], url: str, broker: Broker
 ) -> None:
