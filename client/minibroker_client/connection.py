@@ -459,7 +459,8 @@ class Connection:
         """Check the connection's heartbeats, and raise a connection error if it has been lost.
 
         Kombu programs call this about once per second. The client also sends heartbeats from a
-        background thread.
+        background thread. This method never reconnects, so omit it from a `drain_events` loop that
+        relies on the transport option `recover`.
 
         Args:
             rate: Ignored.

@@ -196,7 +196,8 @@ class ConsumerMixin:
                     # `recover` has reached a limit, but only `connect_max_retries` ends `run`.
                     raise ConnectionLost(str(error)) from error
                 except TimeoutError:
-                    connection.heartbeat_check()
+                    if not connection._engine.recovers:  # otherwise the next wait reconnects
+                        connection.heartbeat_check()
                     elapsed += safety_interval
                     if timeout and elapsed >= timeout:
                         closing.enter_context(ReplyDeadline(0))  # the broker may have stalled

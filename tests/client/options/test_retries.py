@@ -12,7 +12,7 @@ from minibroker_client import Connection, Worker, aio
 from minibroker_client.exceptions import UsageWarning
 from minibroker_client.lifecycle.reconnect import Backoff
 
-from ...support.waiting import TIMEOUT, async_wait_until
+from ...support.waiting import TIMEOUT, async_wait_until, wait_until
 from .entry_points import BRIDGES, ENTRY_POINTS, REQUIRE_RECOVER, UNLIMITED
 from .runs import quick_retries
 
@@ -57,6 +57,24 @@ def test_the_limits_of_recover_do_not_end_a_consumer_mixin(new_run):
     run.wait(run.started.is_set)
     with pytest.warns(UsageWarning, match="max_retries"):
         run.cut(failures=3).wait_for_recovery()
+
+
+def test_a_consumer_mixin_recovers_from_a_loss_between_two_waits(new_run, monkeypatch):
+    run, drain_events, lost = new_run("mixin"), Connection.drain_events, []
+
+    def lose_after_the_timeout(connection, timeout):
+        try:
+            drain_events(connection, timeout)
+        finally:
+            if not lost:
+                lost.append(connection)
+                run.cut(failures=1)
+                wait_until(lambda: not connection._engine.is_usable())
+
+    monkeypatch.setattr(Connection, "drain_events", lose_after_the_timeout)
+    run.start(run.proxy.url(), {"recover": True, **quick_retries("mixin")})
+    run.wait(lambda: run.attempts and run.connection.connected)
+    assert run.connection is lost[0]
 
 
 @pytest.mark.integration
