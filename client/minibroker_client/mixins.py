@@ -189,12 +189,7 @@ class ConsumerMixin:
                     break
                 self.on_iteration()
                 try:
-                    connection.drain_events(timeout=safety_interval)
-                except OperationalError as error:
-                    if connection.connected or not connection._engine.recovers:
-                        raise
-                    # `recover` has reached a limit, but only `connect_max_retries` ends `run`.
-                    raise ConnectionLost(str(error)) from error
+                    _drain(connection, safety_interval)
                 except TimeoutError:
                     if not connection._engine.recovers:  # otherwise the next wait reconnects
                         connection.heartbeat_check()
@@ -305,3 +300,14 @@ class ConsumerProducerMixin(ConsumerMixin):
             connection.ensure_connection(self.on_connection_error, self.connect_max_retries)
             self._producer_connection = connection
         return self._producer_connection
+
+
+def _drain(connection: Connection, timeout: float) -> None:
+    """Handle one event. Raise a connection error only if the mixin must replace the connection."""
+    try:
+        connection.drain_events(timeout=timeout)
+    except OperationalError as error:
+        if connection.connected or not connection._engine.recovers:
+            raise
+        # `recover` has reached a limit, but only `connect_max_retries` ends `run`.
+        raise ConnectionLost(str(error)) from error
