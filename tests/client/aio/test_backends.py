@@ -417,6 +417,24 @@ def test_cancel_and_channel_close_work_after_the_backend_is_lost(url: str) -> No
     run_async(test)
 
 
+def test_a_consumer_notices_a_loss_that_another_thread_detects_outside_a_fetch(url: str) -> None:
+    async def test() -> None:
+        async with aio.connect(url) as connection:
+            channel = await connection.channel()
+            await channel.declare_queue("q")
+            shell: Any = connection._shell
+            fetch, lost = shell._fetch_until_closed, threading.Event()
+            shell._fetch_until_closed = lambda: lost.wait(TIMEOUT) and fetch()
+            await channel.consume("q", print)
+            await asyncio.sleep(0)  # the shell checks for a loss once after each call
+            shell._inner.remote.on_backend_lost(OSError("a lease renewal has failed"))
+            lost.set()
+            await connection.wait_closed()
+            assert not connection.connected
+
+    run_async(test)
+
+
 def test_with_recover_a_publish_survives_another_publishs_error(url: str) -> None:
     async def test() -> None:
         async with aio.connect(url, recover=True) as connection:

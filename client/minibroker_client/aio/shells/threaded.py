@@ -263,8 +263,13 @@ class ThreadedShell(Shell[ThreadedChannel]):
             self._may_lease.wait()
             with suppress(MiniBrokerClientError):  # the error has closed the connection
                 self._inner.fetch(wait)
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._poll)
+            self._poll_soon()
+        if not self._closing:  # the lease renewer may have detected the loss after the last poll
+            self._poll_soon()
+
+    def _poll_soon(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._poll)
 
     def _poll(self) -> None:
         """Dispatch any queued events, or report that the connection has ended."""
