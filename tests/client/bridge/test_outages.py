@@ -273,10 +273,11 @@ def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
     near.publish(*[b"x" * 100] * 5000, key="out")
     with running(link(queue="out", target=throttled_proxy.url(), routing_key="q")) as forwarder:
         wait_until(lambda: forwarder.health().forwarded > 50)
-        begun = time.monotonic()
         near.publish(b"alarm", key="out", priority=5)
-        wait_until(lambda: b"alarm" in far.bodies())
-        assert time.monotonic() - begun < 2
+        already_forwarded, bodies = far.count(), []
+        wait_until(lambda: bodies.extend(far.bodies()) or b"alarm" in bodies)
+    ahead = bodies[already_forwarded : bodies.index(b"alarm")]
+    assert sum(map(len, ahead)) < 2 * ThrottledProxy.speed
 
 
 @pytest.mark.integration
