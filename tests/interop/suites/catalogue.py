@@ -139,7 +139,22 @@ class DockerClient:
 
 # The original fixture runs each test under tracemalloc, which is slow. It only reports leaks in
 # the clients' `__init__.py` files, so it checks nothing about the broker.
-NO_MEMORY_TRACER = {"tests/conftest.py": "\ndel memory_tracer\n"}
+NO_MEMORY_TRACER = "\ndel memory_tracer\n"
+
+# The original proxy finds a free port and binds it later, when another process may have taken it.
+PROXY_ON_PORT_ZERO = """
+@pytest.fixture(scope="session")
+def tcp_proxy(tcp_proxy):
+    class Proxy(tcp_proxy):
+        async def start(self, timeout=None):
+            if self.server is None:
+                self.proxy_port = 0
+            server = await super().start(timeout)
+            self.proxy_port = server.sockets[0].getsockname()[1]
+            return server
+
+    return Proxy
+"""
 
 AMQPSTORM_CONFTEST = """
 import os
@@ -278,7 +293,7 @@ SUITES = (
         ),
         requirements=("aiomisc-pytest>=2,<3", "pytest>=8.4,<10", "pytest-rerunfailures"),
         files={"conftest.py": AIORMQ_CONFTEST},
-        appended=NO_MEMORY_TRACER,
+        appended={"tests/conftest.py": NO_MEMORY_TRACER + PROXY_ON_PORT_ZERO},
         expected_failures=dict.fromkeys(
             (
                 f"tests.{test}[{url}{rest}]"
@@ -311,7 +326,7 @@ SUITES = (
             "pytest-rerunfailures",
         ),
         files={"tests/docker_client.py": NO_CONTAINER},
-        appended=NO_MEMORY_TRACER,
+        appended={"tests/conftest.py": NO_MEMORY_TRACER},
         expected_failures=AIO_PIKA_TOO_BIG,
     ),
 )
