@@ -38,6 +38,8 @@ class Outcome:
 
     passed: int = 0
     failed: list[str] = field(default_factory=list)
+    tracebacks: dict[str, str] = field(default_factory=dict)
+    """The end of each failed test's traceback, which `output` may omit."""
     skipped: int = 0
     output: str = ""
 
@@ -80,6 +82,7 @@ def _read(report: Path) -> Outcome:
         kinds = {child.tag for child in case}
         if kinds & {"failure", "error"}:
             outcome.failed.append(name)
+            outcome.tracebacks[name] = "".join(case.itertext())[-2000:]
         elif "skipped" in kinds:
             outcome.skipped += 1
         else:
