@@ -64,7 +64,9 @@ def ssl(site):
     received = []
 
     def serve():
-        with listener, listener.accept()[0] as client:
+        with listener:  # refuse retries: `ssl` leaks a socket that is reset before its handshake
+            client, _ = listener.accept()
+        with client:
             if site.scheme == "nats":
                 client.sendall(b'INFO {"tls_required":true,"max_payload":1024}\r\n')
             received.append(client.recv(2))
