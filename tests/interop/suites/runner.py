@@ -37,8 +37,7 @@ class Outcome:
     """A suite's results."""
 
     passed: int = 0
-    failed: list[str] = field(default_factory=list)
-    tracebacks: dict[str, str] = field(default_factory=dict)
+    failed: dict[str, str] = field(default_factory=dict)
     """The end of each failed test's traceback, which `output` may omit."""
     skipped: int = 0
     output: str = ""
@@ -81,8 +80,7 @@ def _read(report: Path) -> Outcome:
     for name, case in last.items():
         kinds = {child.tag for child in case}
         if kinds & {"failure", "error"}:
-            outcome.failed.append(name)
-            outcome.tracebacks[name] = "".join(case.itertext())[-2000:]
+            outcome.failed[name] = "".join(case.itertext())[-2000:]
         elif "skipped" in kinds:
             outcome.skipped += 1
         else:

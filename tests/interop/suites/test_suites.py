@@ -28,7 +28,7 @@ def test_the_clients_own_tests_pass_as_on_rabbitmq(suite: Suite, tmp_path: Path)
         outcome = run_tests(python, source, [*suite.options, *suite.paths], environment, tmp_path)
     assert "Traceback" not in server.log()
     unexpected = set(outcome.failed) - set(suite.expected_failures)
-    assert not unexpected, "\n".join(f"{each}\n{outcome.tracebacks[each]}" for each in unexpected)
+    assert not unexpected, "\n".join(f"{each}\n{outcome.failed[each]}" for each in unexpected)
     assert outcome.passed >= suite.passes, outcome.output
 
 
