@@ -277,7 +277,7 @@ def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
         already_forwarded, bodies = far.count(), []
         wait_until(lambda: bodies.extend(far.bodies()) or b"alarm" in bodies)
     ahead = bodies[already_forwarded : bodies.index(b"alarm")]
-    assert sum(map(len, ahead)) < 2 * ThrottledProxy.speed
+    assert len(ahead) < 60  # under two seconds of traffic, including frames and properties
 
 
 @pytest.mark.integration
