@@ -60,7 +60,8 @@ class RemoteChannel(MemoryChannel):
         super().__init__(connection, inner, listener)
         self.remote: RemoteConnection = connection.remote
         features = self.remote.driver.features
-        inner.max_message_size = min(inner.max_message_size, features.max_message_size)
+        inner.max_message_size = features.max_message_size
+        inner._update_fast_path()
         self._batch = features.batch
         self._polls_topology = features.refresh > 0
         self._timed_calls = connection.timed_calls
