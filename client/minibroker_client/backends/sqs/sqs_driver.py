@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import ssl
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from functools import cached_property, partial
 from typing import Any
@@ -42,6 +42,7 @@ from ..core.shared import (
 )
 from ..core.topology import LocalTopology
 from ..core.transport import RemoteTransport
+from .batches import MAX_BATCH_BYTES, entry_size, split_into_batches
 from .expiry import delivery_counts, has_delivery_limit, sweep
 from .messages import (
     FIFO,
@@ -64,8 +65,6 @@ MIN_RETENTION = 60
 """The shortest retention period that a queue created elsewhere can have, in seconds."""
 REQUEST_TIMEOUT = 10
 """Seconds to wait for a reply, in addition to the duration of a long poll."""
-MAX_BATCH_BYTES = MIB
-"""The maximum total size of the messages in one request, in bytes."""
 FEATURES = Features(
     fenced=False,
     wake_up=True,
@@ -290,7 +289,7 @@ class SQSDriver(LeasesByLevels):
                 entry = {"Id": str(index), **self._encode_entry(batch[index], now)}
                 if reason := self._check_delay(queue, batch[index].delay // 1000):
                     refused.append(Refused(index, reason))
-                elif _entry_size(entry) > MAX_BATCH_BYTES:
+                elif entry_size(entry) > MAX_BATCH_BYTES:
                     reason = (
                         "the message with its attributes exceeds the SQS limit of "
                         f"{MAX_BATCH_BYTES} bytes"
@@ -298,7 +297,7 @@ class SQSDriver(LeasesByLevels):
                     refused.append(Refused(index, reason))
                 else:
                     entries.append(entry)
-            for chunk in _split_into_batches(entries):
+            for chunk in split_into_batches(entries):
                 refused += self._send(queue, chunk)
         return Put(refused=refused)
 
@@ -400,7 +399,7 @@ class SQSDriver(LeasesByLevels):
         ]
         copied: set[int] = set()
         with suppress(Rejected):  # a consumer may lack the permission to send
-            for chunk in _split_into_batches(entries):
+            for chunk in split_into_batches(entries):
                 refused = {each.place for each in self._send(queue, chunk)}
                 copied |= {int(entry["Id"]) for entry in chunk} - refused
         return copied
@@ -459,29 +458,6 @@ def boto_tls_options(address: Address) -> tuple[str | bool | None, Any]:
     own, key = given.get("certfile"), given.get("keyfile")
     verify = False if given.get("cert_reqs") == ssl.CERT_NONE else given.get("ca_certs")
     return verify, (own, key) if own and key else own
-
-
-def _entry_size(entry: dict[str, Any]) -> int:
-    size = len(entry["MessageBody"].encode())
-    for name, value in entry["MessageAttributes"].items():
-        data = value.get("BinaryValue") or value.get("StringValue", "").encode()
-        size += len(name) + len(value["DataType"]) + len(data)
-    return size
-
-
-def _split_into_batches(entries: list[dict[str, Any]]) -> Iterator[list[dict[str, Any]]]:
-    """Split entries into batches within the count and size limits of one request."""
-    batch: list[dict[str, Any]] = []
-    size = 0
-    for entry in entries:
-        more = _entry_size(entry)
-        if batch and (len(batch) == MAX_BATCH_SIZE or size + more > MAX_BATCH_BYTES):
-            yield batch
-            batch, size = [], 0
-        batch.append(entry)
-        size += more
-    if batch:
-        yield batch
 
 
 def _endpoint(address: Address) -> str | None:

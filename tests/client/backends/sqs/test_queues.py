@@ -10,8 +10,8 @@ from botocore.exceptions import ClientError
 
 from minibroker_client.backends.core.driver import DriverError, Refused
 from minibroker_client.backends.sqs import SQSDriver
+from minibroker_client.backends.sqs.batches import MAX_BATCH_BYTES
 from minibroker_client.backends.sqs.messages import queue_name
-from minibroker_client.backends.sqs.sqs_driver import MAX_BATCH_BYTES
 
 from ..drivers import bodies, declare, lease, outgoing
 from .conftest import requests
