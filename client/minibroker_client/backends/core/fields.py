@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
@@ -18,6 +19,8 @@ from minibroker.model.message import Message
 from minibroker.wire.fields import FarTimestamp
 from minibroker.wire.properties import PLAIN, Properties
 
+from ...compression import decompress
+from ...exceptions import DecompressedTooLarge, SerializationError
 from ...serialization import typed_json
 from .driver import Outgoing
 
@@ -29,6 +32,13 @@ TEXTS = (
 """The names of the string properties."""
 NUMBERS = ("delivery_mode", "priority")
 """The names of the integer properties."""
+FIELD_NAMES = frozenset(
+    {*TEXTS, *NUMBERS, "timestamp", "headers", "exchange", "routing_key", "expires", "due"}
+)
+FOREIGN_COMPRESSION = "x-foreign-compression"
+"""The new name of another program's `compression` header that does not describe the body."""
+PLAUSIBLE_TIMES = range(10**12, 10**13)
+"""The years 2001 to 2286, in milliseconds since the epoch."""
 PARSE_ERRORS = (ValueError, TypeError, ArithmeticError, LookupError, RecursionError, AttributeError)
 """The exceptions that parsing a value from another program, such as typed JSON, can raise."""
 
@@ -77,7 +87,8 @@ def message_from_fields(fields: Mapping[str, str], body: bytes, queue: str) -> M
     """Build a message from string fields and a body.
 
     A field that cannot be parsed, for example one written by another program, is skipped and a
-    warning is logged.
+    warning is logged. A message without a `routing_key` field comes from another program, and its
+    unknown fields become headers.
 
     Args:
         fields: The fields, as returned by `message_to_fields`.
@@ -96,7 +107,17 @@ def message_from_fields(fields: Mapping[str, str], body: bytes, queue: str) -> M
                 text = "queue %r: ignoring a message's unreadable %s %r: %s"
                 logger.warning(text, queue, name, fields[name], error)
     properties = Properties(**values) if values else PLAIN
+    if "routing_key" not in fields:
+        if unknown := {name: fields[name] for name in fields if _is_unknown(fields, name)}:
+            properties = properties.replace(headers={**unknown, **(properties.headers or {})})
+        properties = readable_properties(properties, body)
     return Message(fields.get("exchange", ""), fields.get("routing_key", queue), properties, body)
+
+
+def _is_unknown(fields: Mapping[str, str], name: str) -> bool:
+    if name in {"expires", "due"}:
+        return parse_time(fields, name) is None
+    return name not in FIELD_NAMES
 
 
 # The former names.
@@ -142,6 +163,18 @@ def parse_uint(text: str | None) -> int | None:
     return int(text) if text is not None and text.isdecimal() and len(text) < 20 else None
 
 
+def parse_time(fields: Mapping[str, str], name: str) -> int | None:
+    """Return the `expires` or `due` field in milliseconds since the epoch, if it is such a time.
+
+    Another program may use these names for a duration or for seconds, which must not expire the
+    message.
+    """
+    text = fields.get(name)
+    if text is None or (value := parse_uint(text)) is None:
+        return None
+    return value if "routing_key" in fields or value in PLAUSIBLE_TIMES else None
+
+
 def foreign(body: bytes, queue: str, content_type: str | None, **values: Any) -> Message:
     """Build a message from raw data that another program has put into a queue.
 
@@ -155,4 +188,36 @@ def foreign(body: bytes, queue: str, content_type: str | None, **values: Any) ->
         A message that appears to have been published to the default exchange.
     """
     properties = Properties(content_type=content_type, **values)
-    return Message("", queue, properties, body)
+    return Message("", queue, readable_properties(properties, body), body)
+
+
+def guess_content_type(text: str) -> str:
+    """Return `application/json` for a valid JSON object or array, and otherwise `text/plain`."""
+    if text.startswith(("{", "[")):
+        with suppress(*PARSE_ERRORS):
+            typed_json.decode(text)
+            return "application/json"
+    return "text/plain"
+
+
+def readable_properties(properties: Properties, body: bytes) -> Properties:
+    """Adjust the properties of another program's message so that its payload can be decoded.
+
+    Consumers decompress a body that has a `compression` header, and assume UTF-8 if it has no
+    encoding. Other programs need not follow either convention.
+    """
+    if properties.headers and (codec := properties.headers.get("compression")):
+        try:
+            body = decompress(body, str(codec))
+        except DecompressedTooLarge:
+            return properties
+        except SerializationError:
+            headers = dict(properties.headers)
+            headers[FOREIGN_COMPRESSION] = headers.pop("compression")
+            properties = properties.replace(headers=headers)
+    if properties.content_encoding is None:
+        try:
+            body.decode()
+        except UnicodeDecodeError:
+            return properties.replace(content_encoding="binary")
+    return properties

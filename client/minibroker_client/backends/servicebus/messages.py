@@ -30,7 +30,14 @@ from minibroker.common.unix_time import EPOCH
 
 from ...serialization import typed_json
 from ..core.driver import Leased, Outgoing
-from ..core.fields import PARSE_ERRORS, foreign, message_from_fields, outgoing_to_fields, parse_uint
+from ..core.fields import (
+    PARSE_ERRORS,
+    foreign,
+    message_from_fields,
+    outgoing_to_fields,
+    parse_uint,
+    readable_properties,
+)
 from ..core.kombu import decode_envelope, encode_envelope
 
 PROPERTY_PREFIX = "x-minibroker-"
@@ -147,9 +154,11 @@ def decode_message(received: Any, queue: str, token: Any = None) -> Leased:
     count += parse_uint(fields.pop("count", None)) or 0
     expires = parse_uint(fields.pop("expires", None)) or _expiry_time(raw)
     _read_native(raw, fields)
-    message = message_from_fields(fields, _decode_body(raw), queue)
+    message = message_from_fields({"routing_key": queue, **fields}, _decode_body(raw), queue)
     if headers:
         message.properties = message.properties.replace(headers=headers)
+    if "routing_key" not in fields:
+        message.properties = readable_properties(message.properties, message.body)
     return Leased(queue, token, message, count, expires)
 
 

@@ -27,7 +27,17 @@ from minibroker.model.message import Message
 
 from ...support.message_groups import DEDUPLICATION_HEADER, GROUP_HEADER
 from ..core.driver import Leased, Outgoing
-from ..core.fields import PARSE_ERRORS, foreign, message_from_fields, outgoing_to_fields, parse_uint
+from ..core.fields import (
+    FIELD_NAMES,
+    PARSE_ERRORS,
+    foreign,
+    guess_content_type,
+    message_from_fields,
+    outgoing_to_fields,
+    parse_time,
+    parse_uint,
+    readable_properties,
+)
 from ..core.kombu import decode_envelope, encode_envelope, uses_kombu_envelope
 
 NOT_XML = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -39,6 +49,8 @@ ATTRIBUTE_PROPERTIES = (
 SHARED_ATTRIBUTE = "properties"
 COPY_ATTRIBUTE = "minibroker-copy"
 """The attribute of a message that replaces another: its delivery count and its first SQS ID."""
+COPY_VALUE = re.compile(r"([0-9]{1,19}) (\S+)")
+SHARED_FIELDS = FIELD_NAMES | {"body_encoding"}
 MAX_BATCH_SIZE = 10
 """The maximum number of messages per request."""
 RETENTION = 1_209_600
@@ -154,29 +166,41 @@ def decode_message(queue: str, found: dict[str, Any]) -> Leased:
         for name, value in found.get("MessageAttributes", {}).items()
     }
     system_attributes = found.get("Attributes", {})
-    earlier, _, first_id = str(attributes.pop(COPY_ATTRIBUTE, "")).partition(" ")
     count = int(system_attributes.get("ApproximateReceiveCount", 1)) - 1
-    count += parse_uint(earlier) or 0
+    first_id = found.get("MessageId")
+    if copied := COPY_VALUE.fullmatch(str(attributes.get(COPY_ATTRIBUTE))):
+        count, first_id = count + int(copied[1]), copied[2]
+        del attributes[COPY_ATTRIBUTE]
     first = parse_uint(system_attributes.get("ApproximateFirstReceiveTimestamp"))
     token, text = found["ReceiptHandle"], found["Body"]
-    fields = _parse_fields(attributes.pop(SHARED_ATTRIBUTE, ""))
+    fields = _parse_fields(attributes.get(SHARED_ATTRIBUTE, ""))
     if fields is None:  # written by another program
         envelope = parse_envelope(text, queue)
         if envelope is not None:
             count = max(count - early_receives(envelope.due, first), envelope.deliveries)
             return envelope._replace(token=token, deliveries=count)
-        kind = "application/json" if text[:1] in {"{", "["} else "text/plain"
-        values = {"headers": attributes or None, "message_id": first_id or found.get("MessageId")}
+        kind = guess_content_type(text)
+        values = {"headers": attributes or None, "message_id": first_id}
         return Leased(queue, token, foreign(text.encode(), queue, kind, **values), count)
+    del attributes[SHARED_ATTRIBUTE]
+    others = {
+        name: attributes.pop(name)
+        for name, value in list(attributes.items())
+        if name not in SHARED_FIELDS or not isinstance(value, str)
+    }
     fields |= attributes
     encoding = fields.pop("body_encoding", "")
     body = b"" if encoding == "empty" else text.encode()
     if encoding == "base64":
         with suppress(ValueError):  # another program may have mislabeled the body
             body = base64.b64decode(body, validate=True)
-    expires, due = parse_uint(fields.pop("expires", None)), parse_uint(fields.pop("due", None))
+    expires, due = parse_time(fields, "expires"), parse_time(fields, "due")
     count = max(count - early_receives(due, first), 0)
-    return Leased(queue, token, message_from_fields(fields, body, queue), count, expires, due)
+    message = message_from_fields(fields, body, queue)
+    if others:
+        properties = message.properties.replace(headers={**others, **message.headers})
+        message.properties = readable_properties(properties, body)
+    return Leased(queue, token, message, count, expires, due)
 
 
 def encode_copy(found: dict[str, Any], deliveries: int) -> dict[str, Any]:
@@ -205,8 +229,9 @@ def _parse_fields(text: str) -> dict[str, str] | None:
         found = json.loads(text)
     except PARSE_ERRORS:
         return None
-    is_ours = isinstance(found, dict) and all(isinstance(each, str) for each in found.values())
-    return found if is_ours else None
+    if not isinstance(found, dict) or not all(isinstance(each, str) for each in found.values()):
+        return None
+    return found if "routing_key" in found or found.keys() <= SHARED_FIELDS else None
 
 
 class Receipt(NamedTuple):

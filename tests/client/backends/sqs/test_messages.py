@@ -173,3 +173,14 @@ def test_names_that_differ_only_in_invalid_characters_stay_distinct() -> None:
     names = ["a.b", "a b", "a-b", "a:b", "x" * 100, "x" * 101, "a.b.fifo"]
     assert len({queue_name(name, "") for name in names}) == len(names)
     assert queue_name("a.b", "").startswith("a-b-")
+
+
+@pytest.mark.parametrize("shared", ["{}", '{"routing_key": "k"}', '{"colour": "red"}'])
+@pytest.mark.parametrize("name", ["expires", "due", "content_type", "headers", "minibroker-copy"])
+def test_a_binary_attribute_with_a_reserved_name_is_a_header(shared: str, name: str) -> None:
+    attributes = {
+        "properties": {"DataType": "String", "StringValue": shared},
+        name: {"DataType": "Binary", "BinaryValue": b"\xff"},
+    }
+    found = {"ReceiptHandle": "h", "Body": "x", "MessageAttributes": attributes}
+    assert decode_message("q", found).message.headers[name] == b"\xff"
