@@ -2,81 +2,36 @@
 
 from __future__ import annotations
 
-import secrets
-import time
-from contextlib import ExitStack, suppress
-from importlib import import_module
+from contextlib import ExitStack
 
 import pytest
 
-from minibroker_client import Connection, Queue
+from minibroker_client import Queue
 from minibroker_client.backends.core.driver import Refused
 from minibroker_client.backends.core.expiry import sweep
 from minibroker_client.exceptions import PreconditionFailed, ResourceLocked
 
-from ...support.servers.shared import shared_server
-from ...support.waiting import TIMEOUT
-from .namespaces import KINDS, address_of, url_of
+from .conformance import (
+    RECOVER,
+    Backend,
+    consume,
+    declared,
+    die,
+    drain_until,
+    lose,
+    queue_names,
+    remote_of,
+)
+from .namespaces import KINDS
 
 pytestmark = pytest.mark.integration
-FOLDERS = {"valkey": "redis", "moto": "sqs", "ministack": "sqs", "azureservicebus": "servicebus"}
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
-RECOVER = {"recover": True, "interval_start": 0.01, "interval_step": 0}
-
-
-class Backend:
-    """A namespace of one backend, with connections to it and an operator's actions."""
-
-    def __init__(self, kind, stack):
-        self.url = url_of(shared_server(kind))
-        self.options = {"prefix": f"t{secrets.token_hex(6)}", "confirm_publish": True}
-        self.address = address_of(self.url, self.options)
-        self.admin = import_module(f"{__package__}.{FOLDERS.get(kind, kind)}.admin")
-        self._stack = stack
-
-    def connect(self, **options):
-        connection = Connection(self.url, transport_options=self.options | options)
-        self._stack.enter_context(connection).connect()
-        return connection
 
 
 @pytest.fixture(params=KINDS)
 def backend(request):
     with ExitStack() as stack:
         yield Backend(request.param, stack)
-
-
-def remote_of(connection):
-    return connection._engine.transport_connection.remote
-
-
-def lose(connection):
-    remote_of(connection).on_backend_lost(OSError("connection reset"))
-
-
-def declared(connection, *arguments, **options):
-    queue = Queue(*arguments, **options)(connection.default_channel)
-    queue.declare()
-    return queue
-
-
-def consume(connection, queue):
-    bodies = []
-    consumer = connection.Consumer(queue, callbacks=[lambda body, _: bodies.append(body)])
-    consumer.consume(no_ack=True)
-    return consumer, bodies
-
-
-def drain_until(connection, condition):
-    end = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < end
-        with suppress(TimeoutError):
-            connection.drain_events(timeout=0.05)
-
-
-def queue_names(backend):
-    return set(remote_of(backend.connect()).vhost.queues)
 
 
 def test_a_declaration_recreates_a_queue_that_an_operator_deleted(backend):
@@ -123,14 +78,6 @@ def test_a_server_named_queue_is_replaced_after_a_reconnect(backend):
     assert new != old
     backend.connect().Producer().publish("reply", routing_key=new)
     drain_until(caller, lambda: bodies)
-
-
-def die(connection):
-    """End a connection as if its process had been killed and its records had expired."""
-    remote = remote_of(connection)
-    with remote.lock:
-        remote.registration.close()
-        lose(connection)
 
 
 def test_only_the_exclusive_queues_of_a_dead_client_are_deleted(backend):

@@ -1,0 +1,74 @@
+"""Helpers for the tests that run the public client on every backend."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import suppress
+from importlib import import_module
+
+from minibroker_client import Connection, Queue
+
+from ...support.servers.shared import shared_server
+from ...support.waiting import TIMEOUT
+from .namespaces import address_of, url_of
+
+FOLDERS = {"valkey": "redis", "moto": "sqs", "ministack": "sqs", "azureservicebus": "servicebus"}
+RECOVER = {"recover": True, "interval_start": 0.01, "interval_step": 0}
+
+
+class Backend:
+    """A namespace of one backend, with connections to it and an operator's actions."""
+
+    def __init__(self, kind, stack):
+        self.url = url_of(shared_server(kind))
+        self.options = {"prefix": f"t{secrets.token_hex(6)}", "confirm_publish": True}
+        self.address = address_of(self.url, self.options)
+        self.admin = import_module(f"{__package__}.{FOLDERS.get(kind, kind)}.admin")
+        self._stack = stack
+
+    def connect(self, **options):
+        connection = Connection(self.url, transport_options=self.options | options)
+        self._stack.enter_context(connection).connect()
+        return connection
+
+
+def remote_of(connection):
+    return connection._engine.transport_connection.remote
+
+
+def lose(connection):
+    remote_of(connection).on_backend_lost(OSError("connection reset"))
+
+
+def declared(connection, *arguments, **options):
+    queue = Queue(*arguments, **options)(connection.default_channel)
+    queue.declare()
+    return queue
+
+
+def consume(connection, queue):
+    bodies = []
+    consumer = connection.Consumer(queue, callbacks=[lambda body, _: bodies.append(body)])
+    consumer.consume(no_ack=True)
+    return consumer, bodies
+
+
+def drain_until(connection, condition):
+    end = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < end
+        with suppress(TimeoutError):
+            connection.drain_events(timeout=0.05)
+
+
+def queue_names(backend):
+    return set(remote_of(backend.connect()).vhost.queues)
+
+
+def die(connection):
+    """End a connection as if its process had been killed and its records had expired."""
+    remote = remote_of(connection)
+    with remote.lock:
+        remote.registration.close()
+        lose(connection)
