@@ -312,6 +312,7 @@ class RemoteChannel(MemoryChannel):
             queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
         )
         self.call_model("basic.consume", self._update_registration, queue or self.inner._last_queue)
+        self.remote.fetcher.restart_blocked_fetch()
         return tag
 
     def get(self, queue: str, no_ack: bool = False) -> Fetched | None:
@@ -365,7 +366,7 @@ class RemoteChannel(MemoryChannel):
                 self.flush("basic.ack")
             elif len(remote.writes.acks) == 1:
                 remote.renewer.flush_soon()
-            remote.notify_credit()
+            remote.fetcher.on_settled()
         if lost is not None or remote.leases.lost_acks:
             self._raise_if_lost(lost)
 
@@ -378,7 +379,7 @@ class RemoteChannel(MemoryChannel):
         lost = self._mark_expired_leases(tag, multiple)
         super().nack(tag, multiple, requeue)
         self.flush("basic.nack")
-        self.remote.notify_credit()
+        self.remote.fetcher.on_settled()
         self._raise_if_lost(lost)
 
     def reject(self, tag: int, requeue: bool = True) -> None:
@@ -390,7 +391,7 @@ class RemoteChannel(MemoryChannel):
         lost = self._mark_expired_leases(tag, False)
         super().reject(tag, requeue)
         self.flush("basic.reject")
-        self.remote.notify_credit()
+        self.remote.fetcher.on_settled()
         self._raise_if_lost(lost)
 
     def _dead_letters_routable(self, tag: int, multiple: bool) -> bool:

@@ -1,7 +1,7 @@
 """Decides when a connection leases messages, and how many.
 
 A fetch leases as many messages as the consumers have credit for. It blocks in the backend if the
-backend can wake it, and polls otherwise.
+backend can wake it, and polls otherwise. `fetch_plan` chooses its queues.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from .batched_gets import BatchedGets
 from .expiry import sweep
+from .fetch_plan import BRIEF_WAIT, MAX_POLL_INTERVAL, FetchPlan, plan_fetch, record_fetch
 from .phase import Phase
 from .priority_levels import lease_by_levels
 from .queue import RemoteEntry, RemoteQueue
@@ -25,9 +26,9 @@ CLOSE_TIMEOUT = 2.0
 """Seconds that closing waits for threads that are blocked in `lease`."""
 CANCEL_TIMEOUT = 10.0
 """Seconds that cancelling a consumer waits for another thread's fetch to finish."""
-MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.005, 0.25
-"""The range of the polling interval, in seconds, for backends that cannot block. It doubles while
-no message arrives.
+MIN_POLL_INTERVAL = 0.005
+"""The first polling interval, in seconds, for backends that cannot block. It doubles while no
+message arrives.
 """
 
 
@@ -43,6 +44,14 @@ class FetchScheduler:
         """The threads that are currently in `Driver.lease`."""
         self._fetching: dict[object, int] = {}
         """The thread of each `fetch` call whose messages have not been delivered yet."""
+        self._fetching_thread: int | None = None
+        """The thread of the latest `fetch` call."""
+        self._has_concurrent_acks = False
+        """Whether another thread has settled a delivery, so credit can arrive during a fetch."""
+        self._is_blocked = False
+        """Whether a fetch is waiting in the backend."""
+        self._skipped_queues = False
+        """Whether the latest fetch left out a queue whose consumers have credit."""
         self.batched_gets: BatchedGets | None = None
         """The active batch of `get` calls, if any."""
         self.lease_interrupted = False
@@ -75,7 +84,8 @@ class FetchScheduler:
             left = longest if end is None else min(end - time.monotonic(), longest)
             found = self.fetch(max(left, 0.0))
             # The fetched messages may all have expired, so also check the ones behind them.
-            timed_out = not found and end is not None and time.monotonic() >= end
+            is_empty = not found and not self._skipped_queues
+            timed_out = is_empty and end is not None and time.monotonic() >= end
 
     def fetch(self, wait: float) -> bool:
         """Lease as many messages as consumers have credit for, and return whether there were any.
@@ -92,36 +102,56 @@ class FetchScheduler:
             if connection.phase is Phase.CLOSING:  # the closing thread notifies when it is done
                 self._changed.wait_for(lambda: connection.closed, CLOSE_TIMEOUT)
                 return False
-            wanted = self._demand()
-            if not wanted:
-                self._wait_for_credit(wait)
+            wanted, saturated = self._demand()
+            plan = plan_fetch(wanted, saturated, wait, time.monotonic())
+            self._skipped_queues = len(plan.wanted) < len(wanted)
+            if not plan.wanted:
+                self._wait_for_credit(plan.wait)
                 return False
             this = object()
-            self._fetching[this] = threading.get_ident()
-        wakes = self._driver.features.wake_up
+            self._fetching[this] = self._fetching_thread = threading.get_ident()
         try:
-            entries = self.lease(wanted, wait if wakes and connection.phase is Phase.OPEN else 0.0)
-            self._deliver(entries)
+            found = self._lease_and_deliver(plan)
         finally:
             with connection.lock:
                 del self._fetching[this]
                 self._changed.notify_all()
-        if entries:
+        if found:
             self._poll_interval = MIN_POLL_INTERVAL
-        elif wait and not wakes:
-            time.sleep(min(self._poll_interval, wait))
+        elif plan.wait > BRIEF_WAIT and not self._driver.features.wake_up:
+            time.sleep(min(self._poll_interval, plan.wait))
             self._poll_interval = min(self._poll_interval * 2, MAX_POLL_INTERVAL)
+        return found
+
+    def _lease_and_deliver(self, plan: FetchPlan) -> bool:
+        may_wait = self._driver.features.wake_up and self._connection.phase is Phase.OPEN
+        wait = plan.wait if may_wait else 0.0
+        begun = time.monotonic()
+        self._is_blocked = wait > BRIEF_WAIT
+        try:
+            entries = self.lease(plan.wanted, wait)
+        finally:
+            self._is_blocked = False
+        delivered = {entry.queue for entry in entries}
+        now = time.monotonic()
+        record_fetch(plan.wanted, delivered, 0.0 if wait > BRIEF_WAIT else now - begun, now)
+        self._deliver(entries)
         return bool(entries)
 
-    def _demand(self) -> dict[RemoteQueue, int]:
-        """Return the number of messages that local consumers can accept from each queue."""
+    def _demand(self) -> tuple[dict[RemoteQueue, int], list[RemoteQueue]]:
+        """Return the number of messages that local consumers can accept from each queue, and the
+        queues that are waiting for credit from another thread.
+        """
         queues = {
             consumer.queue: None
             for channel in self._connection.channels
             for consumer in channel.consumers.values()
         }
-        wanted = {queue: queue.demand for queue in queues if isinstance(queue, RemoteQueue)}
-        return {queue: limit for queue, limit in wanted.items() if limit > 0}
+        demand = {queue: queue.demand for queue in queues if isinstance(queue, RemoteQueue)}
+        wanted = {queue: limit for queue, limit in demand.items() if limit > 0}
+        if self._connection.has_fetch_thread or self._has_concurrent_acks:
+            return wanted, [queue for queue in demand if queue not in wanted]
+        return wanted, []
 
     def lease(self, wanted: dict[RemoteQueue, int], wait: float) -> list[RemoteEntry]:
         """Lease messages as in `Driver.lease`, and return them as tracked entries."""
@@ -167,6 +197,20 @@ class FetchScheduler:
             connection._needs_wakeup = True
             self._changed.wait(wait)
             connection._needs_wakeup = False
+
+    def on_settled(self) -> None:
+        """Let a fetch in another thread use the credit of a delivery that was just settled."""
+        connection = self._connection
+        if not (self._has_concurrent_acks or connection.has_fetch_thread):
+            self._has_concurrent_acks = self._fetching_thread not in {None, threading.get_ident()}
+            if self._has_concurrent_acks:  # the running fetch was planned without expecting this
+                self.restart_blocked_fetch()
+        connection.notify_credit()
+
+    def restart_blocked_fetch(self) -> None:
+        """End a fetch that is waiting in the backend, because it may lack a queue."""
+        if self._is_blocked:
+            self._connection.interrupt()
 
     def wait_for_fetches(self) -> None:
         """After a cancel, wait until fetches in other threads have requeued their messages."""

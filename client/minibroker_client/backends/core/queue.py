@@ -95,6 +95,10 @@ class RemoteQueue(BaseQueue):
         up, so that a consumer that stops after one message has not withheld many from other
         consumers.
         """
+        self.last_leased = float("-inf")
+        """The monotonic time at which a fetch last returned a message of this queue."""
+        self.next_poll = 0.0
+        """The monotonic time of an idle queue's next poll, or 0 if it may have a backlog."""
         self.next_sweep = 0.0
         """The monotonic time at which `expiry.sweep` next checks the head of the queue."""
         self._cached_count = (0, 0, 0)
@@ -208,7 +212,7 @@ class RemoteQueue(BaseQueue):
     def detach_consumer(self, consumer: Consumer) -> None:
         """Remove a consumer. After the last one, requeue all undelivered entries."""
         super().detach_consumer(consumer)
-        self._lease_batch_size = 1
+        self._lease_batch_size, self.next_poll = 1, 0.0
         self._release_if_unused()
 
     def _release_if_unused(self) -> None:
