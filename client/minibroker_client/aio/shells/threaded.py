@@ -26,8 +26,9 @@ from .base import Shell
 from .call_queue import CALL, GET, SEND, CallQueue
 
 if TYPE_CHECKING:
-    from ...backends.core.channel import RemoteChannel, RemoteTransportConnection
+    from ...backends.core.channel import RemoteChannel
     from ...backends.core.transport import RemoteTransport
+    from ...backends.core.transport_connection import RemoteTransportConnection
 
 T = TypeVar("T")
 FETCH_TIMEOUT = 1.0

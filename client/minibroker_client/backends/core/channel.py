@@ -1,6 +1,6 @@
-"""The transport channel and connection for backends.
+"""The transport channel for backends.
 
-They extend the `memory://` classes, running on a model with remote queues. They decide when
+It extends the `memory://` channel, running on a model with remote queues. It decides when
 each AMQP method refreshes the topology and flushes the write batch.
 """
 
@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
@@ -22,15 +22,17 @@ from minibroker.wire.properties import Properties
 
 from ... import exceptions
 from ...exceptions import NotPublished
-from ...transport.base import Address, Arguments, Fetched, Listener, TransportChannel, name_of
-from ...transport.model_channel import MemoryChannel, to_client_error
-from ...transport.model_connection import ModelConnection
+from ...transport.base import Arguments, Fetched, Listener, TransportChannel, name_of
+from ...transport.model_channel import MemoryChannel
 from .connection import RemoteConnection
-from .deadlines import NO_RESPONSE, Deadline, NotStarted, TimedCalls, TimedReader
+from .deadlines import NO_RESPONSE, Deadline, NotStarted
 from .fetch_scheduler import MIN_POLL_INTERVAL
 from .queue import RemoteEntry
 from .unsupported import check_consumer, check_levels, check_queue
 from .write_batch import PendingPublish
+
+if TYPE_CHECKING:
+    from .transport_connection import RemoteTransportConnection
 
 TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
@@ -444,50 +446,3 @@ class RemoteChannel(MemoryChannel):
                 self.remote.interrupt()
             self.flush("channel.close")
             self.call_model("channel.close", self._update_registration)
-
-
-class RemoteTransportConnection(ModelConnection):
-    """A transport `Connection` to a backend.
-
-    Only one thread at a time may drain it. Publishing is thread-safe.
-    """
-
-    reader: TimedReader
-
-    def __init__(self, remote: RemoteConnection, address: Address) -> None:
-        super().__init__(remote, address, None)
-        self.remote = remote
-        self.reader = TimedReader(remote, self._dispatch, partial(self.handle_error, method=""))
-        self.timed_calls = TimedCalls(remote)
-        self.ack_window = int(address.options.get("ack_window") or 0)
-        """The number of acks that may be held briefly and sent as one batch."""
-
-    def channel(self, listener: Listener) -> RemoteChannel:
-        """Open a channel."""
-        try:
-            inner = self.inner.channel()
-        except MiniBrokerError as error:
-            raise self.handle_error(error, "channel.open") from error
-        channel = self._channels[inner] = RemoteChannel(self, inner, listener)
-        return channel
-
-    @property
-    def has_consumers(self) -> bool:
-        """Whether any channel has a consumer."""
-        return self.remote.has_consumers
-
-    def fetch(self, wait: float) -> None:
-        """Lease messages up to the consumers' credit, and queue them for `dispatch_one`."""
-        try:
-            self.remote.writes.flush()
-            self.remote.fetcher.fetch(wait)
-        except MiniBrokerError as error:
-            raise self.handle_error(error, "") from error
-
-    def handle_error(
-        self, error: MiniBrokerError, method: str, channel: Channel | None = None
-    ) -> Exception:
-        """Convert a broker error to a client exception. If the backend was lost, report why."""
-        if self.remote._error is not None and self.remote.closed:
-            return to_client_error(self.remote._error, method)
-        return super().handle_error(error, method, channel)

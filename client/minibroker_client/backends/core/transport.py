@@ -14,9 +14,9 @@ from minibroker.model.exchanges import TYPES
 from ... import exceptions
 from ...transport.base import Address, Capabilities
 from ...transport.model_channel import to_client_error
-from .channel import RemoteTransportConnection
 from .connection import RemoteConnection
 from .driver import Driver, DriverError, Features
+from .transport_connection import RemoteTransportConnection
 
 
 class RemoteTransport:

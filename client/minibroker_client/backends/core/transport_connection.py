@@ -1,0 +1,62 @@
+"""The transport connection for backends. It extends the `memory://` connection."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from minibroker.errors import MiniBrokerError
+from minibroker.model.channel import Channel
+
+from ...transport.base import Address, Listener
+from ...transport.model_channel import to_client_error
+from ...transport.model_connection import ModelConnection
+from .channel import RemoteChannel
+from .connection import RemoteConnection
+from .deadlines import TimedCalls, TimedReader
+
+
+class RemoteTransportConnection(ModelConnection):
+    """A transport `Connection` to a backend.
+
+    Only one thread at a time may drain it. Publishing is thread-safe.
+    """
+
+    reader: TimedReader
+
+    def __init__(self, remote: RemoteConnection, address: Address) -> None:
+        super().__init__(remote, address, None)
+        self.remote = remote
+        self.reader = TimedReader(remote, self._dispatch, partial(self.handle_error, method=""))
+        self.timed_calls = TimedCalls(remote)
+        self.ack_window = int(address.options.get("ack_window") or 0)
+        """The number of acks that may be held briefly and sent as one batch."""
+
+    def channel(self, listener: Listener) -> RemoteChannel:
+        """Open a channel."""
+        try:
+            inner = self.inner.channel()
+        except MiniBrokerError as error:
+            raise self.handle_error(error, "channel.open") from error
+        channel = self._channels[inner] = RemoteChannel(self, inner, listener)
+        return channel
+
+    @property
+    def has_consumers(self) -> bool:
+        """Whether any channel has a consumer."""
+        return self.remote.has_consumers
+
+    def fetch(self, wait: float) -> None:
+        """Lease messages up to the consumers' credit, and queue them for `dispatch_one`."""
+        try:
+            self.remote.writes.flush()
+            self.remote.fetcher.fetch(wait)
+        except MiniBrokerError as error:
+            raise self.handle_error(error, "") from error
+
+    def handle_error(
+        self, error: MiniBrokerError, method: str, channel: Channel | None = None
+    ) -> Exception:
+        """Convert a broker error to a client exception. If the backend was lost, report why."""
+        if self.remote._error is not None and self.remote.closed:
+            return to_client_error(self.remote._error, method)
+        return super().handle_error(error, method, channel)
