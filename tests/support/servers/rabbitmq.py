@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import subprocess
 from pathlib import Path
 
 from ..installed import EXTERNAL, not_installed
@@ -20,8 +21,10 @@ INSTALLED = {"3.10": Path("/usr"), **{v: EXTERNAL / f"rabbitmq-{v}" for v in ("3
 VERSION = os.environ.get("MINIBROKER_TEST_RABBITMQ") or (
     "4.2" if (INSTALLED["4.2"] / "stamp").exists() else "3.10"
 )
+NO_BUSY_WAITING = "+S 1:1 +SDcpu 1:1 +sbwt none +sbwtdcpu none +sbwtdio none"
+"""Erlang arguments for a single scheduler that sleeps while it is idle."""
 FAST_CTL_ENVIRONMENT = {
-    "RABBITMQ_CTL_ERL_ARGS": "+S 1:1 +SDcpu 1:1 +SDio 1 +sbwt none +sbwtdcpu none +sbwtdio none",
+    "RABBITMQ_CTL_ERL_ARGS": f"{NO_BUSY_WAITING} +SDio 1",
     "LANG": "C.UTF-8",
 }
 """Variables that stop RabbitMQ's CLI tools from busy-waiting, which is slow on a loaded machine."""
@@ -42,6 +45,7 @@ class RabbitMQServer(AmqpServer):
 
     kind = "rabbitmq"
     node = "interop@localhost"
+    erlang_arguments = ""
 
     def __init__(
         self, directory: Path, *plugins: str, version: str = VERSION, statistics_interval: int = 100
@@ -60,6 +64,15 @@ class RabbitMQServer(AmqpServer):
     def api(self) -> str:
         """The URL of the HTTP API, with the default user's credentials."""
         return f"http://guest:guest@{self.host}:{self.api_port}"
+
+    def evaluate(self, expression: str) -> str:
+        """Evaluate Erlang code on the node, like `rabbitmqctl eval` but without a second VM."""
+        program = INSTALLED[self.version] / "lib/erlang/bin/erl_call"
+        cookie = (self.directory / ".erlang.cookie").read_text(encoding="ascii")
+        command = [program, "-address", f"{self.host}:{self._node_port}", "-c", cookie, "-r", "-e"]
+        return subprocess.check_output(
+            command, input=f"{expression}.\n", text=True, timeout=START_TIMEOUT
+        )
 
     def close(self) -> None:
         """Kill the node and its port mapper."""
@@ -124,13 +137,16 @@ class RabbitMQServer(AmqpServer):
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{home}/enabled_plugins",
             "RABBITMQ_CONFIG_FILE": f"{home}/rabbitmq",
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
-                "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1}"
+                "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1} "
+                + self.erlang_arguments
             ),
         }
 
 
 class RabbitMQPeer(RabbitMQServer):
     """A node that forms a cluster with a running one, and shares its port mapper."""
+
+    erlang_arguments = NO_BUSY_WAITING
 
     def __init__(self, directory: Path, seed: RabbitMQServer) -> None:
         super().__init__(directory, version=seed.version)
