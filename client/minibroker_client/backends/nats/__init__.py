@@ -2,8 +2,8 @@
 
 A queue is a stream with one consumer that all clients pull from (`streams`, `pulls`, `leases`,
 `expiry`). The topology and the client registry are stored in a key-value bucket (`bucket`,
-`registry`). `connection` pipelines requests, `options` and
-`credentials` read the settings, and `messages` defines the message format.
+`registry`). `replicas` checks their replication, `connection` pipelines requests, `credentials`
+reads the login settings, and `messages` defines the message format.
 """
 
 from __future__ import annotations

@@ -16,11 +16,13 @@ import json
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from ..core.driver import DriverError
 from ..core.shared import import_optional
 from .connection import (
+    CONFIG_CONFLICT_ERRORS,
     NO_RESPONDERS,
     REQUEST_TIMEOUT,
     APIError,
@@ -29,6 +31,7 @@ from .connection import (
     parse_api_reply,
     status_of,
 )
+from .replicas import Replicas
 
 MAX_BYTES_REQUIRED = 10113
 """The error code for an account that requires a size limit on each stream (nats-server,
@@ -87,25 +90,19 @@ class Bucket:
         """The oldest revision in the bucket at the last check."""
         self._verify_at = 0.0
 
-    async def open(self, replicas: int, max_bytes: int) -> None:
+    async def open(self, replicas: Replicas, max_bytes: int) -> None:
         """Create the bucket if it is missing, limited by `max_bytes`, and load its entries."""
         stream = self._wire.client.jetstream(prefix=self._wire.api_prefix)
         within = self._wire.guarded
         try:
             self._store = await within(stream.key_value(self._bucket))
         except self._errors.BucketNotFoundError:
-            limits = {"max_bytes": min(max_bytes, MAX_BUCKET_BYTES)} if max_bytes else {}
-            made = stream.create_key_value(bucket=self._bucket, replicas=replicas, **limits)
-            try:
-                self._store = await within(made)
-            except self._errors.BadRequestError as error:
-                if error.err_code != MAX_BYTES_REQUIRED:
-                    raise
-                text = "NATS: this account requires a size limit for each stream: set "
-                raise DriverError(text + "transport_options={'max_bytes': ...}") from error
+            await self._create(stream, replicas, max_bytes)
+            self._store = await within(stream.key_value(self._bucket))
         deleted = f"$JS.EVENT.ADVISORY.STREAM.DELETED.KV_{self._bucket}"
         await self._wire.subscribe_if_permitted(deleted, self._on_deleted)
         info = await self._info()
+        await replicas.check_bucket(info["config"])
         state, self._created = info["state"], info["created"]
         self.supports_ttl = bool(info["config"].get("allow_msg_ttl"))
         self._last_revision = state["last_seq"]
@@ -114,6 +111,22 @@ class Bucket:
         self._task = asyncio.ensure_future(self._apply_updates(watcher))
         if state["messages"]:
             await within(self._wait_until_loaded())
+
+    async def _create(self, jetstream: Any, replicas: Replicas, max_bytes: int) -> None:
+        limits = {"max_bytes": min(max_bytes, MAX_BUCKET_BYTES)} if max_bytes else {}
+        create = partial(jetstream.create_key_value, bucket=self._bucket, **limits)
+        if (preferred := replicas.for_new_bucket()) != replicas.requested:
+            with suppress(self._errors.APIError):  # too few servers, or an account limit
+                await self._wire.guarded(create(replicas=preferred))
+                return
+        try:
+            await self._wire.guarded(create(replicas=replicas.requested))
+        except self._errors.BadRequestError as error:
+            if error.err_code == MAX_BYTES_REQUIRED:
+                text = "NATS: this account requires a size limit for each stream: set "
+                raise DriverError(text + "transport_options={'max_bytes': ...}") from error
+            if error.err_code not in CONFIG_CONFLICT_ERRORS:  # another client created it first
+                raise
 
     async def _info(self) -> Any:
         info = await self._wire.api_or_none(f"STREAM.INFO.KV_{self._bucket}")

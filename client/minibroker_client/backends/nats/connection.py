@@ -242,6 +242,11 @@ class NatsConnection:
         parse_api_reply(answer, "INFO")
 
     @property
+    def is_clustered(self) -> bool:
+        """Whether the server is a member of a cluster."""
+        return bool(self.client._server_info.get("cluster"))
+
+    @property
     def jetstream_is_remote(self) -> bool:
         """Whether JetStream requests may pass through a leaf node connection."""
         server = self.client._server_info

@@ -35,6 +35,7 @@ from .connection import (
 )
 from .messages import MESSAGE_ID, encode_headers, payload_size
 from .pulls import CONSUMER, PullRequest, pull_subject
+from .replicas import Replicas
 
 MAX_STREAM_NAME_LENGTH = 200
 """The longest stream name to use. Servers accept 255 characters and use the name for
@@ -122,6 +123,7 @@ class Stream:
     names: StreamNames
     exists: bool = False
     """Whether the stream and its consumer were found on the server."""
+    replicas_checked: bool = False
     supports_schedules: bool = False
     """Whether the stream can delay messages until they are due."""
     max_age_ms: int = 0
@@ -144,7 +146,7 @@ class Streams:
         self._wire = wire
         self._prefix = prefix
         self._lease_seconds = lease_seconds
-        self.replicas = int(options.get("replicas", 1))
+        self.replicas = Replicas(wire, int(options.get("replicas", 1)))
         self.max_bytes = int(options.get("max_bytes", 0))
         """The size limit of each stream, in bytes. 0 leaves only the server's limit."""
         self.deduplicates = bool(options.get("deduplicate", False))
@@ -185,7 +187,7 @@ class Streams:
             "subjects": [names.subject, f"{names.delayed_subject}.*"],
             "retention": "workqueue",
             "storage": "file",
-            "num_replicas": self.replicas,
+            "num_replicas": self.replicas.requested,
         }
         if self.max_bytes:  # by default, NATS enforces the limit by deleting the oldest messages
             settings |= {"max_bytes": self.max_bytes, "discard": "new"}
@@ -200,6 +202,8 @@ class Streams:
         info = await self._wire.api_or_none(f"STREAM.INFO.{stream.names.stream}")
         if info is None:
             return False
+        self.replicas.check_queue(info["config"])
+        stream.replicas_checked = True
         # A server that does not support the setting accepts it and then ignores it.
         stream.supports_schedules = bool(info["config"].get("allow_msg_schedules"))
         stream.max_age_ms = int(info["config"].get("max_age", 0)) // 1_000_000
@@ -338,6 +342,10 @@ class Streams:
         stream = self.get(outgoing.queue)
         body, message_id = outgoing.message.body, outgoing.message.properties.message_id
         subject, due = stream.names.subject, None
+        if self.replicas.requested > 1 and not stream.replicas_checked:  # it was not declared here
+            stream.replicas_checked = True
+            with suppress(APIError, PermissionDenied):
+                await self.ensure_consumer(stream)
         if outgoing.delay:
             await self.ensure_consumer(stream)
             due = wall_clock() + outgoing.delay

@@ -1,0 +1,90 @@
+"""The replicas of queues and of the topology bucket."""
+
+import pytest
+
+from minibroker_client import Connection
+
+from ....support.servers.clusters.nats import NatsCluster
+from ....support.waiting import wait_until
+from ..drivers import bodies, declare, lease, put
+
+BUCKET = "KV_minibroker-facts"
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    with NatsCluster(tmp_path) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def node(cluster):
+    return cluster.nodes[0]
+
+
+@pytest.fixture
+def unreplicated_bucket(node):
+    """Create the bucket as an earlier release does without the option `replicas`."""
+    settings = {"max_msgs_per_subject": 1, "allow_rollup_hdrs": True, "allow_msg_ttl": True}
+    subjects = ["$KV.minibroker-facts.>"]
+    node.call(f"STREAM.CREATE.{BUCKET}", name=BUCKET, subjects=subjects, **settings)
+
+
+def replicas(node, stream):
+    return node.call(f"STREAM.INFO.{stream}")["config"]["num_replicas"]
+
+
+def watchers(node):
+    return [
+        each for each in node.call(f"CONSUMER.LIST.{BUCKET}")["consumers"] if each.get("push_bound")
+    ]
+
+
+def publish(url, queue="q"):
+    with Connection(url) as connection:
+        connection.SimpleQueue(queue).put("hello")
+
+
+@pytest.mark.parametrize("use", [declare, lease, lambda driver: put(driver, b"1")])
+def test_existing_streams_with_too_few_replicas_cause_one_warning(driver, open_driver, use, caplog):
+    replicated = open_driver(replicas=3)
+    use(replicated)
+    use(replicated)
+    bucket, queue = caplog.messages
+    assert "-facts has replicas=1 instead of 3" in bucket
+    assert "+q has replicas=1 instead of 3" in queue
+    put(replicated, b"2")
+    assert bodies(lease(driver))
+
+
+@pytest.mark.full
+def test_a_new_bucket_is_replicated_for_the_queues_of_later_clients(node, caplog):
+    publish(node.url, "single")
+    assert (replicas(node, BUCKET), replicas(node, "minibroker+single")) == (3, 1)
+    publish(f"{node.url}?replicas=3")
+    assert replicas(node, "minibroker+q") == 3
+    assert len(node.call("CONSUMER.INFO.minibroker+q.minibroker")["cluster"]["replicas"]) == 2
+    assert not caplog.messages
+
+
+@pytest.mark.full
+@pytest.mark.usefixtures("unreplicated_bucket")
+def test_a_replicated_queue_survives_the_server_of_an_older_bucket(cluster, node):
+    publish(node.url, "single")
+    home = node.call(f"STREAM.INFO.{BUCKET}")["cluster"]["leader"]
+    wait_until(lambda: not watchers(node))
+    publish(cluster.url(cluster.nodes))
+    next(each for each in cluster.nodes if each.name == home).kill()
+    with Connection(cluster.url(cluster.nodes)) as connection:
+        get = connection.autoretry(lambda channel: channel.basic_get("q"), max_retries=5)
+        assert wait_until(lambda: get()[0]).payload == "hello"
+
+
+@pytest.mark.full
+@pytest.mark.usefixtures("unreplicated_bucket")
+def test_a_bucket_in_use_causes_a_warning_for_every_user_of_a_replicated_queue(node, caplog):
+    with Connection(node.url).connect():
+        publish(f"{node.url}?replicas=3")
+        publish(node.url)
+    assert replicas(node, BUCKET) == 1
+    assert caplog.text.count(f"nats stream edit {BUCKET} --replicas=3") == 2
