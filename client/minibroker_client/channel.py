@@ -35,6 +35,7 @@ from .message import Message, ReceivedMessage, SettledMessage, returned_error
 from .protocol.deadlines import ReplyDeadline
 from .protocol.method_fields import body_bytes
 from .support.queue_arguments import to_rabbitmq_queue_arguments
+from .support.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
 from .transport.base import Arguments, Declared, Delivery, Listener, Returned, TransportChannel
 from .transport.property_records import to_field_table
 
@@ -1016,7 +1017,7 @@ class Channel:
         """
         if immediate:
             raise NotImplementedError("immediate=True is not supported here or by RabbitMQ")
-        body, properties = _contents(msg)
+        body, properties = _contents(msg, self._client.parameters.transport)
         self.publish(exchange, routing_key, body, properties, mandatory, timeout, confirm_timeout)
 
     def basic_get(self, queue: str = "", no_ack: bool = False) -> Message | None:
@@ -1155,7 +1156,7 @@ class Channel:
         return f"<{type(self).__name__} {self.channel_id} of {self._client!r}>"
 
 
-def _contents(message: Any) -> tuple[bytes, dict[str, Any]]:
+def _contents(message: Any, scheme: str) -> tuple[bytes, dict[str, Any]]:
     """Return the body and the AMQP properties of a `Message` or of a py-amqp message."""
     said = dict(message.properties or {})
     headers, body = said.pop("application_headers", None), message.body
@@ -1164,6 +1165,8 @@ def _contents(message: Any) -> tuple[bytes, dict[str, Any]]:
             message.content_type, message.content_encoding
         )  # fmt: skip
         headers, body = message.headers, message._body_as_sent()
+    if not said.keys().isdisjoint(SQS_ARGUMENTS):
+        headers = with_sqs_headers(headers, said, scheme)
     said["headers"] = headers or None
     if isinstance(body, str):
         said["content_encoding"] = said.get("content_encoding") or "utf-8"

@@ -447,6 +447,8 @@ class ReceivedMessage(Message):
             info["message_count"] = self._left
         else:  # `SimpleQueue.get` has no consumer when it fetches a ready message
             info["consumer_tag"] = "" if consumer is None else consumer.tag
+        if lease := getattr(delivery, "lease", None):  # a backend's driver may add entries
+            info.update(getattr(lease.token, "delivery_info", None) or ())
         self.delivery_info = info
         return info
 

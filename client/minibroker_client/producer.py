@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from itertools import count
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Self
 
 from .blocking.retry import RetryPolicy
@@ -21,8 +22,8 @@ from .protocol.deadlines import ReplyDeadline
 from .queue import Queue
 from .serialization import dumps
 from .settings.spelling import suggest_keywords
-from .support.message_groups import with_group_headers
 from .support.queue_arguments import milliseconds
+from .support.sqs_arguments import SQS_ARGUMENTS, with_sqs_headers
 from .transport.property_records import PerMessageProperties, with_message_properties
 
 if TYPE_CHECKING:
@@ -36,9 +37,11 @@ PROPERTIES: tuple[str, ...] = (
 _DEFAULTS: dict[str, Any] = {
     **dict.fromkeys(PROPERTIES), "priority": 0, "mandatory": False, "content_type": None,
     "content_encoding": None, "serializer": None, "compression": None, "exchange": None,
-    "timeout": None, "MessageGroupId": None, "MessageDeduplicationId": None,
+    "timeout": None, **dict.fromkeys(SQS_ARGUMENTS),
 }  # fmt: skip
 """The options that `prepare` accepts, with their defaults."""
+_sqs_arguments = itemgetter(*SQS_ARGUMENTS)
+_NO_SQS_ARGUMENTS = _sqs_arguments(_DEFAULTS)
 RAW = "application/data", "binary"
 """The content type and encoding of raw bytes that were not serialized."""
 DEFAULT_BATCH_SIZE = 1000
@@ -169,6 +172,9 @@ class Producer:
         app_id: str | None = None, cluster_id: str | None = None,
         MessageGroupId: str | None = None,  # noqa: N803 -- Kombu's name
         MessageDeduplicationId: str | None = None,  # noqa: N803 -- Kombu's name
+        DelaySeconds: int | None = None,  # noqa: N803 -- Kombu's name
+        delay_seconds: int | None = None,
+        message_attributes: Mapping[str, Mapping[str, Any]] | None = None,
     ) -> None:  # fmt: skip
         """Serialize and publish a message.
 
@@ -209,6 +215,11 @@ class Producer:
                 Consumers on every transport receive it as the header `x-message-group-id`.
             MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
                 deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
+            DelaySeconds: On SQS, the delay before the first delivery, in whole seconds. Other
+                transports issue a `UsageWarning` and deliver the message immediately.
+            delay_seconds: Another name for `DelaySeconds`. It takes precedence if both are given.
+            message_attributes: SQS message attributes, in boto3's format. Consumers on every
+                transport receive them as the header `x-message-attributes`.
 
         Raises:
             EncodeError: The body cannot be serialized or compressed.
@@ -230,8 +241,15 @@ class Producer:
             content_type, content_encoding = RAW
         elif not content_encoding:
             content_encoding = "binary"
-        if compression or self.compression or MessageGroupId or MessageDeduplicationId:
-            headers = with_group_headers(headers, MessageGroupId, MessageDeduplicationId)
+        if (
+            compression or self.compression or MessageGroupId or MessageDeduplicationId
+            or DelaySeconds is not None or delay_seconds is not None or message_attributes
+        ):  # fmt: skip
+            headers = with_sqs_headers(headers, {
+                "MessageGroupId": MessageGroupId, "MessageDeduplicationId": MessageDeduplicationId,
+                "DelaySeconds": DelaySeconds, "delay_seconds": delay_seconds,
+                "message_attributes": message_attributes,
+            }, self._scheme())  # fmt: skip
             body, headers = self._compressed(body, headers, compression)
         name: Any = exchange or self._exchange.name
         if name.__class__ is not str and isinstance(name, Exchange):
@@ -308,10 +326,8 @@ class Producer:
             body, given["serializer"], given["content_type"], given["content_encoding"]
         )
         body, headers = self._compressed(body, given["headers"], given["compression"])
-        if given["MessageGroupId"] or given["MessageDeduplicationId"]:
-            headers = with_group_headers(
-                headers, given["MessageGroupId"], given["MessageDeduplicationId"]
-            )
+        if _sqs_arguments(given) != _NO_SQS_ARGUMENTS:
+            headers = with_sqs_headers(headers, given, self._scheme())
         # Copy the headers: the caller may change the dict before the message is published.
         properties["headers"] = copied(dict(headers or ())) or None
         if given["expiration"] is not None:
@@ -320,6 +336,10 @@ class Producer:
         key = self.routing_key if routing_key is None else routing_key
         exchange = given["exchange"] or self._exchange
         return Outgoing(body, properties, exchange, key, given["mandatory"], given["timeout"])
+
+    def _scheme(self) -> str | None:
+        connection = self.connection
+        return None if connection is None else connection.parameters.transport
 
     def _cache_record(self, kind: tuple[Any, ...]) -> Any:
         """Build, cache and return the record for a combination of `SHARED_PROPERTIES`."""

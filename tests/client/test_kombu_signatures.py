@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 MESSAGE_PROPERTIES = {
     "correlation_id", "reply_to", "message_id", "type", "timestamp", "user_id", "app_id",
-    "cluster_id", "MessageGroupId", "MessageDeduplicationId",
+    "cluster_id", "MessageGroupId", "MessageDeduplicationId", "DelaySeconds", "delay_seconds",
+    "message_attributes",
 }  # fmt: skip
 EXCHANGE_KEYWORDS = {
     "arguments", "durable", "passive", "auto_delete", "delivery_mode", "no_declare",

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..exchange import maybe_delivery_mode
 from ..producer import Producer as BlockingProducer
+from ..support.sqs_arguments import warn_if_not_delayed
 from ..transport.base import Arguments
 
 if TYPE_CHECKING:
@@ -65,6 +66,9 @@ class Producer:
         cluster_id: str | None = None,
         MessageGroupId: str | None = None,  # noqa: N803 -- Kombu's name
         MessageDeduplicationId: str | None = None,  # noqa: N803 -- Kombu's name
+        DelaySeconds: int | None = None,  # noqa: N803 -- Kombu's name
+        delay_seconds: int | None = None,
+        message_attributes: Mapping[str, Mapping[str, Any]] | None = None,
     ) -> None:
         """Serialize and publish a message. In confirm mode, wait for the broker's confirm.
 
@@ -95,6 +99,11 @@ class Producer:
                 Consumers on every transport receive it as the header `x-message-group-id`.
             MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
                 deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
+            DelaySeconds: On SQS, the delay before the first delivery, in whole seconds. Other
+                transports issue a `UsageWarning` and deliver the message immediately.
+            delay_seconds: Another name for `DelaySeconds`. It takes precedence if both are given.
+            message_attributes: SQS message attributes, in boto3's format. Consumers on every
+                transport receive them as the header `x-message-attributes`.
 
         Raises:
             EncodeError: The body cannot be serialized or compressed.
@@ -103,6 +112,8 @@ class Producer:
             MessageReturned: In confirm mode, a mandatory message was unroutable and the channel has
                 no `on_return` callback.
         """
+        if delay_seconds or DelaySeconds:
+            warn_if_not_delayed(self.channel._client._urls[0].transport)
         outgoing = self._encoder.prepare(
             body, routing_key, exchange=exchange, mandatory=mandatory, timeout=timeout,
             serializer=serializer, compression=compression, content_type=content_type,
@@ -110,7 +121,8 @@ class Producer:
             priority=priority, expiration=expiration, correlation_id=correlation_id,
             reply_to=reply_to, message_id=message_id, type=type, timestamp=timestamp,
             user_id=user_id, app_id=app_id, cluster_id=cluster_id, MessageGroupId=MessageGroupId,
-            MessageDeduplicationId=MessageDeduplicationId,
+            MessageDeduplicationId=MessageDeduplicationId, DelaySeconds=DelaySeconds,
+            delay_seconds=delay_seconds, message_attributes=message_attributes,
         )  # fmt: skip
         target: Any = outgoing.exchange
         properties = outgoing.properties

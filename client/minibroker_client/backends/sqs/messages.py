@@ -25,7 +25,8 @@ from typing import Any, NamedTuple
 
 from minibroker.model.message import Message
 
-from ...support.message_groups import DEDUPLICATION_HEADER, GROUP_HEADER
+from ...support.message_groups import GROUP_HEADER
+from ...support.sqs_arguments import ATTRIBUTES_HEADER
 from ..core.driver import Leased, Outgoing
 from ..core.fields import (
     FIELD_NAMES,
@@ -36,7 +37,6 @@ from ..core.fields import (
     outgoing_to_fields,
     parse_time,
     parse_uint,
-    readable_properties,
 )
 from ..core.kombu import decode_envelope, encode_envelope, uses_kombu_envelope
 
@@ -51,6 +51,14 @@ COPY_ATTRIBUTE = "minibroker-copy"
 """The attribute of a message that replaces another: its delivery count and its first SQS ID."""
 COPY_VALUE = re.compile(r"([0-9]{1,19}) (\S+)")
 SHARED_FIELDS = FIELD_NAMES | {"body_encoding"}
+USER_ATTRIBUTES = "user_attributes"
+"""The shared field that lists the names of the publisher's own attributes."""
+RESERVED_ATTRIBUTES = frozenset({
+    SHARED_ATTRIBUTE, "body_encoding", "content_encoding", "content_type", "due", "exchange",
+    "expires", "headers", "routing_key",
+})  # fmt: skip
+"""Attribute names with which earlier releases would decode, route or expire a message wrongly."""
+MAX_ATTRIBUTES = 10
 MAX_BATCH_SIZE = 10
 """The maximum number of messages per request."""
 RETENTION = 1_209_600
@@ -98,37 +106,37 @@ def fifo_id(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def encode_entry(outgoing: Outgoing, now: int) -> dict[str, Any]:
-    """Encode a message as a SendMessageBatch entry, without the `Id`."""
+def encode_entry(
+    outgoing: Outgoing, now: int, user_attributes: Mapping[str, Any] | None = None
+) -> dict[str, Any]:
+    """Encode a message as a SendMessageBatch entry, without the `Id`.
+
+    If the publisher's attributes leave no room for the properties, the body is a Kombu envelope,
+    which every consumer can read.
+    """
+    attributes = dict(user_attributes or ())
     due, timing = _timing(outgoing, now, outgoing.message.routing_key or "minibroker")
+    if len(attributes) >= MAX_ATTRIBUTES or not RESERVED_ATTRIBUTES.isdisjoint(attributes):
+        body = encode_envelope(outgoing.message, outgoing.expires, due)
+        return {"MessageBody": body, "MessageAttributes": attributes, **timing}
     fields = outgoing_to_fields(outgoing, due)
+    if attributes:
+        fields[USER_ATTRIBUTES] = " ".join(attributes)
     body, encoding = _encode_body(outgoing.message.body)
     if encoding:
         fields["body_encoding"] = encoding
     own = [
         name
         for name in ATTRIBUTE_PROPERTIES
-        if fields.get(name) and not NOT_XML.search(fields[name])
+        if fields.get(name) and name not in attributes and not NOT_XML.search(fields[name])
     ]
-    texts = {name: fields.pop(name) for name in own}
+    room = max(MAX_ATTRIBUTES - len(attributes) - len((SHARED_ATTRIBUTE, COPY_ATTRIBUTE)), 0)
+    texts = {name: fields.pop(name) for name in own[:room]}
     texts[SHARED_ATTRIBUTE] = json.dumps(fields)
-    attributes = {name: {"DataType": "String", "StringValue": text} for name, text in texts.items()}
+    attributes |= {
+        name: {"DataType": "String", "StringValue": text} for name, text in texts.items()
+    }
     return {"MessageBody": body, "MessageAttributes": attributes, **timing}
-
-
-def pop_deduplication_id(outgoing: Outgoing) -> tuple[Outgoing, str | None]:
-    """Separate the publisher's deduplication ID from a message.
-
-    If the header were stored, SQS would drop a dead letter or a republished copy as a duplicate.
-    """
-    message = outgoing.message
-    if DEDUPLICATION_HEADER not in message.headers:
-        return outgoing, None
-    headers = dict(message.headers)
-    given = str(headers.pop(DEDUPLICATION_HEADER))
-    properties = message.properties.replace(headers=headers or None)
-    message = Message(message.exchange, message.routing_key, properties, message.body)
-    return outgoing._replace(message=message), given
 
 
 def _timing(outgoing: Outgoing, now: int, fifo_group: str) -> tuple[int | None, dict[str, Any]]:
@@ -161,57 +169,79 @@ def _encode_body(body: bytes) -> tuple[str, str]:
 
 def decode_message(queue: str, found: dict[str, Any]) -> Leased:
     """Decode one message from a ReceiveMessage response."""
-    attributes = {
-        name: value.get("StringValue", value.get("BinaryValue", ""))
-        for name, value in found.get("MessageAttributes", {}).items()
-    }
+    attributes = dict(found.get("MessageAttributes", ()))
     system_attributes = found.get("Attributes", {})
     count = int(system_attributes.get("ApproximateReceiveCount", 1)) - 1
     first_id = found.get("MessageId")
-    if copied := COPY_VALUE.fullmatch(str(attributes.get(COPY_ATTRIBUTE))):
+    if copied := COPY_VALUE.fullmatch(_string_value(attributes, COPY_ATTRIBUTE)):
         count, first_id = count + int(copied[1]), copied[2]
         del attributes[COPY_ATTRIBUTE]
+    leased = _decode_content(queue, found["Body"], attributes, first_id)
     first = parse_uint(system_attributes.get("ApproximateFirstReceiveTimestamp"))
-    token, text = found["ReceiptHandle"], found["Body"]
-    fields = _parse_fields(attributes.get(SHARED_ATTRIBUTE, ""))
-    if fields is None:  # written by another program
-        envelope = parse_envelope(text, queue)
-        if envelope is not None:
-            count = max(count - early_receives(envelope.due, first), envelope.deliveries)
-            return envelope._replace(token=token, deliveries=count)
-        kind = guess_content_type(text)
-        values = {"headers": attributes or None, "message_id": first_id}
-        return Leased(queue, token, foreign(text.encode(), queue, kind, **values), count)
-    del attributes[SHARED_ATTRIBUTE]
-    others = {
-        name: attributes.pop(name)
-        for name, value in list(attributes.items())
-        if name not in SHARED_FIELDS or not isinstance(value, str)
+    count = max(count - early_receives(leased.due, first), leased.deliveries)
+    return leased._replace(token=found["ReceiptHandle"], deliveries=count)
+
+
+def _decode_content(
+    queue: str, text: str, attributes: dict[str, Any], sqs_id: str | None
+) -> Leased:
+    """Decode a message of this client, of Kombu or of another program. The lease has no token."""
+    fields = _parse_fields(_string_value(attributes, SHARED_ATTRIBUTE))
+    if "routing_key" not in (fields or ()) and (envelope := parse_envelope(text, queue)):
+        _add_attributes_header(envelope.message, attributes)
+        return envelope
+    if fields is not None:
+        del attributes[SHARED_ATTRIBUTE]
+        return _decode_native(queue, text, fields, attributes)
+    headers = {
+        name: value.get("StringValue", value.get("BinaryValue", ""))
+        for name, value in attributes.items()
     }
-    fields |= attributes
+    kind = guess_content_type(text)
+    message = foreign(text.encode(), queue, kind, headers=headers or None, message_id=sqs_id)
+    return Leased(queue, None, message, 0)
+
+
+def _decode_native(
+    queue: str, text: str, fields: dict[str, str], attributes: dict[str, Any]
+) -> Leased:
+    for name in SHARED_FIELDS.intersection(attributes) - {*fields.get(USER_ATTRIBUTES, "").split()}:
+        if "StringValue" in attributes[name]:
+            fields[name] = attributes.pop(name)["StringValue"]
     encoding = fields.pop("body_encoding", "")
     body = b"" if encoding == "empty" else text.encode()
     if encoding == "base64":
         with suppress(ValueError):  # another program may have mislabeled the body
             body = base64.b64decode(body, validate=True)
-    expires, due = parse_time(fields, "expires"), parse_time(fields, "due")
-    count = max(count - early_receives(due, first), 0)
     message = message_from_fields(fields, body, queue)
-    if others:
-        properties = message.properties.replace(headers={**others, **message.headers})
-        message.properties = readable_properties(properties, body)
-    return Leased(queue, token, message, count, expires, due)
+    _add_attributes_header(message, attributes)
+    return Leased(queue, None, message, 0, parse_time(fields, "expires"), parse_time(fields, "due"))
+
+
+def _string_value(attributes: Mapping[str, Any], name: str) -> str:
+    return str(attributes.get(name, {}).get("StringValue", ""))
+
+
+def _add_attributes_header(message: Message, attributes: Mapping[str, Any]) -> None:
+    if attributes:
+        headers = {**message.headers, ATTRIBUTES_HEADER: _sendable(attributes)}
+        message.properties = message.properties.replace(headers=headers)
+
+
+def _sendable(attributes: Mapping[str, Any]) -> dict[str, Any]:
+    """Copy received attributes without the list values, which SQS does not implement."""
+    return {
+        name: {
+            key: value[key] for key in ("DataType", "StringValue", "BinaryValue") if key in value
+        }
+        for name, value in attributes.items()
+    }
 
 
 def encode_copy(found: dict[str, Any], deliveries: int) -> dict[str, Any]:
     """Encode a copy of a received message, with its delivery count, as a SendMessageBatch entry."""
-    attributes = {
-        name: {
-            key: value[key] for key in ("DataType", "StringValue", "BinaryValue") if key in value
-        }
-        for name, value in found.get("MessageAttributes", {}).items()
-    }
-    first_id = attributes.get(COPY_ATTRIBUTE, {}).get("StringValue", "").partition(" ")[2]
+    attributes = _sendable(found.get("MessageAttributes", {}))
+    first_id = _string_value(attributes, COPY_ATTRIBUTE).partition(" ")[2]
     text = f"{deliveries} {first_id or found['MessageId']}"
     attributes[COPY_ATTRIBUTE] = {"DataType": "String", "StringValue": text}
     entry = {"MessageBody": found["Body"], "MessageAttributes": attributes, "DelaySeconds": 0}
@@ -242,6 +272,8 @@ class Receipt(NamedTuple):
     """The monotonic time after which the lease can no longer be renewed."""
     source: Any = None
     """The message as ReceiveMessage returned it."""
+    delivery_info: Mapping[str, Any] | None = None
+    """Additional entries for the consumer's `Message.delivery_info`."""
 
     @classmethod
     def create(cls, handle: str, received: float, source: Any = None) -> Receipt:
@@ -297,9 +329,11 @@ class KombuFormat(NamedTuple):
         stem = name.removesuffix(FIFO)
         return (prefix + stem).translate(KOMBU_NAME_TRANSLATION) + name[len(stem) :]
 
-    def encode_entry(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
+    def encode_entry(
+        self, outgoing: Outgoing, now: int, user_attributes: Mapping[str, Any] | None = None
+    ) -> dict[str, Any]:
         """Encode a message as a SendMessageBatch entry in Kombu's format, without the `Id`."""
         due, timing = _timing(outgoing, now, KOMBU_MESSAGE_GROUP)
         text = encode_envelope(outgoing.message, outgoing.expires, due)
         body = base64.b64encode(text.encode()).decode() if self.as_base64 else text
-        return {"MessageBody": body, "MessageAttributes": {}, **timing}
+        return {"MessageBody": body, "MessageAttributes": dict(user_attributes or ()), **timing}

@@ -15,10 +15,6 @@ from .polls import Polls
 from .requests import Forbidden
 
 LONG_POLL_SECONDS = 20
-SYSTEM_ATTRIBUTES = [
-    "ApproximateReceiveCount", "ApproximateFirstReceiveTimestamp", "MessageGroupId",
-    "AWSTraceHeader",
-]  # fmt: skip
 POLL_VISIBILITY_TIMEOUT = 5
 """Seconds for which a long poll hides its messages, until their lease starts."""
 MIN_LONG_POLL_WAIT = 0.5
@@ -123,7 +119,7 @@ class Receiver:
             "MaxNumberOfMessages": min(limit, MAX_BATCH_SIZE),
             "WaitTimeSeconds": seconds,
             "VisibilityTimeout": visibility,
-            "MessageSystemAttributeNames": SYSTEM_ATTRIBUTES,
+            "MessageSystemAttributeNames": ["All"],
             "MessageAttributeNames": ["All"],
         }
         answer = self._receive_message(queue, arguments)

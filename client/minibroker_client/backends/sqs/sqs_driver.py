@@ -42,6 +42,7 @@ from ..core.shared import (
 )
 from ..core.topology import LocalTopology
 from ..core.transport import RemoteTransport
+from .arguments import SendArguments, pop_arguments
 from .batches import MAX_BATCH_BYTES, entry_size, split_into_batches
 from .expiry import delivery_counts, has_delivery_limit, sweep
 from .messages import (
@@ -53,7 +54,6 @@ from .messages import (
     encode_copy,
     encode_entry,
     fifo_id,
-    pop_deduplication_id,
     queue_name,
 )
 from .receiver import LONG_POLL_SECONDS, Receiver
@@ -286,12 +286,13 @@ class SQSDriver(LeasesByLevels):
         for queue, indexes in group_by(range(len(batch)), lambda place: batch[place].queue).items():
             entries = []
             for index in indexes:
-                entry = {"Id": str(index), **self._encode_entry(batch[index], now)}
-                if reason := self._check_delay(queue, batch[index].delay // 1000):
+                outgoing, given = pop_arguments(batch[index])
+                entry = {"Id": str(index), **self._encode_entry(outgoing, given, now)}
+                if reason := self._check_delay(queue, outgoing.delay // 1000):
                     refused.append(Refused(index, reason))
                 elif entry_size(entry) > MAX_BATCH_BYTES:
                     reason = (
-                        "the message with its attributes exceeds the SQS limit of "
+                        "the encoded message with its attributes exceeds the SQS limit of "
                         f"{MAX_BATCH_BYTES} bytes"
                     )
                     refused.append(Refused(index, reason))
@@ -301,14 +302,16 @@ class SQSDriver(LeasesByLevels):
                 refused += self._send(queue, chunk)
         return Put(refused=refused)
 
-    def _encode_entry(self, outgoing: Outgoing, now: int) -> dict[str, Any]:
-        outgoing, given_id = pop_deduplication_id(outgoing)
-        entry = (encode_entry if self.kombu is None else self.kombu.encode_entry)(outgoing, now)
+    def _encode_entry(self, outgoing: Outgoing, given: SendArguments, now: int) -> dict[str, Any]:
+        encode = encode_entry if self.kombu is None else self.kombu.encode_entry
+        entry = encode(outgoing, now, given.attributes)
         if outgoing.queue.endswith(FIFO):  # SQS drops a repeated ID within five minutes
-            name = given_id or (
+            name = given.deduplication_id or (
                 deduplication_id(outgoing.message) if self.deduplicates else secrets.token_hex(16)
             )
             entry["MessageDeduplicationId"] = fifo_id(name)
+        elif given.has_delay:
+            entry.setdefault("DelaySeconds", 0)
         return entry
 
     def _check_delay(self, queue: str, seconds: int) -> str | None:
@@ -361,10 +364,17 @@ class SQSDriver(LeasesByLevels):
         """Lease as `lease` does. Each limit is shared by a list of levels, highest first."""
         if wait > 0:
             _ = self._polling  # not in a poll's thread: creating boto3 clients is not thread-safe
-        return [
+        leases = [
             delivery_counts.correct(each, self._arguments.get(each.queue, {}))
             for each in self._receiver.lease(wanted, wait)
         ]
+        return leases if self.kombu is None else [self._with_delivery_info(each) for each in leases]
+
+    def _with_delivery_info(self, lease: Leased) -> Leased:
+        """Add the entries from which Kombu programs read a message's SQS attributes."""
+        url = self.urls.get(lease.queue) or self.predefined_urls.get(lease.queue)
+        info = {"sqs_message": lease.token.source, "sqs_queue": url}
+        return lease._replace(token=lease.token._replace(delivery_info=info))
 
     def interrupt(self) -> None:
         """Make a waiting `lease` call return, and put back what the long polls receive."""

@@ -27,6 +27,11 @@ def address(third_party_server: None) -> Address:
 
 
 @pytest.fixture
+def url(address: Address) -> str:
+    return f"sqs://key:secret@{address.hostname}:{address.port}/"
+
+
+@pytest.fixture
 def open_driver(address: Address) -> Iterator[OpenDriver]:
     with driver_factory(address, SQSDriver) as open_driver:
         yield open_driver

@@ -13,11 +13,6 @@ IDS = {"MessageGroupId": "tenant-7", "MessageDeduplicationId": "order-1"}
 
 
 @pytest.fixture
-def url(address):
-    return f"sqs://key:secret@{address.hostname}:{address.port}/"
-
-
-@pytest.fixture
 def sent(monkeypatch):
     """Record the group and deduplication ID of each message that is sent to SQS."""
     found, call = [], BaseClient._make_api_call

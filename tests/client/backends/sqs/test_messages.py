@@ -183,4 +183,8 @@ def test_a_binary_attribute_with_a_reserved_name_is_a_header(shared: str, name: 
         name: {"DataType": "Binary", "BinaryValue": b"\xff"},
     }
     found = {"ReceiptHandle": "h", "Body": "x", "MessageAttributes": attributes}
-    assert decode_message("q", found).message.headers[name] == b"\xff"
+    headers = decode_message("q", found).message.headers
+    if "colour" in shared:
+        assert headers == {"properties": shared, name: b"\xff"}
+    else:
+        assert headers == {"x-message-attributes": {name: attributes[name]}}

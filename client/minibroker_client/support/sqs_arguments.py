@@ -1,0 +1,80 @@
+"""The headers that carry the `DelaySeconds` and `message_attributes` arguments of `publish`.
+
+As headers, they pass through routing, publish buffers and bridges. The delay header is removed when
+the delay is applied, so that a retry or a dead letter is not delayed again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+from minibroker.common.advice import warn_user
+
+from .message_groups import with_group_headers
+
+SQS_ARGUMENTS = (
+    "MessageGroupId", "MessageDeduplicationId", "DelaySeconds", "delay_seconds",
+    "message_attributes",
+)  # fmt: skip
+DELAY_HEADER = "x-minibroker-delay-seconds"
+ATTRIBUTES_HEADER = "x-message-attributes"
+
+
+def with_sqs_headers(
+    headers: Mapping[str, Any] | None, arguments: Mapping[str, Any], scheme: str | None
+) -> dict[str, Any]:
+    """Return a copy of `headers` with a header for each SQS argument among `arguments`.
+
+    `scheme` is the connection's URL scheme, if it is known.
+    """
+    get = arguments.get
+    result = with_group_headers(headers, get("MessageGroupId"), get("MessageDeduplicationId"))
+    delay = get("DelaySeconds") if get("delay_seconds") is None else get("delay_seconds")
+    if delay is not None and (seconds := _whole_seconds(delay)) is not None:
+        result[DELAY_HEADER] = seconds
+        if seconds and scheme:
+            warn_if_not_delayed(scheme)
+    if attributes := get("message_attributes"):
+        result[ATTRIBUTES_HEADER] = checked_attributes(attributes)
+    return result
+
+
+def _whole_seconds(delay: Any) -> int | None:
+    with suppress(TypeError, ValueError, OverflowError):
+        if int(delay) >= 0:
+            return int(delay)
+    # Not an error, because Kombu publishes such a message too.
+    warn_user(f"DelaySeconds is ignored: it must be a non-negative number, not {delay!r}")
+    return None
+
+
+def warn_if_not_delayed(scheme: str) -> None:
+    """Warn unless the transport for a URL scheme applies `DelaySeconds`."""
+    if scheme != "sqs":
+        warn_user(
+            f"DelaySeconds is ignored on {scheme}://: publish to an 'x-delayed-message' exchange "
+            "with an 'x-delay' header instead"
+        )
+
+
+def checked_attributes(attributes: object) -> dict[str, dict[str, Any]]:
+    """Copy message attributes in boto3's format. Raises `ValueError` for any other format."""
+    if not isinstance(attributes, Mapping):
+        raise ValueError(f"message_attributes must be a dict, not {type(attributes).__name__}")
+    return {str(name): _checked_attribute(name, value) for name, value in attributes.items()}
+
+
+def _checked_attribute(name: object, value: object) -> dict[str, Any]:
+    match value:
+        case {"DataType": str(kind), "StringValue": str(text)}:
+            return {"DataType": kind, "StringValue": text}
+        case {"DataType": str(kind), "BinaryValue": str(text)}:
+            return {"DataType": kind, "BinaryValue": text.encode()}
+        case {"DataType": str(kind), "BinaryValue": bytes() | bytearray() as data}:
+            return {"DataType": kind, "BinaryValue": bytes(data)}
+    raise ValueError(
+        f"message attribute {name!r} must be a dict with 'DataType' and either 'StringValue' (str) "
+        f"or 'BinaryValue' (bytes), not {value!r}"
+    )
