@@ -136,6 +136,9 @@ OPTIONS = (
            "`False`: never create or delete queues in the service", kind="flag"),
     Option("envelope", "redis sqs mongodb azureservicebus",
            "`\"kombu\"`: read and write Kombu's message format"),
+    Option("wait_for_replicas", "redis",
+           "the number of replicas that must have a message or declaration before it is confirmed",
+           kind="number"),
     Option("master_name", "sentinel", "the master to request, if Sentinel monitors several"),
     Option("sentinel_kwargs", "sentinel",
            "connection settings for Sentinel: a dict with `password`, `ssl` and other redis-py "

@@ -262,8 +262,14 @@ def min_other_sentinels(site):
 
 
 def sentinel_kwargs(site):
-    pool = _driver(site.connect({"client_name": "till"})).client.connection_pool
-    assert pool.sentinel_manager.sentinels[0].client_getname() in {"till", b"till"}
+    with pytest.raises(ERRORS, match="invalid username-password"):
+        site.connect({"username": "nobody", "password": "wrong"})
+
+
+def wait_for_replicas(site):
+    site.monkeypatch.setattr("minibroker_client.backends.redis.master.REPLICA_TIMEOUT_MS", 1)
+    with pytest.raises(ERRORS, match="wait_for_replicas=3"):
+        _publish(site.connect(3))
 
 
 def region(site):

@@ -10,7 +10,8 @@ replies, so any number of them can be on their way safely. Each appends its outc
 the client fetches every `REPORT_INTERVAL`, and before any other command. If an outcome is missing,
 because a silent ack has failed, the acks are repeated with a reply.
 
-A closed connection is detected before each ack is written.
+A closed socket is replaced before each ack is written. The outcomes do not depend on the socket, so
+they can still be fetched after Redis's idle `timeout` or a failover.
 """
 
 from __future__ import annotations
@@ -24,6 +25,9 @@ from functools import partial
 from typing import Any
 
 from ..core.driver import Leased
+from .commands import pack
+from .errors import moved_to
+from .pool import SocketPool
 from .scripts import SILENT_ACK, pack_tokens
 
 REPORT_INTERVAL = 0.01
@@ -45,14 +49,14 @@ class AckTarget:
 
 
 class AckConnection:
-    """A dedicated connection for one client's pipelined acks. Thread-safe.
+    """One client's pipelined acks, and the socket that is reserved for them. Thread-safe.
 
     All methods raise redis-py's exceptions.
     """
 
-    def __init__(self, client: Any, exceptions: Any) -> None:
-        """Store the client. `exceptions` is redis-py's module of that name."""
-        self._client = client
+    def __init__(self, pool: SocketPool, exceptions: Any) -> None:
+        """Store the pool. `exceptions` is redis-py's module of that name."""
+        self._pool = pool
         self._exceptions = exceptions
         self._connection: Any = None
         self._lock = threading.RLock()
@@ -65,6 +69,7 @@ class AckConnection:
         """The acks that were sent, and whose outcome has not been read yet."""
         self._target = AckTarget(None, ())
         self._reply_is_due = False
+        self._requested_at = 0.0
         self._silent_until = 0.0
         self._may_be_readable: Callable[[], object] = partial(bool, True)
 
@@ -76,10 +81,12 @@ class AckConnection:
             try:
                 self._busy = True
                 is_recent = time.monotonic() < self._silent_until
-                if self._reply_is_due or target is not self._target:
-                    self._prepare(target)
-                if self._may_be_readable():
-                    self._raise_if_closed()
+                if self._reply_is_due or target is not self._target or self._connection is None:
+                    self._read_outcomes()
+                    self._target = target
+                    is_recent = is_recent and self._pool.is_current(self._connection)
+                if not is_recent or self._may_be_readable():
+                    self._check_connection()
                 if self.pending or (is_recent and self._allows_silence()):
                     self._write_silently(lease)
                     if not is_recent:
@@ -106,27 +113,25 @@ class AckConnection:
         lost, self._lost = self._lost, []
         return lost
 
-    def _prepare(self, target: AckTarget) -> None:
-        self._read_outcomes()
-        if self._connection is None:
-            self._connection = _get_connection(self._client.connection_pool)
-        self._target = target
-
-    def _raise_if_closed(self) -> None:
-        while self._connection.can_read(0):
-            self._connection.read_response()
+    def _check_connection(self) -> None:
+        previous, self._connection = self._connection, None
+        if previous is None:
+            self._connection = self._pool.get_connection()
+        else:
+            self._connection = self._pool.checked(previous, self._requested_at)
+        self._may_be_readable = _readability_check(self._connection)
 
     def _request(self, *command: Any) -> None:
         """Send a command whose reply has the outcomes of the pending acks."""
-        self._connection.send_command(*command)
+        self._connection.send_packed_command(pack([command]), False)
         self._reply_is_due = True
-        self._may_be_readable = _readability_check(self._connection)
-        self._silent_until = time.monotonic() + REPORT_INTERVAL
+        self._requested_at = time.monotonic()
+        self._silent_until = self._requested_at + REPORT_INTERVAL
 
     def _write_with_reply(self, lease: Leased) -> None:
         script, keys = self._target.script, self._target.keys
         if script.sha not in self._loaded_scripts:
-            self._client.script_load(script.script)
+            self._execute("SCRIPT", "LOAD", script.script)
             self._loaded_scripts.add(script.sha)
         self._request("EVALSHA", script.sha, len(keys), *keys, pack_tokens([lease]))
         self.pending.append(lease)
@@ -148,8 +153,9 @@ class AckConnection:
                 self._execute("CLIENT", "REPLY", "ON")
                 self._execute(*command, "0-0 0 nobody")
                 self._execute("GETDEL", target.outcomes)
-            except self._exceptions.ResponseError:  # an ACL or a proxy rejects one of them
-                target.outcomes = None
+            except self._exceptions.ResponseError as error:
+                if not moved_to(error):  # an ACL or a proxy rejects one of the commands
+                    target.outcomes = None
             else:
                 packed = b"".join(self._connection.pack_command(*command, ""))
                 target.silent_command = _SKIP_REPLY + packed.removesuffix(b"$0\r\n\r\n")
@@ -163,22 +169,38 @@ class AckConnection:
         # After an error the outcomes are unknown, and the messages may be redelivered.
         leases, self.pending = self.pending, []
         try:
-            if not leases:
-                return
-            if not self._reply_is_due:
-                self._request("GETDEL", self._target.outcomes)
-            reply = self._connection.read_response()
-        except self._exceptions.NoScriptError:  # the server's script cache was flushed
-            self._loaded_scripts.clear()
-            reply = None
+            if leases:
+                self._lost += self._find_lost(leases, self._read_reply())
+        except self._exceptions.ResponseError as error:
+            if moved_to(error):  # the call is repeated on the new master
+                self._pool.discard(self._connection)
+                self.pending, self._connection = leases, None
+            raise
         finally:
             self._reply_is_due = False
-        if isinstance(reply, bytes) and len(reply) == len(leases):
-            self._lost += [each for each, got in zip(leases, reply, strict=True) if got != _ACKED]
-            return
-        if not isinstance(reply, list):
-            reply = self._target.script(keys=self._target.keys, args=[pack_tokens(leases)])
-        self._lost += [leases[index] for index in reply]
+
+    def _read_reply(self) -> Any:
+        if not self._reply_is_due:
+            self._check_connection()
+            if not self._target.silent_command:
+                return None
+            self._request("GETDEL", self._target.outcomes)
+        try:
+            return self._connection.read_response()
+        except self._exceptions.NoScriptError:  # the server's script cache was flushed
+            self._loaded_scripts.clear()
+            return None
+
+    def _find_lost(self, leases: list[Leased], reply: Any) -> list[Leased]:
+        """Return the lost leases in a reply. Repeat the acks if it does not cover all of them."""
+        if isinstance(reply, list):
+            return [leases[index] for index in reply]
+        outcomes = reply or b""
+        lost = [each for each, got in zip(leases, outcomes, strict=False) if got != _ACKED]
+        if len(outcomes) != len(leases):
+            indexes = self._target.script(keys=self._target.keys, args=[pack_tokens(leases)])
+            lost += [leases[index] for index in indexes if index >= len(outcomes)]
+        return lost
 
 
 def _readability_check(connection: Any) -> Callable[[], object]:
@@ -189,11 +211,3 @@ def _readability_check(connection: Any) -> Callable[[], object]:
     poller = select.poll()
     poller.register(sock, select.POLLIN)
     return partial(poller.poll, 0)
-
-
-def _get_connection(pool: Any) -> Any:
-    """Get a pooled connection. redis-py requires a command name before 5.3, and warns since."""
-    try:
-        return pool.get_connection()
-    except TypeError:
-        return pool.get_connection("EVALSHA")

@@ -1,51 +1,68 @@
-"""Creation of redis-py clients for a host and port, a Unix socket, or Sentinel.
-
-In a cluster, all keys with the same prefix are in one slot, because the scripts use several keys at
-once. They are therefore on one server, and the driver connects to that server directly. Source:
-redis.io, "Redis cluster specification".
-"""
+"""Creation of redis-py clients for one server, and checks of that server's state."""
 
 from __future__ import annotations
 
-import re
-from dataclasses import replace
+import logging
+from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any
 
 from ...transport.base import Address
 from ...transport.dialling import tls_files
 from ..core.driver import DriverError
-from .errors import is_denied, is_full, moved_to, rejects_all_writes
+from .commands import map_items
+from .errors import is_denied, is_full, rejects_all_writes
 
+logger = logging.getLogger("minibroker_client.remote.redis.clients")
 PORT = 6379
-SENTINEL_PORT = 26379
 SOCKET_TIMEOUT = 10
+
+
+@dataclass(slots=True)
+class CurrentPassword:
+    """A credential provider for redis-py that calls the connection's password function."""
+
+    user: str | None
+    function: Callable[[], str]
+    password: str = field(repr=False)
+
+    def get_credentials(self) -> tuple[str, ...]:
+        """Return the arguments of AUTH for a new socket."""
+        try:
+            self.password = self.function()
+        except Exception:  # application code, possibly running in the thread that renews leases
+            logger.warning("the password function failed: using its last result", exc_info=True)
+        return (self.user, self.password) if self.user else (self.password,)
 
 
 def create_client(redis: Any, address: Address, reply_timeout: float | None = None) -> Any:
     """Create a client for `address` that is not connected yet. `redis` is the redis-py module.
 
-    With `sentinel://`, the client asks Sentinel for the current master each time it connects. The
-    options are `master_name` (optional if Sentinel monitors only one master), `sentinel_kwargs` and
-    `min_other_sentinels`. `reply_timeout` replaces `SOCKET_TIMEOUT`.
-
-    Raises:
-        DriverError: Sentinel could not be reached to look up the master's name.
+    `reply_timeout` replaces `SOCKET_TIMEOUT`.
     """
     host = address.hostname or "localhost"
     settings = {
         "db": database_number(address.virtual_host),
-        "username": address.userid,
-        "password": address.password,
         "socket_timeout": reply_timeout or SOCKET_TIMEOUT,
-        # Retries are controlled by the MiniBroker client's options. A put must not run twice.
-        "retry": redis.retry.Retry(redis.backoff.NoBackoff(), 0),
+        "retry": no_retries(redis),
+        **_credentials(address),
     }
     if host.startswith("/"):
         return redis.Redis(unix_socket_path=host, **settings)
     settings |= {"socket_connect_timeout": address.connect_timeout, **_ssl(address)}
-    if address.transport == "sentinel":
-        return _sentinel_client(redis, address, settings)
     return redis.Redis(host=host, port=address.port or PORT, **settings)
+
+
+def no_retries(redis: Any) -> Any:
+    """Return the policy that disables redis-py's retries, which could store a message twice."""
+    return redis.retry.Retry(redis.backoff.NoBackoff(), 0)
+
+
+def _credentials(address: Address) -> dict[str, Any]:
+    if address.password_function is None or not address.password:
+        return {"username": address.userid, "password": address.password}
+    provider = CurrentPassword(address.userid, address.password_function, address.password)
+    return {"credential_provider": provider}
 
 
 def server_properties(redis: Any, client: Any) -> dict[str, Any]:
@@ -54,8 +71,7 @@ def server_properties(redis: Any, client: Any) -> dict[str, Any]:
         reply = client.execute_command("HELLO")
     except redis.ResponseError:  # some Redis-compatible servers lack HELLO
         return {}
-    pairs = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=False)
-    return {_decoded(name): _decoded(value) for name, value in pairs}
+    return {_decoded(name): _decoded(value) for name, value in map_items(reply)}
 
 
 def _decoded(value: Any) -> Any:
@@ -80,53 +96,6 @@ def check_writable(redis: Any, client: Any, topology_key: str, role: str | None)
         return
     if role == "replica":
         raise DriverError("Redis: the server is a replica")
-
-
-def with_hash_tag(prefix: str) -> str:
-    """Return `prefix` unchanged if it has a hash tag, otherwise wrapped in braces."""
-    if re.match(r"[^{]*\{[^}]+\}", prefix):
-        return prefix
-    return f"{{{prefix or 'minibroker'}}}"
-
-
-def slot_owner(redis: Any, client: Any, key: str, address: Address) -> Address:
-    """Return the address of the cluster node that owns `key`. `client` can be on any node."""
-    try:
-        client.get(key)
-    except redis.exceptions.ResponseError as error:
-        if (moved := moved_to(error)) is None:
-            raise
-        host, port = moved
-        return replace(address, hostname=host or address.hostname, port=port)
-    return address
-
-
-def _sentinel_client(redis: Any, address: Address, settings: dict[str, Any]) -> Any:
-    options = address.options
-    sentinel_kwargs = {
-        "socket_timeout": settings["socket_timeout"],
-        "socket_connect_timeout": address.connect_timeout,
-        **(options.get("sentinel_kwargs") or {}),
-    }
-    sentinel = redis.sentinel.Sentinel(
-        [(address.hostname or "localhost", address.port or SENTINEL_PORT)],
-        int(options.get("min_other_sentinels") or 0),
-        sentinel_kwargs,
-        **settings,
-    )
-    name = options.get("master_name")
-    if name is None:
-        try:
-            names = sorted(sentinel.sentinels[0].sentinel_masters())
-        except (redis.RedisError, OSError) as error:
-            raise DriverError(f"Redis Sentinel: {error}") from error
-        if len(names) != 1:
-            raise ValueError(
-                f"this Sentinel monitors {', '.join(names) or 'no master'}: select a master with "
-                "transport_options={'master_name': ...}"
-            )
-        (name,) = names
-    return sentinel.master_for(name)
 
 
 def database_number(virtual_host: str) -> int:

@@ -6,7 +6,7 @@ import logging
 import secrets
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from typing import Any
@@ -23,7 +23,6 @@ from ..core.driver import (
     Outgoing,
     Put,
     QueueInfo,
-    Refused,
     TopologyStore,
 )
 from ..core.kombu import KombuBinding, KombuTopology
@@ -31,28 +30,16 @@ from ..core.shared import group_by_queue, import_optional, in_batches, lease_opt
 from ..core.topology import entity_key
 from ..core.transport import RemoteTransport
 from .acks import AckConnection, AckTarget
-from .clients import (
-    PORT,
-    check_writable,
-    create_client,
-    server_properties,
-    slot_owner,
-    with_hash_tag,
-)
-from .errors import (
-    OUT_OF_MEMORY_REASON,
-    error_code,
-    is_denied,
-    is_full,
-    is_missing_group,
-    is_unusable_key,
-    rejects_all_writes,
-)
+from .clients import PORT
+from .cluster import check_kombu_prefix
+from .errors import error_code, is_denied, is_full, is_missing_group
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import Layout, StreamLayout, choose_layout
+from .master import Master
+from .puts import MessageWriter
 from .registry import RedisRegistry
 from .scripts import WAKE, pack_tokens
-from .topology_hash import Command, TopologyHash
+from .topology_hash import TopologyHash
 
 logger = logging.getLogger("minibroker_client.remote.redis.redis_driver")
 FEATURES = Features(
@@ -80,8 +67,8 @@ class RedisDriver:
     def __init__(self, address: Address) -> None:
         """Connect to the database whose number is the address's virtual host.
 
-        The transport options are `lease`, `prefix` and `envelope`. With `envelope`, Kombu's
-        `global_keyprefix`, `priority_steps` and `sep` also apply.
+        The transport options are `lease`, `prefix`, `wait_for_replicas` and `envelope`. With
+        `envelope`, Kombu's `global_keyprefix`, `priority_steps` and `sep` also apply.
         """
         self.redis = import_optional("redis", "redis")
         self.lease_seconds = lease_option(address)
@@ -100,41 +87,19 @@ class RedisDriver:
         """The queues whose keys this client has written after another client deleted the queue."""
         self._put_version = b""
         self._round_robin = 0
-        self._write_errors = address.write_errors
-        self.client = self._connect(address)
+        self._master = master = Master(self.redis, address, self.prefix)
+        if master.is_cluster and self.names is not None:
+            check_kombu_prefix(self.names.prefix)
+        self.prefix, self.client, self._call = master.prefix, master.client, master.call
         self._script: Callable[[str], Any] = cache(self.client.register_script)
-        self._acks = AckConnection(self.client, self.redis.exceptions)
+        self._writer = MessageWriter(master, self.layouts, self._script)
+        self._acks = AckConnection(master.pool, self.redis.exceptions)
         self._ack_targets: WeakKeyDictionary[Layout, AckTarget] = WeakKeyDictionary()
-        self._hash = TopologyHash(self._call, self.client, self.prefix, self.redis.ResponseError)
+        self._hash = TopologyHash(master)
         self.registry = RedisRegistry(self._call, self._script, self.prefix)
         self.topology: TopologyStore = self._hash
         if self.names is not None:
             self.topology = KombuTopology(self._hash, self._change_binding)
-
-    def _connect(self, address: Address) -> Any:
-        # A frozen server still accepts connections, so `connect_timeout` also covers a reply.
-        with closing(create_client(self.redis, address, address.connect_timeout)) as probe:
-            server = self._call(server_properties, self.redis, probe)
-            if server.get("mode") == "cluster":
-                address = self._cluster_node(probe, address)
-            elif address.has_alternates or address.write_errors:
-                key = f"{self.prefix}:facts"
-                self._call(check_writable, self.redis, probe, key, server.get("role"))
-        return create_client(self.redis, address)
-
-    def _cluster_node(self, client: Any, address: Address) -> Address:
-        """Give the prefix a hash tag, and return the address of the node that owns its slot."""
-        if self.names is None:
-            self.prefix = with_hash_tag(self.prefix)
-        elif with_hash_tag(self.names.prefix) != self.names.prefix:
-            tagged = with_hash_tag(self.names.prefix.rstrip(":"))
-            raise ValueError(
-                "in a Redis Cluster, all of Kombu's keys must be in one slot: choose a "
-                f"global_keyprefix with a hash tag, such as '{tagged}:'"
-            )
-        key = f"{self.prefix}:version"
-        owner: Address = self._call(slot_owner, self.redis, client, key, address)
-        return owner
 
     def _change_binding(self, row: KombuBinding, exists: bool) -> None:
         """Add a binding to Kombu's tables, or remove it."""
@@ -142,31 +107,12 @@ class RedisDriver:
         change = self.client.sadd if exists else self.client.srem
         for key in self.names.binding_keys(row.exchange):
             self._call_after_acks(change, key, self.names.separator.join(row[1:]))
+        self._master.wait_for_replicas()
 
     def _call_after_acks(self, function: Any, *arguments: Any, **kwargs: Any) -> Any:
         if self._acks.pending:  # the outstanding ack must complete first
             self._call(self._acks.finish)
         return self._call(function, *arguments, **kwargs)
-
-    def _call(self, function: Any, *arguments: Any, **kwargs: Any) -> Any:
-        try:
-            return function(*arguments, **kwargs)
-        except (self.redis.RedisError, OSError) as error:
-            raise self._failure(error) from error
-
-    def _failure(self, error: Exception) -> DriverError:
-        # Reads also fail with LOADING and MASTERDOWN, and a reader may reconnect to a replica.
-        if rejects_all_writes(error) and error_code(error) not in {"LOADING", "MASTERDOWN"}:
-            self._write_errors.add(error_code(error))
-        return DriverError(f"Redis: {error}")
-
-    def _refusal(self, index: int, error: Exception) -> Refused:
-        """Describe why a message was rejected. Raises `DriverError` if the server has failed."""
-        if is_full(error):
-            return Refused(index, OUT_OF_MEMORY_REASON, full=True)
-        if is_unusable_key(error):
-            return Refused(index, f"Redis rejected the message: {error}")
-        raise self._failure(error) from error
 
     def _run_script(self, layout: Layout, step: str, *arguments: Any) -> Any:
         script = self._script(layout.scripts[step])
@@ -248,7 +194,9 @@ class RedisDriver:
     def put(self, batch: Sequence[Outgoing]) -> Put:
         """Store all messages in one transaction, which also checks the topology."""
         known = self._hash.checkpoint
-        answers, probed = self._store(batch, self._hash.probe(known), "NOMKSTREAM")
+        store = self._writer.store
+        replies = self._call_after_acks(store, batch, self._hash.probe(known), "NOMKSTREAM")
+        answers, probed = replies[: len(batch)], replies[len(batch) :]
         version = known.counter
         if probed and not known.matches(*probed):
             version = self._hash.catch_up()
@@ -260,40 +208,10 @@ class RedisDriver:
             again = [batch[index] for index in unstored]
             for queue in {each.queue for each in again}:
                 self._on_missing_stream(queue)
-            for index, answer in zip(unstored, self._store(again, [])[0], strict=True):
+            for index, answer in zip(unstored, self._call(store, again, []), strict=True):
                 answers[index] = answer
         failed = [each for each in enumerate(answers) if isinstance(each[1], Exception)]
-        return Put(version, [self._refusal(index, error) for index, error in failed])
-
-    def _store(
-        self, batch: Sequence[Outgoing], probe: list[Command], *xadd_options: str
-    ) -> tuple[list[Any], list[Any]]:
-        """Store messages, then run `probe`. Return the replies or errors of both."""
-
-        def execute(transaction: bool) -> Any:
-            pipeline = self.client.pipeline(transaction=transaction)
-            for outgoing in batch:
-                layout = self.layouts[outgoing.queue]
-                step, arguments = layout.put(outgoing)
-                if step is not None:
-                    self._script(layout.scripts[step])(layout.keys, arguments, client=pipeline)
-                elif arguments[0] == "XADD":
-                    pipeline.execute_command(*arguments[:2], *xadd_options, *arguments[2:])
-                else:
-                    pipeline.execute_command(*arguments)
-            for command in probe:
-                pipeline.execute_command(*command)
-            return self._call_after_acks(pipeline.execute, raise_on_error=False)
-
-        try:
-            replies = execute(len(batch) > 1)
-        except DriverError as error:  # the transaction was aborted, so no message was stored
-            if is_full(error):
-                return [error] * len(batch), []
-            if not is_unusable_key(error):
-                raise
-            replies = execute(False)  # one forbidden queue must not block the others
-        return replies[: len(batch)], replies[len(batch) :]
+        return Put(version, [self._writer.refusal(index, error) for index, error in failed])
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Lease ready messages, or block in the server until some may be ready.
@@ -320,7 +238,11 @@ class RedisDriver:
             if until_due >= 0:
                 sleep = min(sleep, until_due + 1)
         if not leased and last_ids and sleep > 0:
-            self._wait_for_messages(last_ids, sleep)
+            try:
+                self._wait_for_messages(last_ids, sleep)
+            except DriverError as error:
+                if error_code(error) != "UNBLOCKED":  # demoted: the next call finds the new master
+                    raise
         return leased
 
     def lease_expired(self, queue: str, limit: int, now: int) -> Expired:
@@ -442,7 +364,7 @@ class RedisDriver:
             self._call(self._acks.finish)
             for layout in self._consumed_layouts():
                 self._delete_idle_consumers(layout, self.consumer, 0)
-        self.client.close()
+        self._master.close()
 
 
 transport = RemoteTransport(RedisDriver, FEATURES, PORT)

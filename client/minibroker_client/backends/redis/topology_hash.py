@@ -4,7 +4,7 @@ Each stream entry has the counter value and the changed keys. If the stream has 
 client's last read, that client reloads only the changed keys. Clients whose ACL forbids the stream
 increment the counter without adding an entry.
 
-Redis can lose changes without a client noticing a disconnect, because redis-py reconnects silently:
+Redis can lose changes without a client noticing a disconnect, because sockets are reopened quietly:
 it is flushed, restarts from an older snapshot, or fails over to a lagging replica. Other clients
 may then advance the counter to its old value or beyond. Each client therefore keeps a `Checkpoint`
 and compares it with the server on every publish, lease and refresh. Changes were lost if:
@@ -19,15 +19,19 @@ Reading uses no script, so a user who only publishes needs no permission to run 
 
 from __future__ import annotations
 
+import re
 import secrets
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgpack
 
 from ..core.driver import DriverError
+from .commands import Command, map_items
+from .errors import moved_to
+from .master import Master
 from .scripts import IS_CURRENT
 
 MAX_CHANGES = 100
@@ -75,7 +79,6 @@ return reply
 _DELETE_UNLESS = """
 if redis.call('HEXISTS', KEYS[1], ARGV[1]) == 0 then redis.call('DEL', unpack(KEYS, 2)) end
 """
-Command = tuple[Any, ...]
 
 
 class Checkpoint(NamedTuple):
@@ -108,16 +111,16 @@ class Change(NamedTuple):
 class TopologyHash:
     """The topology store for one prefix. Thread-safe.
 
-    All methods but `delete_unless_declared` raise `DriverError` once Redis has lost changes.
+    All methods but `delete_unless_declared` raise `DriverError` once Redis has lost changes. With
+    `wait_for_replicas`, reads also wait for any changes that they find: declaring an existing entry
+    writes nothing, and must not succeed before the replicas have that entry.
     """
 
-    def __init__(
-        self, call: Callable[..., Any], client: Any, prefix: str, response_error: type[Exception]
-    ) -> None:
-        """Create the store. `call` wraps client calls, and `response_error` is redis-py's."""
-        self._call = call
-        self._client = client
-        self._response_error = response_error
+    def __init__(self, master: Master) -> None:
+        self._master = master
+        self._call = master.call
+        self._client = client = master.client
+        prefix = master.prefix
         self._keys = self._hash, self._counter = f"{prefix}:facts", f"{prefix}:version"
         self._changes = f"{prefix}:changes"
         self._add = client.register_script(_COUNT + _ADD)
@@ -126,7 +129,7 @@ class TopologyHash:
         self._rejected_commands: set[str] = set()
         self._entries: dict[str, str] = {}
         """The entries as of `checkpoint`, or later."""
-        self.checkpoint = Checkpoint()
+        self.checkpoint = self._replicated = Checkpoint()
 
     def __contains__(self, key: str) -> bool:
         """Return whether an entry existed at the last read."""
@@ -150,11 +153,23 @@ class TopologyHash:
     def version(self) -> bytes:
         """Return the change counter, after loading any changes."""
         with self._lock:
-            known = self.checkpoint
-            size, *replies = self._read(("HLEN", self._hash), *self.probe(known))
-            if known.matches(*replies) and not self._has_shrunk_to(size):
-                return known.counter
-            return self.catch_up()
+            self._refresh()
+            self._wait_for_replicas()
+            return self.checkpoint.counter
+
+    def _refresh(self) -> None:
+        known = self.checkpoint
+        size, *replies = self._read(("HLEN", self._hash), *self.probe(known))
+        if not known.matches(*replies) or self._has_shrunk_to(size):
+            self.catch_up()
+
+    def _wait_for_replicas(self) -> None:
+        while self._master.required_replicas and self._replicated != self.checkpoint:
+            known, node = self.checkpoint, self._master.node
+            self._master.wait_for_replicas()
+            self._replicated = known
+            if self._master.node != node:  # a new master has replied, and may lack the changes
+                self._refresh()
 
     def next_version(self, version: Any) -> object:
         """Return the counter value after one more change."""
@@ -175,11 +190,7 @@ class TopologyHash:
                 ("GET", self._counter),
                 ("INFO", "replication"),
             )
-            changes = [
-                Change(entry, int(number), keys)
-                for entry, fields in stream or ()
-                for number, keys in fields.items()
-            ]
+            changes = [Change(entry, int(number), keys) for entry, (number, keys) in stream or ()]
             number = int(counter or 0)
             if _counter_was_reset(known, number) or (
                 stream is not None and _change_was_lost(known, changes)
@@ -211,7 +222,7 @@ class TopologyHash:
         found, counter = self._read(("HGETALL", self._hash), ("GET", self._counter))
         if self.checkpoint is not known:  # a signal handler has reloaded
             return
-        entries = {key.decode(): value.decode() for key, value in found.items()}
+        entries = {key.decode(): value.decode() for key, value in map_items(found)}
         if (counter or b"") == known.counter:
             is_intact = entries == self._entries
         else:
@@ -233,16 +244,20 @@ class TopologyHash:
     def _read(self, *commands: Command) -> list[Any]:
         """Run commands in one round trip. An optional command that is rejected returns `None`."""
         sent = [each for each in commands if each[0] not in self._rejected_commands]
-        pipeline = self._client.pipeline(transaction=False)
-        for command in sent:
-            pipeline.execute_command(*command)
-        answers = self._call(pipeline.execute, raise_on_error=False)
+        answers = self._call(self._execute, sent)
         replies = {command[0]: reply for command, reply in zip(sent, answers, strict=True)}
-        failed = {name for name, each in replies.items() if isinstance(each, self._response_error)}
+        failed = {name for name, each in replies.items() if isinstance(each, Exception)}
         if required := failed - OPTIONAL_COMMANDS:
             raise DriverError(f"Redis: {replies[min(required)]}")
         self._rejected_commands |= failed
         return [None if each[0] in failed else replies.get(each[0]) for each in commands]
+
+    def _execute(self, commands: list[Command]) -> list[Any]:
+        replies = self._master.pool.execute(commands)
+        for reply in replies:
+            if isinstance(reply, Exception) and moved_to(reply):
+                raise reply
+        return replies
 
     # -- Writing
 
@@ -274,6 +289,7 @@ class TopologyHash:
             self.checkpoint = Checkpoint(counter, known.change and change, known.server)
         else:
             self.catch_up()
+        self._wait_for_replicas()
 
     def delete_unless_declared(self, entry_key: str, keys: Sequence[str]) -> None:
         """Atomically delete Redis keys unless the topology entry `entry_key` exists.
@@ -287,7 +303,8 @@ class TopologyHash:
 
 
 def _replication_id(info: Any) -> object:
-    return info.get("master_replid") if isinstance(info, dict) else None
+    found = re.search(rb"master_replid:(\w+)", info) if isinstance(info, bytes) else None
+    return found and found[1]
 
 
 def _counter_was_reset(known: Checkpoint, number: int) -> bool:

@@ -46,15 +46,6 @@ def test_a_pipelined_ack_completes_before_the_next_command(pair: Pair) -> None:
     assert bodies(lease(driver)) == [b"3"]
 
 
-def test_pipelined_acks_work_with_redis_py_before_5_3() -> None:
-    sent = []
-    connection = SimpleNamespace(can_read=lambda _: False, send_command=lambda *a: sent.append(a))
-    pool = SimpleNamespace(get_connection=lambda command_name: connection)  # noqa: ARG005 -- it is required there
-    client = SimpleNamespace(connection_pool=pool, script_load=lambda _: None)
-    assert AckConnection(client, redis.exceptions).write(TARGET, LEASE)
-    assert [command[:4] for command in sent] == [("EVALSHA", "sha", 1, "k")]
-
-
 def test_a_late_ack_is_reported_by_the_next_ack_and_settles_nothing(pair: Pair) -> None:
     late, other = pair
     put(late, b"1", b"2")
@@ -88,19 +79,6 @@ def test_an_ack_after_a_flush_is_a_lost_lease_not_a_lost_connection(
     assert driver.write_ack(held) + driver.ack([]) == held
     put(driver, b"new")
     assert bodies(lease(driver)) == [b"new"]
-
-
-def test_a_lost_connection_is_noticed_before_an_ack_is_written(pair: Pair) -> None:
-    driver, other = pair
-    put(driver, b"1", b"2")
-    first, second = lease(driver)
-    driver.write_ack([first])
-    driver.size("q")
-    for client in other.client.client_list():
-        if int(client["id"]) != other.client.client_id():
-            other.client.client_kill_filter(_id=client["id"])
-    with pytest.raises(DriverError):
-        driver.write_ack([second])
 
 
 def test_exactly_the_lost_leases_of_many_acks_are_reported(pair: Pair) -> None:
@@ -158,23 +136,21 @@ def test_an_ack_that_the_server_rejects_raises_later(
 
 
 class ResetConnection:
-    """A stub client, pool and connection in one. The connection is reset before the first reply."""
+    """A stub pool and connection in one. The connection is reset before the ack's reply."""
 
-    def __init__(self) -> None:
-        self.connection_pool = self
+    has_ack = False
 
     def get_connection(self) -> ResetConnection:
         return self
 
-    def script_load(self, _: str) -> None: ...
-
-    def can_read(self, _: float) -> bool:
-        return False
-
     def send_command(self, *_: object) -> None: ...
 
-    def read_response(self) -> int:
-        raise ConnectionResetError
+    def send_packed_command(self, *_: object) -> None:
+        self.has_ack = True
+
+    def read_response(self) -> None:
+        if self.has_ack:
+            raise ConnectionResetError
 
 
 def test_an_outstanding_reply_on_a_lost_connection_is_awaited_only_once() -> None:

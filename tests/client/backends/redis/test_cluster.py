@@ -9,8 +9,7 @@ import pytest
 import redis
 
 from minibroker_client import Connection
-from minibroker_client.backends.redis.clients import slot_owner, with_hash_tag
-from minibroker_client.transport.base import Address
+from minibroker_client.backends.redis.cluster import slot_owner, with_hash_tag
 
 from ....support.ports import free_ports
 from ....support.servers.backends import RedisServer
@@ -105,5 +104,5 @@ def test_the_slot_owner_is_found_when_redis_py_raises_a_plain_moved_error() -> N
     def get(_: str) -> None:
         raise redis.exceptions.ResponseError("MOVED 15945 127.0.0.1:22104")
 
-    found = slot_owner(redis, SimpleNamespace(get=get), "key", Address("redis", "localhost", 1))
-    assert (found.hostname, found.port) == ("127.0.0.1", 22104)
+    found = slot_owner(redis, SimpleNamespace(get=get), "key", ("localhost", 1))
+    assert found == ("127.0.0.1", 22104)

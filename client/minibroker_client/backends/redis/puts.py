@@ -1,0 +1,76 @@
+"""Storing a batch of messages in one round trip."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from ..core.driver import Outgoing, Refused
+from .commands import Command
+from .errors import OUT_OF_MEMORY_REASON, is_full, is_unusable_key, moved_to
+from .layouts import Layout
+from .master import Master
+
+
+class MessageWriter:
+    """Stores the messages of one driver. Thread-safe."""
+
+    def __init__(
+        self, master: Master, layouts: Mapping[str, Layout], script: Callable[[str], Any]
+    ) -> None:
+        """Create the writer. `script` turns Lua source into a redis-py script."""
+        self._master = master
+        self._layouts = layouts
+        self._script = script
+
+    def store(
+        self, batch: Sequence[Outgoing], probe: Sequence[Command], *xadd_options: str
+    ) -> list[Any]:
+        """Store messages and run `probe`, inside `Master.call`. Return each reply or error."""
+        commands: list[Command] = []
+        loads: set[Command] = set()
+        for outgoing in batch:
+            layout = self._layouts[outgoing.queue]
+            step, command = layout.put(outgoing)
+            if step is not None:
+                script = self._script(layout.scripts[step])
+                loads.add(("SCRIPT", "LOAD", script.script))
+                command[:0] = "EVALSHA", script.sha, len(layout.keys), *layout.keys
+            elif command[0] == "XADD":
+                command[2:2] = xadd_options
+            commands.append(command)
+        if len(commands) == 1:
+            return self._store_one([*commands, *probe], loads)
+        return self._store_atomically([*commands, *probe], loads)
+
+    def _store_one(self, commands: list[Command], loads: set[Command]) -> list[Any]:
+        replies = self._master.write(commands)
+        if loads and isinstance(replies[0], self._master.redis.exceptions.NoScriptError):
+            replies = self._write(commands, loads)
+        if isinstance(replies[0], Exception) and moved_to(replies[0]):
+            raise replies[0]
+        return replies
+
+    def _store_atomically(self, commands: list[Command], loads: set[Command]) -> list[Any]:
+        *queued, result = self._write([("MULTI",), *commands, ("EXEC",)], loads)
+        if isinstance(result, list):
+            return result
+        if isinstance(queued[0], Exception):  # MULTI is forbidden, so each command ran at once
+            return queued[1:]
+        error = next((each for each in queued if isinstance(each, Exception)), result)
+        if is_full(error):
+            return [error] * len(commands)
+        if not is_unusable_key(error):
+            raise error
+        return self._write(commands, loads)  # one forbidden queue must not block the others
+
+    def _write(self, commands: list[Command], loads: set[Command]) -> list[Any]:
+        return self._master.write([*loads, *commands])[len(loads) :]
+
+    def refusal(self, index: int, error: Exception) -> Refused:
+        """Describe why a message was rejected. Raises `DriverError` if the server has failed."""
+        if is_full(error):
+            return Refused(index, OUT_OF_MEMORY_REASON, full=True)
+        if is_unusable_key(error):
+            return Refused(index, f"Redis rejected the message: {error}")
+        raise self._master.failure(error) from error
