@@ -29,6 +29,7 @@ from .protocol.deadlines import (
 )
 from .queue import Queue
 from .settings.spelling import suggest_keywords
+from .transport.base import SHARED_BUFFER
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -300,6 +301,9 @@ class SimpleQueue(SimpleBase):
     ) -> None:
         queue = name
         if not isinstance(queue, Queue):
+            is_buffer = isinstance(self, SimpleBuffer) and "exclusive" not in (queue_opts or {})
+            if is_buffer and maybe_channel(channel)._client.capabilities._is_backend:
+                queue_args = {**(queue_args or {}), SHARED_BUFFER: True}
             exchange = Exchange(queue, **{**self.exchange_opts, **(exchange_opts or {})})
             queue = Queue(
                 queue,
@@ -328,8 +332,9 @@ def _uses_default_exchange(queue: Queue) -> bool:
 class SimpleBuffer(SimpleQueue):
     """A transient, exclusive `SimpleQueue` whose messages need no ack.
 
-    The queue lasts at most as long as its connection. The arguments are the same as for
-    `SimpleQueue`, but `no_ack` defaults to true.
+    The queue lasts at most as long as its connection. On a backend such as Redis, several
+    connections can open it, and it lasts until the last of them closes. The arguments are the same
+    as for `SimpleQueue`, but `no_ack` defaults to true.
     """
 
     no_ack = True

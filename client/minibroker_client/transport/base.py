@@ -47,6 +47,9 @@ __all__ = [
     "name_of",
 ]
 
+SHARED_BUFFER = "x-minibroker-buffer"
+"""The argument that marks a `SimpleBuffer`'s queue on a backend, where connections can share it."""
+
 
 SHARED_QUERY = "shared=true"
 """The start of the normalized query string of a shared data directory's URL."""

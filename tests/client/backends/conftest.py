@@ -16,6 +16,8 @@ from minibroker_client.backends.core import (
     ownership,
     registration,
     shared,
+    temporary_queues,
+    topology,
     topology_cache,
     write_batch,
 )
@@ -35,7 +37,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     """Install a manual clock for the connections that are opened afterwards."""
     clock = Clock()
     parts = topology_cache, write_batch, fetch_scheduler, lease_table, registration, ownership
-    for module in (remote_connection, shared, remote_channel, expiry, *parts):
+    usage = temporary_queues, topology
+    for module in (remote_connection, shared, remote_channel, expiry, *parts, *usage):
         monkeypatch.setattr(module, "time", clock)
     return clock
 

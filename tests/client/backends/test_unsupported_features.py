@@ -28,7 +28,7 @@ NONE = Features(priority=False, delivery_count=False)
 
 @pytest.mark.parametrize(
     "argument",
-    ["x-max-length", "x-max-length-bytes", "x-overflow", "x-single-active-consumer", "x-expires"],
+    ["x-max-length", "x-max-length-bytes", "x-overflow", "x-single-active-consumer"],
 )
 def test_features_that_need_a_central_broker_are_rejected_on_every_backend(argument: str) -> None:
     text = check_queue(QueueDeclare("jobs", arguments={argument: 1}), ALL)
@@ -56,14 +56,6 @@ def test_a_max_priority_over_the_backends_limit_is_rejected() -> None:
     assert check_queue(QueueDeclare("q", arguments={"x-max-priority": 9}), few) is None
     text = check_queue(QueueDeclare("q", arguments={"x-max-priority": 10}), few)
     assert text == "queue 'q': x-max-priority 10 is not supported on this backend: the maximum is 9"
-
-
-def test_auto_delete_requires_an_exclusive_queue() -> None:
-    text = check_queue(QueueDeclare("q", auto_delete=True), ALL)
-    assert text is not None
-    assert "auto_delete is not supported on this backend unless the queue is exclusive" in text
-    assert check_queue(QueueDeclare("q", exclusive=True, auto_delete=True), ALL) is None
-    assert check_queue(QueueDeclare("q", exclusive=True), ALL) is None
 
 
 def test_universally_supported_arguments_are_accepted() -> None:

@@ -30,6 +30,8 @@ class Shell(ConnectionIO, Protocol[C]):
     mode or `published` otherwise.
     """
 
+    is_backend = False
+    """Whether the connection leads to a backend such as Redis, and not to a broker."""
     is_synchronous: ClassVar[bool]
     """Whether calls on the shell's channels return their results instead of awaitables."""
 

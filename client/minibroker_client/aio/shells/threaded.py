@@ -170,6 +170,7 @@ class ThreadedShell(Shell[ThreadedChannel]):
     """A connection to a backend, in one event loop."""
 
     is_synchronous = False
+    is_backend = True
 
     def __init__(
         self,

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Self
 from uuid import uuid4
 
-from ...exceptions import ConnectionLost, MessageReturned, NotSupported, RemoteError
+from ...exceptions import ConnectionLost, MessageReturned, RemoteError
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ..async_channel import CONNECTION_ERRORS
@@ -204,12 +204,11 @@ class Calls:
         if not (self._generation and await self._has_reply_queue(session)):
             self._generation += 1
         name, expiry = self._reply_queue, {"x-expires": REPLY_QUEUE_EXPIRY}
-        try:
-            async with session.channel() as channel:
-                await channel.declare_queue(name, durable=True, arguments=expiry)
-        except NotSupported:  # backends have no `x-expires`, but restore exclusive queues
-            async with session.channel() as channel:
+        async with session.channel() as channel:
+            if session.is_backend:  # it restores an exclusive queue, even without a registry
                 await channel.declare_queue(name, exclusive=True)
+            else:
+                await channel.declare_queue(name, durable=True, arguments=expiry)
         return name
 
     async def _has_reply_queue(self, session: Session) -> bool:

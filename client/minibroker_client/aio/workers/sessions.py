@@ -51,6 +51,11 @@ class Session:
             finally:
                 self._idle.append(channel)
 
+    @property
+    def is_backend(self) -> bool:
+        """Whether the connection leads to a backend such as Redis, and not to a broker."""
+        return self.connection._shell.is_backend
+
     async def send(self, queue: str, body: Any, **options: Any) -> None:
         """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing."""
         async with self.channel() as channel:

@@ -27,8 +27,8 @@ from ...transport.model_channel import MemoryChannel
 from .connection import RemoteConnection
 from .deadlines import NO_RESPONSE, Deadline, NotStarted
 from .fetch_scheduler import MIN_POLL_INTERVAL
-from .queue import RemoteEntry
-from .unsupported import check_consumer, check_levels, check_queue
+from .queue import RemoteEntry, RemoteQueue
+from .unsupported import check_consumer, check_levels, check_queue, check_temporary
 from .write_batch import PendingPublish
 
 if TYPE_CHECKING:
@@ -90,17 +90,33 @@ class RemoteChannel(MemoryChannel):
             )
         if isinstance(method, spec.QueueDeclare | spec.QueueDelete) and not self.inner.closed:
             self.call_model(name_of(method), self._prepare_queue, method)
+        if isinstance(method, spec.QueueDeclare) and not method.passive and not self.inner.closed:
+            return self.call_model("queue.declare", self._declare_queue, method)
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
         return answer
 
+    def _declare_queue(self, method: spec.QueueDeclare) -> Any:
+        temporary = self.remote.temporary
+        with self.remote.lock:
+            shared = temporary.share_buffer(method)
+            reason = check_temporary(shared, temporary.is_supported)
+        self._raise_if_unsupported(reason)
+        answer = super().call(shared)
+        with self.remote.lock:
+            queue = self.remote.vhost.queues.get(answer.queue)
+            if shared is not method and isinstance(queue, RemoteQueue):
+                temporary.acquire(queue)
+        return answer
+
     def _prepare_queue(self, method: spec.QueueDeclare | spec.QueueDelete) -> None:
-        """Repair what the cached topology cannot show: a dead owner, or deleted storage."""
+        """Repair what the cached topology cannot show: a dead user, or deleted storage."""
         name: object = method.queue
         if isinstance(name, str):  # the model rejects other names
             with self.remote.lock:
                 self.remote.ownership.reclaim(method)
+                self.remote.temporary.delete_if_unused(name)
                 if isinstance(method, spec.QueueDeclare) and not method.passive:
                     self.remote.vhost.restore_storage(name)
 
@@ -111,14 +127,19 @@ class RemoteChannel(MemoryChannel):
             if remote.closed:
                 return
             queue = None if consumed is None else remote.vhost.queues.get(consumed)
-            if queue is not None and queue.owner is None:
+            if isinstance(queue, RemoteQueue) and queue.owner is None:
                 remote.registration.add_consumer(queue.name)
+                if queue.is_temporary:
+                    remote.temporary.acquire(queue)
+            remote.temporary.finish_releases()
             remote.registration.remove_cancelled()
 
     def _refresh_if_unknown(self, method: str, queue: str) -> None:
-        """Refresh the topology if the queue is unknown or was exclusive to another client."""
-        found = self.inner.vhost.queues.get(queue)
-        if found is None or found in self.remote.vhost.owned_by_others:
+        """Refresh the topology if the queue is unknown, or may have ended with another client."""
+        vhost = self.remote.vhost
+        found = vhost.queues.get(queue)
+        is_temporary = method == "basic.consume" and found in vhost.temporary
+        if found is None or found in vhost.owned_by_others or is_temporary:
             self.refresh_topology(method)
 
     def _raise_if_unsupported(self, reason: str | None) -> None:

@@ -5,6 +5,7 @@
 - `FetchScheduler` leases messages for consumers.
 - `LeaseTable` tracks the leases, which the `LeaseRenewer` thread renews.
 - `Ownership` handles the exclusive queues of other connections, using the `Registration`.
+- `TemporaryQueues` deletes unused `auto_delete` and `x-expires` queues.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from .phase import Phase
 from .registration import Registration
 from .renewer import LeaseRenewer
 from .shared import wall_clock
+from .temporary_queues import TemporaryQueues
 from .topology_cache import TopologyCache
 from .vhost import PROFILE, RemoteVHost
 from .write_batch import BatchingChannel, WriteBatch
@@ -71,6 +73,7 @@ class RemoteConnection(WaitableConnection):
         self.renewer = LeaseRenewer(self)
         self.registration = Registration(self)
         self.ownership = Ownership(self)
+        self.temporary = TemporaryQueues(self)
         self.phase = Phase.OPEN
         self.more_follows: bool | None = None
         """Whether another publish or ack follows immediately and can share a batch; `None` if
@@ -148,6 +151,7 @@ class RemoteConnection(WaitableConnection):
         with self.lock:
             if not self.closed:
                 self.registration.renew()
+                self.temporary.renew()
 
     # -- Waiting for deliveries
 
@@ -249,6 +253,7 @@ class RemoteConnection(WaitableConnection):
                 self.writes.flush_settlements()
                 if self.fetcher.lease_interrupted and isinstance(self.driver, SupportsAbandon):
                     self.driver.abandon()
+                self.temporary.close()
                 self.registration.close()
         except (ConnectionForced, DriverError):
             pass  # connection lost: held messages are redelivered when their leases expire

@@ -54,6 +54,7 @@ class Features:
             topology version.
         registry_lifetime: The shortest lifetime of a `ClientRegistry` record, in seconds. Set it
             if registry calls are expensive or rate-limited.
+        recreation_delay: Seconds for which a deleted queue cannot be created again.
     """
 
     priority: bool = False
@@ -78,6 +79,8 @@ class Features:
     """How long the topology is cached, in seconds. 0 means that `put` reports changes."""
     registry_lifetime: float = 0.0
     """The shortest lifetime of a `ClientRegistry` record, in seconds."""
+    recreation_delay: float = 0.0
+    """Seconds for which a deleted queue cannot be created again."""
 
 
 class QueueInfo(NamedTuple):

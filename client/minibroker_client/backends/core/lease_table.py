@@ -95,7 +95,8 @@ class LeaseTable(QueueListener):
     def on_remove(self, entry: Entry) -> None:
         """Schedule an entry to be acked by the next `flush`."""
         assert isinstance(entry, RemoteEntry)
-        if self.held.pop(id(entry.lease), None) is not None and not entry.lost:
+        is_held = self.held.pop(id(entry.lease), None) is not None and not entry.lost
+        if is_held and entry.queue.has_storage:
             self._writes.acks.append(entry.lease)
 
     # -- Lost leases

@@ -25,7 +25,7 @@ from minibroker.wire.amqp.spec import QueueDeclare, QueueDelete
 from .driver import DriverError
 from .phase import Phase
 from .queue import RemoteQueue
-from .registration import lists_queue, new_client_id
+from .registration import listed_digests, new_client_id, queue_digest
 
 if TYPE_CHECKING:
     from .connection import RemoteConnection
@@ -61,11 +61,16 @@ class Ownership:
 
     def has_other_consumers(self, queue: str) -> bool:
         """Return whether another live connection consumes from a queue."""
-        return any(
-            lists_queue(value, queue)
-            for client, value in (self._registration.load() or {}).items()
-            if client not in self._registration.records and not _is_lost(client)
-        )
+        others = self.of_others(self._registration.load() or {}, lost=False)
+        return queue_digest(queue) in listed_digests(others.values())
+
+    def of_others(self, records: dict[str, str], *, lost: bool) -> dict[str, str]:
+        """Select the records of other connections. `lost` includes this process's lost ones."""
+        return {
+            client: value
+            for client, value in records.items()
+            if client not in self._registration.records and (lost or not _is_lost(client))
+        }
 
     def reclaim(self, method: QueueDeclare | QueueDelete) -> None:
         """Before a queue is declared or deleted, take it from an owner that no longer exists."""
@@ -107,13 +112,16 @@ class Ownership:
 
     def is_check_due(self) -> bool:
         """Return whether it is time to call `remove_abandoned_queues`. Does not need the lock."""
-        return bool(self._connection.vhost.owned_by_others) and time.monotonic() >= self._next_check
+        vhost = self._connection.vhost
+        has_candidates = bool(vhost.owned_by_others or vhost.temporary or vhost.retired)
+        return has_candidates and time.monotonic() >= self._next_check
 
     def remove_abandoned_queues(self) -> None:
-        """Delete the exclusive queues of dead clients. Acquires the lock."""
+        """Delete dead clients' exclusive queues, and unused temporary ones. Acquires the lock."""
         with self._connection.lock:
             if not self._connection.closed and self._connection.phase is Phase.OPEN:
                 self._remove_abandoned_queues()
+                self._connection.temporary.sweep()
 
     def _remove_abandoned_queues(self) -> None:
         self._next_check = time.monotonic() + self._registration.lifetime

@@ -73,6 +73,10 @@ class RemoteQueue(BaseQueue):
     """A queue whose messages are stored in a backend."""
 
     kind: ClassVar[QueueKind] = "classic"
+    has_storage = True
+    """False once an automatic deletion has removed the messages, including the leased ones."""
+    is_temporary = False
+    """Whether the queue has `x-expires`, or is auto-delete and open to other connections."""
 
     def __init__(
         self,
@@ -99,6 +103,9 @@ class RemoteQueue(BaseQueue):
         """The monotonic time at which a fetch last returned a message of this queue."""
         self.next_poll = 0.0
         """The monotonic time of an idle queue's next poll, or 0 if it may have a backlog."""
+        self.is_temporary = settings.expires is not None or (declaration.auto_delete and not owner)
+        self.next_touch = self.next_usage_check = 0.0
+        """The monotonic times before which `TemporaryQueues` neither writes nor reads its usage."""
         self.next_sweep = 0.0
         """The monotonic time at which `expiry.sweep` next checks the head of the queue."""
         self._cached_count = (0, 0, 0)
@@ -211,9 +218,19 @@ class RemoteQueue(BaseQueue):
 
     def detach_consumer(self, consumer: Consumer) -> None:
         """Remove a consumer. After the last one, requeue all undelivered entries."""
-        super().detach_consumer(consumer)
+        self.consumers.remove(consumer)
+        if not self.consumers.all and not self.deleted:
+            if self.declaration.auto_delete and self.owner is not None:
+                self.remote.temporary.delete(self)
+            elif self.is_temporary:
+                self.remote.temporary.release(self)
         self._lease_batch_size, self.next_poll = 1, 0.0
         self._release_if_unused()
+
+    def touch(self) -> None:
+        """Restart the `x-expires` time, for all clients."""
+        if self.is_temporary and not self.deleted:
+            self.remote.temporary.touch(self)
 
     def _release_if_unused(self) -> None:
         if not self.consumers.all:

@@ -11,10 +11,11 @@ import hashlib
 import logging
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from .driver import ClientRegistry, RegistryUnavailable
+from .shared import wall_clock
 
 if TYPE_CHECKING:
     from .connection import RemoteConnection
@@ -29,14 +30,23 @@ def new_client_id() -> str:
     return secrets.token_hex(8)
 
 
-def _digest(queue: str) -> str:
+def queue_record_id(purpose: str, queue: str) -> str:
+    """Return the ID of a record that belongs to a queue, and that any client may write."""
+    return hashlib.sha256(f"{purpose}:{queue}".encode()).hexdigest()[:16]
+
+
+def queue_digest(queue: str) -> str:
+    """Return the form in which a record lists a queue."""
     return hashlib.sha256(queue.encode()).hexdigest()[:DIGEST_LENGTH]
 
 
-def lists_queue(value: str, queue: str) -> bool:
-    """Return whether the value of a record says that its client consumes from `queue`."""
-    starts = range(0, len(value), DIGEST_LENGTH)
-    return _digest(queue) in {value[start : start + DIGEST_LENGTH] for start in starts}
+def listed_digests(values: Iterable[str]) -> set[str]:
+    """Return the digests of the queues that the values of records list as consumed."""
+    return {
+        value[start : start + DIGEST_LENGTH]
+        for value in values
+        for start in range(0, len(value), DIGEST_LENGTH)
+    }
 
 
 class Registration:
@@ -57,6 +67,9 @@ class Registration:
         self.cancelled: set[str] = set()
         """The queues that are still listed, although their last consumer was cancelled."""
         self._next_renewal = self._next_removal = 0.0
+        self._valid_until: dict[str, float] = {}
+        """The expiry of each record, in milliseconds on the wall clock, which counts a suspend."""
+        self._has_lapsed = False
 
     @property
     def lifetime(self) -> float:
@@ -87,14 +100,14 @@ class Registration:
         if queue in self._record_of:
             self.cancelled.add(queue)
 
-    def remove_cancelled(self) -> None:
+    def remove_cancelled(self, *, at_once: bool = False) -> None:
         """Stop listing the queues that have no consumer left.
 
-        If registry calls are expensive, this has an effect only occasionally. A program that starts
-        and cancels a consumer in a loop then makes no calls in between.
+        If registry calls are expensive, this has an effect only occasionally, unless `at_once` is
+        set. A program that starts and cancels a consumer in a loop then makes no calls in between.
         """
         now = time.monotonic()
-        if not self.cancelled or now < self._next_removal:
+        if not self.cancelled or (now < self._next_removal and not at_once):
             return
         self._next_removal = now + self._connection.driver.features.registry_lifetime / 10
         changed = {self._record_of.pop(queue) for queue in self.cancelled}
@@ -129,8 +142,20 @@ class Registration:
         records: dict[str, str] | None = self._call(lambda registry: registry.load())
         return records
 
+    def write_queue_record(self, record: str, seconds: float) -> bool:
+        """Write a record that is never renewed. Returns `False` if there is no registry."""
+        self._call(lambda registry: registry.register(record, "", seconds))
+        return self._registry is not None
+
+    def has_lapsed(self) -> bool:
+        """Return whether a record has ever expired, so that this client may have seemed dead."""
+        now = wall_clock()
+        return self._has_lapsed or any(end < now for end in self._valid_until.values())
+
     def _write(self, client: str) -> None:
-        value = "".join(sorted(map(_digest, self.records[client])))
+        self._has_lapsed = self.has_lapsed()
+        self._valid_until[client] = wall_clock() + self.lifetime * 1000
+        value = "".join(sorted(map(queue_digest, self.records[client])))
         if len(self.records) == 1:
             self._next_renewal = time.monotonic() + self.lifetime / 3
         self._call(lambda registry: registry.register(client, value, self.lifetime))
@@ -140,6 +165,7 @@ class Registration:
     def _remove(self, client: str) -> None:
         self._call(lambda registry: registry.unregister(client))
         del self.records[client]
+        self._valid_until.pop(client, None)
 
     def _call(self, operation: Callable[[ClientRegistry], Any]) -> Any:
         if self._registry is None:
@@ -155,7 +181,8 @@ class Registration:
             self._registry = None
             logger.warning(
                 "the client registry is unavailable, so exclusive queues of dead clients are not "
-                "removed and if_unused counts only this connection's consumers: %s",
+                "removed, and if_unused, auto_delete and x-expires cannot take all consumers into "
+                "account: %s",
                 error,
             )
             return None

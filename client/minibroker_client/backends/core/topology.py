@@ -2,11 +2,15 @@
 
 An entry is a key and a value. The key is a JSON array, so that names cannot be confused: `e` and
 the name for an exchange, `q` and the name for a queue, `b` and all of its fields for a binding.
+
+Earlier releases reject other kinds of key. A *marker*, which records a state of a queue, is
+therefore stored as a binding from an exchange that cannot exist. They skip such a binding.
 """
 
 from __future__ import annotations
 
 import json
+import secrets
 import threading
 import time
 from collections.abc import Hashable, Mapping, Sequence
@@ -18,6 +22,12 @@ from minibroker.model.exchanges import Exchange, ExchangeDeclaration
 
 from ...serialization import typed_json
 from .fields import PARSE_ERRORS
+
+MARKER_SOURCE = "amq.minibroker"
+CONSUMED = "consumed"
+"""The marker of an auto-delete queue that has had a consumer."""
+RETIRED = "retired"
+"""The marker of a backend queue that is waiting for its deletion."""
 
 
 class BindingEntry(NamedTuple):
@@ -38,6 +48,19 @@ def entity_key(kind: str, name: str) -> str:
 def binding_key(binding: BindingEntry) -> str:
     """Return the topology key of a binding. Bindings that are equal in AMQP get the same key."""
     return typed_json.encode(["b", *binding[:4], _sort_tables(binding.arguments)])
+
+
+def marker_key(state: str, queue: str) -> str:
+    """Return the topology key of a queue's marker."""
+    return binding_key(BindingEntry(MARKER_SOURCE, False, queue, state, {}))
+
+
+def marked_queue(key: str, state: str) -> str | None:
+    """Return the queue name if a topology key is a marker for `state`, else `None`."""
+    parsed = parse_key(key)
+    if isinstance(parsed, BindingEntry) and parsed.source == MARKER_SOURCE:
+        return parsed.destination if parsed.routing_key == state else None
+    return None
 
 
 @lru_cache(maxsize=4096)
@@ -101,6 +124,11 @@ def encode_queue(declaration: QueueDeclaration, owner: str, is_registered: bool 
     flags = {"durable": declaration.durable, "auto_delete": declaration.auto_delete,
              "exclusive": declaration.exclusive, "registered": is_registered}  # fmt: skip
     fields = {"owner": owner} if declaration.exclusive else {}
+    if declaration.auto_delete and not declaration.exclusive:
+        # Earlier releases would delete the queue with their own last consumer.
+        flags["shared_auto_delete"] = flags.pop("auto_delete")
+    if "shared_auto_delete" in flags or "x-expires" in declaration.arguments:
+        fields["id"] = secrets.token_hex(4)  # so that clients notice when the queue is replaced
     return _encode_value(fields, flags, declaration.arguments)
 
 
@@ -115,6 +143,7 @@ def decode_queue(name: str, value: str, vhost: str) -> QueueDeclaration:
     """Decode a queue declaration from the value of its topology entry."""
     fields = _decode_fields(name, value)
     flags = {flag: fields.get(flag, False) for flag in ("durable", "exclusive", "auto_delete")}
+    flags["auto_delete"] = fields.get("shared_auto_delete", flags["auto_delete"])
     return QueueDeclaration(name, **flags, arguments=fields.get("arguments", {}), vhost=vhost)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from minibroker.wire.amqp.spec import QueueDeclare
@@ -16,7 +16,6 @@ UNSUPPORTED_ARGUMENTS = {
     "x-max-length-bytes": "a queue length limit",
     "x-overflow": "a queue length limit",
     "x-single-active-consumer": "a single active consumer",
-    "x-expires": "queue expiry",
 }
 """Queue arguments that need a central broker that sees every operation on the queue."""
 
@@ -44,10 +43,17 @@ def check_queue(method: QueueDeclare, features: Features) -> str | None:
             f"queue {name!r}: x-delivery-limit is not supported on this backend, which does not "
             "count deliveries"
         )
-    if method.auto_delete and not method.exclusive:
+    return None
+
+
+def check_temporary(method: QueueDeclare, has_registry: Callable[[], bool]) -> str | None:
+    """Return an error message if no client could detect that a temporary queue is unused."""
+    is_auto_delete = method.auto_delete and not method.exclusive
+    if (is_auto_delete or "x-expires" in method.arguments) and not has_registry():
         return (
-            f"queue {name!r}: auto_delete is not supported on this backend unless the queue "
-            "is exclusive, because a client cannot detect when the last consumer is cancelled"
+            f"queue {method.queue!r}: {'auto_delete' if is_auto_delete else 'x-expires'} is not "
+            "supported without the client registry, which this connection cannot use. Grant access "
+            "to the registry, or declare an exclusive queue"
         )
     return None
 

@@ -35,6 +35,8 @@ from .driver import DriverError, QueueInfo, SupportsForget
 from .priority_levels import level_names
 from .queue import RemoteQueue
 from .topology import (
+    CONSUMED,
+    RETIRED,
     BindingEntry,
     binding_key,
     decode_exchange,
@@ -43,6 +45,8 @@ from .topology import (
     encode_exchange,
     encode_queue,
     entity_key,
+    marked_queue,
+    marker_key,
     names_in_key,
     parse_key,
 )
@@ -89,6 +93,10 @@ class RemoteVHost(VHost):
         """The queues that have both a message TTL and a dead-letter exchange."""
         self.owned_by_others: dict[RemoteQueue, OtherConnection] = {}
         """The exclusive queues of other connections, with their owners."""
+        self.temporary: set[RemoteQueue] = set()
+        """The queues that `TemporaryQueues` deletes when they are unused."""
+        self.retired: set[str] = set()
+        """The backend queues that have the marker `RETIRED`."""
         self.local_only = True
         """Whether changes are applied only locally, for example because they came from
         the backend.
@@ -102,7 +110,7 @@ class RemoteVHost(VHost):
 
     def apply_topology(self, entries: dict[str, str]) -> None:
         """Add and remove exchanges, queues and bindings to match the given topology entries."""
-        self._check_exclusive_queues(entries)
+        self._check_own_queues(entries)
         before, self.topology_entries = self.topology_entries, dict(entries)
         gone = [key for key, _ in before.items() - entries.items()]
         added = {key for key, _ in entries.items() - before.items()}
@@ -126,22 +134,29 @@ class RemoteVHost(VHost):
         finally:
             self.local_only = False
 
-    def _check_exclusive_queues(self, entries: dict[str, str]) -> None:
-        """End the connection if it has lost an exclusive queue, so that recovery declares it."""
-        for name in self.connection._exclusive_queues:
+    def _check_own_queues(self, entries: dict[str, str]) -> None:
+        """End the connection if it has lost a queue that it keeps alive, so that it recovers."""
+        own = dict.fromkeys(self.connection._exclusive_queues, "exclusive")
+        if self.connection.registration.has_lapsed():
+            own |= {queue.name: "temporary" for queue in self.temporary if queue.consumers.all}
+        for name, kind in own.items():
             key = entity_key("q", name)
             if entries.get(key) != self.topology_entries.get(key):
                 text = (
-                    f"exclusive queue {name!r} no longer exists: the backend has lost it, or this "
+                    f"{kind} queue {name!r} no longer exists: the backend has lost it, or this "
                     "client was unresponsive for so long that another client deleted it"
                 )
                 raise self.connection.on_backend_lost(DriverError(text))
 
     def _index_key(self, key: str) -> None:
+        if level := marked_queue(key, RETIRED):
+            self.retired.add(level)
+            return
         for name in names_in_key(key):
             self._keys_by_name.setdefault(name, set()).add(key)
 
     def _unindex_key(self, key: str) -> None:
+        self.retired.discard(marked_queue(key, RETIRED) or "")
         for name in names_in_key(key):
             keys = self._keys_by_name.get(name, set())
             keys.discard(key)
@@ -216,7 +231,7 @@ class RemoteVHost(VHost):
 
     # -- Writing the topology
 
-    def _store_entry(self, key: str, value: str) -> str:
+    def store_entry(self, key: str, value: str) -> str:
         """Add a topology entry, and return the stored value, which may be another client's."""
         stored = self.connection.call_driver(self.connection.topology.store.add, key, value)
         if key not in self.topology_entries:
@@ -229,10 +244,12 @@ class RemoteVHost(VHost):
         """Remove the entries of deleted objects that refer to `name` or to a dropped exchange."""
         if self.local_only:
             return
-        gone = [
-            key for key in sorted(self._keys_for_names([name])) if not self._exists_locally(key)
-        ]
-        if gone:
+        keys = sorted(self._keys_for_names([name]))
+        self.remove_entries([key for key in keys if not self._exists_locally(key)])
+
+    def remove_entries(self, keys: list[str]) -> None:
+        """Remove topology entries from the backend, skipping those that are not in the cache."""
+        if gone := [key for key in keys if key in self.topology_entries]:
             self.connection.call_driver(self.connection.topology.store.remove, gone)
             self.connection.topology.record_own_change()
             for key in gone:
@@ -240,6 +257,8 @@ class RemoteVHost(VHost):
                 self._unindex_key(key)
 
     def _exists_locally(self, key: str) -> bool:
+        if name := marked_queue(key, CONSUMED):
+            return name in self.queues
         parsed = parse_key(key)
         if isinstance(parsed, BindingEntry):
             ends = self._resolve_binding(parsed)
@@ -255,7 +274,7 @@ class RemoteVHost(VHost):
         exchange = self._add_local_exchange(declaration)  # first, because the model may reject it
         if self.local_only:
             return exchange
-        stored = self._store_entry(entity_key("e", declaration.name), encode_exchange(declaration))
+        stored = self.store_entry(entity_key("e", declaration.name), encode_exchange(declaration))
         existing = decode_exchange(declaration.name, stored)
         try:
             check_equivalent_exchange(existing, declaration, self.name)
@@ -292,7 +311,7 @@ class RemoteVHost(VHost):
             binding = BindingEntry(
                 source.name, to_exchange, destination.name, routing_key, dict(arguments)
             )
-            self._store_entry(binding_key(binding), "")
+            self.store_entry(binding_key(binding), "")
         super().bind(source, destination, routing_key, arguments)
 
     def unbind(
@@ -311,10 +330,10 @@ class RemoteVHost(VHost):
         """Create a queue, locally and in the backend."""
         owner_id = self.connection.ownership.id
         is_registered = declaration.exclusive and self.connection.registration.add_owner(owner_id)
-        self._create_storage(self._register_levels(declaration))
+        self._prepare_new_queue(declaration, settings)
         key = entity_key("q", declaration.name)
         value = encode_queue(declaration, owner_id, is_registered)
-        stored = self._store_entry(key, value)
+        stored = self.store_entry(key, value)
         if stored != value:  # another client declared it first
             self._add(key, stored)
             found = self.queues[declaration.name]
@@ -326,6 +345,15 @@ class RemoteVHost(VHost):
             check_equivalent_queue(found.declaration, declaration, self.profile)
             return found
         return self.install_queue(declaration, settings, owner, None)
+
+    def _prepare_new_queue(self, declaration: QueueDeclaration, settings: QueueSettings) -> None:
+        """Do the backend calls that must precede a queue's topology entry."""
+        temporary, levels = self.connection.temporary, self._register_levels(declaration)
+        self._create_storage(levels)
+        self.connection.call_driver(temporary.storage.reuse, [level.name for level in levels])
+        self.remove_entries([marker_key(CONSUMED, declaration.name)])  # of an earlier queue
+        if settings.expires is not None:
+            temporary.extend_expiry(declaration.name, settings.expires)
 
     def restore_storage(self, name: str) -> None:
         """Recreate a declared queue in the backend, in case an operator has deleted it there."""
@@ -349,6 +377,8 @@ class RemoteVHost(VHost):
         self.register_queue(queue)
         if settings.message_ttl is not None and settings.dead_letter_exchange is not None:
             self.expiring.add(queue)
+        if queue.is_temporary:
+            self.temporary.add(queue)
         if owner is not None:
             owner._exclusive_queues[queue.name] = queue
         return queue
@@ -367,6 +397,7 @@ class RemoteVHost(VHost):
         """Delete a queue and its bindings from the topology, but keep its storage."""
         super().remove_queue(queue)
         self.expiring.discard(queue)
+        self.temporary.discard(queue)
         self.owned_by_others.pop(queue, None)
         self.connection.registration.remove_consumer(queue.name)
         self._remove_stale_entries(queue.name)

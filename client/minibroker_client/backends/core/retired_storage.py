@@ -1,0 +1,89 @@
+"""Postponed deletion of backend queues, for backends that cannot recreate one immediately.
+
+Programs declare an auto-delete queue again right after its deletion: for the next RPC call, or
+after a restart. SQS rejects that for a minute. The queue therefore leaves the topology at once, but
+its storage is only *retired*: a declaration empties and reuses it, or else any client deletes it
+later. A marker in the topology names the storage, and a registry record measures the time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
+
+from minibroker.model.channel import SERVER_NAMED_PREFIX
+
+from .driver import SupportsForget
+from .queue import RemoteQueue
+from .registration import queue_record_id
+from .topology import RETIRED, LocalTopology, marker_key
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+
+class RetiredStorage:
+    """The storage of automatically deleted queues. Callers must hold the lock.
+
+    The methods raise `DriverError`.
+    """
+
+    def __init__(self, connection: RemoteConnection) -> None:
+        self._connection = connection
+        self._driver = connection.driver
+        self._exclusive: set[str] = set()
+        """The retired storage of this connection's exclusive queues, which `close` deletes."""
+
+    def retire(self, queue: RemoteQueue) -> None:
+        """Delete the storage of a queue that has left the topology, now or later."""
+        connection, delay = self._connection, self._driver.features.recreation_delay
+        store = connection.topology.store
+        may_return = not (
+            queue.name.startswith(SERVER_NAMED_PREFIX)
+            or (queue.owner is not None and connection.closed)
+            or isinstance(store, LocalTopology)
+        )
+        for level in queue.levels:
+            record = queue_record_id(RETIRED, level)
+            if delay and may_return and connection.registration.write_queue_record(record, delay):
+                store.add(marker_key(RETIRED, level), "")
+                if isinstance(self._driver, SupportsForget):
+                    self._driver.forget(level)
+                if queue.owner is not None:
+                    self._exclusive.add(level)
+            else:
+                self._driver.delete(level)
+                queue.has_storage = isinstance(store, LocalTopology)  # it may not delete
+
+    def reuse(self, levels: Iterable[str]) -> None:
+        """Empty the retired storage that a new queue is about to use."""
+        for level in self._connection.vhost.retired.intersection(levels):
+            self._connection.vhost.remove_entries([marker_key(RETIRED, level)])
+            self._driver.purge(level)
+
+    def sweep(self) -> None:
+        """Delete the storage that has not been reused in time."""
+        retired = self._connection.vhost.retired
+        records = self._connection.registration.load() if retired else None
+        if records is not None:
+            self._delete(
+                {each for each in retired if queue_record_id(RETIRED, each) not in records}
+            )
+
+    def close(self) -> None:
+        """Delete the storage of this connection's exclusive queues."""
+        self._delete(self._exclusive)
+
+    def _delete(self, levels: set[str]) -> None:
+        if not levels:
+            return
+        topology, vhost = self._connection.topology, self._connection.vhost
+        self._exclusive = self._exclusive - levels
+        topology.refresh(True)
+        declared = (
+            vhost.backend_queue_names()
+        )  # earlier releases leave the marker when they declare
+        for level in levels & vhost.retired:
+            if level not in declared:
+                self._driver.delete(level)
+            topology.store.remove([marker_key(RETIRED, level)])

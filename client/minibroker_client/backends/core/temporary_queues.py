@@ -1,0 +1,217 @@
+"""Deletion of `auto_delete` and `x-expires` queues, whose users are spread over many clients.
+
+- An auto-delete queue is unused once it has had a consumer, which a marker in the topology shows,
+  and no record in the client registry lists it.
+- An expiring queue has a registry record of its own, which each use extends. The queue is unused
+  once that record has expired and no other record lists it.
+
+The client that cancels the last consumer deletes the queue. Otherwise the next client that declares
+the queue, or that makes its periodic check, deletes it.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from minibroker.model.channel import SERVER_NAMED_PREFIX
+from minibroker.wire.amqp.spec import QueueDeclare
+
+from ...transport.base import SHARED_BUFFER
+from .driver import DriverError
+from .queue import RemoteQueue
+from .registration import listed_digests, queue_digest, queue_record_id
+from .retired_storage import RetiredStorage
+from .topology import CONSUMED, LocalTopology, marker_key
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+logger = logging.getLogger("minibroker_client.remote.ownership")
+
+
+class TemporaryQueues:
+    """Records one connection's use of temporary queues, and deletes the unused ones.
+
+    Callers must hold the lock.
+    """
+
+    def __init__(self, connection: RemoteConnection) -> None:
+        self._connection = connection
+        self._registration = connection.registration
+        self._vhost = connection.vhost
+        self.storage = RetiredStorage(connection)
+        self._in_use: set[RemoteQueue] = set()
+        """The queues that this connection consumes from, or has opened as a shared buffer."""
+        self._released: list[RemoteQueue] = []
+        """The queues whose last local consumer has ended since `finish_releases` was called."""
+        self._has_warned = False
+
+    # -- Declaring
+
+    def is_supported(self) -> bool:
+        """Return whether this connection can write to the client registry."""
+        return self._registration.add_owner(self._connection.ownership.id)
+
+    def share_buffer(self, method: QueueDeclare) -> QueueDeclare:
+        """Drop the `exclusive` flag from a `SimpleBuffer`'s declaration, as Kombu's backends do."""
+        if not method.exclusive or not method.queue:
+            return method
+        found = self._vhost.queues.get(method.queue)
+        if found is None:
+            is_shared = SHARED_BUFFER in method.arguments and self.is_supported()
+        else:
+            is_shared = found.owner is None and SHARED_BUFFER in found.declaration.arguments
+        return method._replace(exclusive=False) if is_shared else method
+
+    def delete_if_unused(self, name: str) -> None:
+        """Before a declaration, delete a queue that a broker would have deleted by now."""
+        queue = self._vhost.queues.get(name)
+        if isinstance(queue, RemoteQueue) and queue.is_temporary:
+            for each in self._unused([queue]):
+                self.delete(each)
+
+    def extend_expiry(self, name: str, milliseconds: int) -> float:
+        """Write an expiring queue's record, and return the time after which a use must repeat that.
+
+        The record outlasts `x-expires`, so that frequent uses can share one write.
+        """
+        seconds, begun = milliseconds / 1000, time.monotonic()
+        slack = max(seconds / 4, self._connection.driver.features.registry_lifetime / 2)
+        self._registration.write_queue_record(queue_record_id("used", name), seconds + slack)
+        return begun + slack / 2
+
+    # -- Using
+
+    def touch(self, queue: RemoteQueue) -> None:
+        """Restart a queue's `x-expires` time."""
+        if queue.settings.expires is not None and time.monotonic() >= queue.next_touch:
+            queue.next_touch = self.extend_expiry(queue.name, queue.settings.expires)
+
+    def acquire(self, queue: RemoteQueue) -> None:
+        """Protect a queue from deletion until `release` or the end of the connection."""
+        self._in_use.add(queue)
+        self._registration.add_consumer(queue.name)  # before the marker, which others read first
+        if queue.declaration.auto_delete and not self._was_consumed(queue):
+            self._vhost.store_entry(marker_key(CONSUMED, queue.name), "")
+
+    def release(self, queue: RemoteQueue) -> None:
+        """Note that a queue's last local consumer has ended. Makes no backend call."""
+        self._in_use.discard(queue)
+        self._released.append(queue)
+
+    def finish_releases(self) -> None:
+        """Start the expiry time of the released queues, and delete those without consumers."""
+        released, self._released = self._released, []
+        released = [each for each in dict.fromkeys(released) if not each.deleted]
+        for queue in released:
+            self.touch(queue)
+        if ended := [each for each in released if each.declaration.auto_delete]:
+            # Of two clients that cancel together, at least one must see that the other has left.
+            self._registration.remove_cancelled(at_once=True)
+            for queue in ended:
+                queue.next_usage_check = 0.0
+            for queue in self._unused(ended, counts_lost_connections=False):
+                self.delete(queue)
+
+    def renew(self) -> None:
+        """Extend the expiry time of the queues in use, so that it starts if this process dies."""
+        self.finish_releases()
+        self._in_use = {queue for queue in self._in_use if not queue.deleted}
+        for queue in self._in_use:
+            self.touch(queue)
+
+    def close(self) -> None:
+        """Release all queues, because the connection is closing."""
+        for queue in list(self._in_use):
+            self._registration.remove_consumer(queue.name)
+            self.release(queue)
+        self.finish_releases()
+        self.storage.close()
+
+    # -- Deleting
+
+    def delete(self, queue: RemoteQueue) -> None:
+        """Delete a queue that is no longer used."""
+        if self._vhost.local_only:
+            self._vhost.remove_queue(queue)
+        elif not self._must_keep(queue):
+            self._vhost.remove_declaration(queue)
+            self._connection.call_driver(self._delete_storage, queue)
+
+    def sweep(self) -> None:
+        """Delete the queues that have expired, or whose last consumer has died."""
+        unused = self._unused(list(self._vhost.temporary))
+        unused = [queue for queue in unused if not self._must_keep(queue)]
+        # The user may lack the permission, which must not end the connection.
+        with suppress(DriverError):
+            for queue in unused:
+                logger.info("deleting queue %r: it is no longer used", queue.name)
+                self._connection.topology.store.remove(self._vhost.keys_of_queue(queue.name))
+                self._delete_storage(queue)
+            self.storage.sweep()
+        if unused:
+            self._connection.topology.refresh(True)
+
+    def _delete_storage(self, queue: RemoteQueue) -> None:
+        self.storage.retire(queue)
+
+    def _must_keep(self, queue: RemoteQueue) -> bool:
+        """Return whether a queue may have consumers that the registry does not show."""
+        if queue.owner is not None or _is_private(queue):
+            return False
+        if not isinstance(self._connection.topology.store, LocalTopology):
+            return False
+        reason = "with create=False, the consumers of other processes are not visible"
+        if not self._has_warned:
+            self._has_warned = True
+            text = "queue %r is not deleted despite auto_delete or x-expires: %s"
+            logger.warning(text, queue.name, reason)
+        return True
+
+    def _was_consumed(self, queue: RemoteQueue) -> bool:
+        return marker_key(CONSUMED, queue.name) in self._vhost.topology_entries
+
+    def _unused(
+        self, queues: list[RemoteQueue], *, counts_lost_connections: bool = True
+    ) -> list[RemoteQueue]:
+        """Return the queues that a broker would delete.
+
+        A client writes its record before the topology entry, so the registry is read after the
+        topology. The topology is then read again, because the queue may have been replaced.
+        """
+        now = time.monotonic()
+        queues = [each for each in queues if self._may_be_unused(each, now)]
+        records = self._registration.load() if queues else None
+        if records is None:
+            return []
+        others = self._connection.ownership.of_others(records, lost=counts_lost_connections)
+        consumed = listed_digests(others.values())
+        unused = []
+        for queue in queues:
+            queue.next_usage_check = now + self._connection.driver.features.registry_lifetime / 10
+            if queue_digest(queue.name) not in consumed and self._has_ended(queue, records):
+                unused.append(queue)
+        if unused:
+            self._connection.topology.refresh(True)
+        return [queue for queue in unused if not queue.deleted]
+
+    def _may_be_unused(self, queue: RemoteQueue, now: float) -> bool:
+        if queue in self._in_use or queue.consumers.all or now < queue.next_usage_check:
+            return False
+        if queue.owner not in {None, self._connection}:
+            return False
+        may_have_expired = queue.settings.expires is not None and now >= queue.next_touch
+        return may_have_expired or self._was_consumed(queue)
+
+    def _has_ended(self, queue: RemoteQueue, records: Mapping[str, str]) -> bool:
+        return self._was_consumed(queue) or queue_record_id("used", queue.name) not in records
+
+
+def _is_private(queue: RemoteQueue) -> bool:
+    return (
+        queue.name.startswith(SERVER_NAMED_PREFIX) or SHARED_BUFFER in queue.declaration.arguments
+    )
