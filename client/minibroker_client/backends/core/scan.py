@@ -1,0 +1,168 @@
+"""One pass over the ready messages of a queue, for an operator who inspects or moves them.
+
+A driver can only read a message by leasing it. A message that stays in its queue therefore remains
+leased until the scan ends, because the backend would otherwise return it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Protocol, Self, runtime_checkable
+
+from .driver import MAX_PREFETCH_BYTES, MIB, Outgoing, PolledTopologyStore
+from .queue import RemoteEntry, RemoteQueue
+
+BATCH_SIZE = 250
+FIRST_LEASE_SIZE = 10
+"""The number of messages to lease while their size is unknown."""
+MAX_HELD, MAX_HELD_BYTES = 10_000, 64 * MIB
+"""The number of unmoved messages, and the size of their bodies, at which a scan stops."""
+MAX_RENEWAL_CALLS = 100
+"""Lowers `MAX_HELD` for a backend with small batches, so that the leases are renewed in time."""
+
+
+@runtime_checkable
+class SupportsSizeRange(Protocol):
+    """Optional interface for drivers that cannot distinguish requeued from leased messages."""
+
+    def size_range(self, queue: str) -> tuple[int, int]:
+        """Return the lowest and the highest possible number of ready messages."""
+        ...
+
+
+def ready_range(queue: RemoteQueue) -> tuple[int, int]:
+    """Return the lowest and the highest possible number of ready messages in a queue."""
+    driver = queue.remote.driver
+    if not isinstance(driver, SupportsSizeRange):
+        count = queue.message_count
+        return count, count
+    ranges = [queue.remote.call_driver(driver.size_range, level) for level in queue.levels]
+    return sum(low for low, _ in ranges), sum(high for _, high in ranges)
+
+
+class Scan:
+    """Leases a queue's messages in batches. On exit, requeues those that were not moved.
+
+    The scan ends after as many messages as the queue had at the start, because moved messages may
+    return to it. That count can be an estimate, so it does not limit the first batch.
+    """
+
+    def __init__(self, queue: RemoteQueue) -> None:
+        self.queue = queue
+        self._remote = queue.remote
+        self._expected = ready_range(queue)[1]
+        self._features = self._remote.driver.features
+        self._lease_size = FIRST_LEASE_SIZE
+        self._held: set[RemoteEntry] = set()
+        self.scanned = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if not self._remote.closed:
+            self._release()
+
+    @property
+    def held(self) -> int:
+        """The number of leased messages that have not been moved."""
+        return len(self._held)
+
+    @property
+    def is_blocked(self) -> bool:
+        """Whether the held messages have ended the scan: by their number, or in a FIFO queue."""
+        is_fifo = self.queue.name.endswith(".fifo")
+        return self._is_full() or (is_fifo and self.held > 0 and self.scanned < self._expected)
+
+    def _is_full(self) -> bool:
+        limit = min(MAX_HELD, MAX_RENEWAL_CALLS * self._features.batch)
+        return self.held >= limit or _body_bytes([*self._held]) >= MAX_HELD_BYTES
+
+    def remaining(self) -> int:
+        """Count the ready messages that the scan has not reached, including new ones."""
+        low, high = ready_range(self.queue)
+        return max(low, high - self.held)
+
+    def next_batch(self, limit: int) -> list[RemoteEntry]:
+        """Lease up to `limit` more messages. An empty list ends the scan."""
+        if self._is_full():
+            return []
+        if self.scanned:
+            limit = min(limit, self._expected - self.scanned)
+        batch: list[RemoteEntry] = []
+        while (room := min(limit, BATCH_SIZE) - len(batch)) > 0 and (more := self._lease(room)):
+            batch += more
+            # A FIFO queue withholds a group's next messages, so each further lease would wait.
+            if self.scanned or _body_bytes(batch) >= MAX_PREFETCH_BYTES:
+                break
+        self.scanned += len(batch)
+        return batch
+
+    def _lease(self, limit: int) -> list[RemoteEntry]:
+        limit = min(limit, self._lease_size, self._features.batch)
+        leased = self._remote.fetcher.take(self.queue, limit)
+        self._held.update(leased)
+        if leased:
+            self._lease_size = 1 + MAX_PREFETCH_BYTES * len(leased) // (_body_bytes(leased) + 1)
+        return leased
+
+    def drop_if_overdue(self, entry: RemoteEntry) -> bool:
+        """Dead-letter a message that is expired or over the delivery limit; return `True` if so."""
+        with self._remote.lock:
+            is_overdue = self.queue.drop_if_overdue(entry)
+        if is_overdue:
+            self._held.remove(entry)
+        return is_overdue
+
+    def move(self, copies: Mapping[RemoteEntry, Sequence[Outgoing]]) -> list[str]:
+        """Store the copies of each message, then ack the messages whose copies are all stored.
+
+        Returns:
+            The reason for each message that is still in the queue.
+        """
+        remote = self._remote
+        failures = self._store(copies) if copies else {}
+        stored = [entry for entry in copies if entry not in failures]
+        self._held.difference_update(stored)
+        with remote.lock:
+            for entry in stored:
+                remote.leases.held.pop(id(entry.lease), None)
+        leases = [entry.lease for entry in stored if not entry.lost]
+        acked = len(leases) - len(remote.call_driver(remote.driver.ack, leases)) if leases else 0
+        duplicate = "the lease expired during the move, so the message is in both queues"
+        return [*failures.values(), *[duplicate] * (len(stored) - acked)]
+
+    def _store(self, copies: Mapping[RemoteEntry, Sequence[Outgoing]]) -> dict[RemoteEntry, str]:
+        # Not through the write batch: after a topology change, it would route each message again
+        # by its original exchange and routing key.
+        remote = self._remote
+        puts = [(entry, each) for entry, group in copies.items() for each in group]
+        answer = remote.call_driver(remote.driver.put, [each for _, each in puts])
+        # A backend may accept messages for a deleted queue. SQS, which limits topology reads, does
+        # so only while it keeps the storage of a temporary queue.
+        is_polled = isinstance(remote.topology.store, PolledTopologyStore)
+        remote.topology.refresh(force=not is_polled or bool(remote.vhost.temporary))
+        existing = remote.vhost.backend_queue_names()
+        return {puts[each.place][0]: each.reason for each in answer.refused} | {
+            entry: f"queue '{each.queue}' no longer exists"
+            for entry, each in puts
+            if each.queue not in existing
+        }
+
+    def _release(self) -> None:
+        # This delivery would take these messages over the limit, so copies replace them.
+        limit = self.queue.settings.delivery_limit
+        last = [entry for entry in self._in_order() if entry.deliveries == limit]
+        self.move(
+            {each: [Outgoing(each.lease.queue, each.lease.message, each.expires)] for each in last}
+        )
+        with self._remote.lock:
+            self._remote.leases.schedule_requeue(self._in_order())
+        self._remote.writes.flush()
+
+    def _in_order(self) -> list[RemoteEntry]:
+        return sorted(self._held, key=lambda entry: entry.seq)
+
+
+def _body_bytes(entries: Sequence[RemoteEntry]) -> int:
+    return sum(len(entry.message.body) for entry in entries)
