@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import math
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -43,6 +44,12 @@ DELETE_MARKER_TTL = 3600
 """Seconds for which the delete marker of a removed entry is kept."""
 VERIFY_INTERVAL = 1.0
 """Seconds after which a publish or a pull first checks that the bucket is intact."""
+WATCHER_TIMEOUT = 2.0
+"""Seconds without an expected update after which the watcher is replaced.
+
+A watcher is not replicated, and can be on any server of a cluster. nats-py needs longer than
+`REQUEST_TIMEOUT` to detect the loss of that server.
+"""
 WRONG_REVISION_ERRORS = frozenset({10071, 10164})
 """The error codes for a write whose key does not have the expected revision."""
 UNAVAILABLE_ERRORS = frozenset({0, 10008})
@@ -79,6 +86,9 @@ class Bucket:
         self._loaded = asyncio.Event()
         """Set once the watcher has received all entries that existed at the start."""
         self._task: asyncio.Task[None] | None = None
+        self._watcher: Any = None
+        self._watcher_active_at = 0.0
+        """The time of the watcher's start or last update, on the event loop's clock."""
         self.changes = 0
         """A counter that is incremented on each change."""
         self.supports_ttl = False
@@ -106,9 +116,8 @@ class Bucket:
         state, self._created = info["state"], info["created"]
         self.supports_ttl = bool(info["config"].get("allow_msg_ttl"))
         self._last_revision = state["last_seq"]
-        watcher = await within(self._store.watchall())
         self._wire.disconnect_callbacks.add(self._updated.set)
-        self._task = asyncio.ensure_future(self._apply_updates(watcher))
+        await self._watch()
         if state["messages"]:
             await within(self._wait_until_loaded())
 
@@ -127,6 +136,20 @@ class Bucket:
                 raise DriverError(text + "transport_options={'max_bytes': ...}") from error
             if error.err_code not in CONFIG_CONFLICT_ERRORS:  # another client created it first
                 raise
+
+    async def _watch(self) -> None:
+        """Start a watcher, which first receives each key's last revision, and stop the old one."""
+        self._watcher_active_at = math.inf  # concurrent callers must not start another watcher
+        try:
+            watcher = await self._wire.guarded(self._store.watchall())
+        finally:
+            self._watcher_active_at = asyncio.get_running_loop().time()
+        previous, self._watcher = self._watcher, watcher
+        if self._task is not None:
+            self._task.cancel()
+        self._task = asyncio.ensure_future(self._apply_updates(watcher))
+        if previous is not None:
+            await self._wire.guarded(previous.stop())
 
     async def _info(self) -> Any:
         info = await self._wire.api_or_none(f"STREAM.INFO.KV_{self._bucket}")
@@ -160,6 +183,7 @@ class Bucket:
         while True:  # not `async for`, which stops at the first None in nats-py 2.13
             if (entry := await watcher.updates(None)) is None:
                 continue
+            self._watcher_active_at = asyncio.get_running_loop().time()
             if "." in entry.key:
                 self.on_temporary_key(entry)
             else:
@@ -218,9 +242,10 @@ class Bucket:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT):
                 while self._last_revision < last:
-                    self._updated.clear()
-                    await self._updated.wait()
-                    self._wire.ensure_open()
+                    waiting_since = asyncio.get_running_loop().time()
+                    await self.wait_for_change(WATCHER_TIMEOUT)
+                    if self._watcher_active_at < waiting_since:
+                        await self._watch()
         except TimeoutError:
             raise self._wire.mark_lost(
                 f"timed out waiting for updates of the bucket {self._bucket}"

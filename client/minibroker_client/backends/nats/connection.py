@@ -278,9 +278,8 @@ class NatsConnection:
         try:
             return await asyncio.wait_for(task, REQUEST_TIMEOUT)
         except TimeoutError:
-            raise self.mark_lost(
-                f"no reply within {REQUEST_TIMEOUT} s{_error_suffix(self._last_error)}"
-            ) from None
+            # The library has timeouts of its own, which are shorter.
+            raise self.mark_lost(f"no reply in time{_error_suffix(self._last_error)}") from None
         except asyncio.CancelledError:
             self.ensure_open()
             raise

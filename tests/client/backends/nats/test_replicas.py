@@ -3,6 +3,8 @@
 import pytest
 
 from minibroker_client import Connection
+from minibroker_client.backends.nats import bucket
+from minibroker_client.backends.nats.streams import bucket_name
 
 from ....support.servers.clusters.nats import NatsCluster
 from ....support.waiting import wait_until
@@ -50,11 +52,24 @@ def test_existing_streams_with_too_few_replicas_cause_one_warning(driver, open_d
     replicated = open_driver(replicas=3)
     use(replicated)
     use(replicated)
-    bucket, queue = caplog.messages
-    assert "-facts has replicas=1 instead of 3" in bucket
+    declarations, queue = caplog.messages
+    assert "-facts has replicas=1 instead of 3" in declarations
     assert "+q has replicas=1 instead of 3" in queue
     put(replicated, b"2")
     assert bodies(lease(driver))
+
+
+def test_a_lost_watcher_is_replaced(driver, open_driver, plain_client, monkeypatch):
+    driver.topology.add("removed", "1")
+    stream = f"KV_{bucket_name(driver.prefix)}"
+    for watcher in plain_client.call(plain_client.stream.consumers_info(stream)):
+        plain_client.call(plain_client.stream.delete_consumer(stream, watcher.name))
+    other = open_driver().topology
+    other.add("added", "2")
+    other.remove(["removed"])
+    monkeypatch.setattr(bucket, "WATCHER_TIMEOUT", 0.2)
+    driver.topology.version()
+    assert driver.topology.load() == {"added": "2"}
 
 
 @pytest.mark.full
