@@ -18,7 +18,7 @@ from ...support.loop_thread import LoopEndedError, LoopThread
 from ...transport.base import Address
 from ...transport.renamed import DRIVER_NAMES, with_old_names
 from ..core.deduplication import record_leased_ids
-from ..core.driver import MIB, DriverError, Expired, Features, Leased, Outgoing, Put, QueueInfo
+from ..core.driver import DriverError, Expired, Features, Leased, Outgoing, Put, QueueInfo
 from ..core.shared import import_optional, lease_option, purge_by_leasing
 from ..core.transport import RemoteTransport
 from .bucket import Bucket
@@ -28,12 +28,12 @@ from .expiry import Sweeper
 from .leases import Leases
 from .pulls import Puller, PullRequest
 from .registry import Registry
-from .streams import Streams, bucket_name
+from .streams import MAX_STORED_BYTES, Streams, bucket_name
 
 FEATURES = Features(
     fenced=False,
     wake_up=True,
-    max_message_size=64 * MIB,  # the highest possible server limit; `max_payload` is the real one
+    max_message_size=MAX_STORED_BYTES,  # the server's `max_payload` is usually lower
     batch=250,
 )
 PREFIX = "minibroker"
@@ -83,7 +83,8 @@ class NatsDriver:
         except BaseException:
             self.close()
             raise
-        self.features = replace(FEATURES, max_message_size=self._client.max_payload)
+        largest = min(self._client.max_payload, MAX_STORED_BYTES)
+        self.features = replace(FEATURES, max_message_size=largest)
 
     async def _open(self, address: Address, login: dict[str, Any]) -> None:
         await self._wire.open(address, login)

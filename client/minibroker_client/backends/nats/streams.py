@@ -21,7 +21,7 @@ from urllib.parse import quote
 from minibroker.common.unix_time import utc_datetime
 
 from ..core.deduplication import deduplication_id
-from ..core.driver import Outgoing, Refused
+from ..core.driver import MIB, Outgoing, Refused
 from ..core.shared import wall_clock
 from .connection import (
     NO_RESPONDERS,
@@ -40,6 +40,11 @@ from .replicas import Replicas
 MAX_STREAM_NAME_LENGTH = 200
 """The longest stream name to use. Servers accept 255 characters and use the name for
 a directory.
+"""
+MAX_STORED_BYTES = 32 * MIB - 4096
+"""The file store's record limit, minus room for the subject. It applies with any `max_payload`.
+
+Older servers confirm a larger message and then cannot read it. Source: nats-server, issue 6797.
 """
 JETSTREAM_UNAVAILABLE = 10008
 """The error code of a server whose JetStream cluster is temporarily unavailable."""
@@ -287,21 +292,8 @@ class Streams:
         refused: list[Refused] = []
         for index, outgoing in enumerate(batch):
             request = await self._publish_request(outgoing)
-            size = payload_size(request[2] or {}, request[1])
-            max_age_ms = self.get(outgoing.queue).max_age_ms
-            if 0 < max_age_ms <= outgoing.delay:
-                text = (
-                    f"NATS deletes messages in queue {outgoing.queue!r} after "
-                    f"{max_age_ms / 1000:g} s"
-                )
-                refused.append(Refused(index, f"{text}, so the delay must be shorter"))
-            elif size > self._wire.client.max_payload:
-                max_payload = self._wire.client.max_payload
-                text = (
-                    f"the message is {size} bytes with its properties, but the NATS server's "
-                    f"max_payload is {max_payload}"
-                )
-                refused.append(Refused(index, text))
+            if reason := self._exceeded_limit(outgoing, payload_size(request[2] or {}, request[1])):
+                refused.append(Refused(index, reason))
             else:
                 requests.append(request)
                 indexes.append(index)
@@ -320,6 +312,22 @@ class Streams:
                         raise
                     refused.append(Refused(index, str(error), error.err_code in TEMPORARY_ERRORS))
         return refused
+
+    def _exceeded_limit(self, outgoing: Outgoing, size: int) -> str:
+        """Return the reason why NATS cannot store a message, or an empty string."""
+        max_age_ms, max_payload = self.get(outgoing.queue).max_age_ms, self._wire.client.max_payload
+        if 0 < max_age_ms <= outgoing.delay:
+            return (
+                f"NATS deletes messages in queue {outgoing.queue!r} after {max_age_ms / 1000:g} s, "
+                "so the delay must be shorter"
+            )
+        if size > max_payload:
+            limit = f"the NATS server's max_payload is {max_payload}"
+        elif size > MAX_STORED_BYTES:
+            limit = f"JetStream stores at most {MAX_STORED_BYTES}"
+        else:
+            return ""
+        return f"the message is {size} bytes with its properties, but {limit}"
 
     async def _publish(self, requests: Sequence[Request], queues: Sequence[str]) -> list[Any]:
         """Send publish requests and return the replies. Retry while a stream has no leader."""
