@@ -2,7 +2,7 @@
 
 `arguments` defines the command-line arguments and `api` is the HTTP client, which reaches a data
 directory through `directory`. `lists`, `objects`, `messages` and `tail` implement the commands, and
-`text` formats their output.
+`text` formats their output. `backend` stands in for the API on Redis, SQS and the other backends.
 """
 
 from __future__ import annotations

@@ -16,6 +16,8 @@ from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from minibroker_client.settings.options import REMOTE, family_of
+
 from ...common.file_urls import from_kombu_url
 from ...common.urls import is_url, read_url
 from ...errors import LogError, LogLocked
@@ -28,6 +30,20 @@ URL_HELP = (
     "the broker's HTTP API, as http://user:password@host:15672, or a data directory, as file:///dir"
     " or minibroker+file:///dir"
 )
+BACKEND_COMMANDS = ("queues", "peek", "publish", "purge", "move", "requeue")
+"""The commands that also accept the URL of a backend."""
+
+
+def chosen_url(url: str | None) -> str:
+    """Return the value of `--url`, or else the URL in the environment, or else the default."""
+    return from_kombu_url((os.environ.get(URL_VARIABLE) or DEFAULT_URL) if url is None else url)
+
+
+def is_backend_url(url: str) -> bool:
+    """Return whether a URL is for Redis, SQS, MongoDB, Service Bus or NATS."""
+    scheme, found, _ = url.strip().lower().partition("://")
+    family = family_of(scheme.partition("+")[0])
+    return bool(found) and family in {*REMOTE.split(), "socket", "unix"}  # Redis's Unix sockets
 
 
 class RequestRejected(Exception):
@@ -60,12 +76,26 @@ TIMEOUT = 30.0
 class Api:
     """The HTTP API at a given URL, or at the URL in `MINIBROKER_URL`."""
 
+    missing_queue_text = (
+        "queue {name!r} does not exist in vhost {vhost!r}, so the message was dropped. "
+        "Create it with `minibroker declare queue`."
+    )
+    no_route_text = (
+        "exchange {exchange!r} in vhost {vhost!r} has no route to a queue for routing key "
+        "{name!r}, so the message was dropped. Check with `minibroker bindings`."
+    )
+
     def __init__(self, url: str | None = None, *, initialize: bool = False) -> None:
         """Parse the URL. Raises `ValueError`, without any password in it, if the URL is invalid.
 
         A `file:` URL must name a data directory or, with `initialize`, an empty directory.
         """
-        url = from_kombu_url((os.environ.get(URL_VARIABLE) or DEFAULT_URL) if url is None else url)
+        url = chosen_url(url)
+        if is_backend_url(url):
+            raise ValueError(
+                "this command requires a broker or a data directory; the commands for a backend "
+                f"are {', '.join(BACKEND_COMMANDS)}"
+            )
         if not url.strip():  # probably an unset variable in a script
             raise ValueError("the URL is empty")
         self.directory: DataDirectory | None = None

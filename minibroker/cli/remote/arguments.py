@@ -10,7 +10,17 @@ from typing import TypeAlias
 
 from ...common.safe_text import safe_message
 from .. import count
-from .api import DEFAULT_URL, URL_HELP, URL_VARIABLE, Api, RequestRejected, Unreachable
+from .api import (
+    BACKEND_COMMANDS,
+    DEFAULT_URL,
+    URL_HELP,
+    URL_VARIABLE,
+    Api,
+    RequestRejected,
+    Unreachable,
+    chosen_url,
+    is_backend_url,
+)
 from .completion import SHELLS, add_name, run_completion
 from .lists import LISTS, run_list, run_status
 from .messages import run_delete_messages, run_get, run_peek, run_publish, run_purge, run_transfer
@@ -42,7 +52,16 @@ def add_arguments(parser: ArgumentParser) -> None:
 def _common(parser: ArgumentParser, run: Run, command: str) -> None:
     """Add the options shared by all commands that contact a broker."""
     parser.epilog = EPILOG
-    parser.add_argument("--url", metavar="URL", help=URL_HELP)
+    backends = ", or a backend, as redis://host/0" if command in BACKEND_COMMANDS else ""
+    parser.add_argument("--url", metavar="URL", help=URL_HELP + backends)
+    if backends:
+        parser.add_argument(
+            "--option",
+            action="append",
+            dest="transport_options",
+            metavar="NAME=VALUE",
+            help="a backend's transport option, such as prefix=shop (can be repeated)",
+        )
     vhost = None if command in LISTS or command == "tail" else "/"
     about = f"the virtual host (default: {vhost or 'all'})"
     add_name(parser, "vhosts", "--vhost", default=vhost, help=about)
@@ -53,13 +72,24 @@ def _common(parser: ArgumentParser, run: Run, command: str) -> None:
 def _run(run: Run, options: Namespace) -> int | None:
     """Run a command and return its exit status, printing any error as one line."""
     try:
-        return run(Api(options.url, initialize=run is run_declare), options)
+        return run(_api_for(run, options), options)
     except RequestRejected as error:
         status, reason = 1, str(error)
     except (Unreachable, ValueError) as error:
         status, reason = 2, str(error)
     print(f"minibroker {options.command}: {safe_message(reason)}", file=sys.stderr)
     return status
+
+
+def _api_for(run: Run, options: Namespace) -> Api:
+    url = chosen_url(options.url)
+    if options.command in BACKEND_COMMANDS and is_backend_url(url):
+        from .backend.backend_api import BackendApi  # noqa: PLC0415 -- slow to import
+
+        return BackendApi(url, options)
+    if getattr(options, "transport_options", None):
+        raise ValueError("--option requires the URL of a backend, such as redis://localhost/0")
+    return Api(url, initialize=run is run_declare)
 
 
 def _queue(parser: ArgumentParser) -> None:

@@ -20,13 +20,23 @@ def _flags(*names: str) -> Callable[[Any], str]:
     return lambda found: " ".join(name.replace("_", "-") for name in names if found.get(name))
 
 
+def _count(name: str) -> Callable[[Any], Any]:
+    """Return a column for a count, which a backend may report as unknown (null) or as a range."""
+
+    def value(found: Any) -> Any:
+        count = found.get(name, 0)
+        return "-".join(map(str, found.get(f"{name}_range", "?"))) if count is None else count
+
+    return value
+
+
 LISTS: dict[str, dict[str, Column]] = {
     "queues": {
         "name": "name",
         "type": "type",
-        "ready": lambda found: found.get("messages_ready", 0),
-        "unacked": lambda found: found.get("messages_unacknowledged", 0),
-        "consumers": lambda found: found.get("consumers", 0),
+        "ready": _count("messages_ready"),
+        "unacked": _count("messages_unacknowledged"),
+        "consumers": _count("consumers"),
         "": _flags("durable", "exclusive", "auto_delete"),
     },
     "exchanges": {

@@ -208,21 +208,9 @@ def run_publish(api: Api, options: Namespace) -> int:
     if options.json:
         print_json(answer)
     elif not answer["routed"]:
-        raise RequestRejected(_unroutable_text(options))
+        text = api.no_route_text if options.exchange else api.missing_queue_text
+        raise RequestRejected(text.format_map(vars(options)))
     return 0 if answer["routed"] else 1
-
-
-def _unroutable_text(options: Namespace) -> str:
-    name, vhost = options.name, options.vhost
-    if options.exchange:
-        return (
-            f"exchange {options.exchange!r} in vhost {vhost!r} has no route to a queue for routing "
-            f"key {name!r}, so the message was dropped. Check with `minibroker bindings`."
-        )
-    return (
-        f"queue {name!r} does not exist in vhost {vhost!r}, so the message was dropped. "
-        "Create it with `minibroker declare queue`."
-    )
 
 
 def run_purge(api: Api, options: Namespace) -> None:

@@ -1,0 +1,156 @@
+"""`minibroker move` and `requeue` on a backend.
+
+The broker's own rules choose each message's destination and headers. A message is acked only after
+the backend has stored its copy, so a failure can duplicate one batch but cannot lose a message.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import lru_cache, partial
+
+from minibroker_client.backends.core.driver import Outgoing
+from minibroker_client.backends.core.queue import RemoteEntry
+from minibroker_client.backends.core.scan import Scan
+
+from ....broker.contents import targets
+from ....broker.contents.move import MAX_REASONS
+from ....errors import PreconditionFailed
+from ....management.request import DEFAULT_EXCHANGE
+from ....management.to_json import Row
+from ....model.dead_letter import origin_of
+from ....model.declare import check_name
+from ....model.message import Message, build_message
+from ..api import RequestRejected
+from .session import Session, notice
+
+
+def move(session: Session, source: str, body: Row) -> Row:
+    """Move messages to a queue or an exchange, as the broker's `move` endpoint does."""
+    vhost, key = session.vhost, body.get("routing_key")
+    if "exchange" in body:
+        exchange = "" if body["exchange"] == DEFAULT_EXCHANGE else body["exchange"]
+        vhost.declarations.exchange(exchange)
+        check_name("routing key", key or "")
+        target = partial(targets.to_exchange, vhost, exchange, key)
+    elif key is not None:
+        raise RequestRejected("a routing key can only be used with an exchange, not with a queue")
+    elif body["to"] == source:
+        raise RequestRejected(f"queue '{source}' is both the source and the target")
+    else:
+        target = partial(targets.to_queue, vhost, session.queue(body["to"]).name)
+    return Transfer(session, target).run(source, body.get("limit", sys.maxsize))
+
+
+def requeue(session: Session, source: str, body: Row) -> Row:
+    """Return dead letters to their first queue, as the broker's `requeue` endpoint does."""
+    load_queue = lru_cache(session.find)
+
+    def target(message: Message) -> targets.PlannedMove | targets.SkipReason:
+        if (origin := origin_of(message)) is not None:
+            load_queue(origin.queue)
+        return targets.to_origin(session.vhost, source, body.get("origin"), message)
+
+    return Transfer(session, target).run(source, body.get("limit", sys.maxsize))
+
+
+class Transfer:
+    """One move or requeue operation."""
+
+    def __init__(self, session: Session, target: targets.MoveTarget) -> None:
+        self._session = session
+        self._target = target
+        self._moved = self._overdue = 0
+        self._left: Counter[str] = Counter()
+
+    def run(self, source: str, limit: int) -> Row:
+        """Move up to `limit` messages, and return the result in the HTTP API's format."""
+        if limit < 1:
+            raise RequestRejected(f"limit must be at least 1, not {limit}")
+        with Scan(self._session.queue(source)) as scan, _deferred_interrupt() as interrupted:
+            try:
+                while not interrupted.is_set() and (batch := scan.next_batch(limit - self._moved)):
+                    self._move_batch(scan, batch)
+            except BaseException:
+                notice(f"stopped after {self._moved} messages; the next ones may be in both queues")
+                raise
+            if self._moved < limit:
+                self._report_remaining(scan, interrupted.is_set())
+            if scan.held:
+                notice(f"{scan.held} fetched but left in {source!r}, which counts as a delivery")
+        if self._overdue:
+            notice(f"{self._overdue} dead-lettered or dropped: expired, or over the delivery limit")
+        left = [{"reason": reason, "count": count} for reason, count in self._left.items()]
+        return {"count": self._moved, "left": left}
+
+    def _move_batch(self, scan: Scan, batch: list[RemoteEntry]) -> None:
+        copies: dict[RemoteEntry, list[Outgoing]] = {}
+        for entry in batch:
+            if scan.drop_if_overdue(entry):
+                self._overdue += 1
+            elif isinstance(routed := self._route(entry.lease.message), list):
+                copies[entry] = routed
+            elif routed != targets.NOT_SELECTED:
+                self._record_skip(routed)
+        failures = scan.move(copies)
+        self._moved += len(copies) - len(failures)
+        for reason in failures:
+            self._record_skip(reason)
+
+    def _route(self, message: Message) -> list[Outgoing] | targets.SkipReason:
+        """Return a message's copy for each destination queue, without storing it."""
+        fields = message.exchange, message.routing_key, message.properties, message.body
+        with suppress(PreconditionFailed):  # another program may have stored an invalid TTL
+            message = build_message(*fields)
+        remote = self._session.remote
+        with remote.lock:
+            planned = self._target(message)
+            if isinstance(planned, str):
+                return planned
+            first = len(remote.writes.puts)
+            planned.execute()
+            copies = remote.writes.puts[first:]
+            del remote.writes.puts[first:]
+        return copies or f"exchange '{planned.message.exchange}' has no queue for the message"
+
+    def _record_skip(self, reason: str) -> None:
+        is_listed = reason in self._left or len(self._left) < MAX_REASONS
+        self._left[reason if is_listed else "other reasons"] += 1
+
+    def _report_remaining(self, scan: Scan, is_interrupted: bool) -> None:
+        remaining = scan.remaining()
+        if remaining and is_interrupted:
+            self._left["the command was interrupted"] = remaining
+        elif remaining and scan.is_blocked:
+            reason = f"not reached behind the {scan.held} messages that stay; move those first"
+            self._left[reason] = remaining
+        elif remaining:
+            notice(
+                f"the backend still counts {remaining} more in {scan.queue.name!r}: the messages "
+                "are new or leased by a consumer, or the count lags"
+            )
+
+
+@contextmanager
+def _deferred_interrupt() -> Iterator[threading.Event]:
+    """Make the first Ctrl-C only set an event, so that the current batch is not duplicated."""
+    interrupted = threading.Event()
+    is_main = threading.current_thread() is threading.main_thread()
+    if not is_main or signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+        yield interrupted
+        return
+
+    def on_signal(*_: object) -> None:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        interrupted.set()
+
+    signal.signal(signal.SIGINT, on_signal)
+    try:
+        yield interrupted
+    finally:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
