@@ -1,0 +1,242 @@
+"""The released client and this one read each other's data and run side by side on each backend.
+
+The released client is extracted from the Git history and runs in a subprocess.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import secrets
+import subprocess
+import sys
+from datetime import UTC, datetime
+from decimal import Decimal
+from functools import partial
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+
+from ...support.servers.shared import shared_server
+from ...support.waiting import wait_until
+from . import release_peer
+from .namespaces import KINDS, url_of
+
+pytestmark = pytest.mark.integration
+RELEASE = "aae7b4f400589f0566199bff7d667dbcffa7bc6c"
+KOMBU_NAMESPACE_OPTIONS = {
+    "redis": ["global_keyprefix"],
+    "ministack": [],
+    "mongodb": ["messages_collection", "routing_collection"],
+    "azureservicebus": [],
+}
+"""The backends with Kombu's envelope, and the options that isolate a test besides `prefix`."""
+FORMATS = [(kind, "native") for kind in (*KOMBU_NAMESPACE_OPTIONS, "nats")]
+FORMATS += [(kind, "kombu") for kind in KOMBU_NAMESPACE_OPTIONS]
+BODY = bytes(range(256))
+PROPERTIES = {
+    "content_type": "application/data",
+    "correlation_id": "request 1",
+    "message_id": "message 1",
+    "reply_to": "replies",
+    "type": "order",
+    "app_id": "shop",
+    "delivery_mode": 2,
+    "priority": 1,
+    "timestamp": 1_700_000_000,
+    "headers": {
+        "text": "żółw",
+        "nested": {"list": [1, 2**40, 0.5, True, None]},
+        "bytes": b"\xff\x00",
+        "price": Decimal("1.50"),
+        "time": datetime(2024, 1, 2, tzinfo=UTC),
+    },
+}
+QUEUES = {
+    "jobs": {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"},
+    "dead": {},
+    "urgent": {"x-max-priority": 3},
+    "counted": {"x-queue-type": "quorum"},
+}
+HOUR = 3_600_000
+
+
+class ReleasedPeer:
+    """Forwards the calls of `Peer` methods to the subprocess."""
+
+    def __init__(self, process):
+        self._process = process
+
+    def __getattr__(self, method):
+        return partial(self._call, method)
+
+    def _call(self, method, *arguments, **keywords):
+        pickle.dump((method, arguments, keywords), self._process.stdin)
+        self._process.stdin.flush()
+        result, error = pickle.load(self._process.stdout)
+        assert error is None, error
+        return result
+
+
+def extract_release(tree):
+    archive = tree / "release.zip"
+    command = ["git", "archive", "-0", "--output", archive, RELEASE, "minibroker", "client"]
+    try:
+        subprocess.run(command, cwd=Path(__file__).parents[3], check=True)
+    except (FileNotFoundError, subprocess.CalledProcessError):
+        stop = pytest.fail if os.environ.get("MINIBROKER_REQUIRE_SERVERS") else pytest.skip
+        stop(f"commit {RELEASE} is missing; in a shallow clone, run `git fetch --unshallow`")
+    with ZipFile(archive) as packed:
+        packed.extractall(tree)
+
+
+@pytest.fixture(scope="session")
+def released_peer(tmp_path_factory):
+    tree = tmp_path_factory.mktemp("release")
+    extract_release(tree)
+    # With -P, the test folders `redis` and `nats` do not hide the libraries.
+    with subprocess.Popen(
+        [sys.executable, "-P", release_peer.__file__],
+        env={**os.environ, "PYTHONPATH": os.pathsep.join([str(tree), str(tree / "client")])},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as process:
+        peer = ReleasedPeer(process)
+        assert Path(peer.location()).is_relative_to(tree)
+        yield peer
+        process.kill()  # a forked test process may have inherited the pipe
+
+
+@pytest.fixture(params=[each for each in FORMATS if each[0] in KINDS], ids="-".join)
+def namespace(request):
+    """Return a URL and the transport options of a new namespace."""
+    kind, envelope = request.param
+    prefix = f"t{secrets.token_hex(6)}"
+    options = {"prefix": prefix}
+    if envelope == "kombu":
+        options["envelope"] = envelope
+        options |= {name: f"{prefix}{name}" for name in KOMBU_NAMESPACE_OPTIONS[kind]}
+    return url_of(shared_server(kind)), options
+
+
+@pytest.fixture
+def old(released_peer, namespace):
+    released_peer.connect(*namespace)
+    yield released_peer
+    released_peer.close()
+
+
+@pytest.fixture
+def new(namespace):
+    peer = release_peer.Peer()
+    peer.connect(*namespace)
+    yield peer
+    peer.close()
+
+
+def reconnect(peer, namespace):
+    peer.close()
+    peer.connect(*namespace)
+
+
+def take(peer, queue, settlement="ack"):
+    found = wait_until(lambda: peer.get(queue))
+    peer.settle(settlement)
+    return found
+
+
+def declare_topology(peer):
+    for queue, arguments in QUEUES.items():
+        peer.declare(queue, arguments)
+    declare = partial(peer.call, "exchange_declare", durable=True, auto_delete=False)
+    declare("events", "topic")
+    declare("tagged", "headers")
+    declare("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
+    peer.call("queue_bind", "jobs", "events", "order.*")
+    peer.call("queue_bind", "jobs", "later", "jobs")
+    peer.call("exchange_bind", "events", "tagged", "", arguments={"region": "eu"})
+
+
+def write_messages(peer):
+    peer.publish("jobs", b"rejected")
+    take(peer, "jobs", "reject")
+    peer.publish("counted", b"requeued")
+    take(peer, "counted", "requeue")
+    peer.publish("jobs", b"expired", expiration=0.001)
+    peer.publish("order.new", BODY, exchange="events", expiration=3600, **PROPERTIES)
+    peer.publish("jobs", b"not due", exchange="later", headers={"x-delay": HOUR})
+    peer.publish("jobs", b"due", exchange="later", headers={"x-delay": 1})
+    for priority in (0, 3, 0):
+        peer.publish("urgent", b"job", priority=priority)
+
+
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+def test_stored_data_is_read_intact(old, new, namespace, direction):
+    writer, reader = (old, new) if direction == "upgrade" else (new, old)
+    declare_topology(writer)
+    write_messages(writer)
+    writer.close()
+    reconnect(reader, namespace)
+
+    is_kombu_list = "global_keyprefix" in namespace[1]  # on Redis, Kombu delivers priority 0 first
+    priorities = [take(reader, "urgent")["priority"] for _ in range(3)]
+    assert priorities == ([0, 0, 3] if is_kombu_list else [3, 0, 0])
+    requeued = take(reader, "counted")
+    assert (requeued["redelivered"], requeued["headers"]) == (True, {"x-delivery-count": 1})
+    for region in ("us", "eu"):
+        reader.publish("order.paid", region.encode(), exchange="tagged", headers={"region": region})
+    jobs = {each["body"]: each for each in (take(reader, "jobs") for _ in range(3))}
+    assert jobs.keys() == {BODY, b"due", b"eu"}
+    assert reader.get("jobs") is None
+    route = {"exchange": "events", "routing_key": "order.new", "redelivered": False}
+    expected = PROPERTIES | route | {"expiration": str(HOUR)}
+    assert {name: jobs[BODY][name] for name in expected} == expected
+    for letter in (take(reader, "dead") for _ in range(2)):
+        [death] = letter["headers"]["x-death"]
+        assert (death["queue"], death["count"]) == ("jobs", 1)
+        assert death["reason"] == letter["body"].decode()
+    declare_topology(reader)  # the stored declarations are equivalent
+
+
+def test_both_clients_share_a_queue(old, new, namespace):
+    new.declare("dead")
+    new.declare("private", exclusive=True, durable=False)  # adds a record to the client registry
+    old.declare("jobs", QUEUES["jobs"])
+    new.declare("jobs", QUEUES["jobs"])
+    for first, second in ((old, new), (new, old)):
+        second.publish("jobs", b"job")
+        wait_until(partial(first.get, "jobs"))
+        assert second.get("jobs") is None
+        first.settle("requeue")
+        assert take(second, "jobs", "reject")["redelivered"]
+        assert take(first, "dead")["body"] == b"job"
+    old.subscribe("jobs")
+    new.subscribe("private")
+    new.publish("jobs", b"request", reply_to="private")
+    old.publish(old.receive()["reply_to"], b"reply")
+    assert new.receive()["body"] == b"reply"
+
+
+def test_the_released_client_uses_temporary_queues_without_deleting_them(old, new, namespace):
+    new.declare("expiring", {"x-expires": HOUR})
+    new.declare("replies", auto_delete=True)
+    new.subscribe("replies")
+    reconnect(old, namespace)  # loads the new topology entries
+    for queue in ("replies", "expiring"):
+        old.subscribe(queue)
+        old.publish(queue, b"for the old client")
+        assert old.receive()["body"] == b"for the old client"
+        old.settle("ack")
+        old.cancel()
+    old.declare("unrelated")
+    old.call("queue_delete", "unrelated")
+    old.publish("expiring", b"stored")
+    old.publish("replies", b"reply")
+    reconnect(old, namespace)
+    assert take(new, "expiring")["body"] == b"stored"
+    assert new.receive()["body"] == b"reply"
+    new.settle("ack")
+    new.cancel()
+    assert not new.exists("replies")
+    wait_until(lambda: not old.exists("replies"))
