@@ -5,11 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from ..core.driver import Outgoing, Refused
+from ..core.driver import MIB, Outgoing, Refused
 from .commands import Command
 from .errors import OUT_OF_MEMORY_REASON, is_full, is_unusable_key, moved_to
 from .layouts import Layout
 from .master import Master
+from .size_limit import TooLargeError, size_error
+
+MAX_TRANSACTION_SIZE = 256 * MIB
+"""Larger batches are not atomic, because Redis can count a transaction against its query buffer."""
 
 
 class MessageWriter:
@@ -29,19 +33,38 @@ class MessageWriter:
         """Store messages and run `probe`, inside `Master.call`. Return each reply or error."""
         commands: list[Command] = []
         loads: set[Command] = set()
-        for outgoing in batch:
-            layout = self._layouts[outgoing.queue]
-            step, command = layout.put(outgoing)
-            if step is not None:
-                script = self._script(layout.scripts[step])
-                loads.add(("SCRIPT", "LOAD", script.script))
-                command[:0] = "EVALSHA", script.sha, len(layout.keys), *layout.keys
-            elif command[0] == "XADD":
-                command[2:2] = xadd_options
-            commands.append(command)
+        rejected: list[tuple[int, TooLargeError]] = []
+        total = 0
+        for index, outgoing in enumerate(batch):
+            command = self._command(outgoing, xadd_options, loads)
+            if error := size_error(self._master, command):
+                rejected.append((index, error))
+            else:
+                commands.append(command)
+                total += len(outgoing.message.body)
         if len(commands) == 1:
-            return self._store_one([*commands, *probe], loads)
-        return self._store_atomically([*commands, *probe], loads)
+            replies = self._store_one([*commands, *probe], loads)
+        elif commands and total <= MAX_TRANSACTION_SIZE:
+            replies = self._store_atomically([*commands, *probe], loads)
+        else:
+            replies = self._write([*commands, *probe], loads)
+        for index, error in rejected:
+            replies.insert(index, error)
+        return replies
+
+    def _command(
+        self, outgoing: Outgoing, xadd_options: Sequence[str], loads: set[Command]
+    ) -> Command:
+        """Return the command that stores a message, and add any script that it runs to `loads`."""
+        layout = self._layouts[outgoing.queue]
+        step, command = layout.put(outgoing)
+        if step is not None:
+            script = self._script(layout.scripts[step])
+            loads.add(("SCRIPT", "LOAD", script.script))
+            command[:0] = "EVALSHA", script.sha, len(layout.keys), *layout.keys
+        elif command[0] == "XADD":
+            command[2:2] = xadd_options
+        return command
 
     def _store_one(self, commands: list[Command], loads: set[Command]) -> list[Any]:
         replies = self._master.write(commands)
@@ -69,6 +92,8 @@ class MessageWriter:
 
     def refusal(self, index: int, error: Exception) -> Refused:
         """Describe why a message was rejected. Raises `DriverError` if the server has failed."""
+        if isinstance(error, TooLargeError):
+            return Refused(index, str(error))
         if is_full(error):
             return Refused(index, OUT_OF_MEMORY_REASON, full=True)
         if is_unusable_key(error):
