@@ -296,6 +296,7 @@ def test_a_closed_channels_pull_does_not_take_its_requeued_messages(
         client.channel.consume(queue, client.deliveries.append)
     driver.put([outgoing(b"1")])
     client.drain_until(lambda: client.deliveries)
+    client.connection.remote.fetcher.fetch(0)  # a fetch blocks only once all queues are idle
     thread = threading.Thread(target=client.connection.remote.fetcher.fetch, args=(60,))
     thread.start()
     wait_for_pull(plain_client, driver)
