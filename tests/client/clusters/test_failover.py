@@ -8,6 +8,7 @@ import pytest
 from ...support.servers.clusters.mongodb import MongoReplicaSet
 from ...support.servers.clusters.nats import NatsCluster
 from ...support.servers.clusters.rabbitmq import RabbitMQCluster
+from ...support.servers.clusters.redis import RedisCluster, SentinelGroup
 from .load import Load
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("collect_leaked_sockets")]
@@ -18,6 +19,8 @@ SEED = int(os.environ.get("MINIBROKER_FAILOVER_SEED", "1"))
 @pytest.fixture(
     params=[
         RabbitMQCluster,
+        SentinelGroup,
+        pytest.param(RedisCluster, marks=pytest.mark.full),
         pytest.param(NatsCluster, marks=pytest.mark.full),
         pytest.param(MongoReplicaSet, marks=pytest.mark.full),
     ]
@@ -50,4 +53,4 @@ def test_confirmed_messages_survive_a_planned_switch_and_a_killed_leader(cluster
         load.start_consumer("blocking", cluster.url([first, bystander]), queue="backlog")
         load.wait_for_delivery(confirmed)
     duplicates = {queue: ids.total() - len(ids) for queue, ids in load.received.items()}
-    print(f"seed {SEED}: {len(confirmed)} confirmed, none lost, duplicates: {duplicates}")
+    print(f"seed {SEED}: {len(confirmed)} confirmed, none lost, duplicates: {duplicates}")  # noqa: T201 -- for -s
