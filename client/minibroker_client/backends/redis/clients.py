@@ -30,8 +30,9 @@ class CurrentPassword:
         """Return the arguments of AUTH for a new socket."""
         try:
             self.password = self.function()
-        except Exception:  # application code, possibly running in the thread that renews leases
-            logger.warning("the password function failed: using its last result", exc_info=True)
+        except Exception as error:  # noqa: BLE001 -- application code, possibly in the renewer
+            text = "the password function failed with %s: using its last result"
+            logger.warning(text, type(error).__name__)  # the message could contain a secret
         return (self.user, self.password) if self.user else (self.password,)
 
 
