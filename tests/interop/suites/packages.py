@@ -38,7 +38,7 @@ PACKAGES = (
         ("tests/test_kombu_manager.py",),
         4,
         _urls,
-        requirements=DEPENDENCIES,
+        requirements=("redis", *DEPENDENCIES),
         files={"tests/test_kombu_manager.py": local_file("kombu_manager.py")},
         replaces_kombu=True,
     ),

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 
 from ...support.hanging import disable_watchdog
+from ...support.servers.kinds import create_server
 from ...support.servers.serve import MiniBrokerServer
-from .catalogue import SUITES, Suite
+from .catalogue import CHECKOUT, SUITES, Suite
 from .packages import PACKAGES
 from .runner import prepared, run_tests
 
@@ -37,3 +38,13 @@ def test_packages_that_build_on_kombu_pass_with_their_import_changed(
     suite: Suite, tmp_path: Path
 ) -> None:
     test_the_clients_own_tests_pass_as_on_rabbitmq(suite, tmp_path)
+
+
+def test_socketios_kombu_manager_runs_on_redis(tmp_path: Path) -> None:
+    disable_watchdog()
+    [suite] = [each for each in PACKAGES if each.name == "python-socketio"]
+    source, python = prepared(suite)
+    with create_server("redis", tmp_path) as server:
+        environment = {**CHECKOUT, "BROKER_URL": server.url}
+        outcome = run_tests(python, source, suite.paths, environment, tmp_path)
+    assert (outcome.passed, outcome.failed) == (suite.passes, {}), outcome.output
