@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+from collections import Counter
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
@@ -13,13 +15,16 @@ from urllib.parse import urlsplit
 import pytest
 
 from ...support.hanging import disable_watchdog
+from ...support.ports import refusing_port
 from ...support.servers.kinds import create_server
 from ...support.servers.shared import shared_server
 from ..suites.runner import run_tests, source_of
 from .catalogue import AMQP, OTHER_TRANSPORTS, VERSION, Run
+from .redis_differences import DIFFERENCES, TOTAL, WITHOUT_ENVELOPE
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
+PYTHONPATH = os.pathsep.join(map(str, (HERE, ROOT, ROOT / "client")))
 SERVER_KINDS = {"redis": "redis", "sqs": "moto", "mongodb": "mongodb"}
 VARIABLES = {
     "amqp": ("RABBITMQ_HOST", "RABBITMQ_5672_TCP"),
@@ -33,12 +38,15 @@ OPTIONS = ["-p", "no:minibroker", "-p", "no:asyncio", "-W", "ignore", "-p", "as_
 
 
 @pytest.fixture(scope="session")
-def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Copy Kombu's source tree without the `kombu` package, and add `common_part.py`."""
     copy = tmp_path_factory.mktemp("kombu") / "source"
     shutil.copytree(source_of("kombu", VERSION), copy, ignore=shutil.ignore_patterns("kombu"))
     shutil.copy(HERE / "common_part.py", copy / "t" / "integration" / "test_common_part.py")
-    return copy
+    with refusing_port() as port:  # the tests assume that nothing listens on port 12345
+        for path in (copy / "t" / "integration").glob("*.py"):
+            path.write_bytes(path.read_bytes().replace(b"localhost:12345", b"127.0.0.1:%d" % port))
+        yield copy
 
 
 @pytest.mark.parametrize("server", ["minibroker", "rabbitmq"])
@@ -64,6 +72,25 @@ def test_kombus_common_tests_pass_on_other_transports(source: Path, tmp_path: Pa
     assert not any(found), "\n".join(found)
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("plugin", ["as_kombu", "with_envelope"])
+def test_kombus_redis_tests_fail_only_for_documented_reasons(
+    plugin: str, source: Path, tmp_path: Path
+) -> None:
+    disable_watchdog()
+    known = DIFFERENCES if plugin == "with_envelope" else (*WITHOUT_ENVELOPE, *DIFFERENCES)
+    arguments = [*OPTIONS, "-p", plugin, "-p", "no:rerunfailures", "t/integration/test_redis.py"]
+    with ExitStack() as stack:
+        environment = {**start_server("redis", tmp_path, stack), "PYTHONPATH": PYTHONPATH}
+        outcome = run_tests(sys.executable, source, arguments, environment, tmp_path)
+    causes = Counter(
+        next((each.cause for each in known if each.explains(name)), f"{name}\n{traceback}")
+        for name, traceback in outcome.failed.items()
+    )
+    assert causes == {each.cause: each.failures for each in known}, outcome.output
+    assert outcome.passed + len(outcome.failed) == TOTAL
+
+
 def start_server(scheme: str, directory: Path, stack: ExitStack) -> dict[str, str]:
     """Start a server on `stack` if required, and return the variables with its address."""
     if scheme == "memory":
@@ -83,7 +110,7 @@ def address_variables(scheme: str, url: str) -> dict[str, str]:
 def deviations(run: Run, source: Path, environment: dict[str, str], directory: Path) -> str:
     """Run the tests and describe any deviation from the catalogue, or return an empty string."""
     path = f"t/integration/{run.file}.py"
-    environment["PYTHONPATH"] = os.pathsep.join(map(str, (HERE, ROOT, ROOT / "client")))
+    environment["PYTHONPATH"] = PYTHONPATH
     options = [*OPTIONS, "-p", run.plugin]
     known = [f"{path}::{name}" for name in run.expected_failures]
     others = [f"--deselect={each}" for each in known]
