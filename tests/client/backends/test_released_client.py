@@ -32,8 +32,8 @@ KOMBU_NAMESPACE_OPTIONS = {
     "azureservicebus": [],
 }
 """The backends with Kombu's envelope, and the options that isolate a test besides `prefix`."""
-FORMATS = [(kind, "native") for kind in (*KOMBU_NAMESPACE_OPTIONS, "nats")]
-FORMATS += [(kind, "kombu") for kind in KOMBU_NAMESPACE_OPTIONS]
+NATIVE = [(kind, "native") for kind in (*KOMBU_NAMESPACE_OPTIONS, "nats") if kind in KINDS]
+KOMBU = [(kind, "kombu") for kind in KOMBU_NAMESPACE_OPTIONS if kind in KINDS]
 BODY = bytes(range(256))
 PROPERTIES = {
     "content_type": "application/data",
@@ -108,7 +108,7 @@ def released_peer(tmp_path_factory):
         process.kill()  # a forked test process may have inherited the pipe
 
 
-@pytest.fixture(params=[each for each in FORMATS if each[0] in KINDS], ids="-".join)
+@pytest.fixture(params=NATIVE + KOMBU, ids="-".join)
 def namespace(request):
     """Return a URL and the transport options of a new namespace."""
     kind, envelope = request.param
@@ -238,5 +238,17 @@ def test_the_released_client_uses_temporary_queues_without_deleting_them(old, ne
     assert new.receive()["body"] == b"reply"
     new.settle("ack")
     new.cancel()
-    assert not new.exists("replies")
-    wait_until(lambda: not old.exists("replies"))
+    if "envelope" not in namespace[1]:  # with it, the queue may stay for Kombu's consumers
+        assert not new.exists("replies")
+        wait_until(lambda: not old.exists("replies"))
+
+
+@pytest.mark.parametrize("namespace", NATIVE, indirect=True, ids="-".join)
+def test_a_consumer_of_the_released_client_keeps_an_auto_delete_queue(old, new):
+    new.declare("events", auto_delete=True)
+    new.subscribe("events")
+    old.subscribe("events")
+    new.cancel()
+    assert new.exists("events")
+    new.publish("events", b"event")
+    assert old.receive()["body"] == b"event"
