@@ -16,7 +16,6 @@ they can still be fetched after Redis's idle `timeout` or a failover.
 
 from __future__ import annotations
 
-import select
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -27,7 +26,7 @@ from typing import Any
 from ..core.driver import Leased
 from .commands import pack
 from .errors import moved_to
-from .pool import SocketPool
+from .pool import SocketPool, readability_check
 from .scripts import SILENT_ACK, pack_tokens
 
 REPORT_INTERVAL = 0.01
@@ -119,7 +118,7 @@ class AckConnection:
             self._connection = self._pool.get_connection()
         else:
             self._connection = self._pool.checked(previous, self._requested_at)
-        self._may_be_readable = _readability_check(self._connection)
+        self._may_be_readable = readability_check(self._connection)
 
     def _request(self, *command: Any) -> None:
         """Send a command whose reply has the outcomes of the pending acks."""
@@ -201,13 +200,3 @@ class AckConnection:
             indexes = self._target.script(keys=self._target.keys, args=[pack_tokens(leases)])
             lost += [leases[index] for index in indexes if index >= len(outcomes)]
         return lost
-
-
-def _readability_check(connection: Any) -> Callable[[], object]:
-    """Return a cheap check that is false only if a connection is open and has nothing to read."""
-    sock = getattr(connection, "_sock", None)
-    if sock is None or not hasattr(select, "poll"):
-        return partial(bool, True)
-    poller = select.poll()
-    poller.register(sock, select.POLLIN)
-    return partial(poller.poll, 0)

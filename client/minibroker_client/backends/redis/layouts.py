@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
+from itertools import chain
 from typing import Any, ClassVar
 
 import msgpack
@@ -74,7 +75,7 @@ class StreamLayout(Layout):
 
     def put(self, outgoing: Outgoing) -> tuple[str | None, list[Any]]:
         """Return an XADD command, or the `hold` script call for a delayed message."""
-        pairs = [part for pair in _fields(outgoing).items() for part in pair]
+        pairs = list(chain.from_iterable(_fields(outgoing).items()))
         if outgoing.delay:
             return "hold", [outgoing.delay, msgpack.packb(pairs, use_bin_type=False)]
         return None, ["XADD", self.keys[0], "*", *pairs]
@@ -140,11 +141,10 @@ def _fields(outgoing: Outgoing) -> dict[str, str | bytes]:
 def _decode_fields(fields: dict[bytes, bytes], queue: str) -> tuple[Message, int | None]:
     """Decode stored fields into a message and its expiry time."""
     body = fields.pop(b"body", None)
-    strings = {_text(name): _text(value) for name, value in fields.items()}
+    strings = {
+        name.decode("utf-8", "backslashreplace"): value.decode("utf-8", "backslashreplace")
+        for name, value in fields.items()
+    }
     if body is None:  # written by another program
         return foreign(json.dumps(strings).encode(), queue, "application/json"), None
     return message_from_fields(strings, body, queue), parse_uint(strings.get("expires"))
-
-
-def _text(value: Any) -> str:
-    return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else str(value)

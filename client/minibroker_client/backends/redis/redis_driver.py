@@ -116,8 +116,9 @@ class RedisDriver:
 
     def _run_script(self, layout: Layout, step: str, *arguments: Any) -> Any:
         script = self._script(layout.scripts[step])
+        run = self._master.pool.run_script
         try:
-            return self._call_after_acks(script, layout.keys, arguments)
+            return self._call_after_acks(run, script, layout.keys, arguments)
         except DriverError as error:
             if not is_missing_group(error):
                 raise
