@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     Opens = Callable[[], BackendClient]
 
-__all__ = ["BACKENDS", "Backend", "ClientFactories", "start_backend"]
+__all__ = ["BACKENDS", "Backend", "ClientFactories", "start_backend", "start_server"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ def start_backend(
     backend: Backend, directory: Path, closing: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> ClientFactories:
     """Start a backend's server, and return the functions that connect to it."""
-    server = _started(backend, directory, closing)
+    server = start_server(backend, directory, closing)
     url = url_of(server)
     ours, windowed = partial(OurClient, url), partial(OurClient, url, WINDOW)
     if backend.peer == "redis-py":
@@ -97,7 +97,8 @@ def start_backend(
     return ClientFactories(ours, windowed, partial(KombuClient, their_url, options))
 
 
-def _started(backend: Backend, directory: Path, closing: ExitStack) -> Any:
+def start_server(backend: Backend, directory: Path, closing: ExitStack) -> Any:
+    """Start a backend's server, which `closing` stops."""
     # The emulator's locks must outlast a batch that is received at once and acked one by one.
     options = {"lock": 60} if backend.kind == "azureservicebus" else {}
     server = closing.enter_context(create_server(backend.kind, directory, **options))
