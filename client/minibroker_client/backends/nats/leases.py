@@ -10,14 +10,17 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import Sequence
+from contextlib import suppress
 
 from ..core.driver import Leased
 from ..core.shared import group_by_queue, wall_clock
-from .connection import NatsConnection
+from .connection import NO_RESPONDERS, APIError, NatsConnection, status_of
 from .pulls import NAK, TRANSIT_ALLOWANCE
-from .streams import Streams, to_nanoseconds
+from .streams import RETRY_DELAYS, Streams, to_nanoseconds
 
+logger = logging.getLogger("minibroker_client.remote.nats.leases")
 ACK, PROGRESS = b"+ACK", b"+WPI"
 QUIET_PERIOD_MS = 40
 """The milliseconds at the start of each second in which no client starts a lease with a nak.
@@ -60,7 +63,8 @@ class Leases:
         ack_waits = {await self._streams.ack_wait(queue) for queue in group_by_queue(leases)}
         now = asyncio.get_running_loop().time()
         held, lost = _split_by_deadline(leases)
-        await self._send(PROGRESS if ack_waits == {duration} else _delayed_nak(duration), held)
+        renewal = PROGRESS if ack_waits == {duration} else _delayed_nak(duration)
+        await self._send_to_leader(renewal, held)
         for each in held:
             each.token.deadline = now + self._seconds
         return lost
@@ -68,7 +72,7 @@ class Leases:
     async def ack(self, leases: Sequence[Leased]) -> list[Leased]:
         """Ack the leases that have not expired by the local clock, and return the expired ones."""
         held, lost = _split_by_deadline(leases)
-        await self._send(ACK, held)
+        await self._send_to_leader(ACK, held)
         return lost
 
     async def nack(self, leases: Sequence[Leased], delay: int) -> None:
@@ -79,8 +83,31 @@ class Leases:
             for queue, requeued in group_by_queue(held).items():
                 self._streams.get(queue).requeued.add(len(requeued))
 
-    async def _send(self, ack_type: bytes, leases: list[Leased], release: bool = False) -> None:
-        """Send an acknowledgement for each lease, and wait until the server has processed them."""
+    async def _send_to_leader(self, ack_type: bytes, leases: list[Leased]) -> None:
+        """Send acknowledgements, and repeat them while a queue's consumer has no leader."""
+        pauses = iter(RETRY_DELAYS)
+        while silent := await self._send(ack_type, leases):
+            queues = [queue for queue in silent if not await self._is_deleted(queue)]
+            if not queues:
+                return
+            if (pause := next(pauses, None)) is not None:
+                await asyncio.sleep(pause)
+            leases, expired = _split_by_deadline([each for each in leases if each.queue in queues])
+            if expired or pause is None:
+                text = "queue %r has no leader in NATS, so %d messages may be delivered again"
+                logger.warning(text, queues[0], len(leases) + len(expired))
+                return
+
+    async def _is_deleted(self, queue: str) -> bool:
+        with suppress(APIError, TimeoutError):  # without a leader, there may be no reply
+            info = self._streams.consumer_info(self._streams.get(queue))
+            return await asyncio.wait_for(info, RETRY_DELAYS[-1]) is None
+        return False
+
+    async def _send(
+        self, ack_type: bytes, leases: list[Leased], release: bool = False
+    ) -> list[str]:
+        """Send an acknowledgement for each lease, and return the queues that had no responder."""
         # A JetStream consumer processes acks in order, so the last reply covers all of them.
         last = {each.queue: each.token for each in leases}
         for each in leases:
@@ -88,10 +115,12 @@ class Leases:
             if last[each.queue] is not each.token and not each.token.released:
                 each.token.released = release
                 await self._wire.send(each.token.reply, ack_type)
-        tokens = [token for token in last.values() if not token.released]
-        for token in tokens:
+        tokens = {queue: token for queue, token in last.items() if not token.released}
+        for token in tokens.values():
             token.released = release
-        await self._wire.request_all([(token.reply, ack_type, None) for token in tokens])
+        requests = [(token.reply, ack_type, None) for token in tokens.values()]
+        replies = zip(tokens, await self._wire.request_all(requests), strict=True)
+        return [queue for queue, reply in replies if status_of(reply) == NO_RESPONDERS]
 
 
 def _split_by_deadline(leases: Sequence[Leased]) -> tuple[list[Leased], list[Leased]]:

@@ -3,11 +3,11 @@
 import pytest
 
 from minibroker_client import Connection
-from minibroker_client.backends.nats import bucket
+from minibroker_client.backends.nats import bucket, leases
 from minibroker_client.backends.nats.streams import bucket_name
 
 from ....support.servers.clusters.nats import NatsCluster
-from ....support.waiting import wait_until
+from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, declare, lease, put
 
 BUCKET = "KV_minibroker-facts"
@@ -70,6 +70,26 @@ def test_a_lost_watcher_is_replaced(driver, open_driver, plain_client, monkeypat
     monkeypatch.setattr(bucket, "WATCHER_TIMEOUT", 0.2)
     driver.topology.version()
     assert driver.topology.load() == {"added": "2"}
+
+
+@pytest.mark.parametrize(("failures", "stored"), [(2, 0), (3, 1)], ids=["elected", "no leader"])
+def test_an_ack_without_a_leader_is_repeated_or_causes_a_warning(
+    open_driver, monkeypatch, caplog, failures, stored
+):
+    driver = open_driver(lease=TIMEOUT)
+    declare(driver)
+    put(driver, b"1")
+    leased = lease(driver)
+    send, detours = driver._client.publish, ["no.responder"] * failures
+
+    async def publish(subject, *arguments):
+        await send(detours.pop() if detours and ".ACK." in subject else subject, *arguments)
+
+    monkeypatch.setattr(driver._client, "publish", publish)
+    monkeypatch.setattr(leases, "RETRY_DELAYS", (0.01, 0.01))
+    driver.ack(leased)
+    info = driver._call(driver._streams.consumer_info(driver._streams.get("q")))
+    assert info["num_ack_pending"] == caplog.text.count("may be delivered again") == stored
 
 
 @pytest.mark.full
