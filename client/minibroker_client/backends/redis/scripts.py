@@ -270,8 +270,11 @@ STREAM_STEPS = {
         end
         while taken < most and size_of_out < room do
             if sweep_time and stops_sweep(peek_undelivered()) then break end
+            -- The entries read so far predict how many more fit into the reply.
+            local fitting = math.ceil((room - size_of_out) * taken / (size_of_out + 1))
+            local count = sweep_time and 1 or math.max(math.min(most - taken, fitting, 20), 1)
             local read = redis.call('XREADGROUP', 'GROUP', group, ARGV[1],
-                'COUNT', sweep_time and 1 or math.min(most - taken, 20), 'STREAMS', KEYS[1], '>')
+                'COUNT', count, 'STREAMS', KEYS[1], '>')
             if not read then break end
             for _, got in ipairs(read[1][2]) do add(got, 0) end
         end

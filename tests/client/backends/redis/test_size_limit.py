@@ -4,10 +4,11 @@ import pytest
 
 from minibroker_client import Connection
 from minibroker_client.backends.core.driver import MIB
+from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.transport.base import Address
 
-from ..drivers import bodies, lease, outgoing
-from .replicas import ManagedRedis
+from ....support.servers.clusters.redis import ManagedRedis
+from ..drivers import bodies, declare, lease, outgoing, put
 
 LIMITS = [
     ["proto-max-bulk-len 1mb"],
@@ -43,3 +44,12 @@ def test_the_brokers_own_limit_does_not_apply(third_party_server, tmp_path):
         queue = connection.SimpleQueue("q")
         queue.put(bytes(17 * MIB))
         assert len(queue.get(timeout=60).body) == 17 * MIB
+
+
+def test_large_messages_are_leased_one_at_a_time(third_party_server, tmp_path):
+    with ManagedRedis(tmp_path / "redis") as server:
+        driver = RedisDriver(Address("redis", server.host, server.port))
+        declare(driver)
+        put(driver, *[bytes(8 * MIB)] * 2)
+        assert len(lease(driver)) == 1
+        driver.close()
