@@ -13,22 +13,11 @@ from minibroker_client.backends.redis import RedisDriver
 from minibroker_client.backends.redis import master as master_module
 from minibroker_client.transport.base import Address
 
-from ....support.ports import free_ports
+from ....support.servers.clusters.redis import ClusterNode, ManagedRedis, Sentinel
 from ....support.waiting import wait_until
 from ..drivers import bodies, declare, driver_factory, lease, put
 from .conftest import limited_user
-from .replicas import ManagedRedis, assert_continues, hold_messages
-
-
-class Sentinel(ManagedRedis):
-    ready = "Sentinel ID is"
-
-    def _command(self):
-        return [*super()._command(), "--sentinel"]
-
-    def try_failover(self):
-        with suppress(redis.ResponseError):  # it has not checked the replica yet
-            return self.admin.execute_command("SENTINEL", "FAILOVER", "main")
+from .continuity import assert_continues, hold_messages
 
 
 @pytest.fixture
@@ -103,6 +92,7 @@ def test_clients_follow_a_switchover_after_the_urls_sentinel_has_died(servers, e
     old, new = servers
     monitor = f"sentinel monitor main {old.host} {old.port} 1"
     leader = enter(Sentinel(tmp_path / "leader", monitor, f"sentinel myid {'a' * 40}"))
+    leader.admin.execute_command("SENTINEL", "DEBUG", "tilt-trigger", 60_000)  # tolerate stalls
     peer = f"sentinel known-sentinel main {leader.host} {leader.port} {'a' * 40}"
     seed = enter(Sentinel(tmp_path / "seed", monitor, peer))
     open_driver = enter(drivers_for(seed, "sentinel", lease=600))
@@ -126,18 +116,14 @@ def test_clients_follow_a_switchover_after_the_urls_sentinel_has_died(servers, e
 @pytest.fixture
 def shard(enter, tmp_path):
     """Return the master and the replica of a cluster with one shard."""
-    buses = free_ports(2)
-    master, replica = (
-        enter(ManagedRedis(tmp_path / str(bus), "cluster-enabled yes", f"cluster-port {bus}"))
-        for bus in buses
-    )
-    master.admin.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
-    replica.admin.execute_command("CLUSTER MEET", master.host, master.port, buses[0])
-    name = master.admin.execute_command("CLUSTER", "MYID")
-    wait_until(lambda: name in replica.admin.execute_command("CLUSTER", "NODES"), "the handshake")
-    replica.admin.execute_command("CLUSTER", "REPLICATE", name)
+    master, replica = (enter(ClusterNode(tmp_path / name)) for name in "ab")
+    master.cluster("ADDSLOTSRANGE", 0, 16383)
+    replica.cluster("MEET", master.host, master.port, master.bus)
+    name = master.cluster("MYID")
+    wait_until(lambda: name in replica.cluster("NODES"), "the handshake")
+    replica.cluster("REPLICATE", name)
     replica.wait_for_sync()
-    wait_until(lambda: master.admin.execute_command("CLUSTER", "REPLICAS", name), "the gossip")
+    wait_until(lambda: master.cluster("REPLICAS", name), "the gossip")
     wait_until(lambda: is_serving(master), "the cluster to form")
     return master, replica
 
@@ -155,7 +141,7 @@ def test_a_cluster_client_follows_a_failover_and_survives_the_urls_node(shard, e
     single, batched, reader, blocked = (declared(open_driver()) for _ in range(4))
     waiting = enter(ThreadPoolExecutor()).submit(blocked.lease, [("q", 1)], 5)
     wait_until(lambda: waiting.done() or old.admin.info()["blocked_clients"], "the consumer")
-    new.admin.execute_command("CLUSTER", "FAILOVER")
+    new.cluster("FAILOVER")
     old.wait_for_sync()
     put(single, b"1")
     put(batched, b"2", b"3")

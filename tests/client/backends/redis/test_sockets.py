@@ -11,7 +11,7 @@ from minibroker_client.backends.redis import RedisDriver, acks, pool
 from ....support.waiting import wait_until
 from ..drivers import declare, driver_factory, put
 from .conftest import limited_user
-from .replicas import assert_continues, hold_messages
+from .continuity import assert_continues, hold_messages
 
 
 def close_sockets(admin, driver):
