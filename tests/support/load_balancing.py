@@ -20,6 +20,7 @@ LONG = {
     TESTS / "outages" / "test_outages.py",
     TESTS / "client" / "backends" / "test_kills.py",
     TESTS / "client" / "bridge" / "test_kill.py",
+    TESTS / "client" / "clusters" / "test_failover.py",
     TESTS / "client" / "test_packaging.py",
     TESTS / "interop" / "differential" / "test_differential.py",
     TESTS / "interop" / "moved" / "test_suite.py",

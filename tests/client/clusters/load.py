@@ -17,6 +17,7 @@ EXCHANGE = Exchange("orders", "fanout")
 RECOVERY = {"recover": True, "interval_start": 0.1, "interval_step": 0.1, "interval_max": 0.5}
 MAX_PAUSE = 0.04
 """Seconds between two publishes. The pauses limit the test's processor time."""
+FULL_RATE_MESSAGES = 60
 POLL = 0.2
 PREFETCH = 20
 
@@ -36,6 +37,7 @@ class Load:
         self._options = {**RECOVERY, **cluster.options}
         self._url = cluster.url(cluster.nodes)
         self._seed = seed
+        self._step_start = {}
         self._stop_publishing, self._stop_consuming = threading.Event(), threading.Event()
         self._publishers, self._consumers = [], []
 
@@ -64,9 +66,11 @@ class Load:
 
     def advance(self, messages):
         """Wait until each publisher has this many new confirms, and for their delivery."""
+        self._start_step()
         goals = [(ids, len(ids) + messages) for ids in self.confirmed.values()]
         self._wait(lambda: all(len(ids) >= goal for ids, goal in goals), "new confirms")
         self.wait_for_delivery({ids[-1] for ids, _ in goals})
+        self._start_step()
 
     def stop_publishers(self):
         """Stop the publishers, and return all confirmed IDs."""
@@ -81,6 +85,9 @@ class Load:
             return {queue: sorted(ids.difference(seen)) for queue, seen in self.received.items()}
 
         self._wait(lambda: not any(missing().values()), lambda: f"the messages {missing()}")
+
+    def _start_step(self):
+        self._step_start = {name: len(ids) for name, ids in self.confirmed.items()}
 
     def _wait(self, condition, description):
         def check():
@@ -102,7 +109,10 @@ class Load:
         """Yield the ID of each message to publish, and the pause that follows it."""
         random, numbers = Random(f"{self._seed} {publisher}"), count()
         while not self._stop_publishing.is_set():
-            yield f"{publisher}-{next(numbers)}", random.uniform(0, MAX_PAUSE)
+            # A step that takes long on a busy machine must not build up a large backlog.
+            in_step = len(self.confirmed[publisher]) - self._step_start.get(publisher, 0)
+            slowdown = 10 if in_step > FULL_RATE_MESSAGES else 1
+            yield f"{publisher}-{next(numbers)}", random.uniform(0, MAX_PAUSE) * slowdown
 
     def _publish(self, url, name):
         with self._connect(url) as connection:
