@@ -21,6 +21,9 @@ from ..core.fields import PARSE_ERRORS
 from .links import QueueGone
 from .namespace import MAX_LOCK_DURATION, Namespace
 
+MAX_REMEMBERED_TTLS = 1000
+MAX_TTL = 0xFFFF_FFFF // 1000
+"""The longest TTL that an AMQP header can hold, in seconds."""
 CLOCK_RECORD_TTL = 10.0
 """Seconds for which the service stores the record that a reader sends to get the current time."""
 
@@ -41,21 +44,23 @@ class QueueRegistry:
         self._namespace = namespace
         self._queue = queue
         self._lock = threading.RLock()
-        self._ttl = 0.0
-        """The longest lifetime registered so far. It is the TTL of every later message, so that the
-        service does not delete a record before the one that it replaces.
+        self._ttls: dict[str, float] = {}
+        """The longest lifetime of each recent record. It is the TTL of the record's later messages,
+        so that the service does not delete one before the message that it replaces.
         """
 
     def register(self, client: str, value: str, seconds: float) -> None:
         """Create or replace a client's record, which expires `seconds` from now."""
         with self._session():
-            self._ttl = max(self._ttl, seconds)
-            self._append(client, value, seconds, self._ttl)
+            ttl = self._ttls[client] = max(self._ttls.pop(client, 0.0), seconds)
+            if len(self._ttls) > MAX_REMEMBERED_TTLS:
+                del self._ttls[next(iter(self._ttls))]
+            self._append(client, value, seconds, ttl)
 
     def unregister(self, client: str) -> None:
         """Replace a client's record with one that has already expired."""
         with self._session(), suppress(QueueGone):
-            self._send(client, "", 0, self._ttl or 2 * MAX_LOCK_DURATION)
+            self._send(client, "", 0, self._ttls.pop(client, 2 * MAX_LOCK_DURATION))
 
     def load(self) -> dict[str, str]:
         """Return the value of each record that has not expired, by client ID."""
@@ -79,7 +84,8 @@ class QueueRegistry:
     def _send(self, client: str, value: str, seconds: float, ttl: float) -> None:
         body = json.dumps({"client": client, "value": value, "seconds": seconds})
         message = self._namespace.azure.bus.ServiceBusMessage(body, content_type="application/json")
-        message.raw_amqp_message.header.time_to_live = math.ceil(ttl * 1000)
+        if ttl <= MAX_TTL:
+            message.raw_amqp_message.header.time_to_live = math.ceil(ttl * 1000)
         if refused := self._namespace.sender(self._queue).send([message]):
             raise self._unavailable(refused[0].reason)
 
