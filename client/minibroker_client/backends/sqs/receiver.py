@@ -62,7 +62,7 @@ class Receiver:
         else:
             leased = _collect(wanted, take)
         # Return after an empty poll too: the queue may have been deleted, which a refresh detects.
-        if not leased and (left := end - time.monotonic()) > 0 and self.polls.wait(limits, left):
+        if not leased and wait > 0 and self.polls.wait(limits, max(end - time.monotonic(), 0.0)):
             leased = _collect(wanted, take)
         return leased
 
