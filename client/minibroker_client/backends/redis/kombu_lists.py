@@ -79,8 +79,13 @@ local leases, delayed = KEYS[lists + 1], KEYS[lists + 2]
 local bodies, seq = KEYS[lists + 3], KEYS[lists + 4]
 local function list_of(id) return KEYS[tonumber(string.match(id, '^%d+'))] end
 local function number_of(id) return tonumber(string.match(id, '^%d+:(%d+)')) end
-local function count_of(text) return bodies .. ':count:' .. redis.sha1hex(text) end
-local function order_of(text) return bodies .. ':order:' .. redis.sha1hex(text) end
+local hashed, hash
+local function digest(text)
+    if text ~= hashed then hashed, hash = text, redis.sha1hex(text) end
+    return hash
+end
+local function count_of(text) return bodies .. ':count:' .. digest(text) end
+local function order_of(text) return bodies .. ':order:' .. digest(text) end
 -- Requeue at the consuming end, behind requeued messages that were first leased earlier.
 local function return_to(list, text, number)
     local earlier = {}
