@@ -148,8 +148,8 @@ OPTIONS = (
     Option("region", "sqs", "the AWS region"),
     Option("predefined_queues", "sqs",
            "as in Kombu, a dict from queue names to dicts with a `url`; the first entry's "
-           "`access_key_id`, `secret_access_key` and `region` apply to all queues, and no queues "
-           "are created", kind="object"),
+           "`access_key_id`, `secret_access_key`, `session_token` and `region` apply to all "
+           "queues, and no queues are created", kind="object"),
     Option("is_secure", "sqs",
            "Kombu's name for `ssl`; in `transport_options`, it affects every transport"),
     Option("replicas", "nats", "the number of servers that store each message", kind="number"),
@@ -182,12 +182,19 @@ OPTIONS = (
     Option("priority_steps", "redis",
            "the priority levels that have separate lists", envelope=True, kind="object"),
     Option("sep", "redis", "the separator between a queue name and its priority", envelope=True),
+    Option("fanout_prefix", "redis",
+           "the prefix of Kombu's broadcast channels, or `False` for none",
+           envelope=True, kind="object"),
+    Option("fanout_patterns", "redis", "whether a broadcast channel's name has the routing key",
+           envelope=True, kind="flag"),
     Option("queue_name_prefix", "sqs azureservicebus", "a prefix for queue names",
            envelope=True),
     Option("sqs_base64_encoding", "sqs", "whether bodies are base64-encoded", envelope=True,
            kind="flag"),
     Option("messages_collection", "mongodb", "the collection that stores messages", envelope=True),
     Option("routing_collection", "mongodb", "the collection that stores bindings", envelope=True),
+    Option("broadcast_collection", "mongodb", "the collection that stores Kombu's broadcasts",
+           envelope=True),
 )  # fmt: skip
 """The supported options."""
 
@@ -199,6 +206,7 @@ _LEASES_RENEWED = (
 )
 _NO_POOL = "each connection uses a single library client, so it needs no pool"
 _FANOUT_COPIES = "fanout exchanges copy each message to every bound queue"
+_NO_SNS = "fanout exchanges do not use SNS, so they are not shared with Kombu programs"
 _HEARTBEATS_INSTEAD = "heartbeats detect an unresponsive connection"
 IGNORED_KOMBU_OPTIONS = (
     Option("polling_interval", "redis sqs azureservicebus", _NO_POLLING),
@@ -220,8 +228,6 @@ IGNORED_KOMBU_OPTIONS = (
     *(Option(f"unacked_{name}", "redis", _LEASES_RENEWED) for name in (
         "key", "index_key", "mutex_key", "mutex_expire", "restore_limit", "restore_interval",
         "restore_throttle")),
-    Option("fanout_prefix", "redis", _FANOUT_COPIES),
-    Option("fanout_patterns", "redis", _FANOUT_COPIES),
     Option("queue_order_strategy", "redis", "a consumer's queues are always served round-robin"),
     Option("max_connections", "redis", _NO_POOL),
     Option("client_name", "redis", "the client does not set a name in Redis"),
@@ -234,9 +240,9 @@ IGNORED_KOMBU_OPTIONS = (
     Option("credential_provider", "redis", "pass a function as `password` instead"),
     Option("reauth_check_interval", "redis", "pass a function as `password` instead"),
     Option("sentinel_fanout_compat", "redis", _FANOUT_COPIES),
-    Option("predefined_exchanges", "sqs", _FANOUT_COPIES),
-    Option("supports_fanout", "sqs", _FANOUT_COPIES),
-    Option("sqs-creation-attributes", "sqs", "use queue arguments instead"),
+    Option("predefined_exchanges", "sqs", _NO_SNS),
+    Option("supports_fanout", "sqs", _NO_SNS),
+    Option("sqs-creation-attributes", "sqs", "create the queue with AWS's tools first"),
     Option("queue_tags", "sqs", "the client uses queue tags to store declarations"),
     Option("fetch_message_attributes", "sqs", "all message attributes are always fetched"),
     Option("port", "sqs", "set it in the URL instead"),
@@ -247,7 +253,6 @@ IGNORED_KOMBU_OPTIONS = (
       for name in ("role_arn", "token_timeout", "token_buffer_time")),
     Option("ttl", "mongodb", "use the queue argument `x-message-ttl` instead"),
     Option("capped_queue_size", "mongodb", _FANOUT_COPIES),
-    Option("broadcast_collection", "mongodb", _FANOUT_COPIES),
     Option("queues_collection", "mongodb", "use `prefix` to name the collections instead"),
     Option("calc_queue_size", "mongodb", "queue sizes are always calculated"),
     *(Option(f"default_{name}", "mongodb", "set it in the URL instead")

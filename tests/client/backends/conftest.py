@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -22,6 +22,7 @@ from minibroker_client.backends.core import (
     write_batch,
 )
 
+from ...support.installed import require_module
 from .fake import Clock, FakeBackend, FakeClient, connected
 from .namespaces import HOWTO_KIND, KINDS, clients_in_namespace
 
@@ -87,3 +88,19 @@ def connect_to_each_backend(
     """Yield a function that connects to one namespace with short leases, for each backend."""
     with clients_in_namespace(each_kind, tmp_path) as open_client:
         yield open_client
+
+
+@pytest.fixture
+def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Close Kombu's MongoDB clients after the test, because Kombu does not."""
+    pymongo = require_module("pymongo")
+    created: list[Any] = []
+
+    def client(**named: Any) -> Any:
+        created.append(pymongo.MongoClient[Any](**named))
+        return created[-1]
+
+    monkeypatch.setattr(require_module("kombu.transport.mongodb"), "MongoClient", client)
+    yield
+    for each in created:
+        each.close()

@@ -150,6 +150,14 @@ class KombuContract:
         assert message.properties["priority"] == 3
         assert client.channel.declare_queue(peers.queue, passive=True).message_count == 0
 
+    def test_a_publish_reaches_a_queue_that_only_kombu_uses(self, peers: Peers) -> None:
+        client = peers.connect()
+        peers.queue += "-reply"
+        peers.kombu_publish("first")
+        peers.kombu_receive()
+        client.publish(peers.queue, b"reply", content_type="text/plain")
+        assert peers.kombu_receive().payload == "reply"
+
     def test_kombu_receives_a_requeued_message(self, peers: Peers) -> None:
         client = peers.connect()
         client.publish(peers.queue, b"work", content_type="text/plain")

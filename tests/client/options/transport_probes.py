@@ -299,6 +299,36 @@ def messages_collection(site):
 routing_collection = messages_collection
 
 
+def _broadcast(connection):
+    _publish(connection).channel().queue_bind("q", "amq.fanout")
+    connection.Producer().publish("news", "key", exchange="amq.fanout")
+
+
+def _broadcast_channel(connection):
+    channels = []
+    _driver(connection).client.publish = lambda channel, _: channels.append(channel)
+    _broadcast(connection)
+    return channels[0]
+
+
+def fanout_prefix(site):
+    connection = site.connect("own.", envelope="kombu", global_keyprefix=site.unique)
+    assert _broadcast_channel(connection) == f"{site.unique}own.amq.fanout/key"
+
+
+def fanout_patterns(site):
+    connection = site.connect(False, envelope="kombu", global_keyprefix=site.unique)
+    assert _broadcast_channel(connection).endswith(".amq.fanout")
+
+
+def broadcast_collection(site):
+    connection = site.connect(site.unique, envelope="kombu")
+    database = _driver(connection).messages.database
+    collection = database.create_collection(site.unique, capped=True, size=100_000)
+    _broadcast(connection)
+    assert collection.find_one({"queue": "amq.fanout"})
+
+
 def replicas(site):
     with pytest.raises(ERRORS, match="replicas"):  # the server is not in a cluster
         _publish(site.connect(3))

@@ -30,7 +30,7 @@ class Shell(ConnectionIO, Protocol[C]):
     mode or `published` otherwise.
     """
 
-    is_backend = False
+    is_backend: ClassVar[bool] = False
     """Whether the connection leads to a backend such as Redis, and not to a broker."""
     is_synchronous: ClassVar[bool]
     """Whether calls on the shell's channels return their results instead of awaitables."""

@@ -125,10 +125,9 @@ class Outcome:
     async def _reply(self, body: Any, **options: Any) -> None:
         request = self._message
         if request.reply_to:
-            with suppress(MessageReturned):  # the caller has disconnected
-                await self._session.send(
-                    request.reply_to, body, correlation_id=request.correlation_id, **options
-                )
+            await self._session.reply(
+                request.reply_to, body, correlation_id=request.correlation_id, **options
+            )
 
     async def _copy(self, queue: str, headers: dict[str, Any]) -> None:
         """Publish the message to a queue as it was received, but with additional headers."""

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from minibroker.errors import MiniBrokerError
 from minibroker.model.channel import Channel
@@ -34,6 +34,7 @@ from .write_batch import PendingPublish
 if TYPE_CHECKING:
     from .transport_connection import RemoteTransportConnection
 
+T = TypeVar("T")
 TOPOLOGY_METHODS = (
     spec.ExchangeDeclare, spec.ExchangeDelete, spec.ExchangeBind, spec.ExchangeUnbind,
     spec.QueueDeclare, spec.QueueDelete, spec.QueueBind, spec.QueueUnbind, spec.QueuePurge,
@@ -92,10 +93,19 @@ class RemoteChannel(MemoryChannel):
             self.call_model(name_of(method), self._prepare_queue, method)
         if isinstance(method, spec.QueueDeclare) and not method.passive and not self.inner.closed:
             return self.call_model("queue.declare", self._declare_queue, method)
+        if isinstance(method, spec.QueueDeclare | spec.QueuePurge | spec.QueueDelete):
+            return self._with_queue(name_of(method), method.queue, partial(super().call, method))
         answer = super().call(method)
         if isinstance(method, spec.BasicRecover):
             self.flush("basic.recover")
+        elif isinstance(method, spec.QueueUnbind) and self.remote.foreign.is_active:
+            binding = method.exchange, method.routing_key, method.queue
+            with self.remote.lock:
+                self.call_model("queue.unbind", self.remote.foreign.unbind, *binding)
         return answer
+
+    def _with_queue(self, method: str, queue: str, operation: Callable[[], T]) -> T:
+        return self.call_model(method, self.remote.foreign.with_queue, queue, operation)
 
     def _declare_queue(self, method: spec.QueueDeclare) -> Any:
         temporary = self.remote.temporary
@@ -133,6 +143,7 @@ class RemoteChannel(MemoryChannel):
                     remote.temporary.acquire(queue)
             remote.temporary.finish_releases()
             remote.registration.remove_cancelled()
+            remote.kombu.poll(at_once=True)
 
     def _refresh_if_unknown(self, method: str, queue: str) -> None:
         """Refresh the topology if the queue is unknown, or may have ended with another client."""
@@ -188,9 +199,9 @@ class RemoteChannel(MemoryChannel):
         remote = self.remote
         try:
             with remote.vhost.lock:
-                self._refresh_if_unroutable(exchange, routing_key, body, properties)
+                foreign = self._prepare_route(exchange, routing_key, body, properties, mandatory)
                 first = len(remote.writes.puts)
-                number = self._route(exchange, routing_key, body, properties, mandatory)
+                number = self._route((exchange, routing_key, body, properties, mandatory), foreign)
                 more = remote.more_follows
                 if (
                     number
@@ -205,28 +216,34 @@ class RemoteChannel(MemoryChannel):
         except MiniBrokerError as error:  # in a forked child, acquiring the lock raises
             raise self.connection.handle_error(error, "basic.publish", self.inner) from error
 
-    def _refresh_if_unroutable(
-        self, exchange: str, key: str, body: bytes, properties: Properties
-    ) -> None:
-        """Refresh the topology if the cached copy is stale or the message is unroutable."""
+    def _prepare_route(
+        self, exchange: str, key: str, body: bytes, properties: Properties, mandatory: bool
+    ) -> list[str] | None:
+        """Refresh the topology if it is stale or has no route, and return any foreign queues."""
         if self.remote.ownership.is_check_due():
             self.call_model("basic.publish", self.remote.ownership.remove_abandoned_queues)
         if self._polls_topology:
             self.call_model("basic.publish", self.remote.topology.refresh)
         found = self.inner.exchanges.get(exchange)
         if found is not None and found.route_cache.get(key):
-            return
-        if not self.remote.topology.routes(Message(exchange, key, properties, body)):
+            return None
+        message, foreign = Message(exchange, key, properties, body), self.remote.foreign
+        if foreign.is_active and not self.inner.closed:
+            return self.call_model("basic.publish", foreign.prepare_publish, message, mandatory)
+        if not self.remote.topology.routes(message):
             self.refresh_topology("basic.publish")
+        return None
 
-    def _route(
-        self, exchange: str, key: str, body: bytes, properties: Properties, mandatory: bool
-    ) -> int:
+    def _route(self, message: PublishArguments, foreign: list[str] | None) -> int:
         """Add a message to the pending puts and return its sequence number. Needs the lock."""
         remote = self.remote
         first = remote.writes.publish_start = len(remote.writes.puts)
         try:
-            number = super().publish(exchange, key, body, properties, mandatory)
+            if foreign is None:
+                number = super().publish(*message)
+            else:
+                with remote.foreign.publishing(message[0], foreign):
+                    number = super().publish(*message)
         except BaseException:  # the message goes to all of its queues or to none
             del remote.writes.puts[first:]
             raise
@@ -262,21 +279,23 @@ class RemoteChannel(MemoryChannel):
                 len(remote.writes.puts) >= self._batch
                 or (self._polls_topology and remote.topology.is_stale())
                 or remote.ownership.is_check_due()
+                or (remote.foreign.is_active and bool(exchange))
                 or not remote.topology.routes(Message(exchange, key, properties, body))
             )
+        foreign = None
         if needs_backend:
-            self._timed_calls.run(partial(self._prepare_batch, message), deadline)
+            foreign = self._timed_calls.run(partial(self._prepare_batch, message), deadline)
         with deadline.holding(remote.lock):
             first = len(remote.writes.puts)
-            number = self._route(*message)
+            number = self._route(message, foreign)
             if remote.writes.puts and not first:
                 remote.renewer.flush_soon()
         return number
 
-    def _prepare_batch(self, message: PublishArguments) -> None:
-        self._refresh_if_unroutable(*message[:4])
+    def _prepare_batch(self, message: PublishArguments) -> list[str] | None:
         if len(self.remote.writes.puts) >= self._batch:
             self.flush("basic.publish")
+        return self._prepare_route(*message)
 
     def confirmed(self, number: int, timeout: float | None = None) -> bool:
         """Send the publish if it is still pending, then wait for its confirm."""
@@ -331,9 +350,11 @@ class RemoteChannel(MemoryChannel):
         """Start a consumer. Exclusive consumers and direct reply-to are not supported."""
         self._raise_if_unsupported(check_consumer(queue, exclusive))
         self._refresh_if_unknown("basic.consume", queue)
-        tag = super().consume(
-            queue, callback, tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments
-        )
+        consume = partial(
+            super().consume, queue, callback,
+            tag=tag, no_ack=no_ack, exclusive=exclusive, arguments=arguments,
+        )  # fmt: skip
+        tag = self._with_queue("basic.consume", queue, consume)
         self.call_model("basic.consume", self._update_registration, queue or self.inner._last_queue)
         self.remote.fetcher.restart_blocked_fetch()
         return tag
@@ -344,7 +365,9 @@ class RemoteChannel(MemoryChannel):
         found = self.inner.vhost.queues.get(queue)
         if found is not None and found.settings.dead_letter_exchange is not None:
             self.call_model("basic.get", self.remote.topology.refresh)  # as for a consumer
-        got = super().get(queue, no_ack)
+        if isinstance(found, RemoteQueue) and not self.inner.closed:
+            self.call_model("basic.get", self.remote.kombu.check_backlog, found)
+        got = self._with_queue("basic.get", queue, partial(super().get, queue, no_ack))
         self.flush("basic.get")  # send dead letters, acks and surplus leases
         return got
 

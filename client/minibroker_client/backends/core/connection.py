@@ -6,6 +6,7 @@
 - `LeaseTable` tracks the leases, which the `LeaseRenewer` thread renews.
 - `Ownership` handles the exclusive queues of other connections, using the `Registration`.
 - `TemporaryQueues` deletes unused `auto_delete` and `x-expires` queues.
+- `ForeignQueues` and `KombuTraffic` reach the queues and broadcasts of Kombu programs.
 """
 
 from __future__ import annotations
@@ -30,9 +31,12 @@ from .driver import (
     SupportsAbandon,
 )
 from .fetch_scheduler import MIN_POLL_INTERVAL, FetchScheduler
+from .foreign_queues import ForeignQueues
+from .kombu_traffic import KombuTraffic
 from .lease_table import LeaseTable
 from .ownership import Ownership
 from .phase import Phase
+from .queue import RemoteQueue
 from .registration import Registration
 from .renewer import LeaseRenewer
 from .shared import wall_clock
@@ -67,6 +71,8 @@ class RemoteConnection(WaitableConnection):
         super().__init__(RemoteVHost(vhost, model, self))
         self.vhost.connections.add(self)
         self.topology = TopologyCache(self)
+        self.foreign = ForeignQueues(self)
+        self.kombu = KombuTraffic(self)
         self.writes = WriteBatch(self)
         self.leases = LeaseTable(self)
         self.fetcher = FetchScheduler(self, lock)
@@ -159,6 +165,15 @@ class RemoteConnection(WaitableConnection):
     def has_consumers(self) -> bool:
         """Whether any channel has a consumer."""
         return any(channel.consumers for channel in self.channels)
+
+    def consumed_queues(self) -> list[RemoteQueue]:
+        """Return the queues that have a consumer on this connection. Requires the lock."""
+        queues = {
+            consumer.queue: None
+            for channel in self.channels
+            for consumer in channel.consumers.values()
+        }
+        return [queue for queue in queues if isinstance(queue, RemoteQueue)]
 
     def _wait(self, timeout: float | None = None) -> None:
         """Block until a delivery or event is queued. A `timeout` of `None` waits indefinitely.

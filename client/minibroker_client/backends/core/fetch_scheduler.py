@@ -97,6 +97,7 @@ class FetchScheduler:
             connection.topology.refresh()
             if connection.ownership.is_check_due():
                 connection.ownership.remove_abandoned_queues()
+            connection.kombu.poll()
             wait = min(wait, sweep(connection.vhost.expiring))
         with connection.lock:
             if connection.phase is Phase.CLOSING:  # the closing thread notifies when it is done
@@ -142,12 +143,7 @@ class FetchScheduler:
         """Return the number of messages that local consumers can accept from each queue, and the
         queues that are waiting for credit from another thread.
         """
-        queues = {
-            consumer.queue: None
-            for channel in self._connection.channels
-            for consumer in channel.consumers.values()
-        }
-        demand = {queue: queue.demand for queue in queues if isinstance(queue, RemoteQueue)}
+        demand = {queue: queue.demand for queue in self._connection.consumed_queues()}
         wanted = {queue: limit for queue, limit in demand.items() if limit > 0}
         if self._connection.has_fetch_thread or self._has_concurrent_acks:
             return wanted, [queue for queue in demand if queue not in wanted]

@@ -30,6 +30,8 @@ from .topology import BindingEntry, parse_key
 logger = logging.getLogger("minibroker_client.remote.kombu")
 EXPIRES = "x-minibroker-expires"
 DUE = "x-minibroker-due"
+ROUTED = "x-minibroker-routed"
+"""Marks a broadcast whose publisher has already stored it in the queues of this client."""
 PREDECLARED_EXCHANGES = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}
 """The exchanges that exist without a topology entry, one for each type that Kombu supports."""
 WILDCARD_PATTERNS = {"*": r"[^\.]+", "#": r".*?"}
@@ -47,7 +49,9 @@ def uses_kombu_envelope(options: Mapping[str, Any]) -> bool:
     return asked is not None
 
 
-def encode_envelope(message: Message, expires: int | None = None, due: int | None = None) -> str:
+def encode_envelope(
+    message: Message, expires: int | None = None, due: int | None = None, *, is_routed: bool = False
+) -> str:
     """Encode a message as a Kombu envelope for one queue, with a new delivery tag."""
     found = message.properties
     properties: dict[str, Any] = {
@@ -65,6 +69,8 @@ def encode_envelope(message: Message, expires: int | None = None, due: int | Non
         properties[EXPIRES] = expires
     if due is not None:
         properties[DUE] = due
+    if is_routed:
+        properties[ROUTED] = True
     return typed_json.encode(
         {
             "body": base64.b64encode(message.body).decode(),

@@ -106,6 +106,8 @@ class RemoteQueue(BaseQueue):
         self.is_temporary = settings.expires is not None or (declaration.auto_delete and not owner)
         self.next_touch = self.next_usage_check = 0.0
         """The monotonic times before which `TemporaryQueues` neither writes nor reads its usage."""
+        self.next_backlog_check = 0.0
+        """The monotonic time at which `KombuTraffic` next checks for a Kombu backlog."""
         self.next_sweep = 0.0
         """The monotonic time at which `expiry.sweep` next checks the head of the queue."""
         self._cached_count = (0, 0, 0)

@@ -15,22 +15,31 @@ import logging
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from enum import Enum, auto
 from typing import TYPE_CHECKING
 
 from minibroker.model.channel import SERVER_NAMED_PREFIX
 from minibroker.wire.amqp.spec import QueueDeclare
 
 from ...transport.base import SHARED_BUFFER
-from .driver import DriverError
+from .driver import DriverError, SupportsForget
 from .queue import RemoteQueue
 from .registration import listed_digests, queue_digest, queue_record_id
 from .retired_storage import RetiredStorage
-from .topology import CONSUMED, LocalTopology, marker_key
+from .topology import CONSUMED, BindingEntry, LocalTopology, marker_key, parse_key
 
 if TYPE_CHECKING:
     from .connection import RemoteConnection
 
 logger = logging.getLogger("minibroker_client.remote.ownership")
+
+
+class Removal(Enum):
+    """The part of an unused queue that can be deleted safely."""
+
+    ALL = auto()
+    DECLARATION = auto()
+    NOTHING = auto()
 
 
 class TemporaryQueues:
@@ -138,39 +147,56 @@ class TemporaryQueues:
         """Delete a queue that is no longer used."""
         if self._vhost.local_only:
             self._vhost.remove_queue(queue)
-        elif not self._must_keep(queue):
+        elif (removal := self._removal(queue)) is not Removal.NOTHING:
             self._vhost.remove_declaration(queue)
-            self._connection.call_driver(self._delete_storage, queue)
+            self._connection.call_driver(self._delete_storage, queue, removal)
 
     def sweep(self) -> None:
         """Delete the queues that have expired, or whose last consumer has died."""
-        unused = self._unused(list(self._vhost.temporary))
-        unused = [queue for queue in unused if not self._must_keep(queue)]
+        removals = {each: self._removal(each) for each in self._unused(list(self._vhost.temporary))}
+        unused = [queue for queue in removals if removals[queue] is not Removal.NOTHING]
         # The user may lack the permission, which must not end the connection.
         with suppress(DriverError):
             for queue in unused:
                 logger.info("deleting queue %r: it is no longer used", queue.name)
                 self._connection.topology.store.remove(self._vhost.keys_of_queue(queue.name))
-                self._delete_storage(queue)
+                self._delete_storage(queue, removals[queue])
             self.storage.sweep()
         if unused:
             self._connection.topology.refresh(True)
 
-    def _delete_storage(self, queue: RemoteQueue) -> None:
-        self.storage.retire(queue)
+    def _delete_storage(self, queue: RemoteQueue, removal: Removal) -> None:
+        driver = self._connection.driver
+        if removal is Removal.ALL:
+            self.storage.retire(queue)
+        elif isinstance(driver, SupportsForget) and not queue.unacked:
+            driver.forget(queue.name)
 
-    def _must_keep(self, queue: RemoteQueue) -> bool:
-        """Return whether a queue may have consumers that the registry does not show."""
+    def _removal(self, queue: RemoteQueue) -> Removal:
+        """Decide how much to delete of a queue that may have consumers outside the registry."""
         if queue.owner is not None or _is_private(queue):
-            return False
-        if not isinstance(self._connection.topology.store, LocalTopology):
-            return False
-        reason = "with create=False, the consumers of other processes are not visible"
+            return Removal.ALL
+        peers, sources = self._connection.foreign.peers, self._source_types(queue)
+        if isinstance(self._connection.topology.store, LocalTopology):
+            self._warn(queue, "with create=False, the consumers of other processes are not visible")
+            return Removal.NOTHING
+        if not peers.uses_envelope or sources == {"fanout"}:  # Kombu's subscribers read no queue
+            return Removal.ALL
+        self._warn(queue, 'with envelope="kombu", a Kombu program may be consuming from it')
+        return Removal.DECLARATION if peers.has_implicit_queues and not sources else Removal.NOTHING
+
+    def _warn(self, queue: RemoteQueue, reason: str) -> None:
         if not self._has_warned:
             self._has_warned = True
-            text = "queue %r is not deleted despite auto_delete or x-expires: %s"
+            text = "queue %r keeps its messages despite auto_delete or x-expires: %s"
             logger.warning(text, queue.name, reason)
-        return True
+
+    def _source_types(self, queue: RemoteQueue) -> set[str]:
+        """Return the types of the exchanges that a queue is bound to."""
+        entries = map(parse_key, self._vhost.keys_of_queue(queue.name))
+        names = [each.source for each in entries if isinstance(each, BindingEntry)]
+        exchanges = self._vhost.exchanges
+        return {exchanges[name].type for name in names if name in exchanges}
 
     def _was_consumed(self, queue: RemoteQueue) -> bool:
         return marker_key(CONSUMED, queue.name) in self._vhost.topology_entries

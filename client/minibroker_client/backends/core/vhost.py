@@ -377,6 +377,7 @@ class RemoteVHost(VHost):
         self.register_queue(queue)
         if settings.message_ttl is not None and settings.dead_letter_exchange is not None:
             self.expiring.add(queue)
+        self.connection.foreign.check_levels(queue)
         if queue.is_temporary:
             self.temporary.add(queue)
         if owner is not None:
@@ -396,6 +397,10 @@ class RemoteVHost(VHost):
     def remove_declaration(self, queue: RemoteQueue) -> None:
         """Delete a queue and its bindings from the topology, but keep its storage."""
         super().remove_queue(queue)
+        foreign = self.connection.foreign.pop(queue.name)
+        if foreign is not None and foreign is not queue:  # it was used before the declaration
+            self.register_queue(foreign)
+            super().remove_queue(foreign)
         self.expiring.discard(queue)
         self.temporary.discard(queue)
         self.owned_by_others.pop(queue, None)

@@ -181,8 +181,9 @@ class WriteBatch:
         puts, self.puts = self.puts, []
         publishes, self.publishes = self.publishes, []
         letters, self.dead_letters = self.dead_letters, []
+        put = self._connection.kombu.put if self._connection.foreign.is_active else self._driver.put
         try:
-            answer = self._connection.call_driver(self._driver.put, puts)
+            answer = self._connection.call_driver(put, puts)
         except AMQPError:
             raise
         except BaseException:  # interrupted: it is unknown which messages were stored

@@ -32,13 +32,14 @@ from ..core.driver import (
     Refused,
     TopologyStore,
 )
-from ..core.kombu import KombuBinding, KombuTopology, uses_kombu_envelope
+from ..core.kombu import KombuTopology, uses_kombu_envelope
 from ..core.shared import group_by, import_optional, lease_option
 from ..core.topology import entity_key
 from ..core.transport import RemoteTransport
 from .database import Database
 from .documents import KombuFormat, NativeFormat, ServerClock
 from .indexes import Indexes
+from .kombu_collections import KOMBU_DATABASE, KombuCollections
 from .registry import MongoRegistry
 from .topology_collection import MongoTopology
 
@@ -77,7 +78,7 @@ class MongoDriver:
         """Connect to the database named by the address's virtual host.
 
         The transport options are `lease`, `prefix` (for collection names) and `envelope`. With
-        `envelope`, Kombu's `messages_collection` and `routing_collection` also apply.
+        `envelope`, Kombu's options for its collection names also apply.
         """
         self._uses_kombu_format = is_shared = uses_kombu_envelope(address.options)
         self.lease_seconds = lease_option(address)
@@ -94,7 +95,7 @@ class MongoDriver:
         """
         self._earlier_ids: Mapping[str, list[Any]] = {}
         """The IDs inserted before the last topology check, which may report the deletion."""
-        self.database = Database(address, "kombu_default" if is_shared else "minibroker")
+        self.database = Database(address, KOMBU_DATABASE if is_shared else "minibroker")
         self._call = self.database.call
         try:
             prefix = address.options.get("prefix", "minibroker")
@@ -104,8 +105,10 @@ class MongoDriver:
                 self.database, f"{stem}_facts", self._rotate_put_ids
             )
             self.topology: TopologyStore = self._topology_collection
+            self.peers = KombuCollections(self.database, address)
             if is_shared:
-                self._use_kombu_collections(address.options)
+                self.features, self.messages = KOMBU_FEATURES, self.peers.messages
+                self.topology = KombuTopology(self._topology_collection, self.peers.set_binding)
             else:
                 self.messages = self.database.collection(f"{prefix}_messages")
             self._indexes = Indexes(self.database, self.messages, self.format.indexes)
@@ -113,20 +116,6 @@ class MongoDriver:
         except BaseException:
             self.database.close()
             raise
-
-    def _use_kombu_collections(self, options: Mapping[str, Any]) -> None:
-        self.features = KOMBU_FEATURES
-        self.messages = self.database.collection(options.get("messages_collection", "messages"))
-        routing = self.database.collection(options.get("routing_collection", "messages.routing"))
-
-        def change(row: KombuBinding, exists: bool) -> None:
-            document = {**row._asdict(), "pattern": row.pattern or None}
-            if exists:
-                self._call(routing.update_one, document, {"$set": document}, upsert=True)
-            else:
-                self._call(routing.delete_many, document)
-
-        self.topology = KombuTopology(self._topology_collection, change)
 
     def _sync_clock(self) -> None:
         if self.clock.needs_sync:

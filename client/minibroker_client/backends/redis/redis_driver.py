@@ -25,7 +25,7 @@ from ..core.driver import (
     QueueInfo,
     TopologyStore,
 )
-from ..core.kombu import KombuBinding, KombuTopology
+from ..core.kombu import KombuTopology
 from ..core.shared import group_by_queue, import_optional, in_batches, lease_option
 from ..core.topology import entity_key
 from ..core.transport import RemoteTransport
@@ -33,6 +33,7 @@ from .acks import AckConnection, AckTarget
 from .clients import PORT
 from .cluster import check_kombu_prefix
 from .errors import error_code, is_denied, is_full, is_missing_group
+from .kombu_keys import KombuKeys
 from .kombu_lists import KombuNames, ListLayout
 from .layouts import Layout, StreamLayout, choose_layout
 from .master import Master
@@ -98,16 +99,9 @@ class RedisDriver:
         self._hash = TopologyHash(master)
         self.registry = RedisRegistry(self._call, self._script, self.prefix)
         self.topology: TopologyStore = self._hash
+        self.peers = KombuKeys(master, address, self.names)
         if self.names is not None:
-            self.topology = KombuTopology(self._hash, self._change_binding)
-
-    def _change_binding(self, row: KombuBinding, exists: bool) -> None:
-        """Add a binding to Kombu's tables, or remove it."""
-        assert self.names is not None
-        change = self.client.sadd if exists else self.client.srem
-        for key in self.names.binding_keys(row.exchange):
-            self._call_after_acks(change, key, self.names.separator.join(row[1:]))
-        self._master.wait_for_replicas()
+            self.topology = KombuTopology(self._hash, self.peers.set_binding)
 
     def _call_after_acks(self, function: Any, *arguments: Any, **kwargs: Any) -> Any:
         if self._acks.pending:  # the outstanding ack must complete first

@@ -115,6 +115,19 @@ class Link:
         self.connect_timeout: float | None = None
         """The time limit for opening the link next, in seconds. It applies only once."""
 
+    def can_open(self) -> bool:
+        """Open the link, and return whether its queue exists and the user has access to it."""
+        with self._lock:
+            try:
+                self._ensure_open()
+            except QueueGone:
+                return False
+            except DriverError as error:
+                if not self.azure.is_denial(error):
+                    raise
+                return False
+        return True
+
     def _ensure_open(self) -> Any:
         """Return the library's sender or receiver, reopening it if it was idle or is broken."""
         now = time.monotonic()

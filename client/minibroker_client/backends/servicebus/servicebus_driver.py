@@ -31,10 +31,12 @@ from ..core.driver import (
     Refused,
 )
 from ..core.kombu import uses_kombu_envelope
+from ..core.kombu_peers import UNREAD_BACKLOG
 from ..core.shared import group_by, group_by_queue, purge_by_leasing, queue_name_prefix, wall_clock
 from ..core.topology import LocalTopology
 from ..core.transport import RemoteTransport
 from .clients import endpoint_of
+from .kombu_queues import KombuQueues
 from .links import QueueGone, readable
 from .messages import (
     decode_message,
@@ -104,6 +106,8 @@ class ServiceBusDriver:
         prefix = queue_name_prefix(address)
         named = kombu_queue_name if self.uses_envelope else queue_name
         self.namespace = Namespace(address, prefix, creates, self.lease_seconds, named)
+        self.peers = KombuQueues(self.namespace, address)
+        self._has_warned_about_envelopes = False
         self._dead_lettering_queues: set[str] = set()
         """Queues with a dead-letter exchange, whose messages the service must not expire."""
         self._claims: dict[str, str] = {}
@@ -278,7 +282,14 @@ class ServiceBusDriver:
 
     def _decode(self, queue: str, message: Any, token: LockedMessage | None = None) -> Leased:
         found = decode_message(message, queue, token)
-        return unwrap_envelope(found) if self.uses_envelope else found
+        if self.uses_envelope:
+            return unwrap_envelope(found)
+        may_be_envelope = found.message.body.startswith(b'{"body"')
+        if may_be_envelope and not self._has_warned_about_envelopes:
+            self._has_warned_about_envelopes = unwrap_envelope(found) is not found
+            if self._has_warned_about_envelopes:
+                logger.warning(UNREAD_BACKLOG.format(queue))
+        return found
 
     def _track(self, queue: str, held: Sequence[LockedMessage]) -> list[Leased]:
         """Record that this driver has locked the messages, and return them as leases."""

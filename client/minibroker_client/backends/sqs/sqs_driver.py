@@ -45,6 +45,7 @@ from ..core.transport import RemoteTransport
 from .arguments import SendArguments, pop_arguments
 from .batches import MAX_BATCH_BYTES, entry_size, split_into_batches
 from .expiry import delivery_counts, has_delivery_limit, sweep
+from .kombu_queues import KombuQueues, client_settings
 from .messages import (
     FIFO,
     MAX_BATCH_SIZE,
@@ -73,6 +74,7 @@ FEATURES = Features(
     batch=MAX_BATCH_SIZE,
     refresh=5.0,
     registry_lifetime=300.0,
+    recreation_delay=60.0,
 )
 INVALID_MESSAGE_CODES = frozenset(
     {"BatchRequestTooLong", "InvalidMessageContents", "InvalidParameterValue"}
@@ -112,11 +114,7 @@ class SQSDriver(LeasesByLevels):
         self.kombu = KombuFormat.from_options(options)
         self.prefix = queue_name_prefix(address)
         predefined = options.get("predefined_queues") or {}
-        self.predefined_urls = {
-            name: each["url"] for name, each in predefined.items() if "url" in each
-        }
-        """The URLs of predefined queues, which need no lookup."""
-        known: dict[str, Any] = next(iter(predefined.values()), {})
+        known = client_settings(predefined)
         self.creates = bool(options.get("create", not predefined))
         self.deduplicates = bool(options.get("deduplicate", True))
         self.urls: dict[str, str] = {}
@@ -145,6 +143,7 @@ class SQSDriver(LeasesByLevels):
                 or ("us-east-1" if endpoint else None),
                 aws_access_key_id=address.userid or known.get("access_key_id"),
                 aws_secret_access_key=address.password or known.get("secret_access_key"),
+                aws_session_token=None if address.userid else known.get("session_token"),
                 verify=verify,
             )
             self.client = self._new_client(config=self._config)
@@ -153,6 +152,7 @@ class SQSDriver(LeasesByLevels):
         if address.ssl and not endpoint and self.client.meta.endpoint_url.startswith("http:"):
             warn_user("'ssl' is ignored: boto3's configuration selects an http:// endpoint")
         prefix = self.prefix if self.kombu is None else self.kombu.queue_name("", self.prefix)
+        self.peers = KombuQueues(self._requests, self.client, address, self.declare)
         self.topology: TopologyStore = TopologyTags(self._requests, self.client, prefix)
         self.registry: ClientRegistry = TagRegistry(self._requests, self.client, prefix)
         if not self.creates:
@@ -233,7 +233,7 @@ class SQSDriver(LeasesByLevels):
 
     def _url(self, queue: str) -> str:
         """Return a queue's URL. Raises `QueueGone` if the queue does not exist."""
-        url: str | None = self.urls.get(queue) or self.predefined_urls.get(queue)
+        url: str | None = self.urls.get(queue) or self.peers.predefined_url(queue)
         if url is None:
             found = self._requests.call(self.client.get_queue_url, QueueName=self._name(queue))
             url = self.urls[queue] = str(found["QueueUrl"])
@@ -372,7 +372,7 @@ class SQSDriver(LeasesByLevels):
 
     def _with_delivery_info(self, lease: Leased) -> Leased:
         """Add the entries from which Kombu programs read a message's SQS attributes."""
-        url = self.urls.get(lease.queue) or self.predefined_urls.get(lease.queue)
+        url = self.urls.get(lease.queue) or self.peers.predefined_url(lease.queue)
         info = {"sqs_message": lease.token.source, "sqs_queue": url}
         return lease._replace(token=lease.token._replace(delivery_info=info))
 

@@ -18,22 +18,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 pytestmark = pytest.mark.filterwarnings("default")  # Kombu's warnings
-kombu_transport = require_module("kombu.transport.mongodb")
-
-
-@pytest.fixture
-def kombu_clients(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Close Kombu's MongoDB clients after the test, because Kombu does not."""
-    created: list[Any] = []
-
-    def client(**named: Any) -> Any:
-        created.append(pymongo.MongoClient[Any](**named))
-        return created[-1]
-
-    monkeypatch.setattr(kombu_transport, "MongoClient", client)
-    yield
-    for each in created:
-        each.close()
 
 
 @pytest.fixture

@@ -1,0 +1,59 @@
+"""The driver interface for the queues, bindings and broadcasts of Kombu programs."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from minibroker.model.message import Message
+
+from .driver import DriverError
+from .kombu import KombuBinding
+
+UNREAD_BACKLOG = (
+    "queue {!r} has messages from a Kombu program, which this consumer cannot read: set the "
+    'transport option envelope="kombu"'
+)
+
+
+class PeersUnavailable(DriverError):
+    """The backend has rejected a request for Kombu's data, but the connection is intact."""
+
+
+class KombuPeers:
+    """A driver's view of Kombu programs, in its optional attribute `peers`. This base sees none.
+
+    The methods may be called while another thread is in `lease`.
+    """
+
+    uses_envelope = False
+    """Whether the driver stores its messages where Kombu does."""
+    has_predefined_queues = False
+    """Whether `has_queue` can be true without the envelope."""
+    has_implicit_queues = False
+    """Whether Kombu stores nothing for an empty queue, so that any name may have a consumer."""
+
+    def has_unread_backlog(self, queue: str) -> bool:
+        """Return whether Kombu has messages for a queue that only the envelope can reach."""
+        return False
+
+    def has_queue(self, queue: str) -> bool:
+        """Return whether a queue is known to exist, although it has no topology entry."""
+        return False
+
+    def create_queue(self, queue: str) -> bool:
+        """Create a missing queue if a Kombu publisher would, and return whether it exists now."""
+        return False
+
+    def bindings(self, exchange: str) -> list[KombuBinding]:
+        """Read Kombu's binding table for an exchange."""
+        return []
+
+    def set_binding(self, row: KombuBinding, exists: bool) -> None:
+        """Add a row to Kombu's binding table, or remove it."""
+
+    def broadcast(self, message: Message, envelope: str) -> None:
+        """Send a message of a fanout exchange to Kombu's subscribers, which do not read queues."""
+
+    def receive_broadcasts(self, exchanges: Collection[str]) -> list[str | bytes]:
+        """Subscribe to exactly these exchanges, and return the new envelopes without blocking."""
+        return []

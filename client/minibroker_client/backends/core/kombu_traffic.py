@@ -1,0 +1,101 @@
+"""The messages of Kombu programs that do not arrive through this client's queues.
+
+- Kombu sends the messages of a fanout exchange over a broadcast channel, and not to queues. With
+  the envelope, publishers also send there, and consumers copy its messages to their queues.
+- Without the envelope, consumers cannot read Kombu's queues, so they warn about a backlog there.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from minibroker.model.message import Message
+from minibroker.wire.properties import Properties
+
+from .driver import Outgoing, Put
+from .foreign_queues import BROADCAST
+from .kombu import ROUTED, decode_envelope, encode_envelope
+from .kombu_peers import UNREAD_BACKLOG, PeersUnavailable
+from .queue import RemoteQueue
+
+if TYPE_CHECKING:
+    from .connection import RemoteConnection
+
+BROADCAST_POLL_INTERVAL = 0.05
+BACKLOG_CHECK_INTERVAL = 60.0
+_ANY_MESSAGE = Message("", "", Properties(), b"")
+
+
+class KombuTraffic:
+    """Exchanges broadcasts with Kombu programs, or detects their backlog. Thread-safe."""
+
+    def __init__(self, connection: RemoteConnection) -> None:
+        self._connection = connection
+        self._foreign = connection.foreign
+        self._peers = connection.foreign.peers
+        self._next_poll = 0.0
+
+    def put(self, batch: Sequence[Outgoing]) -> Put:
+        """Store messages as `Driver.put` does, and send the broadcasts among them."""
+        driver = self._connection.driver
+        places = [index for index, each in enumerate(batch) if each.queue != BROADCAST]
+        answer = driver.put([batch[index] for index in places])
+        answer.refused = [each._replace(place=places[each.place]) for each in answer.refused]
+        for each in batch:
+            if each.queue == BROADCAST:
+                envelope = encode_envelope(each.message, is_routed=True)
+                self._foreign.call_peers(None, self._peers.broadcast, each.message, envelope)
+        return answer
+
+    def poll(self, *, at_once: bool = False) -> None:
+        """Check for Kombu's messages for this connection's consumers, if that is due."""
+        connection, now = self._connection, time.monotonic()
+        if now < self._next_poll and not at_once:
+            return
+        with connection.lock:
+            if connection.closed:
+                return
+            if self._peers.uses_envelope:
+                self._next_poll = now + BROADCAST_POLL_INTERVAL
+                self._copy_broadcasts()
+            else:
+                self._next_poll = now + BACKLOG_CHECK_INTERVAL
+                for queue in connection.consumed_queues():
+                    self.check_backlog(queue)
+
+    def check_backlog(self, queue: RemoteQueue) -> None:
+        """Warn if Kombu has messages under a queue's name. Checks each queue once a minute."""
+        now = time.monotonic()
+        if self._peers.uses_envelope or queue.owner is not None or now < queue.next_backlog_check:
+            return
+        queue.next_backlog_check = now + BACKLOG_CHECK_INTERVAL - 1
+        self._connection.call_driver(self._warn_about_backlog, queue.name)
+
+    def _warn_about_backlog(self, queue: str) -> None:
+        with suppress(PeersUnavailable):  # most users have no reason to grant this access
+            if self._peers.has_unread_backlog(queue):
+                self._foreign.warn_once(UNREAD_BACKLOG.format(queue))
+
+    def _copy_broadcasts(self) -> None:
+        connection = self._connection
+        consumed = set(connection.consumed_queues())
+        queues = {
+            name: bound
+            for name, exchange in connection.vhost.exchanges.items()
+            if exchange.type == "fanout"
+            and (bound := consumed.intersection(exchange.match(_ANY_MESSAGE, ("",))))
+        }
+        copies: list[Outgoing] = []
+        received: list[str | bytes]
+        received = self._foreign.call_peers([], self._peers.receive_broadcasts, set(queues))
+        for text in received:
+            data = text.encode() if isinstance(text, str) else text
+            if f'"{ROUTED}"'.encode() not in data and (found := decode_envelope(data, "")):
+                message = found.message
+                copies += [each.outgoing(message, 0) for each in queues.get(message.exchange, ())]
+        if copies:
+            for each in connection.call_driver(connection.driver.put, copies).refused:
+                self._foreign.warn_once(f"dropped a Kombu program's broadcast: {each.reason}")

@@ -1,0 +1,32 @@
+"""The Service Bus queues that Kombu programs have created."""
+
+from __future__ import annotations
+
+from ...transport.base import Address
+from ..core.kombu import uses_kombu_envelope
+from ..core.kombu_peers import KombuPeers
+from .messages import kombu_queue_name
+from .namespace import Namespace
+
+
+class KombuQueues(KombuPeers):
+    """Finds queues by their Kombu names. Each Kombu process has its own bindings."""
+
+    def __init__(self, namespace: Namespace, address: Address) -> None:
+        self._namespace = namespace
+        self._kombu_prefix = str(address.options.get("queue_name_prefix", namespace.prefix))
+        self.uses_envelope = uses_kombu_envelope(address.options)
+
+    def has_queue(self, queue: str) -> bool:
+        """Return whether a sender can attach to the queue, which needs no Manage right."""
+        return self._namespace.sender(queue).can_open()
+
+    def has_unread_backlog(self, queue: str) -> bool:
+        """Return whether Kombu maps the name to a different queue, which has messages."""
+        namespace, name = self._namespace, kombu_queue_name(queue, self._kombu_prefix)
+        if namespace.admin is None or name == namespace.name(queue):
+            return False
+        try:
+            return bool(namespace.admin.get_queue_runtime_properties(name).active_message_count)
+        except namespace.azure.core.AzureError:
+            return False

@@ -1,0 +1,101 @@
+"""The SQS queues that Kombu programs have created, or that `predefined_queues` lists."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from minibroker.common.advice import warn_user
+
+from ...transport.base import Address
+from ..core.driver import QueueInfo
+from ..core.kombu import uses_kombu_envelope
+from ..core.kombu_peers import KombuPeers
+from ..core.shared import queue_name_prefix
+from .messages import KombuFormat, queue_name
+from .requests import QueueGone, Rejected, Requests
+
+COUNT = "ApproximateNumberOfMessages"
+CLIENT_SETTINGS = frozenset({"access_key_id", "secret_access_key", "session_token", "region"})
+
+
+def client_settings(predefined: Mapping[str, Mapping[str, Any]]) -> Mapping[str, Any]:
+    """Return the first predefined queue's settings, and warn about those that cannot apply."""
+    first: Mapping[str, Any] = next(iter(predefined.values()), {})
+    ignored = {
+        name
+        for entry in predefined.values()
+        for name, value in entry.items()
+        if name != "url" and (name not in CLIENT_SETTINGS or value != first.get(name))
+    }
+    if ignored:
+        warn_user(
+            f"predefined_queues: ignoring {', '.join(sorted(ignored))}. Each queue has its own "
+            "url, and all queues use the credentials and the region of the first"
+        )
+    return first
+
+
+class KombuQueues(KombuPeers):
+    """Finds queues by their Kombu names. On SQS, each Kombu process has its own bindings."""
+
+    def __init__(
+        self,
+        requests: Requests,
+        client: Any,
+        address: Address,
+        declare: Callable[[QueueInfo], None],
+    ) -> None:
+        options = address.options
+        self._requests = requests
+        self._client = client
+        self._declare = declare
+        self._predefined = options.get("predefined_queues") or {}
+        self._prefix = queue_name_prefix(address)
+        self._kombu_prefix = str(options.get("queue_name_prefix", self._prefix))
+        self.uses_envelope = uses_kombu_envelope(options)
+        self.has_predefined_queues = bool(self._predefined)
+
+    def _kombu_name(self, queue: str) -> str:
+        return KombuFormat().queue_name(queue, self._kombu_prefix)
+
+    def predefined_url(self, queue: str) -> str | None:
+        """Return a predefined queue's URL. Kombu's key has the prefix, and no punctuation."""
+        entry = self._predefined.get(queue) or self._predefined.get(self._kombu_name(queue), {})
+        url: str | None = entry.get("url")
+        return url
+
+    def _find(self, queue: str) -> str | None:
+        try:
+            name = self._kombu_name(queue)
+            return str(self._requests.call(self._client.get_queue_url, QueueName=name)["QueueUrl"])
+        except (QueueGone, Rejected):
+            return None
+
+    def has_queue(self, queue: str) -> bool:
+        """Return whether the queue is predefined or, with the envelope, exists in SQS."""
+        if queue in self._predefined or self.predefined_url(queue):
+            return True
+        return self.uses_envelope and self._find(queue) is not None
+
+    def create_queue(self, queue: str) -> bool:
+        """Create a queue for a publish, unless the options or SQS forbid that."""
+        try:
+            if self.uses_envelope:
+                self._declare(QueueInfo(queue, {}))
+        except Rejected:
+            return False
+        return self.has_queue(queue)
+
+    def has_unread_backlog(self, queue: str) -> bool:
+        """Return whether Kombu maps the name to a different SQS queue, which has messages."""
+        if self._predefined or self._kombu_name(queue) == queue_name(queue, self._prefix):
+            return False
+        if (url := self._find(queue)) is None:
+            return False
+        try:
+            read = self._client.get_queue_attributes
+            found = self._requests.call(read, QueueUrl=url, AttributeNames=[COUNT])
+        except (QueueGone, Rejected):
+            return False
+        return int(found["Attributes"][COUNT]) > 0
