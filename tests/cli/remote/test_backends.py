@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import signal
 import sys
+from contextlib import closing
 
 import pytest
 
@@ -13,8 +15,10 @@ from minibroker_client import Connection, Exchange, Producer, Queue, Worker
 from minibroker_client.backends.core import scan
 from minibroker_client.backends.core.driver import DriverError, Put, Refused
 from minibroker_client.backends.redis import RedisDriver
+from minibroker_client.backends.sqs import SQSDriver
 
-from ...client.backends.namespaces import KINDS, url_of
+from ...client.backends.namespaces import KINDS, address_of, url_of
+from ...support.installed import require_module
 from ...support.servers.shared import shared_server
 from ...support.waiting import wait_until
 from .conftest import Command
@@ -350,6 +354,36 @@ def test_queues_are_found_by_name_without_stored_declarations(cli, app):
     cli("publish", "jobs", "a", "--property=content_type=text/plain")
     assert cli("move", "jobs", "other") == ["1 moved"]
     assert len(app.drain("other")) == 1
+
+
+@on("ministack")
+def test_predefined_queues_are_listed(cli, app):
+    app.publish("jobs", "a")
+    with closing(SQSDriver(address_of(cli.url, cli.options))) as driver:
+        cli.options = {"predefined_queues": json.dumps({"work": {"url": driver._url("jobs")}})}
+    found = cli.json("queues", "work", "--option=region=us-east-1")
+    assert [(each["name"], each["messages_ready"]) for each in found] == [("work", 1)]
+
+
+@on("redis")
+def test_the_queues_and_bindings_of_a_kombu_program(cli):
+    kombu, options = require_module("kombu"), {"global_keyprefix": cli.options["prefix"]}
+    cli.options |= {"envelope": "kombu", **options}
+    with kombu.Connection(cli.url, transport_options=options) as connection:
+        jobs, _, last = (connection.SimpleQueue(name) for name in ("jobs", "other", "last"))
+        jobs.put({"id": 1})
+        assert cli.json("peek", "jobs")["messages"][0]["payload"] == '{"id": 1}'
+        cli("move", "jobs", "mistyped", status=1)
+        assert cli("move", "jobs", "other") == ["1 moved"]
+        assert cli("move", "other", "--exchange=last", status=1) == ["0 moved"]
+        assert cli("move", "other", "--exchange=last", "--key=last") == ["1 moved"]
+        received = last.get_nowait()
+        received.ack()
+        assert received.payload == {"id": 1}
+        cli("publish", "jobs", "a")
+        assert jobs.qsize() == 1
+        cli("purge", "jobs")
+        assert "no messages" in cli("peek", "jobs")
 
 
 @on("redis")

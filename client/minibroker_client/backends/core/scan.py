@@ -54,6 +54,8 @@ class Scan:
         self._features = self._remote.driver.features
         self._lease_size = FIRST_LEASE_SIZE
         self._held: set[RemoteEntry] = set()
+        self._known_queues = self._remote.vhost.backend_queue_names()
+        """The queues that have been in the topology. A Kombu program's queue may never be."""
         self.scanned = 0
 
     def __enter__(self) -> Self:
@@ -136,17 +138,18 @@ class Scan:
         # Not through the write batch: after a topology change, it would route each message again
         # by its original exchange and routing key.
         remote = self._remote
+        self._known_queues |= remote.vhost.backend_queue_names()
         puts = [(entry, each) for entry, group in copies.items() for each in group]
-        answer = remote.call_driver(remote.driver.put, [each for _, each in puts])
+        answer = remote.call_driver(remote.kombu.put, [each for _, each in puts])
         # A backend may accept messages for a deleted queue. SQS, which limits topology reads, does
         # so only while it keeps the storage of a temporary queue.
         is_polled = isinstance(remote.topology.store, PolledTopologyStore)
         remote.topology.refresh(force=not is_polled or bool(remote.vhost.temporary))
-        existing = remote.vhost.backend_queue_names()
+        deleted = self._known_queues - remote.vhost.backend_queue_names()
         return {puts[each.place][0]: each.reason for each in answer.refused} | {
             entry: f"queue '{each.queue}' no longer exists"
             for entry, each in puts
-            if each.queue not in existing
+            if each.queue in deleted
         }
 
     def _release(self) -> None:

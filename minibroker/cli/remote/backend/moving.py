@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 from functools import lru_cache, partial
 
 from minibroker_client.backends.core.driver import Outgoing
+from minibroker_client.backends.core.foreign_queues import BROADCAST
 from minibroker_client.backends.core.queue import RemoteEntry
 from minibroker_client.backends.core.scan import Scan
 
@@ -25,7 +26,7 @@ from ....management.request import DEFAULT_EXCHANGE
 from ....management.to_json import Row
 from ....model.dead_letter import origin_of
 from ....model.declare import check_name
-from ....model.message import Message, build_message
+from ....model.message import ExtendedMessage, Message, build_message
 from ..api import RequestRejected
 from .session import Session, notice
 
@@ -35,9 +36,7 @@ def move(session: Session, source: str, body: Row) -> Row:
     vhost, key = session.vhost, body.get("routing_key")
     if "exchange" in body:
         exchange = "" if body["exchange"] == DEFAULT_EXCHANGE else body["exchange"]
-        vhost.declarations.exchange(exchange)
-        check_name("routing key", key or "")
-        target = partial(targets.to_exchange, vhost, exchange, key)
+        target = _exchange_target(session, exchange, key)
     elif key is not None:
         raise RequestRejected("a routing key can only be used with an exchange, not with a queue")
     elif body["to"] == source:
@@ -45,6 +44,25 @@ def move(session: Session, source: str, body: Row) -> Row:
     else:
         target = partial(targets.to_queue, vhost, session.queue(body["to"]).name)
     return Transfer(session, target).run(source, body.get("limit", sys.maxsize))
+
+
+def _exchange_target(session: Session, exchange: str, key: str | None) -> targets.MoveTarget:
+    vhost, kombu_route = session.vhost, lru_cache(partial(session.kombu_route, exchange))
+    check_name("routing key", key or "")
+    if exchange not in vhost.exchanges and kombu_route("") is None:
+        raise RequestRejected(f"there is no exchange {exchange!r}")
+
+    def target(message: Message) -> targets.PlannedMove | targets.SkipReason:
+        planned = targets.to_exchange(vhost, exchange, key, message)
+        new_key = message.routing_key if key is None else key
+        if not isinstance(planned, str) or (queues := kombu_route(new_key)) is None:
+            return planned
+        if not queues:
+            return f"exchange '{exchange}' has no queue for the routing key '{new_key}'"
+        sent = ExtendedMessage(exchange, new_key, message.properties, message.body, message.ttl)
+        return targets.PlannedMove(vhost, sent, queues)
+
+    return target
 
 
 def requeue(session: Session, source: str, body: Row) -> Row:
@@ -116,7 +134,9 @@ class Transfer:
             planned.execute()
             copies = remote.writes.puts[first:]
             del remote.writes.puts[first:]
-        return copies or f"exchange '{planned.message.exchange}' has no queue for the message"
+        if any(each.queue != BROADCAST for each in copies):
+            return copies
+        return f"exchange '{planned.message.exchange}' has no queue for the message"
 
     def _record_skip(self, reason: str) -> None:
         is_listed = reason in self._left or len(self._left) < MAX_REASONS

@@ -5,9 +5,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from functools import partial
 from typing import Any
 
 from minibroker_client import exceptions
+from minibroker_client.backends.core.foreign_queues import BROADCAST
 from minibroker_client.backends.core.queue import RemoteQueue
 from minibroker_client.backends.core.topology import LocalTopology
 from minibroker_client.backends.core.transport_connection import RemoteTransportConnection
@@ -20,7 +22,10 @@ from minibroker_client.transport.base import Listener
 from ....common.advice import list_choices
 from ....common.safe_text import safe_message
 from ....common.urls import split_urls
+from ....model.message import Message
+from ....model.queues import BaseQueue
 from ....wire.amqp.spec import QueueDeclare
+from ....wire.properties import Properties
 from ..api import RequestRejected, is_backend_url
 from ..objects import json_pairs, string_pairs
 
@@ -36,7 +41,12 @@ class Session:
     """A connection to the first of a backend's URLs that responds."""
 
     def __init__(self, url: str, option_pairs: list[str] | None) -> None:
-        self.connection = _connect(split_urls(url), option_pairs)
+        urls = split_urls(url)
+        if not all(map(is_backend_url, urls)):
+            raise ValueError("a list of URLs cannot mix backends and brokers")
+        schemes = [Parameters().with_url(each).transport for each in urls]
+        self.options = _parse_options(option_pairs, schemes)
+        self.connection = _connect(urls, self.options)
         self.remote = self.connection.remote
         self.vhost = self.remote.vhost
         self.has_declarations = not isinstance(self.remote.topology.store, LocalTopology)
@@ -48,13 +58,16 @@ class Session:
 
     def find(self, name: str) -> RemoteQueue | None:
         """Return the named queue, even an exclusive one, or `None` if it does not exist."""
-        known = self.vhost.queues.get(name)
-        if name and (known is None or known in self.vhost.temporary):
-            self._declare(name, passive=True)  # finds Kombu's queues, and deletes expired ones
-        if name and name not in self.vhost.queues and not self.has_declarations:
+        queues = self.vhost.queues
+        if queues.get(name) in self.vhost.temporary:
+            self._declare(name, passive=True)  # deletes it if it has expired
+        found = self.remote.foreign.with_queue(name, partial(queues.get, name))
+        if found is not None and name not in queues:  # a Kombu program's, or a predefined one
+            self.vhost.register_queue(found)
+        if name and found is None and not self.has_declarations:
             notice(f"no declarations are stored: assuming that {name!r} exists, without arguments")
             self._declare(name, passive=False)
-        found = self.vhost.queues.get(name)
+            found = queues.get(name)
         return found if isinstance(found, RemoteQueue) else None
 
     def queue(self, name: str) -> RemoteQueue:
@@ -62,7 +75,20 @@ class Session:
         found = self.find(name)
         if found is None:
             raise RequestRejected(f"there is no queue {name!r}; {NAMESPACE_HINT}")
+        self.remote.kombu.check_backlog(found)
         return found
+
+    def kombu_route(self, exchange: str, key: str) -> tuple[BaseQueue, ...] | None:
+        """Return the queues that Kombu programs have bound, or `None` for an unknown exchange."""
+        foreign, message = self.remote.foreign, Message(exchange, key, Properties(), b"")
+        with self.remote.lock:
+            names = foreign.prepare_publish(message, True) if foreign.is_active else None
+            if names is None:
+                return None
+            with foreign.publishing(exchange, names):
+                queues = self.vhost.router.walk(self.vhost.exchanges[exchange], message, (key,))
+        # A broadcast is not stored, so it cannot replace a moved message.
+        return tuple(each for each in queues if each.name in names and each.name != BROADCAST)
 
     def _declare(self, name: str, passive: bool) -> None:
         channel = self.connection.channel(Listener())
@@ -70,10 +96,7 @@ class Session:
             channel.call(QueueDeclare(name, passive=passive, durable=True))
 
 
-def _connect(urls: Sequence[str], option_pairs: list[str] | None) -> RemoteTransportConnection:
-    if not all(map(is_backend_url, urls)):
-        raise ValueError("a list of URLs cannot mix backends and brokers")
-    given = _parse_options(option_pairs, [Parameters().with_url(url).transport for url in urls])
+def _connect(urls: Sequence[str], given: dict[str, Any]) -> RemoteTransportConnection:
     places = [Parameters(None).with_options(given).with_url(url) for url in urls]
     options = resolve_options(given, places)
     for name in sorted(table.COMMON_OPTIONS.intersection(options) - {"connect_timeout"}):
