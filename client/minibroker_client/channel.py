@@ -1017,7 +1017,7 @@ class Channel:
         """
         if immediate:
             raise NotImplementedError("immediate=True is not supported here or by RabbitMQ")
-        body, properties = _contents(msg, self._client.parameters.transport)
+        body, properties = _contents(msg, self._client.capabilities._is_backend)
         self.publish(exchange, routing_key, body, properties, mandatory, timeout, confirm_timeout)
 
     def basic_get(self, queue: str = "", no_ack: bool = False) -> Message | None:
@@ -1156,7 +1156,7 @@ class Channel:
         return f"<{type(self).__name__} {self.channel_id} of {self._client!r}>"
 
 
-def _contents(message: Any, scheme: str) -> tuple[bytes, dict[str, Any]]:
+def _contents(message: Any, can_delay: bool) -> tuple[bytes, dict[str, Any]]:
     """Return the body and the AMQP properties of a `Message` or of a py-amqp message."""
     said = dict(message.properties or {})
     headers, body = said.pop("application_headers", None), message.body
@@ -1166,7 +1166,7 @@ def _contents(message: Any, scheme: str) -> tuple[bytes, dict[str, Any]]:
         )  # fmt: skip
         headers, body = message.headers, message._body_as_sent()
     if not said.keys().isdisjoint(SQS_ARGUMENTS):
-        headers = with_sqs_headers(headers, said, scheme)
+        headers = with_sqs_headers(headers, said, can_delay)
     said["headers"] = headers or None
     if isinstance(body, str):
         said["content_encoding"] = said.get("content_encoding") or "utf-8"

@@ -215,8 +215,8 @@ class Producer:
                 Consumers on every transport receive it as the header `x-message-group-id`.
             MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
                 deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
-            DelaySeconds: On SQS, the delay before the first delivery, in whole seconds. Other
-                transports issue a `UsageWarning` and deliver the message immediately.
+            DelaySeconds: On a backend, the delay before the first delivery, in whole seconds. With
+                a broker, it causes a `UsageWarning` and the message is delivered immediately.
             delay_seconds: Another name for `DelaySeconds`. It takes precedence if both are given.
             message_attributes: SQS message attributes, in boto3's format. Consumers on every
                 transport receive them as the header `x-message-attributes`.
@@ -249,7 +249,7 @@ class Producer:
                 "MessageGroupId": MessageGroupId, "MessageDeduplicationId": MessageDeduplicationId,
                 "DelaySeconds": DelaySeconds, "delay_seconds": delay_seconds,
                 "message_attributes": message_attributes,
-            }, self._scheme())  # fmt: skip
+            }, self._can_delay())  # fmt: skip
             body, headers = self._compressed(body, headers, compression)
         name: Any = exchange or self._exchange.name
         if name.__class__ is not str and isinstance(name, Exchange):
@@ -327,7 +327,7 @@ class Producer:
         )
         body, headers = self._compressed(body, given["headers"], given["compression"])
         if _sqs_arguments(given) != _NO_SQS_ARGUMENTS:
-            headers = with_sqs_headers(headers, given, self._scheme())
+            headers = with_sqs_headers(headers, given, self._can_delay())
         # Copy the headers: the caller may change the dict before the message is published.
         properties["headers"] = copied(dict(headers or ())) or None
         if given["expiration"] is not None:
@@ -337,9 +337,9 @@ class Producer:
         exchange = given["exchange"] or self._exchange
         return Outgoing(body, properties, exchange, key, given["mandatory"], given["timeout"])
 
-    def _scheme(self) -> str | None:
+    def _can_delay(self) -> bool:
         connection = self.connection
-        return None if connection is None else connection.parameters.transport
+        return connection is None or connection.capabilities._is_backend
 
     def _cache_record(self, kind: tuple[Any, ...]) -> Any:
         """Build, cache and return the record for a combination of `SHARED_PROPERTIES`."""

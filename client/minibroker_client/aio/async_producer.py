@@ -6,9 +6,12 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
+from minibroker.common.advice import warn_user
+
 from ..exchange import maybe_delivery_mode
 from ..producer import Producer as BlockingProducer
-from ..support.sqs_arguments import warn_if_not_delayed
+from ..support.sqs_arguments import DELAY_IGNORED
+from ..transport import get_transport
 from ..transport.base import Arguments
 
 if TYPE_CHECKING:
@@ -99,8 +102,8 @@ class Producer:
                 Consumers on every transport receive it as the header `x-message-group-id`.
             MessageDeduplicationId: The deduplication ID for an SQS FIFO queue. Other transports
                 deliver it as the header `x-message-deduplication-id`, and do not deduplicate by it.
-            DelaySeconds: On SQS, the delay before the first delivery, in whole seconds. Other
-                transports issue a `UsageWarning` and deliver the message immediately.
+            DelaySeconds: On a backend, the delay before the first delivery, in whole seconds. With
+                a broker, it causes a `UsageWarning` and the message is delivered immediately.
             delay_seconds: Another name for `DelaySeconds`. It takes precedence if both are given.
             message_attributes: SQS message attributes, in boto3's format. Consumers on every
                 transport receive them as the header `x-message-attributes`.
@@ -113,7 +116,9 @@ class Producer:
                 no `on_return` callback.
         """
         if delay_seconds or DelaySeconds:
-            warn_if_not_delayed(self.channel._client._urls[0].transport)
+            transport = get_transport(self.channel._client._urls[0].transport)
+            if not transport.capabilities._is_backend:
+                warn_user(DELAY_IGNORED)
         outgoing = self._encoder.prepare(
             body, routing_key, exchange=exchange, mandatory=mandatory, timeout=timeout,
             serializer=serializer, compression=compression, content_type=content_type,

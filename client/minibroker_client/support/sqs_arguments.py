@@ -19,23 +19,27 @@ SQS_ARGUMENTS = (
     "message_attributes",
 )  # fmt: skip
 DELAY_HEADER = "x-minibroker-delay-seconds"
+DELAY_IGNORED = (
+    "DelaySeconds is ignored by brokers: publish to an 'x-delayed-message' exchange with an "
+    "'x-delay' header instead"
+)
 ATTRIBUTES_HEADER = "x-message-attributes"
 
 
 def with_sqs_headers(
-    headers: Mapping[str, Any] | None, arguments: Mapping[str, Any], scheme: str | None
+    headers: Mapping[str, Any] | None, arguments: Mapping[str, Any], can_delay: bool
 ) -> dict[str, Any]:
     """Return a copy of `headers` with a header for each SQS argument among `arguments`.
 
-    `scheme` is the connection's URL scheme, if it is known.
+    Without `can_delay`, a delay causes a warning.
     """
     get = arguments.get
     result = with_group_headers(headers, get("MessageGroupId"), get("MessageDeduplicationId"))
     delay = get("DelaySeconds") if get("delay_seconds") is None else get("delay_seconds")
     if delay is not None and (seconds := _whole_seconds(delay)) is not None:
         result[DELAY_HEADER] = seconds
-        if seconds and scheme:
-            warn_if_not_delayed(scheme)
+        if seconds and not can_delay:
+            warn_user(DELAY_IGNORED)
     if attributes := get("message_attributes"):
         result[ATTRIBUTES_HEADER] = checked_attributes(attributes)
     return result
@@ -48,15 +52,6 @@ def _whole_seconds(delay: Any) -> int | None:
     # Not an error, because Kombu publishes such a message too.
     warn_user(f"DelaySeconds is ignored: it must be a non-negative number, not {delay!r}")
     return None
-
-
-def warn_if_not_delayed(scheme: str) -> None:
-    """Warn unless the transport for a URL scheme applies `DelaySeconds`."""
-    if scheme != "sqs":
-        warn_user(
-            f"DelaySeconds is ignored on {scheme}://: publish to an 'x-delayed-message' exchange "
-            "with an 'x-delay' header instead"
-        )
 
 
 def checked_attributes(attributes: object) -> dict[str, dict[str, Any]]:

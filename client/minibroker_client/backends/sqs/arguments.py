@@ -17,15 +17,14 @@ class SendArguments(NamedTuple):
 
     deduplication_id: str | None
     attributes: dict[str, Any]
-    has_delay: bool
-    """Whether `DelaySeconds` was given. Even 0 overrides the queue's default delay."""
+    is_immediate: bool
+    """Whether `DelaySeconds` is 0, which overrides the queue's default delay."""
 
 
 def pop_arguments(outgoing: Outgoing) -> tuple[Outgoing, SendArguments]:
-    """Remove the arguments from a message's headers, and apply its delay.
+    """Remove the arguments from a message's headers.
 
-    If the headers were stored, SQS would delay a dead letter or a republished copy again, or drop
-    it as a duplicate.
+    If the headers were stored, SQS would drop a dead letter or a republished copy as a duplicate.
     """
     message = outgoing.message
     headers: dict[str, Any] = dict(message.headers)
@@ -34,11 +33,8 @@ def pop_arguments(outgoing: Outgoing) -> tuple[Outgoing, SendArguments]:
     with suppress(KeyError, ValueError):  # in another format, it is an ordinary header
         attributes = checked_attributes(headers[ATTRIBUTES_HEADER])
         del headers[ATTRIBUTES_HEADER]
-    if has_delay := isinstance(headers.get(DELAY_HEADER), int):
-        delay = 1000 * max(headers.pop(DELAY_HEADER), 0)
-        expires = None if outgoing.expires is None else outgoing.expires + delay
-        outgoing = outgoing._replace(delay=outgoing.delay + delay, expires=expires)
+    is_immediate = headers.pop(DELAY_HEADER, None) == 0
     if len(headers) < len(message.headers):
         properties = message.properties.replace(headers=headers or None)
         message = Message(message.exchange, message.routing_key, properties, message.body)
-    return outgoing._replace(message=message), SendArguments(given_id, attributes, has_delay)
+    return outgoing._replace(message=message), SendArguments(given_id, attributes, is_immediate)

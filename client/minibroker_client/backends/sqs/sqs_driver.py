@@ -310,7 +310,7 @@ class SQSDriver(LeasesByLevels):
                 deduplication_id(outgoing.message) if self.deduplicates else secrets.token_hex(16)
             )
             entry["MessageDeduplicationId"] = fifo_id(name)
-        elif given.has_delay:
+        elif given.is_immediate:
             entry.setdefault("DelaySeconds", 0)
         return entry
 

@@ -7,8 +7,9 @@ import pytest
 from botocore.client import BaseClient
 
 from minibroker.common.advice import UsageWarning
+from minibroker.model.message import build_message
+from minibroker.wire.properties import Properties
 from minibroker_client import Connection, Producer, aio
-from minibroker_client.backends.sqs.arguments import pop_arguments
 from minibroker_client.backends.sqs.messages import decode_message, encode_entry
 
 from ..drivers import outgoing
@@ -77,10 +78,14 @@ def test_a_delay_of_zero_overrides_the_queues_default(address, url, sent):
     assert sent[0]["DelaySeconds"] == 0
 
 
-def test_the_ttl_starts_after_the_delay():
-    headers = Producer(None).prepare("job", delay_seconds=2).properties["headers"]
-    delayed, _ = pop_arguments(outgoing(headers=headers)._replace(expires=500))
-    assert (delayed.delay, delayed.expires) == (2000, 2500)
+def test_any_backend_applies_the_delay_before_the_ttl(client):
+    headers = Producer(None).prepare("job", delay_seconds=60).properties["headers"]
+    message = build_message("", "q", Properties(headers=headers, expiration="500"), b"")
+    vhost = client.channel.remote.vhost
+    before = vhost.now()
+    delayed = vhost.queues["q"].outgoing(message, 0)
+    assert (delayed.delay, delayed.message.headers) == (60_000, {})
+    assert delayed.expires >= before + 60_500
 
 
 def test_kombu_and_this_client_read_each_others_attributes(address, url):
@@ -122,7 +127,7 @@ def test_a_broker_delivers_the_attributes_and_warns_about_the_delay(publish):
     url = f"memory://sqs-arguments-{publish.__name__}"
     with Connection(url) as connection:
         queue = connection.SimpleQueue("q", no_ack=True)
-        with pytest.warns(UsageWarning, match="DelaySeconds is ignored on memory://"):
+        with pytest.warns(UsageWarning, match="DelaySeconds is ignored by brokers"):
             publish(url, {}, DelaySeconds=60, message_attributes=ATTRIBUTES)
         assert queue.get_nowait().headers["x-message-attributes"] == ATTRIBUTES
 
