@@ -24,6 +24,7 @@ from minibroker.wire.properties import Properties
 
 from .. import exceptions
 from ..lifecycle.publishes import PublishTracker
+from ..support.redis_errors import connection_forced
 from .base import (
     Arguments,
     Fetched,
@@ -391,4 +392,6 @@ def to_client_error(error: MiniBrokerError, method: str) -> Exception:
     if isinstance(error, BrokerElsewhere):  # not a broker reply, and too long for a reply text
         return exceptions.ConnectionException(str(error), method)
     assert isinstance(error, AMQPError), error
+    if error.reply_code == exceptions.ConnectionForced.reply_code:
+        return connection_forced(error.reply_text, method, error)
     return exceptions.error_for_code(error.reply_code, error.reply_text, method)

@@ -37,7 +37,7 @@ USES_INTERNALS = {
 }
 REDIS_PY = {
     "test_RedisBasicFunctionality::test_failed_connection__ConnectionError": (
-        "expects redis-py's exception; ours is in connection.connection_errors"
+        "reads the error classes from Kombu's own Redis transport"
     )
 }
 PRIORITY_ORDER = {

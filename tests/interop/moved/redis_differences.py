@@ -24,11 +24,6 @@ class Difference(NamedTuple):
 
 
 DIFFERENCES = (
-    Difference(
-        "expects redis-py's exception classes",
-        4,
-        "failed_credentials __ConnectionError ConnectTimeout check_hostname",
-    ),
     Difference("expects the header `redelivered`", 2, "test_requeue_requeues_message"),
     Difference(
         "runs Kombu's event loop",
@@ -43,9 +38,9 @@ DIFFERENCES = (
     ),
     Difference(
         "uses or patches members of Kombu's Redis transport",
-        35,
+        36,
         "failed_health_check fanout_is_deferred test_binding_table test_refresh test_sweep_script "
-        "restore_visible HealthCheck Sentinel",
+        "restore_visible HealthCheck Sentinel __ConnectionError",
     ),
 )
 WITHOUT_ENVELOPE = (

@@ -121,6 +121,7 @@ class RemoteConnection(WaitableConnection):
     def on_backend_lost(self, error: Exception) -> AMQPError:
         """Close the connection without further backend calls, and return the error to raise."""
         failure = ConnectionForced(str(error))
+        failure.__cause__ = error
         with self.lock:
             self.vhost.local_only = True  # remove exclusive queues locally only
             if not self.closed:

@@ -11,7 +11,7 @@ from minibroker.common import forks
 from minibroker.errors import AMQPError
 from minibroker.model.exchanges import TYPES
 
-from ... import exceptions
+from ...support.redis_errors import connection_forced
 from ...transport.base import Address, Capabilities
 from ...transport.model_channel import to_client_error
 from .connection import RemoteConnection
@@ -71,7 +71,7 @@ class RemoteTransport:
         try:
             driver = self._make(address)
         except DriverError as error:
-            raise exceptions.ConnectionForced(str(error)) from error
+            raise connection_forced(str(error), "", error) from error
         try:
             connection = RemoteConnection(driver, address.virtual_host)
             try:
