@@ -61,6 +61,7 @@ def test_a_foreign_message_and_its_dead_letter_are_readable(kind):
     cases = [(text, {}, {}) for text in TEXTS] + [("text", each, each) for each in FIELDS]
     cases += [("text", {"compression": "none"}, {"x-foreign-compression": "none"})]
     cases += [("text", {"priority": "high", "headers": "a,b", "timestamp": "noon"}, {})]
+    cases += [("text", {"expires": 3600 if kind == "mongodb" else "3600"}, {})]
     if kind != "moto":  # SQS has only text bodies
         cases += [(b"\xff\x00", {}, {})]
     url = url_of(shared_server(kind))

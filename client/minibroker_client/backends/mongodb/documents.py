@@ -22,7 +22,7 @@ from typing import Any
 from minibroker.common.unix_time import utc_datetime
 
 from ..core.driver import Leased, Outgoing, QueueInfo
-from ..core.fields import TEXTS, foreign, message_from_fields, message_to_fields
+from ..core.fields import PLAUSIBLE_TIMES, message_from_fields, message_to_fields
 from ..core.kombu import decode_envelope, encode_envelope, parse_envelope_or_raw
 from ..core.shared import import_optional
 
@@ -71,18 +71,18 @@ def decode_document(document: dict[str, Any]) -> Leased:
     }
     token = (document["_id"], document["token"])
     count = int(document.get("count", 1)) - 1
-    if isinstance(body, bytes):
-        message = message_from_fields(fields, body, queue)
-    else:  # written by another program, possibly as a string
-        text = body if isinstance(body, str) else str(body)
-        values = {name: fields[name] for name in TEXTS if name in fields and name != "content_type"}
-        message = foreign(text.encode(), queue, fields.get("content_type", "text/plain"), **values)
+    if not isinstance(body, bytes):  # written by another program, possibly as a string
+        body = str(body).encode()
+        fields.setdefault("content_type", "text/plain")
+    message = message_from_fields(fields, body, queue)
     return Leased(queue, token, message, count, _expiry_time(document))
 
 
 def _expiry_time(document: dict[str, Any]) -> int | None:
     expires = document.get("expires")
-    return int(expires) if isinstance(expires, int | float) and math.isfinite(expires) else None
+    if not isinstance(expires, int | float) or not math.isfinite(expires):
+        return None
+    return int(expires) if "routing_key" in document or int(expires) in PLAUSIBLE_TIMES else None
 
 
 class NativeFormat:

@@ -359,7 +359,7 @@ class MongoDriver:
         return next(iter(times.values()), None)
 
     def _expiry_times(self, query: dict[str, Any], **options: Any) -> dict[Any, int | None]:
-        fields = ["queue", self.format.expiry_field]
+        fields = ["queue", "routing_key", self.format.expiry_field]
         found = self.database.find(self.messages, query, fields, **options)
         return {each["_id"]: self.format.expiry_time(each) for each in found}
 

@@ -17,7 +17,7 @@ import msgpack
 from minibroker.model.message import Message
 
 from ..core.driver import Leased, Outgoing, QueueInfo
-from ..core.fields import foreign, message_from_fields, outgoing_to_fields, parse_uint
+from ..core.fields import foreign, message_from_fields, outgoing_to_fields, parse_time
 from .scripts import SORTED_FUNCTIONS, SORTED_STEPS, STREAM_FUNCTIONS, STREAM_STEPS, build_scripts
 
 
@@ -147,4 +147,4 @@ def _decode_fields(fields: dict[bytes, bytes], queue: str) -> tuple[Message, int
     }
     if body is None:  # written by another program
         return foreign(json.dumps(strings).encode(), queue, "application/json"), None
-    return message_from_fields(strings, body, queue), parse_uint(strings.get("expires"))
+    return message_from_fields(strings, body, queue), parse_time(strings, "expires")

@@ -237,7 +237,9 @@ STREAM_STEPS = {
         local function stops_sweep(entry)
             if not entry then return false end
             local fields = map_of(entry[2])
-            return is_unexpired(fields.body and string.match(fields.expires or '', '^%d+$'))
+            -- As `parse_time`: another program's time must have 13 digits.
+            local pattern = fields.routing_key and '^%d+$' or '^[1-9]' .. ('%d'):rep(12) .. '$'
+            return is_unexpired(fields.body and string.match(fields.expires or '', pattern))
         end
         local function peek_requeued(id, count)
             return redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'RETRYCOUNT', count)[1]
