@@ -54,7 +54,7 @@ def _publish(request: ApiRequest) -> object:
     body = request.parse_large_body()
     body.ensure_keys("routing_key", "properties", "payload", "payload_encoding")
     exchange = request.exchange().name
-    payload, key, properties = payload_of(body), body.text("routing_key"), _properties(body)
+    payload, key, properties = payload_of(body), body.text("routing_key"), properties_of(body)
     # Reject properties that AMQP cannot encode; an in-memory broker would only warn.
     encode_properties(properties)
     with request.channel() as channel:
@@ -73,7 +73,7 @@ def _resend(request: ApiRequest) -> object:
 
 def _explain(request: ApiRequest) -> object:
     vhost, key = request.vhost(), request.body.text("routing_key", "")
-    properties = _properties(request.body)
+    properties = properties_of(request.body)
     with vhost.lock:
         found = explain(
             vhost, request.exchange_name(), key, properties=properties, max_work=MAX_WORK
@@ -81,7 +81,7 @@ def _explain(request: ApiRequest) -> object:
     return as_json(found.as_dict())
 
 
-def _properties(body: JsonObject) -> Properties:
+def properties_of(body: JsonObject) -> Properties:
     """Parse the message properties in a request. As in RabbitMQ, unknown ones are ignored."""
     found = {name: value for name, value in body.table("properties").items() if name in FIELDS}
     if "headers" in found:
@@ -181,7 +181,7 @@ def _page(request: ApiRequest, shown: RowFormat) -> dict[str, Any]:
 
 
 def _page_row(page: Peek, shown: RowFormat, vhost: VHost) -> Row:
-    rows = [_peeked_row(each, shown, vhost) for each in page.messages]
+    rows = [peeked_row(each, shown, vhost) for each in page.messages]
     return {"messages": rows, "next": page.next, "scanned": page.scanned}
 
 
@@ -190,7 +190,8 @@ def _as_message(found: PeekedMessage) -> Message:
     return ExtendedMessage(*fields, extra_keys=found.extra_keys)
 
 
-def _peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
+def peeked_row(found: PeekedMessage, shown: RowFormat, vhost: VHost) -> Row:
+    """Return the JSON representation of a peeked message."""
     row: Row = {
         "number": found.number,
         "state": found.state,

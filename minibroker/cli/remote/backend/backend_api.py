@@ -19,7 +19,7 @@ from ....management.errors import ApiError
 from ....management.from_json import JsonObject
 from ....management.publishing import payload_of
 from ....management.request import DEFAULT_EXCHANGE
-from ....management.routes.messages import _properties
+from ....management.routes.messages import properties_of
 from ....management.to_json import Row, as_json
 from ....model.exchanges.delayed import DelayedExchange, with_delay_negated
 from ....model.message import Message, build_message
@@ -134,7 +134,7 @@ def _publish(session: Session, exchange: str, body: Row) -> Row:
     if exchange == DEFAULT_EXCHANGE:
         exchange = ""
         session.find(key)
-    properties = _properties(request)
+    properties = properties_of(request)
     message = build_message(exchange, key, properties, payload_of(request))
     if _is_dropped_by_delayed_exchange(session, message):
         return {"routed": False}

@@ -8,7 +8,7 @@ from minibroker_client.backends.core.scan import BATCH_SIZE, Scan
 from ....management.from_json import JsonObject
 from ....management.message_filter import MessageFilter
 from ....management.message_rows import RowFormat
-from ....management.routes.messages import _peeked_row
+from ....management.routes.messages import peeked_row
 from ....management.to_json import Row
 from ....model.contents import PeekedMessage
 from ....model.dead_letter import origin_of
@@ -28,7 +28,7 @@ def peek(session: Session, name: str, body: Row) -> Row:
             found += [entry for entry in batch if criteria.matches(entry.lease.message)]
         _print_notices(scan, len(found) - count)
     shown, vhost = RowFormat.from_fields(JsonObject(body)), session.vhost
-    rows = [_peeked_row(_peeked(each), shown, vhost) | {"number": None} for each in found[:count]]
+    rows = [peeked_row(_peeked(each), shown, vhost) | {"number": None} for each in found[:count]]
     return {"messages": rows, "next": None, "scanned": scan.scanned}
 
 
