@@ -201,6 +201,14 @@ def test_requeue_returns_dead_letters_to_their_queues(cli, app):
     assert (app.bodies("first"), app.bodies("dead")) == ("ab", "x")
 
 
+@on("nats")
+def test_requeued_messages_are_counted_and_moved_on_nats(cli, app, small_batches):
+    app.publish("jobs", "abcde")
+    cli("peek", "jobs", "--count=3")
+    assert cli("queues", "jobs")[1].split()[2] == "2-5"
+    assert cli("move", "jobs", "other") == ["5 moved"]
+
+
 @on("redis")
 def test_a_workers_dead_letter_can_be_inspected_and_requeued(cli, app):
     worker, attempts = Worker(cli.url, transport_options=cli.options), []

@@ -129,6 +129,10 @@ class NatsDriver:
         """
         return self._call(self._streams.size(queue))
 
+    def size_range(self, queue: str) -> tuple[int, int]:
+        """Return the lowest and the highest possible number of ready messages."""
+        return self._call(self._streams.size_range(queue))
+
     def is_empty(self, queue: str) -> bool:
         """Return whether the queue has no ready message, including those that `size` misses."""
         return self._call(self._streams.is_empty(queue))

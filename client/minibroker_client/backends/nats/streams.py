@@ -252,6 +252,11 @@ class Streams:
         """Count the undelivered messages, and those that this client has requeued."""
         return (await self._count(self.get(queue)))[0]
 
+    async def size_range(self, queue: str) -> tuple[int, int]:
+        """Return `size`, and `size` plus the messages that are either leased or requeued."""
+        ready, unacked = await self._count(self.get(queue))
+        return ready, ready + unacked
+
     async def is_empty(self, queue: str) -> bool:
         """Return whether the queue has no message that a pull could return."""
         stream = self.get(queue)
