@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any
 
 from minibroker.common.advice import warn_user
+from minibroker.wire.properties import Properties
 
 from .message_groups import with_group_headers
 
@@ -73,3 +74,12 @@ def _checked_attribute(name: object, value: object) -> dict[str, Any]:
         f"message attribute {name!r} must be a dict with 'DataType' and either 'StringValue' (str) "
         f"or 'BinaryValue' (bytes), not {value!r}"
     )
+
+
+def pop_delay(properties: Properties) -> tuple[Properties, int]:
+    """Remove `DelaySeconds` from the headers, and return it in milliseconds. SQS needs a 0 kept."""
+    headers = dict(properties.headers or {})
+    seconds = headers.pop(DELAY_HEADER)
+    if not isinstance(seconds, int) or seconds <= 0:
+        return properties, 0
+    return properties.replace(headers=headers or None), 1000 * seconds

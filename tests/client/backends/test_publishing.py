@@ -11,6 +11,7 @@ import pytest
 from minibroker.errors import ConnectionForced, PreconditionFailed
 from minibroker.wire.amqp.spec import ExchangeDeclare, QueueBind, QueueDeclare
 from minibroker_client import exceptions
+from minibroker_client.support.sqs_arguments import DELAY_HEADER
 
 from .fake import FEATURES
 
@@ -354,3 +355,13 @@ def test_a_body_over_the_backends_limit_is_rejected_before_it_is_sent(
         client.publish("q", b"x" * 11)
     driver: FakeDriver = client.driver
     assert driver.pop_calls("put") == []
+
+
+def test_a_delayed_message_reaches_each_queue_once_despite_a_topology_change(client, open_client):
+    for declarer, queue in [(client, "a"), (client, "b"), (open_client(), "c")]:
+        declarer.channel.declare_queue(queue)
+        declarer.channel.bind_queue(queue, "amq.fanout")
+    properties = client.channel.properties({"headers": {DELAY_HEADER: 5}})
+    client.channel.publish("amq.fanout", "", b"", properties)
+    stored = client.driver.backend.queues
+    assert [each.outgoing.delay for queue in "abc" for each in stored[queue]] == [5000] * 3

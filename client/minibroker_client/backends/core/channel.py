@@ -22,6 +22,7 @@ from minibroker.wire.properties import Properties
 
 from ... import exceptions
 from ...exceptions import NotPublished
+from ...support.sqs_arguments import DELAY_HEADER, pop_delay
 from ...transport.base import Arguments, Fetched, Listener, TransportChannel, name_of
 from ...transport.model_channel import MemoryChannel
 from .connection import RemoteConnection
@@ -239,6 +240,9 @@ class RemoteChannel(MemoryChannel):
         remote = self.remote
         first = remote.writes.publish_start = len(remote.writes.puts)
         try:
+            if (headers := message[3].headers) and DELAY_HEADER in headers:
+                properties, remote.vhost.delay = pop_delay(message[3])
+                message = *message[:3], properties, message[4]
             if foreign is None:
                 number = super().publish(*message)
             else:
@@ -247,6 +251,8 @@ class RemoteChannel(MemoryChannel):
         except BaseException:  # the message goes to all of its queues or to none
             del remote.writes.puts[first:]
             raise
+        finally:
+            remote.vhost.delay = 0
         end = len(remote.writes.puts)
         if end > first:
             remote.writes.publishes.append(PendingPublish(self.inner, number, first, end))

@@ -9,13 +9,12 @@ from typing import TYPE_CHECKING, ClassVar
 from minibroker.model.arguments import QueueDeclaration, QueueKind, QueueSettings
 from minibroker.model.channel import Channel
 from minibroker.model.connection import Connection
-from minibroker.model.message import Message, copy_message
+from minibroker.model.message import Message
 from minibroker.model.queues import BaseQueue, Entry
 from minibroker.model.queues.consumers import Consumer, Consumers
 from minibroker.model.queues.entry import ExtendedEntry
 from minibroker.wire.typed_values import Long
 
-from ...support.sqs_arguments import DELAY_HEADER
 from .dead_letters import PendingDeadLetter
 from .driver import MAX_PREFETCH_BYTES, Leased, Outgoing, SupportsEmptyCheck
 from .priority_levels import level_names
@@ -29,16 +28,6 @@ COUNT_CACHE_THRESHOLD, COUNT_CACHE_TTL_MS = 1000, 1000
 """For a queue longer than the threshold, `get` caches the message count for this many milliseconds.
 A backend may have to scan every message to count them.
 """
-
-
-def _apply_delay_header(message: Message, delay: int) -> tuple[Message, int]:
-    """Move `DelaySeconds` from the headers to `delay`. A 0 stays, because SQS requires it."""
-    headers = dict(message.headers)
-    seconds = headers.pop(DELAY_HEADER)
-    if not isinstance(seconds, int) or seconds <= 0:
-        return message, delay
-    properties = message.properties.replace(headers=headers or None)
-    return copy_message(message, properties), delay + 1000 * seconds
 
 
 class RemoteEntry(ExtendedEntry):
@@ -133,8 +122,6 @@ class RemoteQueue(BaseQueue):
 
     def outgoing(self, message: Message, delay: int) -> Outgoing:
         """Build the `Outgoing` record for this queue, with a delay in milliseconds."""
-        if (headers := message.properties.headers) and DELAY_HEADER in headers:
-            message, delay = _apply_delay_header(message, delay)
         ttl, queue_ttl = message.ttl, self.settings.message_ttl
         if queue_ttl is not None and (ttl is None or queue_ttl < ttl):
             ttl = queue_ttl

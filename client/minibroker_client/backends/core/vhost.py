@@ -409,11 +409,12 @@ class RemoteVHost(VHost):
 
     def release_delayed(self, exchange: Exchange, held: Message, message: Message) -> None:
         """Route a delayed exchange's message now, passing its delay on to the queues."""
-        self.delay = parse_delay(held.headers[X_DELAY])
+        before = self.delay
+        self.delay += parse_delay(held.headers[X_DELAY])
         try:
             super().release_delayed(exchange, held, message)
         finally:
-            self.delay = 0
+            self.delay = before
 
 
 class OtherConnection(Connection):

@@ -7,8 +7,6 @@ import pytest
 from botocore.client import BaseClient
 
 from minibroker.common.advice import UsageWarning
-from minibroker.model.message import build_message
-from minibroker.wire.properties import Properties
 from minibroker_client import Connection, Producer, aio
 from minibroker_client.backends.sqs.messages import decode_message, encode_entry
 
@@ -80,10 +78,9 @@ def test_a_delay_of_zero_overrides_the_queues_default(address, url, sent):
 
 def test_any_backend_applies_the_delay_before_the_ttl(client):
     headers = Producer(None).prepare("job", delay_seconds=60).properties["headers"]
-    message = build_message("", "q", Properties(headers=headers, expiration="500"), b"")
-    vhost = client.channel.remote.vhost
-    before = vhost.now()
-    delayed = vhost.queues["q"].outgoing(message, 0)
+    before = client.remote.vhost.now()
+    client.publish("q", b"", headers=headers, expiration="500")
+    delayed = client.driver.backend.queues["q"][0].outgoing
     assert (delayed.delay, delayed.message.headers) == (60_000, {})
     assert delayed.expires >= before + 60_500
 
