@@ -14,6 +14,7 @@ from typing import Any
 
 from ...transport.base import Address
 from ..core.driver import DriverError
+from ..core.shared import tls_options
 from .clients import PORT, check_writable, create_client, server_properties
 from .cluster import cluster_nodes, slot_owner, with_hash_tag
 from .commands import Command
@@ -42,6 +43,7 @@ class Master:
         self._address = address
         self._known = KnownNodes((address.hostname or "localhost", address.port or PORT))
         self._sentinels: SentinelWatch | None = None
+        tls_options(address)  # an unreadable file must not look like an unreachable server
         try:
             self.node = self._locate()
         except (redis.RedisError, OSError) as error:
