@@ -24,7 +24,7 @@ from minibroker.model.routing import Route, Router
 
 from .driver import QueueInfo, SupportsForget
 from .kombu import KombuBinding
-from .kombu_peers import KombuPeers, PeersUnavailable
+from .kombu_peers import PEERS_UNAVAILABLE, KombuPeers, PeersUnavailable
 from .queue import RemoteQueue
 from .renewer import BATCH_DELAY
 
@@ -64,7 +64,7 @@ class ForeignQueues:
             try:
                 return function(*arguments)
             except PeersUnavailable as error:
-                self.warn_once(f"messages to or from Kombu programs may be lost: {error}")
+                self.warn_once(PEERS_UNAVAILABLE.format(error))
                 return default
 
         return self._connection.call_driver(call)

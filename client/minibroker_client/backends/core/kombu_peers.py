@@ -9,6 +9,7 @@ from minibroker.model.message import Message
 from .driver import DriverError
 from .kombu import KombuBinding
 
+PEERS_UNAVAILABLE = "messages to or from Kombu programs may be lost: {}"
 UNREAD_BACKLOG = (
     "queue {!r} has messages from a Kombu program, which this consumer cannot read: set the "
     'transport option envelope="kombu"'

@@ -5,6 +5,7 @@ Source: observed behaviour of kombu 5.7, `kombu.transport.redis`.
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Collection
 from typing import Any
@@ -14,11 +15,12 @@ from minibroker.model.message import Message
 from ...transport.base import Address
 from ..core.driver import DriverError
 from ..core.kombu import KombuBinding, decode_envelope
-from ..core.kombu_peers import KombuPeers, PeersUnavailable
-from .errors import is_unusable_key
+from ..core.kombu_peers import PEERS_UNAVAILABLE, KombuPeers, PeersUnavailable
+from .errors import is_denied, is_unusable_key
 from .kombu_lists import KombuNames
 from .master import Master
 
+logger = logging.getLogger("minibroker_client.remote.kombu")
 MAX_BROADCASTS_PER_POLL = 2000
 
 
@@ -43,7 +45,7 @@ class KombuKeys(KombuPeers):
         try:
             return self._master.call(function, *arguments)
         except DriverError as error:
-            if is_unusable_key(error):
+            if is_denied(error) or is_unusable_key(error):
                 raise PeersUnavailable(str(error)) from error
             raise
 
@@ -111,8 +113,11 @@ class KombuKeys(KombuPeers):
             channel = re.sub(r"([][*?\\])", r"\\\1", self._channel_prefix + exchange)
             for pattern in (channel, f"{channel}/*"):
                 self._subscriber.send_command(command, pattern, check_health=False)
-                while self._read(received):
-                    pass
+                try:
+                    while self._read(received):
+                        pass
+                except self._master.redis.exceptions.NoPermissionError as error:
+                    logger.warning(PEERS_UNAVAILABLE.format(f"{command} {pattern}: {error}"))
 
     def _read(self, received: list[str | bytes]) -> bool:
         """Read one reply, and return whether it was a message."""

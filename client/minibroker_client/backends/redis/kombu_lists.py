@@ -101,7 +101,9 @@ local function return_to(list, text, number)
 end
 -- End a lease. The message becomes ready after the delay, or when `requeue` runs.
 local back = {}
+local requeueing = 'ZADD/2 HGET/1 LINDEX/1 GET/0 RPOP/0 SET/1 RPUSH/1 HDEL/1'
 local function release(id, delay)
+    requires(requeueing)
     if redis.call('ZREM', leases, id) == 0 then return end
     if delay == '0' then back[#back + 1] = id else redis.call('ZADD', delayed, now + delay, id) end
 end
@@ -118,6 +120,7 @@ end
 -- Make the messages ready whose delay is over, and optionally those whose lease has expired.
 local function release_due(with_leases)
     for _, id in ipairs(redis.call('ZRANGEBYSCORE', delayed, '-inf', now)) do
+        requires(string.sub(id, -1) == ':' and 'HGET/1 LPUSH/1 HDEL/1' or requeueing)
         redis.call('ZREM', delayed, id)
         if string.sub(id, -1) == ':' then
             redis.call('LPUSH', list_of(id), redis.call('HGET', bodies, id))
@@ -153,6 +156,7 @@ LIST_STEPS = {
             local text = redis.call('LINDEX', list, -1)
             return text and string.match(text, '^.*"x%-minibroker%-expires": ?(%d+)')
         end
+        requires('INCR/0 GET/0 DEL/0 HSET/2 ZADD/2')
         release_due(ARGV[4] == '1')
         local out, size_of_out = {}, 0
         for place = 1, lists do

@@ -56,6 +56,18 @@ end
 _COMMON = """
 -- A reply exceeds this size by at most a few messages: 100 MiB would take the server seconds.
 local room = 8388608
+-- Redis does not roll back a failed script, so check the ACL before a message leaves its key. Each
+-- item of `commands` is a name and its number of arguments after the key. Requires Redis 7.
+local permitted = {}
+local function requires(commands)
+    if permitted[commands] or not redis.acl_check_cmd then return end
+    for name, count in string.gmatch(commands, '(%u+)/(%d)') do
+        if not redis.acl_check_cmd(name, KEYS[1], unpack({'0', '0', '0', '0'}, 1, count + 0)) then
+            error({err = 'NOPERM consuming from this queue requires the command ' .. name})
+        end
+    end
+    permitted[commands] = true
+end
 local function until_due(key)
     local first = redis.call('ZRANGE', key, 0, 0, 'WITHSCORES')
     return first[2] and math.max(0, first[2] - now) or -1
@@ -137,6 +149,7 @@ local function requeue(id)
 end
 -- End a lease, making the message ready now or after a delay.
 local function release(id, delay)
+    requires('ZADD/2')
     if not redis.call('XCLAIM', KEYS[1], group, '-', 0, id, 'JUSTID')[1] then return end
     if delay == '0' then requeue(id) else redis.call('ZADD', KEYS[3], now + delay, 'r:' .. id) end
 end
@@ -177,6 +190,7 @@ end
 -- Make up to `limit` delayed messages ready if they are due.
 local function release_due(limit)
     for _, id in ipairs(redis.call('ZRANGEBYSCORE', KEYS[3], '-inf', now, 'LIMIT', 0, limit)) do
+        requires(string.sub(id, 1, 2) == 'r:' and 'ZADD/2' or 'HGET/1 HDEL/1 XADD/3')
         redis.call('ZREM', KEYS[3], id)
         if string.sub(id, 1, 2) == 'r:' then
             requeue(string.sub(id, 3))
@@ -263,6 +277,7 @@ STREAM_STEPS = {
             if sweep_time and row[2] == '-' and stops_sweep(peek_requeued(id, row[4])) then
                 return {out, next_expiry}
             end
+            requires('XCLAIM/4')
             redis.call('ZREM', KEYS[2], id)
             if row[2] == '-' then
                 local got = redis.call('XCLAIM', KEYS[1], group, ARGV[1], 0, id)[1]
@@ -384,6 +399,7 @@ end
 local function release_due()
     for _, key in ipairs({KEYS[3], KEYS[2]}) do
         for _, id in ipairs(redis.call('ZRANGEBYSCORE', key, '-inf', now)) do
+            requires('HDEL/1 HGET/1 ZADD/2')
             redis.call('ZREM', key, id)
             release(id, '0')
         end
@@ -422,6 +438,7 @@ SORTED_STEPS = {
             if size_of_out >= room then break end
             local body = redis.call('HGET', KEYS[4], id)
             if sweep_time and is_unexpired(expiry_of(body)) then break end
+            requires('HINCRBY/2 ZADD/2 HSET/2 HDEL/1')
             redis.call('ZREM', KEYS[1], id)
             local count = redis.call('HINCRBY', KEYS[6], id, 1)
             -- The time keeps the token unique if the queue's keys are deleted and IDs repeat.

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pytest
 
+from minibroker_client import Connection
 from minibroker_client.backends.core.driver import DriverError, QueueInfo, RegistryUnavailable
 from minibroker_client.backends.core.topology import entity_key
 
+from ....support.waiting import TIMEOUT, wait_until
 from ..drivers import bodies, declare, outgoing, put
 from .conftest import lease, limited_user
 
@@ -59,3 +63,40 @@ def test_a_message_for_an_unusable_key_is_rejected_and_the_others_are_stored(
             [refused] = driver.put(batch).refused
             assert (batch[refused.place], refused.full) == (bad, False)
         assert bodies(lease(driver)) == [b"1"]
+
+
+@pytest.mark.parametrize("layout", ["stream", "sorted", "kombu"])
+def test_a_consumer_that_lacks_a_command_loses_no_message(open_driver, address, layout):
+    kombu = {"envelope": "kombu", "global_keyprefix": f"{address.options['prefix']}:"}
+    options = kombu if layout == "kombu" else {}
+    queue = QueueInfo("q", {} if options else {"x-redis-layout": layout})
+    admin = open_driver(**options)
+    declare(admin, arguments=queue.arguments)
+    source = "".join(admin.layouts["q"].scripts.values())
+    for command in sorted(set(re.findall(r"redis\.call\('([A-Z]+)'", source))):
+        admin.put([outgoing(b"ready"), outgoing(b"delayed")._replace(delay=1)])
+        wait_until(lambda: admin.size("q") == 2)
+        with limited_user(admin, address, f"~* -{command}") as limited, suppress(DriverError):
+            consumer = limited(lease=0.001, **options)
+            consumer.register_queue(queue)
+            consumer.nack(lease(consumer))
+            lease(consumer)
+        wait_until(lambda: admin.size("q") == 2, f"both messages, after a user without {command}")
+        found = lease(admin)
+        assert sorted(bodies(found)) == [b"delayed", b"ready"], command
+        admin.ack(found)
+
+
+@pytest.mark.parametrize("rules", ["~* &* -smembers", "~* &* -@pubsub", "~* resetchannels"])
+def test_missing_access_to_kombus_data_is_only_a_warning(open_driver, address, rules, caplog):
+    name = address.options["prefix"]
+    url = f"redis://{name}:x@{address.hostname}:{address.port}"
+    options = {"envelope": "kombu", "global_keyprefix": f"{name}:"}
+    with (
+        limited_user(open_driver(), address, rules),
+        Connection(url, transport_options=options) as connection,
+        connection.SimpleQueue("news", exchange_opts={"type": "fanout"}) as queue,
+    ):
+        queue.put("extra")
+        assert queue.get(timeout=TIMEOUT).payload == "extra"
+    assert "Kombu programs may be lost" in caplog.text
