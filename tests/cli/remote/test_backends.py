@@ -378,11 +378,13 @@ def test_the_queues_and_bindings_of_a_kombu_program(cli):
     kombu, options = require_module("kombu"), {"global_keyprefix": cli.options["prefix"]}
     cli.options |= {"envelope": "kombu", **options}
     with kombu.Connection(cli.url, transport_options=options) as connection:
-        jobs, _, last = (connection.SimpleQueue(name) for name in ("jobs", "other", "last"))
+        jobs, other, last = (connection.SimpleQueue(name) for name in ("jobs", "other", "last"))
         jobs.put({"id": 1})
         assert cli.json("peek", "jobs")["messages"][0]["payload"] == '{"id": 1}'
         cli("move", "jobs", "mistyped", status=1)
         assert cli("move", "jobs", "other") == ["1 moved"]
+        other.get_nowait().requeue()
+        assert other.qsize() == 1
         assert cli("move", "other", "--exchange=last", status=1) == ["0 moved"]
         assert cli("move", "other", "--exchange=last", "--key=last") == ["1 moved"]
         received = last.get_nowait()

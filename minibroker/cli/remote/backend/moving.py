@@ -41,6 +41,9 @@ def move(session: Session, source: str, body: Row) -> Row:
         raise RequestRejected("a routing key can only be used with an exchange, not with a queue")
     elif body["to"] == source:
         raise RequestRejected(f"queue '{source}' is both the source and the target")
+    elif session.remote.foreign.peers.uses_envelope:
+        # Kombu requeues a message by routing it again, which must not lead back to the source.
+        target = _exchange_target(session, "", session.queue(body["to"]).name)
     else:
         target = partial(targets.to_queue, vhost, session.queue(body["to"]).name)
     return Transfer(session, target).run(source, body.get("limit", sys.maxsize))
