@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -12,9 +13,10 @@ from ..core.driver import QueueInfo
 from ..core.kombu import uses_kombu_envelope
 from ..core.kombu_peers import KombuPeers
 from ..core.shared import queue_name_prefix
-from .messages import KombuFormat, queue_name
+from .messages import FIFO, KombuFormat, queue_name
 from .requests import QueueGone, Rejected, Requests
 
+logger = logging.getLogger("minibroker_client.remote.kombu")
 COUNT = "ApproximateNumberOfMessages"
 CLIENT_SETTINGS = frozenset({"access_key_id", "secret_access_key", "session_token", "region"})
 
@@ -33,6 +35,11 @@ def client_settings(predefined: Mapping[str, Mapping[str, Any]]) -> Mapping[str,
             f"predefined_queues: ignoring {', '.join(sorted(ignored))}. Each queue has its own "
             "url, and all queues use the credentials and the region of the first"
         )
+    if "backoff_policy" in ignored:
+        warn_user("without backoff_policy, reject() deletes a message: use a Worker's retries")
+    for name, entry in predefined.items():
+        if str(entry.get("url")).endswith(FIFO) and not name.endswith(FIFO):
+            warn_user(f"predefined_queues: {name!r} is a FIFO queue, so end its name with {FIFO}")
     return first
 
 
@@ -50,6 +57,7 @@ class KombuQueues(KombuPeers):
         self._requests = requests
         self._client = client
         self._declare = declare
+        self._checked: set[str] = set()
         self._predefined = options.get("predefined_queues") or {}
         self._prefix = queue_name_prefix(address)
         self._kombu_prefix = str(options.get("queue_name_prefix", self._prefix))
@@ -65,9 +73,17 @@ class KombuQueues(KombuPeers):
         url: str | None = entry.get("url")
         return url
 
-    def _find(self, queue: str) -> str | None:
+    def check_predefined(self, queue: str, name: str) -> None:
+        """Warn once if a declared queue is neither predefined nor in SQS under `name`."""
+        if self._predefined and not self.predefined_url(queue) and queue not in self._checked:
+            self._checked.add(queue)
+            self._requests.unmark_new(name)
+            if self._find(name) is None:
+                text = "queue %r cannot be used: create it in SQS, and add it to predefined_queues"
+                logger.warning(text, queue)
+
+    def _find(self, name: str) -> str | None:
         try:
-            name = self._kombu_name(queue)
             return str(self._requests.call(self._client.get_queue_url, QueueName=name)["QueueUrl"])
         except (QueueGone, Rejected):
             return None
@@ -76,12 +92,12 @@ class KombuQueues(KombuPeers):
         """Return whether the queue is predefined or, with the envelope, exists in SQS."""
         if queue in self._predefined or self.predefined_url(queue):
             return True
-        return self.uses_envelope and self._find(queue) is not None
+        return self.uses_envelope and self._find(self._kombu_name(queue)) is not None
 
     def create_queue(self, queue: str) -> bool:
         """Create a queue for a publish, unless the options or SQS forbid that."""
         try:
-            if self.uses_envelope:
+            if self.uses_envelope and not self._predefined:
                 self._declare(QueueInfo(queue, {}))
         except Rejected:
             return False
@@ -91,7 +107,7 @@ class KombuQueues(KombuPeers):
         """Return whether Kombu maps the name to a different SQS queue, which has messages."""
         if self._predefined or self._kombu_name(queue) == queue_name(queue, self._prefix):
             return False
-        if (url := self._find(queue)) is None:
+        if (url := self._find(self._kombu_name(queue))) is None:
             return False
         try:
             read = self._client.get_queue_attributes

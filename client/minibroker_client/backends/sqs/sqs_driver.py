@@ -77,7 +77,7 @@ FEATURES = Features(
     recreation_delay=60.0,
 )
 INVALID_MESSAGE_CODES = frozenset(
-    {"BatchRequestTooLong", "InvalidMessageContents", "InvalidParameterValue"}
+    {"BatchRequestTooLong", "InvalidMessageContents", "InvalidParameterValue", "MissingParameter"}
 )
 """The errors with which SQS rejects a whole batch because of its messages."""
 MAX_POLL_CONNECTIONS = 100
@@ -213,6 +213,7 @@ class SQSDriver(LeasesByLevels):
         block the connection, including the renewal of its leases.
         """
         if not self.creates:
+            self.peers.check_predefined(queue.name, self._name(queue.name))
             return
         name = self._name(queue.name)
         self._requests.unmark_new(name)
