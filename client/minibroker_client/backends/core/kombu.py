@@ -210,6 +210,8 @@ class KombuTopology:
         self._store = store
         self._set_binding = set_binding
         self._exchange_types = dict(PREDECLARED_EXCHANGES)
+        self.keeps_rows = False
+        """Whether `remove` leaves Kombu's table unchanged."""
 
     def version(self) -> object:
         """Return the version of the wrapped store."""
@@ -235,7 +237,7 @@ class KombuTopology:
 
     def remove(self, keys: Sequence[str]) -> None:
         """Remove entries. Bindings are also removed from Kombu's table."""
-        for key in keys:
+        for key in () if self.keeps_rows else keys:
             self._mirror_binding(key, False)
         self._store.remove(keys)
 

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from typing import TYPE_CHECKING
 
@@ -23,6 +23,7 @@ from minibroker.wire.amqp.spec import QueueDeclare
 
 from ...transport.base import SHARED_BUFFER
 from .driver import DriverError, SupportsForget
+from .kombu import KombuTopology
 from .queue import RemoteQueue
 from .registration import listed_digests, queue_digest, queue_record_id
 from .retired_storage import RetiredStorage
@@ -148,7 +149,8 @@ class TemporaryQueues:
         if self._vhost.local_only:
             self._vhost.remove_queue(queue)
         elif (removal := self._removal(queue)) is not Removal.NOTHING:
-            self._vhost.remove_declaration(queue)
+            with self._sparing_kombu(removal):
+                self._vhost.remove_declaration(queue)
             self._connection.call_driver(self._delete_storage, queue, removal)
 
     def sweep(self) -> None:
@@ -159,11 +161,25 @@ class TemporaryQueues:
         with suppress(DriverError):
             for queue in unused:
                 logger.info("deleting queue %r: it is no longer used", queue.name)
-                self._connection.topology.store.remove(self._vhost.keys_of_queue(queue.name))
+                with self._sparing_kombu(removals[queue]):
+                    self._connection.topology.store.remove(self._vhost.keys_of_queue(queue.name))
                 self._delete_storage(queue, removals[queue])
             self.storage.sweep()
         if unused:
             self._connection.topology.refresh(True)
+
+    @contextmanager
+    def _sparing_kombu(self, removal: Removal) -> Iterator[None]:
+        """Keep a queue's bindings in Kombu's table, if its messages are kept."""
+        store = self._connection.topology.store
+        if removal is Removal.ALL or not isinstance(store, KombuTopology):
+            yield
+            return
+        store.keeps_rows = True
+        try:
+            yield
+        finally:
+            store.keeps_rows = False
 
     def _delete_storage(self, queue: RemoteQueue, removal: Removal) -> None:
         driver = self._connection.driver
@@ -174,16 +190,18 @@ class TemporaryQueues:
 
     def _removal(self, queue: RemoteQueue) -> Removal:
         """Decide how much to delete of a queue that may have consumers outside the registry."""
-        if queue.owner is not None or _is_private(queue):
+        if queue.owner is not None or queue.name.startswith(SERVER_NAMED_PREFIX):
             return Removal.ALL
         peers, sources = self._connection.foreign.peers, self._source_types(queue)
-        if isinstance(self._connection.topology.store, LocalTopology):
+        is_buffer = SHARED_BUFFER in queue.declaration.arguments
+        if isinstance(self._connection.topology.store, LocalTopology) and not is_buffer:
             self._warn(queue, "with create=False, the consumers of other processes are not visible")
             return Removal.NOTHING
         if not peers.uses_envelope or sources == {"fanout"}:  # Kombu's subscribers read no queue
             return Removal.ALL
         self._warn(queue, 'with envelope="kombu", a Kombu program may be consuming from it')
-        return Removal.DECLARATION if peers.has_implicit_queues and not sources else Removal.NOTHING
+        stays_reachable = peers.has_implicit_queues and sources <= {"direct", "topic"}
+        return Removal.DECLARATION if stays_reachable else Removal.NOTHING
 
     def _warn(self, queue: RemoteQueue, reason: str) -> None:
         if not self._has_warned:
@@ -235,9 +253,3 @@ class TemporaryQueues:
 
     def _has_ended(self, queue: RemoteQueue, records: Mapping[str, str]) -> bool:
         return self._was_consumed(queue) or queue_record_id("used", queue.name) not in records
-
-
-def _is_private(queue: RemoteQueue) -> bool:
-    return (
-        queue.name.startswith(SERVER_NAMED_PREFIX) or SHARED_BUFFER in queue.declaration.arguments
-    )
