@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import secrets
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from datetime import datetime
 
 import pytest
 
@@ -13,7 +15,7 @@ from minibroker_client.exceptions import MessageReturned, NotFound
 
 from ...support.installed import require_module
 from ...support.servers.shared import shared_server
-from ...support.waiting import wait_until
+from ...support.waiting import TIMEOUT, wait_until
 from .conformance import consume, drain_until, queue_names, remote_of
 from .namespaces import url_of
 
@@ -139,6 +141,37 @@ def test_a_publish_is_stored_until_kombus_consumer_starts(system):
     assert take(system.kombu_queue("jobs")).payload == "early"
 
 
+def test_an_rpc_client_calls_an_idle_kombu_server(system):
+    requests = system.kombu_queue("double", kombu.Exchange("maths"), "key")
+    rpc = ours.RpcClient(system.url, transport_options=system.options)
+    with ThreadPoolExecutor(1) as pool, rpc:
+        call = pool.submit(rpc.call, "double", 21, timeout=TIMEOUT)
+        request = take(requests).properties
+        kombu.Producer(requests.channel).publish(
+            42, request["reply_to"], correlation_id=request["correlation_id"]
+        )
+        assert call.result() == 42
+
+
+def test_closing_a_simple_buffer_leaves_it_to_kombus_programs(system):
+    theirs = system.connect(kombu).SimpleBuffer("log")
+    with system.connect() as connection:
+        connection.SimpleBuffer("log").put(1)
+    theirs.put(2)
+    assert {take(theirs.queue).payload, take(theirs.queue).payload} == {1, 2}
+
+
+@pytest.mark.parametrize("system", ["redis"], indirect=True)
+def test_a_worker_dead_letters_a_kombu_message_that_amqp_cannot_encode(system):
+    headers = {"big": 2**70, "naive": datetime.fromisoformat("2026-01-02"), "small": 1}
+    system.connect(kombu).SimpleQueue("jobs").put(0, headers=headers, message_id="x" * 300)
+    worker = ours.Worker(system.url, transport_options=system.options)
+    worker.handler("jobs", retries=1, backoff=0)(lambda number: 1 / number)
+    with worker:
+        letter = take(ours.Queue("jobs.dead")(system.connect().default_channel))
+    assert [letter.headers[name] for name in headers] == [str(2**70), "2026-01-02 00:00:00", 1]
+
+
 def test_a_dead_letter_reaches_kombus_queue(system):
     failed = system.kombu_queue("failed")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"}
@@ -260,11 +293,13 @@ def test_a_predefined_queue_needs_no_declaration(system, envelope, name):
 
 
 @pytest.mark.parametrize("system", ["moto"], indirect=True)
-def test_settings_of_predefined_queues_that_cannot_apply_cause_a_warning(system):
-    queues = {"a": {"region": "eu-west-1"}, "b": {"region": "us-east-1", "backoff_policy": {}}}
+def test_settings_of_predefined_queues_that_cannot_apply_cause_a_warning(system, caplog):
+    queues = {"a": {"url": "a.fifo"}, "b": {"region": "us-east-1", "backoff_policy": {}}}
     system.options = {"predefined_queues": queues}
-    with pytest.warns(UserWarning, match="ignoring backoff_policy, region"):
-        system.connect()
+    with pytest.warns(UserWarning, match="backoff_policy, region|deletes|FIFO") as caught:
+        system.connect().default_channel.queue_declare("a.dead", auto_delete=False)
+    assert len(caught) == 3
+    assert "queue 'a.dead' cannot be used" in caplog.text
 
 
 @pytest.mark.parametrize("system", ["moto"], indirect=True)

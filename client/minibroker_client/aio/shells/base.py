@@ -36,6 +36,11 @@ class Shell(ConnectionIO, Protocol[C]):
     """Whether calls on the shell's channels return their results instead of awaitables."""
 
     @property
+    def has_implicit_queues(self) -> bool:
+        """Whether a Kombu program may consume from a queue of which the backend has no record."""
+        return False
+
+    @property
     def reason(self) -> Exception | None:
         """The error that ended the connection, if the transport reports it."""
         return None

@@ -216,6 +216,11 @@ class ThreadedShell(Shell[ThreadedChannel]):
         """Whether either side has closed the connection."""
         return self._inner.closed
 
+    @property
+    def has_implicit_queues(self) -> bool:
+        """Whether a Kombu program may consume from a queue of which the backend has no record."""
+        return self._inner.remote.foreign.peers.has_implicit_queues
+
     async def channel(self, listener: Listener) -> ThreadedChannel:
         """Open a channel."""
         return ThreadedChannel(self, await self.call(partial(self._inner.channel, listener)))

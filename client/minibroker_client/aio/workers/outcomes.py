@@ -7,6 +7,8 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
+from minibroker.wire.amqp.table import encode_table
+
 from ...exceptions import (
     ChannelException,
     DoNotRetry,
@@ -16,6 +18,7 @@ from ...exceptions import (
 )
 from ...serialization import registry
 from ...support.message_groups import DEDUPLICATION_HEADER
+from ...transport.property_records import to_field_table
 from ..async_message import IncomingMessage
 from .handlers import Handler
 from .sessions import Session, logger
@@ -125,9 +128,10 @@ class Outcome:
     async def _reply(self, body: Any, **options: Any) -> None:
         request = self._message
         if request.reply_to:
-            await self._session.reply(
-                request.reply_to, body, correlation_id=request.correlation_id, **options
-            )
+            with suppress(MessageReturned):  # the caller has disconnected
+                await self._session.send(
+                    request.reply_to, body, correlation_id=request.correlation_id, **options
+                )
 
     async def _copy(self, queue: str, headers: dict[str, Any]) -> None:
         """Publish the message to a queue as it was received, but with additional headers."""
@@ -138,6 +142,8 @@ class Outcome:
             "headers": _without(message.headers, DROPPED_HEADERS) | headers,
             "delivery_mode": 2,
         }
+        if self._session.is_backend:
+            properties = _valid_in_amqp(properties)
         body = message._body_as_sent()
 
         async def publish() -> None:
@@ -153,6 +159,26 @@ class Outcome:
 
 def _without(values: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if name not in names}
+
+
+def _valid_in_amqp(properties: dict[str, Any]) -> dict[str, Any]:
+    """Replace the values that other programs can store in a backend, but AMQP cannot encode."""
+    valid = {
+        name: _short_string(value) if isinstance(value, str) else value
+        for name, value in properties.items()
+    }
+    valid["headers"] = {}
+    for name, value in to_field_table(properties["headers"]).items():
+        try:
+            encode_table({name: value})
+            valid["headers"][name] = value
+        except (ValueError, TypeError):
+            valid["headers"][_short_string(name)] = _encodable(str(value))
+    return valid
+
+
+def _short_string(text: str) -> str:
+    return _encodable(text).encode()[:255].decode(errors="ignore")
 
 
 def _summary(error: BaseException) -> dict[str, Any]:

@@ -214,7 +214,7 @@ class Calls:
     async def _has_reply_queue(self, session: Session) -> bool:
         # On a backend, a passive declaration would delete the lost connection's exclusive queue.
         try:
-            await session.send(self._reply_queue, b"probe")
+            await session.send(self._reply_queue, b"probe", mandatory=True)
         except MessageReturned:
             return False
         return True

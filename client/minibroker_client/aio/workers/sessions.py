@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeAlias
 
-from ...exceptions import MessageReturned
 from ...lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ...settings.entry_points import WORKER
@@ -57,18 +56,14 @@ class Session:
         """Whether the connection leads to a backend such as Redis, and not to a broker."""
         return self.connection._shell.is_backend
 
-    async def reply(self, queue: str, body: Any, **options: Any) -> None:
-        """Publish to a reply queue and await the confirm. The caller may have disconnected."""
-        # A backend would return a mandatory message for a Kombu caller, whose queue is undeclared.
-        mandatory = not self.is_backend
-        with suppress(MessageReturned):
-            async with self.channel() as channel:
-                await channel.default_exchange.publish(body, queue, mandatory=mandatory, **options)
-
     async def send(self, queue: str, body: Any, **options: Any) -> None:
-        """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing."""
+        """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing.
+
+        Where a Kombu program's queue would look missing, that requires `mandatory=True`.
+        """
+        options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
         async with self.channel() as channel:
-            await channel.default_exchange.publish(body, queue, mandatory=True, **options)
+            await channel.default_exchange.publish(body, queue, **options)
 
 
 class Sessions:
