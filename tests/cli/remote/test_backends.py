@@ -384,14 +384,14 @@ def test_the_queues_and_bindings_of_a_kombu_program(cli):
         cli("move", "jobs", "mistyped", status=1)
         assert cli("move", "jobs", "other") == ["1 moved"]
         other.get_nowait().requeue()
-        assert other.qsize() == 1
+        assert other.queue.queue_declare().message_count == 1
         assert cli("move", "other", "--exchange=last", status=1) == ["0 moved"]
         assert cli("move", "other", "--exchange=last", "--key=last") == ["1 moved"]
         received = last.get_nowait()
         received.ack()
         assert received.payload == {"id": 1}
         cli("publish", "jobs", "a")
-        assert jobs.qsize() == 1
+        assert jobs.queue.queue_declare().message_count == 1
         cli("purge", "jobs")
         assert "no messages" in cli("peek", "jobs")
 
