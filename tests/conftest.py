@@ -135,6 +135,16 @@ def _restore_root_logger() -> Iterator[None]:
     root.handlers[:] = handlers
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _forget_logs_on_simulated_disks() -> Iterator[None]:
+    """Keep a later fork from committing a log that a test has abandoned after a power cut."""
+    yield
+    if durability := sys.modules.get("minibroker.storage.commit.durability"):
+        for log in list(durability._open_logs):
+            if not isinstance(log._files, durability.LockedDirectory):
+                durability._open_logs.discard(log)
+
+
 @pytest.fixture(scope="session", autouse=True)
 def _check_shared_broker_log() -> Iterator[None]:
     yield
