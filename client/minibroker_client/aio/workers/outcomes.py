@@ -163,7 +163,7 @@ def _without(values: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
 
 def _valid_in_amqp(properties: dict[str, Any]) -> dict[str, Any]:
     """Replace the values that other programs can store in a backend, but AMQP cannot encode."""
-    valid = {
+    valid: dict[str, Any] = {
         name: _short_string(value) if isinstance(value, str) else value
         for name, value in properties.items()
     }
