@@ -87,7 +87,8 @@ class RedisDriver:
         self._orphaned: set[str] = set()
         """The queues whose keys this client has written after another client deleted the queue."""
         self._put_version = b""
-        self._round_robin = 0
+        self._busiest_key = b""
+        """The first key of the queue that had the latest message."""
         self._master = master = Master(self.redis, address, self.prefix)
         if master.is_cluster and self.names is not None:
             check_kombu_prefix(self.names.prefix)
@@ -225,6 +226,7 @@ class RedisDriver:
             taken, *rest = self._take(layout, limit, count_remaining=is_get)
             if taken:
                 leased += layout.decode(taken, self.consumer)
+                self._busiest_key = layout.keys[0].encode()
                 if is_get:
                     leased[-1] = leased[-1]._replace(left=rest[0])
                 continue
@@ -262,8 +264,7 @@ class RedisDriver:
                 self._awaited_keys = []
             return
         # BLMOVE from the end of a list to the same end waits for a message without taking it.
-        self._round_robin += 1
-        key = list(last_ids)[self._round_robin % len(last_ids)]
+        key = self._busiest_key if self._busiest_key in last_ids else next(iter(last_ids))
         seconds = min(sleep, LIST_POLL_INTERVAL_MS) / 1000
         try:
             self._call_after_acks(self.client.blmove, key, key, seconds, "RIGHT", "RIGHT")
