@@ -11,8 +11,11 @@ from bisect import bisect
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from minibroker.model.message import Message
+
 from ..core.driver import Leased, Outgoing
-from ..core.kombu import encode_envelope, parse_envelope_or_raw, uses_kombu_envelope
+from ..core.fields import foreign, guess_content_type
+from ..core.kombu import decode_envelope, encode_envelope, uses_kombu_envelope
 from .layouts import Layout
 from .scripts import build_scripts
 
@@ -242,6 +245,10 @@ class ListLayout(Layout):
         """Decode the reply of the `take` script: lease ID, text and earlier deliveries."""
         leased = []
         for token, text, count in answer:
-            kind = "application/json" if text[:1] in {b"{", b"["} else None
-            leased.append(parse_envelope_or_raw(self.queue, (token,), text, count, kind))
+            found = decode_envelope(text, self.queue, (token,), count)
+            leased.append(found or Leased(self.queue, (token,), self._foreign(text), count))
         return leased
+
+    def _foreign(self, body: bytes) -> Message:
+        kind = guess_content_type(body.decode(errors="replace"))
+        return foreign(body, self.queue, kind if kind == "application/json" else None)

@@ -184,12 +184,22 @@ def test_purge_deletes_ready_messages_and_keeps_leased_ones(open_driver: OpenDri
 def test_data_without_an_envelope_is_read_as_a_foreign_message(open_driver: OpenDriver) -> None:
     driver = open_driver()
     key = driver.layouts[Q].keys[0]
-    driver.client.lpush(key, b'{"a": 1}', b"\xff")
+    driver.client.lpush(key, b'{"a": 1}', b"\xff", b"[ALARM]")
     found = lease(driver)
-    assert bodies(found) == [b'{"a": 1}', b"\xff"]
+    assert bodies(found) == [b'{"a": 1}', b"\xff", b"[ALARM]"]
     kinds = [each.message.properties.content_type for each in found]
-    assert kinds == ["application/json", None]
+    assert kinds == ["application/json", None, None]
     assert driver.ack(found) == []
+
+
+def test_a_consumer_waits_on_the_list_that_had_the_latest_message(open_driver: OpenDriver) -> None:
+    driver, awaited = open_driver(), []
+    driver.register_queue(QueueInfo("idle", {}))
+    driver.client.blmove = lambda key, *_: awaited.append(key.decode())
+    put(driver, b"request")
+    for _ in range(3):
+        driver.lease([("idle", 1), (Q, 1)], 1.0)
+    assert awaited == [driver.queue_location(Q)] * 2
 
 
 def test_the_expiry_time_is_preserved() -> None:
