@@ -172,6 +172,25 @@ def test_a_worker_dead_letters_a_kombu_message_that_amqp_cannot_encode(system):
     assert [letter.headers[name] for name in headers] == [str(2**70), "2026-01-02 00:00:00", 1]
 
 
+@with_binding_tables
+@pytest.mark.parametrize("ending", ["cancel", "close", "another client cancels"])
+def test_an_auto_delete_queues_unacked_messages_return_to_kombu(system, ending):
+    theirs, connection, held = system.kombu_queue("jobs"), system.connect(), []
+    consumer = connection.Consumer(ours.Queue("jobs", auto_delete=True), on_message=held.append)
+    consumer.consume()
+    for number in range(5):
+        connection.Producer().publish(number, routing_key="jobs")
+    drain_until(connection, lambda: len(held) == 2)
+    if ending != "close":
+        others = [] if ending == "cancel" else [consume(system.connect(), consumer.queues[0])[0]]
+        for each in (consumer, *others):
+            each.cancel()
+        remote_of(connection).topology.refresh(True)
+        held[0].requeue()
+    connection.close()
+    assert sorted(each.payload for each in iter(theirs.get, None)) == list(range(5))
+
+
 def test_a_dead_letter_reaches_kombus_queue(system):
     failed = system.kombu_queue("failed")
     arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "failed"}

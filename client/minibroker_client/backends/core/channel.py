@@ -122,7 +122,7 @@ class RemoteChannel(MemoryChannel):
         return answer
 
     def _prepare_queue(self, method: spec.QueueDeclare | spec.QueueDelete) -> None:
-        """Repair what the cached topology cannot show: a dead user, or deleted storage."""
+        """Repair what the cached topology cannot show: a dead client, or deleted storage."""
         name: object = method.queue
         if isinstance(name, str):  # the model rejects other names
             with self.remote.lock:

@@ -16,7 +16,7 @@ from minibroker.model.queues.entry import ExtendedEntry
 from minibroker.wire.typed_values import Long
 
 from .dead_letters import PendingDeadLetter
-from .driver import MAX_PREFETCH_BYTES, Leased, Outgoing, SupportsEmptyCheck
+from .driver import MAX_PREFETCH_BYTES, Leased, Outgoing, SupportsEmptyCheck, SupportsForget
 from .priority_levels import level_names
 
 if TYPE_CHECKING:
@@ -228,6 +228,19 @@ class RemoteQueue(BaseQueue):
                 self.remote.temporary.release(self)
         self._lease_batch_size, self.next_poll = 1, 0.0
         self._release_if_unused()
+
+    @property
+    def may_keep_messages(self) -> bool:
+        """Whether an automatic deletion may have left the messages to Kombu's consumers."""
+        return self.is_temporary and self.remote.foreign.peers.has_implicit_queues
+
+    def forget(self) -> None:
+        """Drop the driver's state for a deleted queue, unless its leases must still be settled."""
+        driver = self.remote.driver
+        has_leases = self.unacked or self.remote.has_pending
+        if isinstance(driver, SupportsForget) and not (self.may_keep_messages and has_leases):
+            for level in self.levels:
+                driver.forget(level)
 
     def touch(self) -> None:
         """Restart the `x-expires` time, for all clients."""

@@ -22,7 +22,7 @@ from minibroker.model.channel import SERVER_NAMED_PREFIX
 from minibroker.wire.amqp.spec import QueueDeclare
 
 from ...transport.base import SHARED_BUFFER
-from .driver import DriverError, SupportsForget
+from .driver import DriverError
 from .kombu import KombuTopology
 from .queue import RemoteQueue
 from .registration import listed_digests, queue_digest, queue_record_id
@@ -182,11 +182,10 @@ class TemporaryQueues:
             store.keeps_rows = False
 
     def _delete_storage(self, queue: RemoteQueue, removal: Removal) -> None:
-        driver = self._connection.driver
         if removal is Removal.ALL:
             self.storage.retire(queue)
-        elif isinstance(driver, SupportsForget) and not queue.unacked:
-            driver.forget(queue.name)
+        else:
+            queue.forget()
 
     def _removal(self, queue: RemoteQueue) -> Removal:
         """Decide how much to delete of a queue that may have consumers outside the registry."""

@@ -31,7 +31,7 @@ from minibroker.model.vhost import VHost
 from minibroker.wire.fields import Table
 
 from ...transport.renamed import implemented_name
-from .driver import DriverError, QueueInfo, SupportsForget
+from .driver import DriverError, QueueInfo
 from .priority_levels import level_names
 from .queue import RemoteQueue
 from .topology import (
@@ -388,11 +388,11 @@ class RemoteVHost(VHost):
         """Delete a queue, locally and in the backend."""
         assert isinstance(queue, RemoteQueue)
         self.remove_declaration(queue)
+        if self.local_only:
+            queue.forget()
+            return
         for level in queue.levels:
-            if not self.local_only:
-                self.connection.call_driver(self.driver.delete, level)
-            elif isinstance(self.driver, SupportsForget):
-                self.driver.forget(level)
+            self.connection.call_driver(self.driver.delete, level)
 
     def remove_declaration(self, queue: RemoteQueue) -> None:
         """Delete a queue and its bindings from the topology, but keep its storage."""

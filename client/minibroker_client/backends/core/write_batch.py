@@ -14,7 +14,8 @@ from minibroker.errors import AMQPError, PreconditionFailed
 from minibroker.model.channel import Channel
 from minibroker.model.events import Confirmed
 from minibroker.model.message import Message
-from minibroker.model.queues import BaseQueue
+from minibroker.model.queues import BaseQueue, Entry
+from minibroker.model.settlement import Settlement
 
 from .dead_letters import PendingDeadLetter, handle_refusals
 from .driver import (
@@ -52,6 +53,13 @@ class BatchingChannel(Channel):
     __slots__ = ()
 
     connection: RemoteConnection
+
+    def _settle_group(self, entries: list[Entry], settlement: Settlement) -> None:
+        queue = entries[0].queue
+        assert isinstance(queue, RemoteQueue)
+        if settlement.requeue and queue.deleted and queue.may_keep_messages:
+            self.connection.leases.schedule_requeue(entries)  # the model would ack them
+        super()._settle_group(entries, settlement)
 
     def _publish_confirmed(
         self, message: Message, queues: tuple[BaseQueue, ...], mandatory: bool
