@@ -40,6 +40,7 @@ without a resync.
 """
 HIDDEN_PREFIX = "minibroker-leased:"
 MAX_KOMBU_PRIORITY = 9
+KOMBU_INDEX: SortSpec = [("queue", 1), ("priority", 1), ("_id", 1)]
 
 
 def encode_document(outgoing: Outgoing, seq: int, highest: int, now: int) -> dict[str, Any]:
@@ -211,7 +212,7 @@ class KombuFormat:
     def __init__(self, clock: ServerClock) -> None:
         self.order: SortSpec = [("priority", 1), ("_id", 1)]
         self.indexes: list[dict[str, Any]] = [
-            {"keys": [("queue", 1), *self.order]},  # Kombu's index, under its default name
+            {"keys": KOMBU_INDEX},  # under its default name
             {"name": "minibroker_leasing", "keys": [("queue", 1), ("priority", 1), ("until", 1)]},
         ]
         self._clock = clock

@@ -16,9 +16,9 @@ from ..core.driver import DriverError
 from ..core.kombu import KombuBinding, uses_kombu_envelope
 from ..core.kombu_peers import KombuPeers, PeersUnavailable
 from .database import Database, is_denied
+from .documents import KOMBU_INDEX
 
 KOMBU_DATABASE = "kombu_default"
-KOMBU_INDEX = [("queue", 1), ("priority", 1), ("_id", 1)]
 NEWEST_FIRST = [("$natural", -1)]
 
 
