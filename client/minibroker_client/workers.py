@@ -6,9 +6,7 @@ while handlers and callers block.
 
 from __future__ import annotations
 
-import asyncio
 import os
-import threading
 from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 from functools import partial
@@ -17,14 +15,11 @@ from typing import Any, Self
 from minibroker.common.real_time import new_event_loop
 
 from .aio.workers import rpc
-from .aio.workers.running import WorkerRun
 from .aio.workers.sessions import Url
 from .aio.workers.worker import BaseWorker
+from .aio.workers.worker_thread import WorkerThread
 from .exceptions import ConnectionLost
 from .support.loop_thread import LoopEndedError, LoopThread
-
-SIGNAL_CHECK_INTERVAL = 0.5
-"""Seconds between checks for a signal, which does not interrupt a wait on Windows."""
 
 
 class Worker(BaseWorker):
@@ -56,7 +51,7 @@ class Worker(BaseWorker):
         ```
     """
 
-    _thread: _WorkerThread | None = None
+    _thread: WorkerThread | None = None
 
     def run(self) -> None:
         """Handle messages until SIGTERM, Ctrl-C or `stop`, and then stop gracefully.
@@ -69,7 +64,7 @@ class Worker(BaseWorker):
             RuntimeError: The worker is already running, or has no handlers.
         """
         run = self._new_run(new_event_loop)
-        self._thread = thread = _WorkerThread(run, wait_for_broker=True)
+        self._thread = thread = WorkerThread(run, wait_for_broker=True)
         with run.stop_on_signals():
             thread.start_and_wait(thread.ended)
 
@@ -81,7 +76,7 @@ class Worker(BaseWorker):
             AMQPError: The backend is unreachable, or the login or a declaration was rejected.
             RuntimeError: The worker is already running, or has no handlers.
         """
-        self._thread = thread = _WorkerThread(self._new_run(new_event_loop), wait_for_broker=False)
+        self._thread = thread = WorkerThread(self._new_run(new_event_loop), wait_for_broker=False)
         thread.start_and_wait(thread.ready)
 
     def stop(self, timeout: float | None = None) -> None:
@@ -106,37 +101,6 @@ class Worker(BaseWorker):
 
     def __exit__(self, *_: object) -> None:
         self.stop()
-
-
-class _WorkerThread(threading.Thread):
-    """The thread that runs a worker's event loop."""
-
-    def __init__(self, run: WorkerRun, wait_for_broker: bool) -> None:
-        super().__init__(name="minibroker-worker", daemon=True)
-        self._worker_run, self._wait_for_broker = run, wait_for_broker
-        self._error: BaseException | None = None
-        self.ready, self.ended = threading.Event(), threading.Event()
-
-    def run(self) -> None:
-        try:
-            with asyncio.Runner(loop_factory=lambda: self._worker_run.loop) as runner:
-                runner.run(self._worker_run.serve(self._wait_for_broker, self.ready.set))
-        except BaseException as error:  # noqa: BLE001 -- raised by `start_and_wait`
-            self._error = error
-        self.ready.set()
-        self.ended.set()
-
-    def start_and_wait(self, event: threading.Event) -> None:
-        self.start()
-        try:
-            while not event.wait(SIGNAL_CHECK_INTERVAL):
-                pass
-        except BaseException:
-            self._worker_run.request_stop()
-            self.join()
-            raise
-        if self._error is not None:
-            raise self._error
 
 
 class RpcClient:

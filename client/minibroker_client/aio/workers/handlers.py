@@ -8,19 +8,15 @@ from datetime import timedelta
 from itertools import islice
 from typing import Any, TypeAlias
 
-from ...exceptions import AccessRefused, NotFound, NotSupported, PreconditionFailed
-from ...exchange import binding
+from ...exceptions import NotSupported
 from ...queue import Queue
 from ...support.queue_arguments import milliseconds
-from ..async_channel import Channel
+from .declarations import AT_LEAST_ONCE, QUORUM, declare_work_queue, ensure_queue
 from .sessions import Session
 
 Delay: TypeAlias = float | timedelta
 MAX_DELAYS = 100
 """The maximum length of `backoff`. Each different delay needs a queue."""
-QUORUM = {"x-queue-type": "quorum"}
-AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
-"""The arguments with which a quorum queue cannot lose a message while dead-lettering it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -56,14 +52,10 @@ class Handler:
     async def declare(self, session: Session) -> str:
         """Declare all of the handler's queues, and return the name of the work queue."""
         definition = self.definition
-        if definition is None:
-            await _ensure_queue(session, self.queue, {})
-        elif not definition.no_declare:
-            async with session.channel() as channel:
-                await _declare_with_bindings(channel, definition)
+        await declare_work_queue(session, self.queue, definition)
         arguments = {} if definition is None else definition.queue_arguments or {}
         is_quorum = arguments.get("x-queue-type") == "quorum"
-        await _ensure_queue(session, self.dead_letter_queue, QUORUM if is_quorum else {})
+        await ensure_queue(session, self.dead_letter_queue, QUORUM if is_quorum else {})
         for delay in sorted(set(self.delays) - {0}):
             await self._declare_delay_queue(session, delay, is_quorum)
         return self.queue
@@ -77,9 +69,9 @@ class Handler:
         }
         replication = QUORUM | AT_LEAST_ONCE if is_quorum else {}
         try:
-            await _ensure_queue(session, name, expiry | replication)
+            await ensure_queue(session, name, expiry | replication)
         except NotSupported:  # backends have no `x-overflow`, and always dead-letter at least once
-            await _ensure_queue(session, name, expiry)
+            await ensure_queue(session, name, expiry)
 
 
 def parse_backoff(backoff: Delay | Iterable[Delay], retries: int) -> tuple[int, ...]:
@@ -91,34 +83,3 @@ def parse_backoff(backoff: Delay | Iterable[Delay], retries: int) -> tuple[int, 
     if retries and not (0 < len(delays) <= MAX_DELAYS and min(delays) >= 0):
         raise ValueError(f"backoff must have 1 to {MAX_DELAYS} delays, none of them negative")
     return delays
-
-
-async def _ensure_queue(session: Session, name: str, arguments: dict[str, Any]) -> None:
-    """Declare a durable queue, or accept an existing one that an operator has configured."""
-    try:
-        async with session.channel() as channel:
-            await channel.declare_queue(name, durable=True, arguments=arguments)
-    except (AccessRefused, PreconditionFailed) as error:
-        try:
-            async with session.channel() as channel:
-                await channel.declare_queue(name, passive=True)
-        except NotFound:
-            raise error from None
-
-
-async def _declare_with_bindings(channel: Channel, queue: Queue) -> None:
-    await channel.declare_queue(
-        queue.name, durable=queue.durable, exclusive=queue.exclusive,
-        auto_delete=queue.auto_delete, arguments=queue._arguments(),
-    )  # fmt: skip
-    own = binding(queue.exchange, queue.routing_key, queue.binding_arguments)
-    for each in (own, *queue.bindings):
-        exchange = each.exchange
-        if exchange is None or not exchange.name:
-            continue
-        if not (exchange.no_declare or exchange.name.startswith("amq.")):
-            await channel.declare_exchange(
-                exchange.name, exchange.type, passive=exchange.passive, durable=exchange.durable,
-                auto_delete=exchange.auto_delete, arguments=exchange.arguments,
-            )  # fmt: skip
-        await channel.bind_queue(queue.name, exchange.name, each.routing_key, each.arguments)
