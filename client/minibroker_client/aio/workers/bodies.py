@@ -9,12 +9,18 @@ from typing import Any
 from ...exceptions import DecodeError
 from ...serialization import loads, registry
 from ..async_message import IncomingMessage
+from .models import Model
 
 JSON = "application/json"
 
 
-def decode(message: IncomingMessage) -> Any:
+def decode(message: IncomingMessage, model: Model | None = None) -> Any:
     """Decode a body. Unlike Kombu's `payload`, this does not require an exact content type."""
+    value = _deserialize(message)
+    return value if model is None else model.validate(value)
+
+
+def _deserialize(message: IncomingMessage) -> Any:
     content_type, encoding = message.content_type, message.content_encoding
     if content_type in registry.type_to_name or message.errors:
         return message.payload
