@@ -83,8 +83,10 @@ __all__ = [
     "SerializationError",
     "SerializerNotInstalled",
     "SyntaxInvalid",
+    "TimeLimitExceeded",
     "UnexpectedFrame",
     "VersionMismatch",
+    "WorkerCrashed",
     "error_for_code",
     "reraise",
 ]
@@ -282,6 +284,14 @@ class MessageNacked(MiniBrokerClientError):
 
 class DoNotRetry(MiniBrokerClientError):
     """Raise this error, or a subclass, in a worker's handler to dead-letter the message at once."""
+
+
+class TimeLimitExceeded(MiniBrokerClientError):
+    """A worker's handler did not finish within its `timeout`, which counts as a failed attempt."""
+
+
+class WorkerCrashed(MiniBrokerClientError):
+    """The process that ran a worker's handler died, or lost its lease on the message."""
 
 
 class RemoteError(MiniBrokerClientError):

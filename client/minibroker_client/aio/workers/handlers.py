@@ -6,12 +6,14 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import timedelta
 from itertools import islice
+from math import inf
 from typing import Any, TypeAlias
 
 from ...exceptions import NotSupported
 from ...queue import Queue
 from ...support.queue_arguments import milliseconds
 from .declarations import AT_LEAST_ONCE, QUORUM, declare_work_queue, ensure_queue
+from .models import Model
 from .sessions import Session
 
 Delay: TypeAlias = float | timedelta
@@ -32,6 +34,14 @@ class Handler:
     retries: int
     delays: tuple[int, ...]
     """The delay before each retry, in milliseconds. The last one repeats."""
+    timeout: float | None = None
+    """The time limit of one attempt, in seconds."""
+    concurrency: int | None = None
+    """The handler's own limit, or `None` if only the worker's limit applies."""
+    max_crashes: int | None = None
+    """How many runs of a redelivered message may end with a dead worker or a lost lease."""
+    model: Model | None = None
+    """The validator of a typed body."""
 
     @property
     def dead_letter_queue(self) -> str:
@@ -72,6 +82,16 @@ class Handler:
             await ensure_queue(session, name, expiry | replication)
         except NotSupported:  # backends have no `x-overflow`, and always dead-letter at least once
             await ensure_queue(session, name, expiry)
+
+
+def parse_timeout(timeout: Delay | None) -> float | None:
+    """Return a handler's time limit in seconds."""
+    seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
+    if seconds is None:
+        return None
+    if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 < seconds < inf:
+        raise ValueError(f"timeout must be a positive number of seconds or None, got {timeout!r}")
+    return seconds
 
 
 def parse_backoff(backoff: Delay | Iterable[Delay], retries: int) -> tuple[int, ...]:

@@ -10,7 +10,9 @@ from typing import Any, Self, TypeVar
 
 from ...queue import Queue
 from ..undo import result_of
-from .handlers import Delay, Handler, parse_backoff
+from .execution import Executor
+from .handlers import Delay, Handler, parse_backoff, parse_timeout
+from .models import model_of
 from .running import WorkerRun
 from .sessions import Sessions, Url, first_of
 
@@ -44,13 +46,26 @@ class BaseWorker:
         """Whether the worker has been started and has not stopped. It may be reconnecting."""
         return self._run is not None and not self._run.finished
 
-    def handler(
+    @property
+    def healthy(self) -> bool:
+        """Whether the worker is consuming from all of its queues and can run handlers.
+
+        It is false while the worker is starting, disconnected, stopping or stopped. Any thread may
+        read it.
+        """
+        return self._run is not None and self._run.healthy
+
+    def handler(  # noqa: PLR0913 -- keyword-only options
         self,
         queue: str | Queue,
         *,
         retries: int = 0,
         backoff: Delay | Iterable[Delay] = (1, 10, 60),
         pass_message: bool = False,
+        timeout: Delay | None = None,
+        concurrency: int | None = None,
+        max_crashes: int | None = 3,
+        body_type: Any = None,
     ) -> Callable[[Function], Function]:
         """Create a decorator that registers a function for the messages of a queue.
 
@@ -65,12 +80,22 @@ class BaseWorker:
                 repeated for any further retries.
             pass_message: Pass the `aio.IncomingMessage` instead of its decoded body. The worker
                 still acks the message.
+            timeout: The time limit of one attempt, in seconds or as a `timedelta`. The attempt then
+                fails with `TimeLimitExceeded`. A coroutine is cancelled and a child process is
+                killed. A thread continues, but its result is ignored.
+            concurrency: The maximum number of this handler's calls that run at once, within the
+                worker's `concurrency`.
+            max_crashes: How many runs of a redelivered message may end with the death of the whole
+                worker or a lost lease before the message is dead-lettered. `None` sets no limit.
+            body_type: A dataclass, msgspec struct or Pydantic model to convert the body to. An
+                invalid body is dead-lettered.
 
         Returns:
             A decorator that returns its function unchanged.
 
         Raises:
             ValueError: An argument is invalid, or the queue already has a handler.
+            TypeError: The function cannot be a handler.
             RuntimeError: The worker is running.
         """
         name, definition = (queue.name, queue) if isinstance(queue, Queue) else (queue, None)
@@ -81,6 +106,16 @@ class BaseWorker:
         if type(retries) is not int or retries < 0:
             raise ValueError(f"retries must be an integer of 0 or more, got {retries!r}")
         delays = parse_backoff(backoff, retries)
+        seconds = parse_timeout(timeout)
+        _check_limit("max_crashes", max_crashes)
+        _check_limit("concurrency", concurrency)
+        if concurrency is not None and concurrency > self._concurrency:
+            raise ValueError(
+                f"the handler's concurrency of {concurrency} exceeds the worker's, which is "
+                f"{self._concurrency}: raise the worker's limit"
+            )
+        if pass_message and body_type is not None:
+            raise ValueError("body_type has no effect with pass_message=True: use only one of them")
 
         def register(function: Function) -> Function:
             if self.running:
@@ -90,8 +125,9 @@ class BaseWorker:
             _check_signature(function)
             is_async = iscoroutinefunction(function)
             self._handlers[name] = Handler(
-                function, is_async, pass_message, name, definition, retries, delays
-            )
+                function, is_async, pass_message, name, definition, retries, delays,
+                seconds, concurrency, max_crashes, model_of(function, body_type),
+            )  # fmt: skip
             return function
 
         return register
@@ -101,11 +137,17 @@ class BaseWorker:
             raise RuntimeError("the worker is already running")
         if not self._handlers:
             raise RuntimeError('the worker has no handlers: add one with @worker.handler("queue")')
+        sessions, loop = Sessions(self.url, self._options), get_loop()
         self._run = WorkerRun(
-            Sessions(self.url, self._options), self._handlers.values(),
-            self._concurrency, self._stop_timeout, get_loop(),
+            sessions, self._handlers.values(),
+            self._concurrency, self._stop_timeout, loop, Executor(loop),
         )  # fmt: skip
         return self._run
+
+
+def _check_limit(name: str, value: int | None) -> None:
+    if value is not None and (type(value) is not int or value < 1):
+        raise ValueError(f"{name} must be an integer of 1 or more, or None, got {value!r}")
 
 
 def _check_signature(function: Callable[..., Any]) -> None:
