@@ -15,6 +15,7 @@ from typing import Any, Self
 from minibroker.common.real_time import new_event_loop
 
 from .aio.workers import rpc
+from .aio.workers.calls import CLOSED
 from .aio.workers.sessions import Url
 from .aio.workers.worker import BaseWorker
 from .aio.workers.worker_thread import WorkerThread
@@ -163,7 +164,7 @@ class RpcClient:
                 client.call(queue, body, timeout=timeout, headers=headers, serializer=serializer)
             )
         except LoopEndedError:
-            raise ConnectionLost(rpc.CLOSED) from None
+            raise ConnectionLost(CLOSED) from None
 
     def close(self) -> None:
         """Fail pending calls, delete the reply queue and disconnect. A later call reconnects."""

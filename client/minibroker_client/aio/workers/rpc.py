@@ -2,26 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Any, Self
-from uuid import uuid4
 
-from ...exceptions import ConnectionLost, MessageReturned, RemoteError
-from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
-from ...lifecycle.steps import TRANSPORT_ERRORS
-from ..async_channel import CONNECTION_ERRORS
-from ..async_message import IncomingMessage
+from ...exceptions import RemoteError
 from .bodies import decode
+from .calls import Call, Calls
 from .outcomes import EXCEPTION_MESSAGE, EXCEPTION_TYPE
-from .sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription, Url
-
-REPLY_PREFETCH = 100
-REPLY_QUEUE_EXPIRY = 600_000
-"""How long a broker stores the reply queue of a disconnected caller, in milliseconds."""
-CLOSED = "the RPC client was closed during the call"
+from .sessions import Sessions, Url
 
 
 class RpcClient:
@@ -99,153 +87,3 @@ class RpcClient:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
-
-
-@dataclass(slots=True, eq=False)
-class Call:
-    """A request that is waiting for its reply."""
-
-    queue: str
-    body: Any
-    options: dict[str, Any]
-    timeout: float | None
-    id: str = field(default_factory=lambda: uuid4().hex)
-    generation: int = 0
-    """The reply queue's generation when the request was last published and confirmed."""
-    reply: IncomingMessage | None = None
-    status: str = "the broker has not confirmed the request"
-    """The explanation for a timeout."""
-    changed: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when the reply has arrived, or when the connection was restored or closed."""
-
-
-class Calls:
-    """The pending calls of a connected client, and the task that consumes their replies."""
-
-    def __init__(self, sessions: Sessions) -> None:
-        self.error: Exception | None = None
-        """The reason why no more replies will arrive."""
-        self._sessions = sessions
-        self._pending: dict[str | None, Call] = {}
-        self._reply_queue = f"rpc-reply-{uuid4().hex}"
-        self._generation = 0
-        """Increases whenever the reply queue is created. Older requests are then sent again."""
-        self._replies = Subscription(
-            sessions, "the RPC reply queue", self._declare, self._on_reply, REPLY_PREFETCH,
-            on_started=self._wake_all,
-        )  # fmt: skip
-        self._task = asyncio.create_task(self._consume())
-
-    async def perform(self, call: Call) -> IncomingMessage:
-        """Send a request, again if it may have been lost, and return its reply."""
-        if asyncio.get_running_loop() is not self._task.get_loop():
-            raise RuntimeError("this RpcClient is connected in another event loop")
-        self._pending[call.id] = call
-        limit = asyncio.timeout(call.timeout)
-        try:
-            async with limit:
-                return await self._exchange(call, limit.when())
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise TimeoutError(
-                f"no reply from queue {call.queue!r} within {call.timeout:g} seconds: "
-                f"{self._replies.error or call.status}"
-            ) from None
-        finally:
-            del self._pending[call.id]
-
-    async def _exchange(self, call: Call, deadline: float | None) -> IncomingMessage:
-        delays = intervals(0.05, 0.1, 1)
-        while call.reply is None:
-            if self.error is not None:
-                raise self.error
-            session = self._replies.session
-            if session is None or call.generation == self._generation:
-                call.changed.clear()
-                await call.changed.wait()
-            elif not await self._send(session, call, deadline):
-                await asyncio.sleep(next(delays))
-        return call.reply
-
-    async def _send(self, session: Session, call: Call, deadline: float | None) -> bool:
-        """Publish a request, and return whether its queue has it."""
-        generation, now = self._generation, asyncio.get_running_loop().time()
-        try:
-            await session.send(
-                call.queue, call.body, reply_to=self._reply_queue, correlation_id=call.id,
-                message_id=call.id, expiration=None if deadline is None else max(deadline - now, 0),
-                **call.options,
-            )  # fmt: skip
-        except MessageReturned:
-            call.status = "the queue does not exist"
-            return False
-        except CONNECTION_ERRORS as error:
-            call.status = str(error)
-            return False
-        call.generation = generation
-        call.status = "the request was queued, but no worker has replied"
-        return True
-
-    async def _consume(self) -> None:
-        try:
-            await self._replies.start(TEMPORARY_ERRORS)
-            await self._replies.keep_alive()
-        except Exception as error:  # noqa: BLE001 -- raised by the pending calls
-            self._fail(error)
-        finally:
-            self._fail(ConnectionLost(CLOSED))
-            try:
-                await self._delete_reply_queue()
-            finally:
-                await self._sessions.close()
-
-    async def _declare(self, session: Session) -> str:
-        if not (self._generation and await self._has_reply_queue(session)):
-            self._generation += 1
-        name, expiry = self._reply_queue, {"x-expires": REPLY_QUEUE_EXPIRY}
-        async with session.channel() as channel:
-            if session.is_backend:  # it restores an exclusive queue, even without a registry
-                await channel.declare_queue(name, exclusive=True)
-            else:
-                await channel.declare_queue(name, durable=True, arguments=expiry)
-        return name
-
-    async def _has_reply_queue(self, session: Session) -> bool:
-        # On a backend, a passive declaration would delete the lost connection's exclusive queue.
-        try:
-            await session.send(self._reply_queue, b"probe", mandatory=True)
-        except MessageReturned:
-            return False
-        return True
-
-    async def _delete_reply_queue(self) -> None:
-        if (session := self._replies.session) is not None:
-            with suppress(*TRANSPORT_ERRORS):  # the queue expires instead
-                async with asyncio.timeout(CLEANUP_TIMEOUT), session.channel() as channel:
-                    await self._replies.close()
-                    await channel.delete_queue(self._reply_queue)
-
-    def _on_reply(self, _session: Session, message: IncomingMessage) -> None:
-        call = self._pending.get(message.correlation_id)
-        if call is not None and call.reply is None:
-            call.reply = message
-            call.changed.set()
-        with suppress(*TRANSPORT_ERRORS):  # the redelivery is dropped as a late reply
-            message.ack()
-
-    def _wake_all(self) -> None:
-        for call in self._pending.values():
-            call.changed.set()
-
-    def _fail(self, error: Exception) -> None:
-        self.error = self.error or error
-        self._wake_all()
-
-    async def close(self) -> None:
-        """Fail the pending calls, and wait until the connection is closed."""
-        if self.error is None:  # otherwise the task is already cleaning up
-            self._fail(ConnectionLost(CLOSED))
-            self._task.cancel()
-        if not self._task.done():
-            await asyncio.wait([self._task])
