@@ -107,6 +107,13 @@ registry.disable("pickle")
 registry.disable("yaml")
 
 
+def plain_format(serializer: str | None) -> str | None:
+    """Return "json", "msgpack" or "yaml" if a name (or the default) selects that built-in codec."""
+    codec = registry._encoders.get(serializer or registry._default)
+    built_in = ("json", typed_json.encode), ("msgpack", _msgpack_encode), ("yaml", _yaml_encode)
+    return next((name for name, encoder in built_in if codec and codec.encoder is encoder), None)
+
+
 def enable_insecure_serializers(choices: Iterable[str] | None = ("pickle", "yaml")) -> None:
     """Allow insecure formats to be decoded by consumers that have no `accept` list.
 

@@ -52,6 +52,11 @@ def register_type(
         _markers[marker] = decoder
 
 
+def has_encoder(kind: type) -> bool:
+    """Return whether a class has a `__json__` method or is covered by `register_type`."""
+    return kind in _types or hasattr(kind, "__json__") or issubclass(kind, tuple(_types))
+
+
 def to_serializable(value: Any) -> Any:
     """Convert a value that `json` cannot encode to one that it can, or raise `TypeError`."""
     reducer = getattr(value, "__json__", None)

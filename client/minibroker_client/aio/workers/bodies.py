@@ -16,8 +16,11 @@ JSON = "application/json"
 
 def decode(message: IncomingMessage, model: Model | None = None) -> Any:
     """Decode a body. Unlike Kombu's `payload`, this does not require an exact content type."""
-    value = _deserialize(message)
-    return value if model is None else model.validate(value)
+    if model is None:
+        return _deserialize(message)
+    if message.content_type or message.errors:
+        return model.validate(_deserialize(message))
+    return model.validate(_decode_untyped_as(message, model.body_type))
 
 
 def _deserialize(message: IncomingMessage) -> Any:
@@ -41,3 +44,21 @@ def _decode_untyped(message: IncomingMessage) -> Any:
         if isinstance(value, str) and (text := value.lstrip("\ufeff \t\r\n"))[:1] in {"{", "["}:
             value = loads(text, JSON, "utf-8", message.accept)
     return value
+
+
+def _decode_untyped_as(message: IncomingMessage, body_type: Any) -> Any:
+    """Decode a body without a content type. The expected type replaces the guess."""
+    if body_type is bytes:
+        return message.body
+    try:
+        text = message.payload
+    except DecodeError:
+        return message.body
+    if body_type is str:
+        return text
+    try:
+        return loads(message.body, JSON, message.content_encoding, message.accept)
+    except DecodeError:
+        if text.lstrip()[:1] in ("{", "["):
+            raise
+        return text  # such as a UUID without quotes
