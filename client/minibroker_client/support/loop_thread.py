@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
 from collections.abc import Coroutine
-from queue import SimpleQueue
 from typing import Any, TypeVar
 from weakref import finalize
 
@@ -25,15 +25,17 @@ class LoopThread:
         loop = new_event_loop()
         self._loop = loop
         self._lock = threading.RLock()  # a signal handler may call in while its thread holds it
-        self._thread = threading.Thread(target=_run, args=(loop,), name=name, daemon=True)
+        stopped: asyncio.Future[None] = loop.create_future()
+        self._thread = threading.Thread(target=_run, args=(stopped,), name=name, daemon=True)
         self._thread.start()
         # The thread has no reference to this object, so that it can be garbage-collected.
-        self._end = finalize(self, _stop, loop)
+        self._end = finalize(self, _stop, stopped)
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the loop and return its result. Interrupting the wait cancels it."""
         # Not a `Future`: a badly timed Ctrl-C leaves its lock in an inconsistent state.
-        done: SimpleQueue[asyncio.Task[T]] = SimpleQueue()
+        # The class is looked up here, because gevent may replace it after this module is imported.
+        done: queue.SimpleQueue[asyncio.Task[T]] = queue.SimpleQueue()
         tasks: list[asyncio.Task[T]] = []
         try:
             with self._lock:
@@ -59,7 +61,7 @@ class LoopThread:
 
 
 def _start_task(
-    coroutine: Coroutine[Any, Any, T], done: SimpleQueue[Any], tasks: list[Any]
+    coroutine: Coroutine[Any, Any, T], done: queue.SimpleQueue[Any], tasks: list[Any]
 ) -> None:
     task = asyncio.ensure_future(coroutine)
     tasks.append(task)
@@ -71,16 +73,23 @@ def _cancel(tasks: list[asyncio.Task[Any]]) -> None:
         task.cancel()
 
 
-def _run(loop: asyncio.AbstractEventLoop) -> None:
-    asyncio.set_event_loop(loop)
-    loop.run_forever()
+def _run(stopped: asyncio.Future[None]) -> None:
+    # Under gevent and eventlet, `run_forever` or `set_event_loop` would expose the loop to every
+    # greenlet, and Django rejects database queries while a loop is running.
+    loop = stopped.get_loop()
+    loop.run_until_complete(stopped)
     tasks = asyncio.all_tasks(loop)
     for task in tasks:
         task.cancel()
-    loop.run_until_complete(asyncio.gather(*tasks, return_exceptions=True))
+    loop.run_until_complete(_wait_for(tasks))  # even without tasks: their callbacks may be pending
     loop.close()
 
 
-def _stop(loop: asyncio.AbstractEventLoop) -> None:
+async def _wait_for(tasks: set[asyncio.Task[Any]]) -> None:
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _stop(stopped: asyncio.Future[None]) -> None:
+    loop = stopped.get_loop()
     if not loop.is_closed():
-        loop.call_soon_threadsafe(loop.stop)
+        loop.call_soon_threadsafe(stopped.set_result, None)
