@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Self, cast, get_args
 
 from ..clock import Clock, ManualClock, SystemClock
 from ..common.advice import warn_user
-from ..common.failures import FailureLog
+from ..common.failures import FailureLog, logger
 from ..common.file_urls import file_url
 from ..common.forks import on_fork, reset_lock_after_fork
 from ..common.json_values import check_json
@@ -219,6 +219,7 @@ class Broker:
             blocked_timeout=blocked_timeout,
             wait_for_lock=yield_and_acquire,
             on_error=failed,
+            on_warning=logger.warning,
         )
 
     def _new_history(self, limit: int, memory_limit: int | None) -> MessageHistory:

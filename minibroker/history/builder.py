@@ -337,6 +337,24 @@ class TrailBuilder:
             text += "; discarded because there is no dead-letter exchange"
         self._note(trail, seconds, reason, text, queue.name)
 
+    def held(self, seconds: float, queue: QueueTrails, seq: int, reason: str, cause: str) -> None:
+        """Record that a queue holds a dead letter until every target has accepted it."""
+        trail, name = queue.entries.get(seq), queue.name
+        queue.unacked.discard(seq)
+        text = DEATH_TEXTS[reason].format(queue=name, by=self._rejected_by)
+        self._note(trail, seconds, reason, text, name)
+        self._note(
+            trail, seconds, "held", f"held as a dead letter by queue {name!r}: {cause}", name
+        )
+
+    def held_released(
+        self, seconds: float, queue: QueueTrails, seq: int, death: tuple[int, str, str], stays: bool
+    ) -> None:
+        """Record the death of a held dead letter. `death` is its key, reason and exchange."""
+        trail = queue.entries.get(seq) if stays else queue.take(seq)
+        if trail is not None:
+            self._record_death(trail, seconds, queue, *death)
+
     def _record_death(
         self,
         trail: Trail,

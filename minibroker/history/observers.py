@@ -254,6 +254,16 @@ class HistoryQueueObserver(QueueObserver):
         )
         self.parent.emit(TrailBuilder.dropped, self.trails, entry.seq, key, reason, exchange)
 
+    def on_hold(self, entry: Entry, reason: str, cause: str) -> None:
+        """Record that the queue holds a dead letter."""
+        self.parent.emit(TrailBuilder.held, self.trails, entry.seq, reason, cause)
+
+    def on_held_release(self, entry: Entry, reason: str, stays: bool) -> None:
+        """Record that the queue is forwarding or dropping a held dead letter."""
+        key = id(self.queue.original_message(entry))
+        death = key, reason, self.queue.settings.dead_letter_exchange or ""
+        self.parent.emit(TrailBuilder.held_released, self.trails, entry.seq, death, stays)
+
     def on_dead_letter(self, message: Message, letter: Message, to: Sequence[BaseQueue]) -> None:
         """Record that a message was republished to a dead-letter exchange."""
         parent, stored = self.parent, self.parent.storable(letter)

@@ -54,6 +54,8 @@ def _queue_sizes(queue: BaseQueue) -> Iterator[int]:
         yield _extrapolate(len(offsets), [queue.offsets.at(each).message for each in sampled])
     if isinstance(queue, QuorumQueue):
         yield _entries_size(queue.delayed.keys())
+        oldest = islice(queue.held.values(), SAMPLES)
+        yield _extrapolate(len(queue.held), [letter.entry.message for letter in oldest])
     if isinstance(queue, Queue) and queue.message_count:
         yield from _ready_sizes(queue.ready)
 

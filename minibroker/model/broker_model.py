@@ -56,6 +56,7 @@ class BrokerModel:
         wait_for_lock: Acquires the lock for a publish, get or ack when it is contended.
         on_error: Called with a description and the exception when a shared task fails. The broker
             continues.
+        on_warning: Called with a description of a condition that an operator should correct.
     """
 
     def __init__(  # noqa: PLR0913 -- every dependency of the model is injected
@@ -73,6 +74,7 @@ class BrokerModel:
         blocked_timeout: float | None = None,
         wait_for_lock: Callable[[BrokerLock], object] = lambda guard: guard.acquire(),
         on_error: Callable[[str, BaseException], None] = lambda _what, _error: None,
+        on_warning: Callable[[str], None] = lambda _text: None,
     ) -> None:
         self.now = now
         self.unique_name = unique_name
@@ -83,6 +85,7 @@ class BrokerModel:
         self.work_batch_size = work_batch_size
         self.wait_for_lock = wait_for_lock
         self.on_error = on_error
+        self.on_warning = on_warning
         self.inherited_by_fork = False
         """Whether this is a forked child's copy of the parent's broker. Closing is then a no-op."""
 

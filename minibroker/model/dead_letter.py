@@ -16,9 +16,11 @@ from ..errors import ResourceError
 from ..wire.fields import FieldValue, Table, sorted_table
 from ..wire.properties import Properties
 from ..wire.typed_values import Long
+from .at_least_once import Forwarder
 from .journal import COPY_RETRY_DELAY, has_space_to_copy
 from .message import CopyCount, Death, ExtendedMessage, Message, increment_int64
 from .queues import BaseQueue, Entry
+from .queues.held import HeldLetter
 
 if TYPE_CHECKING:
     from .vhost import VHost
@@ -34,6 +36,7 @@ forming a cycle: 12 such queues would make 100 million copies.
 """
 COPIES_PER_QUEUE = 10
 """Added to `COPY_LIMIT` for each queue of the virtual host, to allow for wide fanouts."""
+_CAUSED_BY_CONSUMER = frozenset({"rejected", "delivery_limit"})
 _TOO_MANY_COPIES = "queues that dead-letter to each other made too many copies of the message"
 
 
@@ -47,7 +50,9 @@ class DeadLetters:
     def __init__(self, vhost: VHost) -> None:
         self.vhost = vhost
         self.profile = vhost.profile
-        self.pending: deque[tuple[BaseQueue, Message, str]] = deque()
+        self.pending: deque[tuple[BaseQueue, Message, str] | HeldLetter] = deque()
+        self.forwarder = Forwarder(vhost)
+        self._must_flush = False
         self.running = False
         self.postponed: deque[tuple[Entry, str]] = deque()
         """The dropped entries that stay stored until the disk has space for their dead letters."""
@@ -67,10 +72,24 @@ class DeadLetters:
 
     def send(self, queue: BaseQueue, message: Message, reason: str) -> None:
         """Dead-letter a message that `queue` dropped for `reason`."""
-        self.vhost.deaths[queue.kind, reason, queue.settings.dead_letter_strategy] += 1
+        self.vhost.deaths[queue.kind, reason, "at-most-once"] += 1
         self.pending.append((queue, message, reason))
         if not self.running:
             self._run()
+
+    def send_at_least_once(self, letter: HeldLetter) -> None:
+        """Dead-letter an entry, which its queue holds until every target has accepted it."""
+        self.vhost.deaths["quorum", letter.reason, "at-least-once"] += 1
+        self.pending.append(letter)
+        if not self.running:
+            self._run()
+
+    def flush(self) -> None:
+        """Retry the held dead letters that the changes reported to `forwarder` affect."""
+        if self.forwarder.has_work:
+            self._must_flush = True
+            if not self.running:
+                self._run()
 
     def postpone(self, entry: Entry, reason: str) -> bool:
         """Keep a dropped entry for later if the disk is too full, and return whether it is kept."""
@@ -115,17 +134,34 @@ class DeadLetters:
                 accepted = queue.push(message) and accepted
         finally:
             self.running = running
-        if self.pending and not running:
+        if (self.pending or self._must_flush) and not running:
             self._run()
         return accepted
 
     def _run(self) -> None:
         self.running = True
         try:
-            while self.pending:
-                self._route(*self.pending.popleft())
+            self._route_pending()
+            if self._must_flush:
+                self._retry_held()
         finally:
-            self.running = False
+            self.running = self._must_flush = False
+
+    def _route_pending(self) -> None:
+        while self.pending:
+            item = self.pending.popleft()
+            if isinstance(item, HeldLetter):
+                self.forwarder.send(item)
+            else:
+                self._route(*item)
+
+    def _retry_held(self) -> None:
+        for _ in range(self.vhost.work_batch_size):
+            if not self.forwarder.has_work:
+                return
+            self.forwarder.step()
+            self._route_pending()
+        self.forwarder.pause()
 
     def _route(self, queue: BaseQueue, message: Message, reason: str) -> None:
         name = queue.settings.dead_letter_exchange
@@ -135,37 +171,48 @@ class DeadLetters:
                 cause = f"dead-letter exchange {name or ''!r} does not exist"
                 queue.observer.on_dead_letter_dropped(message, cause)
             return  # the message is dropped, even if the exchange is declared later
-        copies = None if reason in {"rejected", "delivery_limit"} else message.copies
-        if copies is not None and copies.remaining <= 0:
-            self._drop_excess_copy(queue, message)
+        if self.drop_if_excess_copy(queue, message, reason):
             return
-        letter = self._get_letter(
-            queue, message, reason, (name, queue.settings.dead_letter_routing_key)
-        )
-        deaths = letter.deaths
+        letter = self.get_letter(queue, message, reason)
         keys = (letter.routing_key, *letter.extra_keys)
         targets = self.vhost.router.walk(exchange, letter, keys)
-        if copies is None and len(targets) > 1:
-            copies = CopyCount(COPY_LIMIT + COPIES_PER_QUEUE * len(self.vhost.queues))
-        if copies is not None:
-            copies.remaining -= len(targets)
-            letter.copies = copies
+        self.count_copies(message, letter, reason, len(targets))
         if queue.observer is not None:
             queue.observer.on_dead_letter(message, letter, targets)
         for target in targets:
-            if target.name not in self._death_queues(deaths) or not is_cycle(target.name, deaths):
+            if not self.cycles(target, letter):
                 target.push(letter)
 
-    def _drop_excess_copy(self, queue: BaseQueue, message: Message) -> None:
+    def cycles(self, target: BaseQueue, letter: Message) -> bool:
+        """Return whether routing a dead letter to a queue would form a cycle."""
+        deaths = letter.deaths
+        return target.name in self._death_queues(deaths) and is_cycle(target.name, deaths)
+
+    def count_copies(
+        self, message: Message, letter: ExtendedMessage, reason: str, count: int
+    ) -> None:
+        """Charge `count` copies of a message's dead letter against `COPY_LIMIT`."""
+        copies = None if reason in _CAUSED_BY_CONSUMER else message.copies
+        if copies is None and count > 1:
+            copies = CopyCount(COPY_LIMIT + COPIES_PER_QUEUE * len(self.vhost.queues))
+        if copies is not None:
+            copies.remaining -= count
+            letter.copies = copies
+
+    def drop_if_excess_copy(self, queue: BaseQueue, message: Message, reason: str) -> bool:
+        """Report a message as dropped if it has reached `COPY_LIMIT`, and return whether it has."""
+        if message.copies is None or message.copies.remaining > 0 or reason in _CAUSED_BY_CONSUMER:
+            return False
         if queue.observer is not None:
             queue.observer.on_dead_letter_dropped(message, _TOO_MANY_COPIES)
         error = ResourceError(f"a dead letter was dropped: {_TOO_MANY_COPIES}")
         self.vhost.broker.on_error(f"dead-lettering in vhost {self.vhost.name!r}", error)
+        return True
 
-    def _get_letter(
-        self, queue: BaseQueue, message: Message, reason: str, destination: tuple[str, str | None]
-    ) -> ExtendedMessage:
-        """Return the dead-letter copy of a message for an (exchange, optional routing key) pair."""
+    def get_letter(self, queue: BaseQueue, message: Message, reason: str) -> ExtendedMessage:
+        """Return the copy of a message that goes to a queue's dead-letter exchange."""
+        settings = queue.settings
+        destination = settings.dead_letter_exchange or "", settings.dead_letter_routing_key
         if message.deaths:
             return self._new_letter(queue, message, reason, destination)
         # Thousands of messages that differ only in their bodies can expire together. Their dead

@@ -45,6 +45,15 @@ class QueueObserver(Protocol):
     def on_drop(self, entry: Entry, reason: str) -> None:
         """Handle an entry that is about to be dropped or dead-lettered for an `x-death` reason."""
 
+    def on_hold(self, entry: Entry, reason: str, cause: str) -> None:
+        """Handle a dead letter that stays in the queue for now. Called instead of `on_drop`."""
+
+    def on_held_release(self, entry: Entry, reason: str, stays: bool) -> None:
+        """Handle a held dead letter that is about to be forwarded or dropped.
+
+        `stays` is true if the queue continues to hold it for other targets.
+        """
+
     def on_dead_letter(self, message: Message, letter: Message, to: Sequence[BaseQueue]) -> None:
         """Handle a message that is being routed to the queues `to` as the dead letter `letter`.
 

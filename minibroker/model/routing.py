@@ -7,7 +7,7 @@ lock. Source: RabbitMQ's `rabbit_exchange:route`; semantics.md 50 and 52.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from .exchanges.exchange import Exchange
@@ -50,6 +50,8 @@ class Route(NamedTuple):
     """The exchanges whose round-robin position advances if the route is taken."""
     replies: tuple[BaseQueue, ...] = ()
     """Direct reply-to addresses that receive the message immediately and do not count as queues."""
+    exchanges: Sequence[Exchange] = ()
+    """The exchanges that the message would pass through."""
 
 
 class Router:
@@ -85,13 +87,13 @@ class Router:
         route = self._walk(exchange, message, (key,))
         if route.cacheable:
             self._cache_route(exchange, key, route.queues)
-        return _take_route(route, message)
+        return take_route(route, message)
 
     def walk(
         self, exchange: Exchange, message: Message, keys: tuple[str, ...]
     ) -> tuple[BaseQueue, ...]:
         """Route a message by the given keys instead of its own, bypassing the cache."""
-        return _take_route(self._walk(exchange, message, keys), message)
+        return take_route(self._walk(exchange, message, keys), message)
 
     def plan(self, exchange: Exchange, message: Message) -> Route:
         """Return the route that a message would take, without side effects."""
@@ -138,8 +140,8 @@ class Router:
         if self._immediate_replies and not all(queue.stores_messages for queue in queues):
             storing = tuple(queue for queue in queues if queue.stores_messages)
             replies = tuple(queue for queue in queues if not queue.stores_messages)
-            return Route(storing, tuple(holders), cacheable, round_robin, replies)
-        return Route(tuple(queues), tuple(holders), cacheable, round_robin)
+            return Route(storing, tuple(holders), cacheable, round_robin, replies, waiting)
+        return Route(tuple(queues), tuple(holders), cacheable, round_robin, (), waiting)
 
     def _alternate(self, exchange: Exchange) -> tuple[Exchange, ...]:
         if not exchange.alternate:
@@ -156,7 +158,7 @@ class Router:
             assert not exchange.route_cache or exchange in cached or not exchange.routes_by_key
 
 
-def _take_route(route: Route, message: Message) -> tuple[BaseQueue, ...]:
+def take_route(route: Route, message: Message) -> tuple[BaseQueue, ...]:
     """Apply a route's side effects and return its queues, or `HELD`.
 
     The side effects are advancing round-robin exchanges, sending direct replies and holding delayed

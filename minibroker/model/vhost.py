@@ -27,6 +27,7 @@ from .message import Message
 from .parameters import METADATA, QUEUE_EXPIRY
 from .policy import Policy, PolicySet
 from .queues import KINDS, BaseQueue, Entry
+from .queues.held import Resource
 from .queues.store import AbstractQueueStore
 from .routing import Router
 from .settlement import SettlementBacklog
@@ -118,6 +119,11 @@ class VHost:
         for commit in self.broker.atomic_jobs.pending:
             yield from (entry for entry in commit.unacked_entries() if entry.queue.vhost is self)
 
+    def _retry_held(self, changed: Resource) -> None:
+        """Retry the held dead letters that depend on a queue or exchange, after journaling it."""
+        self.dead_letters.forwarder.on_change(changed)
+        self.dead_letters.flush()
+
     # -- Exchanges and bindings
 
     def add_exchange(self, declaration: ExchangeDeclaration) -> Exchange:
@@ -128,6 +134,7 @@ class VHost:
         self.router.clear_cache()
         if self.journal is not None and exchange.durable:
             self.journal.exchange_added(self.name, exchange)
+        self._retry_held(("exchange", exchange.name))
         return exchange
 
     def _set_alternate(self, exchange: Exchange) -> None:
@@ -138,6 +145,7 @@ class VHost:
         """Delete an exchange, its bindings, and any auto-delete exchanges left without bindings."""
         self._drop_exchange(exchange)
         self._unbind_everywhere(exchange)
+        self._retry_held(("exchange", exchange.name))
 
     def _drop_exchange(self, exchange: Exchange) -> None:
         self._sources.remove(exchange)
@@ -157,6 +165,7 @@ class VHost:
             self.router.clear_cache()
             if self.journal is not None and binding.survives_restart:
                 self.journal.bound(self.name, binding)
+            self._retry_held(("exchange", source.name))
 
     def bind_lazily(self, source: Exchange, bindings: Iterable[Binding]) -> None:
         """Add bindings on first use (`Exchange.bind_lazily`), without journaling them."""
@@ -176,11 +185,13 @@ class VHost:
                 self.journal.unbound(self.name, binding)
             if _should_auto_delete(source):
                 self.remove_exchange(source)
+            self._retry_held(("exchange", source.name))
 
     def _unbind_everywhere(self, destination: Destination) -> None:
         deleted = [destination]
         for each in deleted:  # the list grows during iteration, which avoids recursion
             for source in self._sources.pop(each):
+                self.dead_letters.forwarder.on_change(("exchange", source.name))
                 if source.unbind_all(each) and _should_auto_delete(source):
                     self._drop_exchange(source)
                     deleted.append(source)
@@ -202,6 +213,7 @@ class VHost:
         self.broker.churn.queue_created += 1
         if self.journal is not None and store is not None:
             self.journal.queue_added(queue)
+        self._retry_held(("queue", queue.name))
         return queue
 
     def install_queue(
@@ -248,6 +260,7 @@ class VHost:
             channel.connection._send(Cancelled(channel, consumer.tag))
         for listener in self._deletion_listeners.pop(queue.name, ()):
             listener.queue_deleted()
+        self._retry_held(("queue", queue.name))
 
     def set_expiry(self, queue: BaseQueue, milliseconds: int) -> None:
         """Override the `x-expires` value that a queue was declared with."""
@@ -284,6 +297,7 @@ class VHost:
         for exchange in list(self.exchanges.values()):
             if any(each.matches(exchange.name) for each in changed):
                 self._set_alternate(exchange)
+                self._retry_held(("exchange", exchange.name))
             yield True
         self.router.clear_cache()
 
@@ -298,6 +312,7 @@ class VHost:
 
     def _check(self) -> None:
         self.router._check()
+        self.dead_letters.forwarder._check()
         for name, exchange in self.exchanges.items():
             assert exchange.name == name
             exchange._check()

@@ -133,6 +133,8 @@ def test_dead_lettered_messages_are_counted_by_reason(
         lettered |= {"x-queue-type": "quorum", "x-overflow": "reject-publish"}
         channel.declare_queue("lettered", durable=True, arguments=lettered)
         channel.declare_queue("short", arguments={"x-max-length": 1, "x-message-ttl": 1000})
+        channel.declare_queue("dead")
+        channel.bind_queue("dead", "amq.fanout")
         channel.publish("", "lettered", b"")
         delivery = channel.get("lettered")
         assert delivery is not None

@@ -130,6 +130,7 @@ class Move:
             planned.execute()
         if not self.keep_source:
             queue.settle(entry)
+            self.vhost.dead_letters.flush()
         self.moved.count += 1
 
     def _record_skip(self, reason: str) -> None:

@@ -29,6 +29,7 @@ STATE_AFTER = {
     "expired": "expired",
     "maxlen": "dropped",
     "delivery_limit": "dropped",
+    "held": "delayed",
     "refused": "dropped",
     "gone": "dropped",
     "lost": "dropped",

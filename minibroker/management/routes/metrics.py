@@ -354,9 +354,7 @@ def _deaths(broker: ManagedBroker) -> Iterator[Sample]:
                 labels = {"queue_type": f"rabbit_{kind}_queue", "dead_letter_strategy": strategy}
                 count = broker._model.deaths[kind, reason, STRATEGIES[strategy]]
                 yield Sample(f"global_messages_dead_lettered_{reason}_total", count, labels)
-    # A dead-lettered message reaches its target queues immediately, so all count as confirmed.
-    reasons, _ = DEATHS["quorum"]
-    confirmed = sum(broker._model.deaths["quorum", reason, "at-least-once"] for reason in reasons)
+    confirmed = broker._model.deaths["quorum", "confirmed", "at-least-once"]
     labels = {"queue_type": "rabbit_quorum_queue", "dead_letter_strategy": "at_least_once"}
     yield Sample("global_messages_dead_lettered_confirmed_total", confirmed, labels)
 

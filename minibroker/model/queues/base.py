@@ -130,6 +130,10 @@ class BaseQueue(ABC):
     def push(self, message: Message) -> bool:
         """Add a message. Returns False if the queue rejects it, so the publisher gets a nack."""
 
+    def push_admitted(self, message: Message) -> None:
+        """Add an at-least-once dead letter, for which the caller has found room."""
+        self.push(message)
+
     def would_reject(self, message: Message) -> bool:
         """Return whether `push` would reject the message right now."""
         return False
@@ -175,7 +179,7 @@ class BaseQueue(ABC):
         """Remove an undelivered entry from any position and return it, or None if it is gone.
 
         The caller must settle the returned object, which can differ from `entry` if its page was
-        loaded in the meantime.
+        loaded in the meantime, and finally call `DeadLetters.flush`.
         """
         return None
 

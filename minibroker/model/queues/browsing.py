@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import nsmallest
+from itertools import islice
 from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -23,7 +24,7 @@ _number = attrgetter("seq")
 
 LOAD_BATCH = 16
 """Entries loaded from disk at a time. Kept small because the caller may stop early."""
-State: TypeAlias = Literal["ready", "unacked", "delayed"]
+State: TypeAlias = Literal["ready", "unacked", "delayed", "held"]
 
 
 class Cursor(NamedTuple):
@@ -54,6 +55,7 @@ UNACKED = -10_000
 READY = 1
 """The rank of stream entries, and of never-delivered entries in a queue without priorities."""
 DELAYED = 10_000
+HELD = 20_000
 BEGINNING = Cursor(2 * UNACKED, 0)
 
 
@@ -62,9 +64,9 @@ def browse(
 ) -> Iterator[BrowsedEntry]:
     """Lazily yield a queue's entries in delivery order, starting at a cursor.
 
-    Pass the virtual host's unacked entries as `unacked` to also get up to `limit` unacked entries
-    and up to `limit` entries that await a delayed retry. Raises `InternalError` if the log cannot
-    be read.
+    Pass the virtual host's unacked entries as `unacked` to also get up to `limit` each of unacked
+    entries, entries that await a delayed retry and held dead letters. Raises `InternalError` if the
+    log cannot be read.
     """
     if unacked is not None and start.rank <= UNACKED:
         held = (each for each in unacked if each.queue is queue and each.seq >= start.number)
@@ -79,14 +81,22 @@ def browse(
             if run.rank >= start.rank:
                 yield from _browse_run(queue, run, start.number if run.rank == start.rank else 0)
     if unacked is not None and isinstance(queue, QuorumQueue):
+        yield from _browse_withheld(queue, start, limit)
+
+
+def _browse_withheld(queue: QuorumQueue, start: Cursor, limit: int) -> Iterator[BrowsedEntry]:
+    if start.rank <= DELAYED:
         begin = start.number if start.rank == DELAYED else 0
         waiting = (each for each in queue.delayed if each.seq >= begin)
         for each in nsmallest(limit, waiting, key=_number):
             yield BrowsedEntry(Cursor(DELAYED, each.seq), each, "delayed", queue.delayed[each].when)
+    begin = start.number if start.rank == HELD else 0
+    for number in islice((each for each in queue.held if each >= begin), limit):
+        yield BrowsedEntry(Cursor(HELD, number), queue.held[number].entry, "held")
 
 
 def find(queue: BaseQueue, number: int) -> BrowsedEntry | None:
-    """Return the ready or delayed entry with a sequence number, or None.
+    """Return the ready, delayed or held entry with a sequence number, or None.
 
     Raises `InternalError` if the log cannot be read.
     """
@@ -103,6 +113,8 @@ def find(queue: BaseQueue, number: int) -> BrowsedEntry | None:
             if seen is not None and seen.cursor.number == number:
                 return seen
     if isinstance(queue, QuorumQueue):
+        if number in queue.held:
+            return BrowsedEntry(Cursor(HELD, number), queue.held[number].entry, "held")
         for each, timer in queue.delayed.items():
             if each.seq == number:
                 return BrowsedEntry(Cursor(DELAYED, number), each, "delayed", timer.when)

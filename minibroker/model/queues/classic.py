@@ -36,9 +36,11 @@ class Queue(BaseQueue):
 
     __slots__ = (
         "deferred",
+        "dispatches_in_batches",
         "fast_path",
         "has_global_prefetch",
         "head_timer",
+        "is_awaited",
         "ready",
         "ready_bytes",
         "tracks_bytes",
@@ -74,6 +76,10 @@ class Queue(BaseQueue):
         """Whether `push` may use the fast path, because no limit, TTL or deferred work applies."""
         self.has_global_prefetch = False
         """Whether any consumer is under a global prefetch limit, to be checked before delivery."""
+        self.is_awaited = False
+        """Whether held dead letters wait for room here. They get it before any publisher."""
+        self.dispatches_in_batches = False
+        """Whether `has_global_prefetch` or `is_awaited` is set, as one test for the hot path."""
         self.deferred: DeferredWork | None = None
         """Deferred work at the head. While it is pending, consumers may wait despite
         ready entries.
@@ -98,6 +104,7 @@ class Queue(BaseQueue):
             or self.deferred is not None
             or self.has_global_prefetch
         )
+        self.dispatches_in_batches = self.has_global_prefetch or self.is_awaited
         if tracks_bytes and not self.tracks_bytes:
             try:
                 self.ready_bytes = self._count_ready_bytes()
@@ -155,9 +162,13 @@ class Queue(BaseQueue):
             self.ready.append(entry)
         return True
 
-    def _push_slow_path(self, message: Message) -> bool:
+    def push_admitted(self, message: Message) -> None:
+        """Add an at-least-once dead letter, for which the caller has found room."""
+        self._push_slow_path(message, admitted=True)
+
+    def _push_slow_path(self, message: Message, admitted: bool = False) -> bool:
         # Most queues use drop-head; checking that first saves a call per message.
-        if self.settings.overflow != "drop-head" and self.would_reject(message):
+        if self.settings.overflow != "drop-head" and not admitted and self.would_reject(message):
             if self.observer is not None:
                 self.observer.on_overflow_reject(message)
             dead_letters = self.settings.overflow == "reject-publish-dlx"
@@ -186,7 +197,18 @@ class Queue(BaseQueue):
         """Return whether the message would exceed a limit and the overflow mode
         rejects publishes.
         """
-        return self.settings.overflow != "drop-head" and self._overflows(1, len(message.body))
+        rejects = self.settings.overflow != "drop-head"
+        return rejects and (self.is_awaited or self.overflows(1, len(message.body)))
+
+    def set_awaited(self, is_awaited: bool) -> None:
+        """Set whether held dead letters wait for room in this queue."""
+        self.is_awaited = is_awaited
+        self._update_fast_path()
+
+    def _offer_room(self) -> None:
+        if not self.deleted:
+            self.vhost.dead_letters.forwarder.on_room(self)
+            self.vhost.dead_letters.flush()
 
     def _new_entry(self, message: Message) -> Entry:
         """Create an entry that expires after the lower of the queue's and the message's TTL."""
@@ -238,7 +260,7 @@ class Queue(BaseQueue):
         if (
             self.expiring
             or self.deferred
-            or self.has_global_prefetch
+            or self.dispatches_in_batches
             or (resumed is None and len(ready) > self.vhost.work_batch_size)
         ):
             self.dispatch_batch()
@@ -282,6 +304,8 @@ class Queue(BaseQueue):
             self.drop(entry, "expired")
         if check_expiry and self.expiring:
             self._expire(now, self.vhost.work_batch_size)
+        if self.is_awaited:
+            self._offer_room()
 
     def _next_consumer_blocked(self) -> bool:
         """Return whether the next consumer is blocked by its channel's `GlobalPrefetch` limit."""
@@ -319,6 +343,8 @@ class Queue(BaseQueue):
         entry = self._take()
         if self.expiring:
             self._schedule_head_timer()
+        if self.is_awaited:
+            self._offer_room()
         return entry
 
     @property
@@ -350,6 +376,7 @@ class Queue(BaseQueue):
         if self.tracks_bytes:
             self.ready_bytes -= len(entry.message.body)
         self._schedule_head_timer()
+        self.vhost.dead_letters.forwarder.on_room(self)
         return found
 
     def purge(self) -> int:
@@ -367,7 +394,9 @@ class Queue(BaseQueue):
                 self.listener.on_remove(entry)
         self._schedule_head_timer()
         self._clear_deferred()
-        return count + self.vhost.dead_letters.purge_postponed(self)
+        count += self.vhost.dead_letters.purge_postponed(self)
+        self._offer_room()
+        return count
 
     # -- Deferred work
 
@@ -424,7 +453,7 @@ class Queue(BaseQueue):
         if self.settings.overflow != "drop-head":
             return taken
         try:
-            while self.ready and self._overflows(0, 0):
+            while self.ready and self.overflows(0, 0):
                 if len(taken) >= self.vhost.work_batch_size:
                     self.defer()
                     break
@@ -435,7 +464,7 @@ class Queue(BaseQueue):
             self.defer(error)
         return taken
 
-    def _overflows(self, entries: int, size: int) -> bool:
+    def overflows(self, entries: int, size: int) -> bool:
         """Return whether adding `entries` messages of `size` total bytes would exceed a limit.
 
         Only ready entries and their bodies count.
@@ -488,6 +517,8 @@ class Queue(BaseQueue):
         self._schedule_head_timer()
         for entry in expired:
             self.drop(entry, "expired")
+        if expired and self.is_awaited:
+            self._offer_room()
         return len(expired) == limit
 
     def reconfigure(self, settings: QueueSettings) -> None:
@@ -499,6 +530,8 @@ class Queue(BaseQueue):
         if before.expires != settings.expires:
             self.touch()
         self._apply_limits()
+        self.vhost.dead_letters.forwarder.on_change(("queue", self.name))
+        self._offer_room()
 
     # -- Paging and recovery
 

@@ -11,7 +11,7 @@ from typing import ClassVar
 
 from ...wire.properties import Properties
 from ...wire.typed_values import Long
-from ..arguments import QueueKind
+from ..arguments import QueueKind, QueueSettings
 from ..arguments.checks import MAX_EXPIRY
 from ..message import Message
 from ..timers import Timer
@@ -19,6 +19,7 @@ from .base import BaseQueue
 from .classic import Queue
 from .consumers import Consumer
 from .entry import Entry, ExtendedEntry
+from .held import DUE_BY_REASON, HeldLetter
 from .ready import CYCLE_LENGTH, PriorityLevels, ReadyEntries, TwoPriorityLevels
 
 DEFAULT_PREFETCH = 2000
@@ -48,7 +49,15 @@ class QuorumEntry(ExtendedEntry):
 class QuorumQueue(Queue):
     """A quorum queue."""
 
-    __slots__ = ("_properties_cache", "annotated", "delayed")
+    __slots__ = (
+        "_properties_cache",
+        "at_least_once",
+        "delayed",
+        "held",
+        "held_bytes",
+        "next_warning",
+        "renumbered",
+    )
 
     kind: ClassVar[QueueKind] = "quorum"
     preserves_turns: ClassVar[bool] = False
@@ -58,8 +67,14 @@ class QuorumQueue(Queue):
     def _make_ready(self) -> ReadyEntries:
         self.delayed: dict[QuorumEntry, Timer] = {}
         """Requeued entries that await a delayed retry, with their timers."""
-        self.annotated = 0
-        """The number of entries that got a new sequence number because they were annotated."""
+        self.held: dict[int, HeldLetter] = {}
+        """The dead letters that not every target has accepted yet, by ascending sequence number."""
+        self.held_bytes = 0
+        self.next_warning = 0
+        """The earliest time of the next warning about held dead letters."""
+        self._choose_strategy(self.settings)
+        self.renumbered = 0
+        """The number of entries that got a new sequence number when they were annotated or held."""
         self._properties_cache: tuple[Properties, dict[str, Long], Properties] | None = None
         """The input properties, counts and result of the last call of `_with_counts`."""
         priorities = self.vhost.profile.quorum_priorities
@@ -75,13 +90,13 @@ class QuorumQueue(Queue):
 
     @property
     def enqueued(self) -> int:
-        """The number of entries added, excluding those renumbered by a requeue or annotation."""
-        return super().enqueued - self.requeued - self.annotated
+        """The number of entries added, excluding those that were only renumbered."""
+        return super().enqueued - self.requeued - self.renumbered
 
     @property
     def delivered_auto_ack(self) -> int:
-        """The number of auto-ack deliveries. Entries that await a retry are not among them."""
-        return super().delivered_auto_ack - len(self.delayed)
+        """The number of auto-ack deliveries. Delayed and held entries are not among them."""
+        return super().delivered_auto_ack - len(self.delayed) - len(self.held)
 
     def _update_fast_path(self) -> None:
         super()._update_fast_path()
@@ -225,7 +240,7 @@ class QuorumQueue(Queue):
         assert isinstance(entry, QuorumEntry)
         alarm, store = self.vhost.broker.message_counter, self.store
         self.seq += 1
-        self.annotated += 1
+        self.renumbered += 1
         new = self.restore_entry(message, self.seq, entry.expires, entry.deliveries, entry.acquired)
         new.consumer, new.tag = entry.consumer, entry.tag
         new.released = entry.deliveries - entry.failed
@@ -273,8 +288,90 @@ class QuorumQueue(Queue):
             if entry.seq <= self.initial_seq and timer.when is not None:
                 timer.set(timer.when - milliseconds)
 
+    # -- At-least-once dead-lettering
+
+    def _choose_strategy(self, settings: QueueSettings) -> None:
+        has_exchange = settings.dead_letter_exchange is not None
+        requested = has_exchange and settings.dead_letter_strategy == "at-least-once"
+        self.at_least_once = requested and settings.overflow == "reject-publish"
+        if requested and not self.at_least_once:
+            self.vhost.broker.on_warning(
+                f"{self.declaration} dead-letters at most once: the at-least-once strategy "
+                "requires overflow to be reject-publish"
+            )
+
+    def reconfigure(self, settings: QueueSettings) -> None:
+        """Apply changed settings, also to the held dead letters."""
+        if settings == self.settings:
+            return
+        self._choose_strategy(settings)
+        if self.held and not self.at_least_once:
+            self.vhost.broker.on_warning(
+                f"{self.declaration} drops its held dead letters ({len(self.held)}), because "
+                "at-least-once dead-lettering was turned off"
+            )
+        for letter in self.held.values():
+            self.vhost.dead_letters.forwarder.on_stale_route(letter)
+        super().reconfigure(settings)
+
+    def drop(self, entry: Entry, reason: str) -> None:
+        """Dead-letter or drop an entry that was already removed, according to the strategy."""
+        assert isinstance(entry, QuorumEntry)
+        if not self.at_least_once or reason not in DUE_BY_REASON:
+            super().drop(entry, reason)
+        elif not self.vhost.dead_letters.postpone(entry, reason):
+            self.vhost.dead_letters.send_at_least_once(HeldLetter(self, entry, reason))
+
+    def hold(self, letter: HeldLetter, cause: str) -> None:
+        """Keep a dead letter, under a new sequence number that persists the order of deaths."""
+        old = letter.entry
+        self.seq += 1
+        self.renumbered += 1
+        new = self.restore_entry(old.published, self.seq, None, old.deliveries, old.acquired)
+        letter.entry = new
+        if self.observer is not None:
+            self.observer.on_replace(old, new)
+            self.observer.on_hold(new, letter.reason, cause)
+        if self.store is not None:
+            self.store.on_requeued(old, new, DUE_BY_REASON[letter.reason], False)
+        self._add_held(letter)
+
+    def restore_held(self, letter: HeldLetter) -> None:
+        """Hold a dead letter again after a restart. A timer retries it, once all is restored."""
+        letter.entry.expires = None
+        self.discarded -= 1
+        self._add_held(letter)
+        self.vhost.dead_letters.forwarder.on_stale_route(letter)
+        self.vhost.dead_letters.forwarder.pause()
+
+    def _add_held(self, letter: HeldLetter) -> None:
+        self.held[letter.entry.seq] = letter
+        self.held_bytes += len(letter.entry.message.body)
+
+    def release(self, letter: HeldLetter) -> Entry:
+        """Stop holding a dead letter, and return its entry for the caller to settle."""
+        del self.held[letter.entry.seq]
+        self.held_bytes -= len(letter.entry.message.body)
+        self.discarded += 1
+        self.vhost.dead_letters.forwarder.forget(letter)
+        return letter.entry
+
+    def overflows(self, entries: int, size: int) -> bool:
+        """Return whether more messages would exceed a limit. Held dead letters count, too."""
+        if self.at_least_once:
+            entries, size = entries + len(self.held), size + self.held_bytes
+        return super().overflows(entries, size)
+
+    # -- Contents
+
+    def withheld_entries(self) -> list[Entry]:
+        """Return the entries that are neither ready nor unacked: the delayed and the held ones."""
+        return [*self.delayed, *(letter.entry for letter in self.held.values())]
+
     def remove_entry(self, entry: Entry) -> Entry | None:
-        """Remove and return a ready or delayed entry, or return None if it is neither."""
+        """Remove and return a ready, delayed or held entry, or return None if it is gone."""
+        if entry.seq in self.held:
+            return self.release(self.held[entry.seq])
         timer = self.delayed.pop(entry, None) if isinstance(entry, QuorumEntry) else None
         if timer is None:
             return super().remove_entry(entry)
@@ -283,14 +380,16 @@ class QuorumQueue(Queue):
         return entry
 
     def purge(self) -> int:
-        """Remove all ready and delayed entries, and return their number."""
-        held = len(self.delayed)
+        """Remove all ready, delayed and held entries, and return their number."""
+        count = len(self.delayed) + len(self.held)
+        for letter in list(self.held.values()):
+            self.settle(self.release(letter))
         for entry, timer in self.delayed.items():
             timer.clear()
             self.settle(entry)
+        self.discarded += len(self.delayed)
         self.delayed.clear()
-        self.discarded += held
-        return super().purge() + held
+        return super().purge() + count
 
 
 def count_consumers(queue: BaseQueue, unacked: Iterable[Entry]) -> int:

@@ -18,6 +18,7 @@ from ...model.broker_model import BrokerModel
 from ...model.exchanges import DelayedExchange, Exchange
 from ...model.message import Message
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
+from ...model.queues.held import DUE_BY_REASON
 from ...model.queues.paged import Page, PageOrEntry, first_seq
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
@@ -124,6 +125,8 @@ def _snapshot_queue(queue: BaseQueue) -> RecordBuilder:
     ready = list(queue.ready.pieces()) if queue.ready else []
     delayed = queue.delayed.items() if isinstance(queue, QuorumQueue) else ()
     retries = [[0, *requeue_row(entry, timer.when, False)] for entry, timer in delayed]
+    held = queue.held.values() if isinstance(queue, QuorumQueue) else ()
+    retries += [[0, *requeue_row(each.entry, DUE_BY_REASON[each.reason], False)] for each in held]
     return partial(_entry_records, queue, queue.seq, queue.expiring, ready, retries)
 
 
@@ -242,4 +245,4 @@ def _all_pieces(queue: BaseQueue) -> Iterator[PageOrEntry]:
         for _, _, piece in queue.ready.pieces():
             yield piece
     if isinstance(queue, QuorumQueue):
-        yield from queue.delayed
+        yield from queue.withheld_entries()

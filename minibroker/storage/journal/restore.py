@@ -23,6 +23,7 @@ from ...model.message import Message
 from ...model.policy import Policy
 from ...model.queues import Entry, Queue, QuorumQueue, Stream
 from ...model.queues.entry import ExtendedEntry
+from ...model.queues.held import REASON_BY_DUE, HeldLetter
 from ...model.queues.paged import PAGE_BYTES, PAGE_ENTRIES, Page, PageOrEntry, first_seq
 from ...model.queues.quorum import QuorumEntry
 from ...model.vhost import VHost
@@ -299,6 +300,7 @@ class _QueueFiller:
     levels: dict[int, list[PageOrEntry]] = field(default_factory=dict)
     requeued: list[Entry] = field(default_factory=list)
     lost: list[Entry] = field(default_factory=list)
+    held: list[HeldLetter] = field(default_factory=list)
 
     def fill(self) -> list[Entry]:
         """Fill the queue, and return a quorum queue's unacked entries.
@@ -324,6 +326,8 @@ class _QueueFiller:
         for pieces in self.levels.values() if tail else ():
             pieces.sort(key=first_seq)
         self.queue.restore(self.levels, self.requeued, state.last_seq, state.expiring)
+        for letter in self.held:
+            letter.source.restore_held(letter)
         return self.lost
 
     def _by_level(self) -> dict[int, list[Level]]:
@@ -359,6 +363,8 @@ class _QueueFiller:
         self.store.on_paged_in([entry])
         if seq in self.state.delivered:
             self.lost.append(entry)
+        elif row.due in REASON_BY_DUE:
+            self.held.append(HeldLetter(queue, entry, REASON_BY_DUE[row.due]))
         elif row.due is not None:
             queue.delay_retry(entry, row.due)
         elif row.to_the_tail:

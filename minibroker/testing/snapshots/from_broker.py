@@ -138,6 +138,8 @@ class _SnapshotBuilder:
         if isinstance(queue, QuorumQueue):
             for entry, timer in queue.delayed.items():
                 self._add_deadline(timer, image, self._row(entry))
+            for each in queue.held.values():
+                image.held.append((self._row(each.entry), each.reason, each.accepted_by))
 
     def _rows(self, entries: Iterable[Entry]) -> list[Row]:
         return [self._row(entry) for entry in entries]

@@ -19,6 +19,7 @@ from ...model.message import Message
 from ...model.parameters import Parameters
 from ...model.policy import PolicySet
 from ...model.profile import Profile
+from ...model.queues.held import Resource
 from ...model.users import User
 from ...model.vhost import PREDECLARED
 from ...wire.fields import Table
@@ -82,6 +83,8 @@ class QueueImage:
     levels: dict[int, list[Row]] = field(default_factory=dict)
     """The entries that were never requeued, by priority level, oldest first."""
     requeued: list[Row] = field(default_factory=list)
+    held: list[tuple[Row, str, tuple[Resource, ...]]] = field(default_factory=list)
+    """The held dead letters, each with its reason and the targets that have accepted it."""
     expiring: bool = False
     turn: int = 0
     """For a queue with two priority levels: its position in the cycle between them."""

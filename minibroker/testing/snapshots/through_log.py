@@ -62,8 +62,8 @@ def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:
     for queue in vhost.queues.values():
         if queue.store is None:
             continue
-        retries = queue.delayed if isinstance(queue, QuorumQueue) else ()
-        for entry in sorted([*ready_entries(queue), *retries], key=lambda each: each.seq):
+        withheld = queue.withheld_entries() if isinstance(queue, QuorumQueue) else ()
+        for entry in sorted([*ready_entries(queue), *withheld], key=lambda each: each.seq):
             message = entry.message
             queue.store.on_enqueue(entry)
             originals[entry.message] = originals[message]  # storage may have made a copy

@@ -13,6 +13,7 @@ from ...model.broker_model import BrokerModel
 from ...model.exchanges import Binding, DelayedExchange, Destination, Exchange
 from ...model.queues import BaseQueue, Entry, Queue, QuorumQueue, Stream
 from ...model.queues.entry import ExtendedEntry
+from ...model.queues.held import HeldLetter
 from ...model.queues.offsets import StreamEntry
 from ...model.queues.paged import PageOrEntry
 from ...model.queues.quorum import QuorumEntry
@@ -40,6 +41,8 @@ def apply(broker: Broker, snapshot: Snapshot) -> None:
             raise ConnectionForced("the broker is closed")
         _check_compatible(broker, snapshot)
         fill(broker._model, snapshot, _clear(broker))
+        for vhost in broker.vhosts.values():
+            vhost.dead_letters.forwarder.resume()
 
 
 def fill(model: BrokerModel, snapshot: Snapshot, unused: dict[str, VHost]) -> None:
@@ -144,6 +147,11 @@ class _BrokerBuilder:
         queue.declared_settings = image.declared
         queue.seq = queue.initial_seq = image.seq
         queue.discarded = -queue.message_count
+        for row, reason, accepted_by in image.held:
+            assert isinstance(queue, QuorumQueue)
+            entry = _quorum_entry(queue, row, self.now)
+            self._account_memory([entry])
+            queue.restore_held(HeldLetter(queue, entry, reason, accepted_by))
         self.objects[image] = queue
 
     # -- entries

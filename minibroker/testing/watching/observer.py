@@ -146,6 +146,14 @@ class LinkingObserver(HistoryQueueObserver):
         if trail is not None:
             trail.deaths[-1].message = original_of(entry)
 
+    def on_held_release(self, entry: Entry, reason: str, stays: bool) -> None:
+        """Record that a held dead letter is forwarded or dropped, as it was in the queue."""
+        self._link(entry)
+        trail = self.recorder.find_entry_trail(entry)
+        super().on_held_release(entry, reason, stays)
+        if trail is not None:
+            trail.deaths[-1].message = original_of(entry)
+
     def on_move(self, entry: Entry, message: Message, to: Sequence[BaseQueue], stays: bool) -> None:
         """Record that a message was manually moved, copied or deleted, and link the sent copy."""
         self._link(entry)
