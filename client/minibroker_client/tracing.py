@@ -11,18 +11,22 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import wraps
 from inspect import isawaitable, signature
 from typing import Any
 
 from opentelemetry import propagate, trace
-from opentelemetry.trace import Span, SpanKind, TracerProvider
+from opentelemetry.trace import Span, SpanKind, StatusCode, TracerProvider
 
 from .aio.async_channel import Channel as AsyncChannel
 from .aio.async_producer import Producer as AsyncProducer
 from .aio.async_queue import QueueIterator
 from .aio.backlog import ConsumerCallback
+from .aio.workers.jobs import Jobs
+from .aio.workers.outcomes import Outcome
+from .aio.workers.scheduling import Job
+from .aio.workers.sessions import Untraced
 from .channel import Channel
 from .consumer import Consumer
 from .producer import Producer
@@ -59,13 +63,15 @@ def _ids(message_id: str | None, correlation_id: str | None) -> dict[str, str]:
     return {name: value for name, value in ids.items() if value}
 
 
-def _start_span(kind: str, delivery: Delivery, channel: Channel | AsyncChannel) -> Span:
+def _start_span(
+    kind: str, delivery: Delivery, channel: Channel | AsyncChannel, queue: str = ""
+) -> Span:
     """Start a span for a delivery, in the publisher's trace."""
     message = delivery.message
     properties = message.properties
     consumer = delivery.consumer
     started = None if consumer is None else channel._lifecycle.consumers.active.get(consumer.tag)
-    queue = "" if started is None else started.queue
+    queue = queue if started is None else started.queue
     attributes = _attributes(kind, message.exchange, message.routing_key, queue)
     attributes["messaging.message.body.size"] = len(message.body)
     if delivery.tag:
@@ -199,7 +205,7 @@ def _callback_init(method: Method) -> Method:
             span.end()
             return result
 
-        method(callback, process, *args)
+        method(callback, function if isinstance(function, Untraced) else process, *args)
 
     return init
 
@@ -207,6 +213,27 @@ def _callback_init(method: Method) -> Method:
 async def _awaited(span: Span, result: Awaitable[object]) -> object:
     with trace.use_span(span, end_on_exit=True):
         return await result
+
+
+def _job(method: Method) -> Method:
+    async def process(jobs: Jobs, job: Job, *args: Any) -> None:
+        message, queue = job.message, job.source.handler.queue
+        span = _start_span("process", message._delivery, message.channel, queue)
+        await _awaited(span, method(jobs, job, *args))
+
+    return process
+
+
+def _failed_attempt(method: Method) -> Method:
+    async def report(outcome: Outcome, error: BaseException) -> None:
+        span, name = trace.get_current_span(), type(error).__name__
+        span.set_status(StatusCode.ERROR, name)
+        span.set_attribute("error.type", name)
+        with suppress(Exception):  # the application's `__str__` has a bug
+            span.record_exception(error)
+        await method(outcome, error)
+
+    return report
 
 
 METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
@@ -221,6 +248,9 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (AsyncChannel, "get", _get_async),
     (QueueIterator, "__anext__", _get_async),
     (ConsumerCallback, "__init__", _callback_init),
+    (Jobs, "_process", _job),
+    (Outcome, "_retry", _failed_attempt),
+    (Outcome, "dead_letter", _failed_attempt),
 )
 """The traced methods, as `(class, method name, wrapper factory)`."""
 

@@ -59,6 +59,16 @@ class IncomingMessage(ReceivedMessage):
         return self._delivery.message.routing_key
 
     @property
+    def original_routing_key(self) -> str:
+        """The routing key before a worker's first retry, or else the same as `routing_key`."""
+        published = self._delivery.message
+        headers = published.properties.headers or {}
+        queue, key = headers.get("x-original-queue"), headers.get("x-original-routing-key")
+        # A handler may have copied these headers into a message for another queue.
+        is_copy = not published.exchange and published.routing_key in (queue, f"{queue}.dead")
+        return key if is_copy and isinstance(key, str) else published.routing_key
+
+    @property
     def redelivered(self) -> bool:
         """Whether the message was delivered before, possibly to another consumer."""
         return self._delivery.redelivered

@@ -20,7 +20,8 @@ from ...serialization import registry
 from ...support.message_groups import DEDUPLICATION_HEADER
 from ...transport.property_records import to_field_table
 from ..async_message import IncomingMessage
-from .handlers import Handler
+from .models import to_plain
+from .queues import HandlerQueues
 from .sessions import Session, logger
 
 RETRY_COUNT, ATTEMPTS = "x-retry-count", "x-attempts"
@@ -28,14 +29,21 @@ ORIGINAL_QUEUE = "x-original-queue"
 ORIGINAL_EXCHANGE, ORIGINAL_KEY = "x-original-exchange", "x-original-routing-key"
 EXCEPTION_TYPE, EXCEPTION_MESSAGE = "x-exception-type", "x-exception-message"
 EXCEPTION_TRACEBACK = "x-exception-traceback"
+DELIVERY_COUNT, EARLIER_DELIVERIES = "x-delivery-count", "x-earlier-deliveries"
+MAX_DELIVERIES = 1000
+"""The limit that replaces a quorum queue's delivery limit, for handlers that keep requeuing."""
+FULL_QUEUE_DELAY = 1000
+"""The delay in milliseconds for a copy that its full queue has rejected."""
 MAX_MESSAGE_LENGTH, MAX_TRACEBACK_LENGTH = 1000, 4000
 """Limits in characters, because all headers together must fit into one frame."""
 
-DROPPED_HEADERS = frozenset({
-    RETRY_COUNT, ATTEMPTS, EXCEPTION_TYPE, EXCEPTION_MESSAGE, EXCEPTION_TRACEBACK,
+SINGLE_USE_HEADERS = frozenset({
     "CC", "BCC",  # they would route the copy to more queues
     DEDUPLICATION_HEADER,  # SQS would drop the copy
-    "x-delivery-count", "x-death",
+    DELIVERY_COUNT, EARLIER_DELIVERIES, "x-acquired-count",
+})  # fmt: skip
+DROPPED_HEADERS = SINGLE_USE_HEADERS | frozenset({
+    RETRY_COUNT, ATTEMPTS, EXCEPTION_TYPE, EXCEPTION_MESSAGE, EXCEPTION_TRACEBACK, "x-death",
     *(f"x-{which}-death-{field}"
       for which in ("first", "last") for field in ("exchange", "queue", "reason")),
 })  # fmt: skip
@@ -51,8 +59,11 @@ REJECTIONS = (ChannelException, MessageNacked, SerializationError, ValueError, T
 class Outcome:
     """Publishes the result of one attempt. The message may be acked when a method has returned."""
 
-    def __init__(self, session: Session, handler: Handler, message: IncomingMessage) -> None:
-        self._session, self._handler, self._message = session, handler, message
+    def __init__(self, session: Session, queues: HandlerQueues, message: IncomingMessage) -> None:
+        # The handler may have changed the headers, properties or body of its own message object.
+        self._message = message = IncomingMessage(message._delivery, message.channel)
+        self._session, self._queues = session, queues
+        self._handler = handler = queues.handler
         headers = message.headers
         # A handler may have copied these headers from a message of another queue.
         own = headers if headers.get(ORIGINAL_QUEUE) == handler.queue else {}
@@ -72,10 +83,10 @@ class Outcome:
         elif serializer in {"raw", "text"}:
             serializer = None
         try:
-            await self._reply(result, serializer=serializer)
+            await self._reply(to_plain(result, serializer), serializer=serializer)
         except REJECTIONS as error:
             error.add_note("The handler succeeded, but its result could not be sent.")
-            await self._dead_letter(error)
+            await self.dead_letter(error)
 
     async def fail(self, error: BaseException) -> None:
         """Schedule a retry if one is left, and otherwise dead-letter the message."""
@@ -84,25 +95,51 @@ class Outcome:
                 await self._retry(error)
                 return
             except REJECTIONS as rejection:
-                logger.warning("a retry for %r was rejected: %s", self._handler.queue, rejection)
-        await self._dead_letter(error)
+                logger.warning("the retry of %s was rejected: %s", self._description, rejection)
+        await self.dead_letter(error)
+
+    async def renew(self) -> None:
+        """Replace the message with a copy, before its queue's delivery limit deletes it."""
+        message = self._message
+        deliveries = count(message, EARLIER_DELIVERIES) + count(message, DELIVERY_COUNT) + 1
+        if deliveries > MAX_DELIVERIES:
+            with suppress(*REJECTIONS):
+                await self.dead_letter(DoNotRetry(f"the message was delivered {deliveries} times"))
+                return
+        headers = _without(message.headers, SINGLE_USE_HEADERS | {RETRY_COUNT})
+        headers |= self._origin | {EARLIER_DELIVERIES: deliveries}
+        if self._attempt > 1:
+            headers[RETRY_COUNT] = self._attempt - 1
+        await self._return_after(0, headers, expiration=message.expiration)
+
+    @property
+    def _description(self) -> str:
+        return describe(self._message, self._handler.queue)
 
     async def _retry(self, error: BaseException) -> None:
         handler, attempt, summary = self._handler, self._attempt, _summary(error)
         delay = handler.delay_after(attempt)
-        await self._copy(
-            handler.delay_queue(delay), self._origin | summary | {RETRY_COUNT: attempt}
-        )
+        await self._return_after(delay, self._origin | summary | {RETRY_COUNT: attempt})
         logger.warning(
-            "attempt %d of %d failed for a message from %r, retrying in %g s: %s %r",
-            attempt, handler.retries + 1, handler.queue, delay / 1000, *summary.values(),
+            "attempt %d of %d failed for %s, retrying in %g s: %s %r",
+            attempt, handler.retries + 1, self._description, delay / 1000, *summary.values(),
         )  # fmt: skip
 
-    async def _dead_letter(self, error: BaseException) -> None:
-        queue, summary = self._handler.dead_letter_queue, _summary(error)
+    async def _return_after(self, delay: int, headers: dict[str, Any], **properties: Any) -> None:
+        try:
+            queue = await self._queues.delay_queue(self._session, delay)
+            await self._copy(queue, headers, **properties)
+        except MessageNacked:
+            if delay:
+                raise
+            await self._return_after(FULL_QUEUE_DELAY, headers)
+
+    async def dead_letter(self, error: BaseException) -> None:
+        """Move the message to the dead-letter queue, and send the error to its caller."""
+        queue, summary = self._queues.dead_letters, _summary(error)
         logger.error(
-            "attempt %d failed for a message from %r, moving it to %r",
-            self._attempt, self._handler.queue, queue, exc_info=error,
+            "attempt %d failed for %s, moving it to %r",
+            self._attempt, self._description, queue, exc_info=error,
         )  # fmt: skip
         trace = _encodable("".join(traceback.format_exception(error))[-MAX_TRACEBACK_LENGTH:])
         details = {ATTEMPTS: self._attempt, EXCEPTION_TRACEBACK: trace, "x-death": [self._death()]}
@@ -110,8 +147,13 @@ class Outcome:
             await self._copy(queue, self._origin | summary | details)
         except REJECTIONS:  # the new headers may have made the message too large
             await self._copy(queue, {})
+        await self.reply_with(error)
+
+    async def reply_with(self, error: BaseException) -> None:
+        """Send an error to the message's caller, if there is one and its queue accepts it."""
+        summary = _summary(error)
         body = {"type": summary[EXCEPTION_TYPE], "message": summary[EXCEPTION_MESSAGE]}
-        with suppress(*REJECTIONS):  # the dead letter has the error
+        with suppress(*REJECTIONS):
             await self._reply({"error": body}, serializer="json", headers=summary)
 
     def _death(self) -> dict[str, Any]:
@@ -133,7 +175,7 @@ class Outcome:
                     request.reply_to, body, correlation_id=request.correlation_id, **options
                 )
 
-    async def _copy(self, queue: str, headers: dict[str, Any]) -> None:
+    async def _copy(self, queue: str, headers: dict[str, Any], **kept: Any) -> None:
         """Publish the message to a queue as it was received, but with additional headers."""
         message = self._message
         properties = _without(message.properties, DROPPED_PROPERTIES) | {
@@ -141,20 +183,40 @@ class Outcome:
             "content_encoding": message.content_encoding,
             "headers": _without(message.headers, DROPPED_HEADERS) | headers,
             "delivery_mode": 2,
+            **kept,
         }
         if self._session.is_backend:
             properties = _valid_in_amqp(properties)
-        body = message._body_as_sent()
+        body = message._delivery.message.body
 
         async def publish() -> None:
-            async with self._session.channel() as channel:
+            async with (await self._session.publisher()).channel() as channel:
                 await channel.publish("", queue, body, properties, mandatory=True)
 
         try:
             await publish()
-        except MessageReturned:  # an operator has deleted the queue
-            await self._handler.declare(self._session)
+        except MessageReturned:  # the queue is declared on demand, or an operator has deleted it
+            await self._queues.declare_failure_queues(self._session)
             await publish()
+
+
+def describe(message: IncomingMessage, queue: str) -> str:
+    """Name a message for the log."""
+    return f"a message from {queue!r}" + (
+        f" (ID {message.message_id!r})" if message.message_id else ""
+    )
+
+
+def count(message: IncomingMessage, header: str) -> int:
+    """Return the value of a header that counts, or 0 if it is missing or invalid."""
+    value = (message._delivery.message.properties.headers or {}).get(header)
+    return max(value, 0) if isinstance(value, int) else 0
+
+
+def application_headers(message: IncomingMessage) -> dict[str, Any]:
+    """Return the headers that redeliveries and copies do not change."""
+    origin = {ORIGINAL_QUEUE, ORIGINAL_EXCHANGE, ORIGINAL_KEY}
+    return _without(message.headers, DROPPED_HEADERS | origin)
 
 
 def _without(values: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:

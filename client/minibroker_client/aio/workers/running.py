@@ -7,28 +7,21 @@ import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import partial
-from inspect import isawaitable
-from typing import Any
 
-from ...exceptions import LeaseLost
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
-from ...lifecycle.steps import TRANSPORT_ERRORS
-from ..async_message import IncomingMessage
-from .bodies import decode
+from .execution import Executor
 from .handlers import Handler
-from .outcomes import Outcome
-from .sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription, first_of, logger
-from .threads import HandlerThreads
+from .jobs import Jobs
+from .scheduling import Source
+from .sessions import CLEANUP_TIMEOUT, Sessions, first_of, logger
 
-REQUEUE_DELAY = 5.0
-"""Seconds to hold a message that no queue accepts, to avoid a tight loop of redeliveries."""
 _current_run: ContextVar[WorkerRun | None] = ContextVar("current_run", default=None)
 
 
 class WorkerRun:
-    """The state of a started worker. It handles each delivered message in a task of its own."""
+    """The state of a started worker."""
 
     def __init__(
         self,
@@ -37,30 +30,37 @@ class WorkerRun:
         concurrency: int,
         stop_timeout: float,
         loop: asyncio.AbstractEventLoop,
+        executor: Executor,
     ) -> None:
         self.loop = loop
         self.finished = False
         """Whether `serve` has ended."""
         self._sessions = sessions
         self._stop_timeout = stop_timeout
-        self._subscriptions = [
-            Subscription(
-                sessions, f"queue {each.queue!r}", each.declare, partial(self._receive, each),
-                concurrency,
-                None if each.definition is None else each.definition.consumer_arguments,
-            )
-            for each in handlers
-        ]  # fmt: skip
-        self._slots = asyncio.Semaphore(concurrency)
-        self._threads = HandlerThreads(loop)
-        self._tasks: set[asyncio.Task[Any]] = set()
-        self._is_stopping = False
+        self._executor = executor
+        self._jobs = jobs = Jobs(loop, concurrency, executor)
+        self._scheduler = scheduler = jobs.scheduler
+        scheduler.sources = [
+            Source(sessions, each, scheduler, jobs.admit, jobs.requeue) for each in handlers
+        ]
+        self._subscriptions = [each.subscription for each in scheduler.sources]
         self._stop_requested, self._stop_timed_out = asyncio.Event(), asyncio.Event()
 
-    # -- Starting and stopping
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a stop has been requested."""
+        return self._scheduler.is_stopping
+
+    @property
+    def healthy(self) -> bool:
+        """Whether the worker is connected to all of its queues, and can run handlers."""
+        is_connected = all(each.is_connected for each in self._subscriptions)
+        return is_connected and self._executor.healthy and not self.is_stopping
 
     async def serve(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
         """Handle messages until a stop is requested or an error ends the worker."""
+        self._jobs.context = copy_context()
+        self._jobs.context.run(_current_run.set, self)
         try:
             await first_of(
                 partial(self._consume, wait_for_broker, on_ready), self._stop_requested.wait
@@ -71,8 +71,8 @@ class WorkerRun:
                 await first_of(self._finish_handlers, self._stop_timed_out.wait)
                 await self._abandon_handlers()
             finally:
-                self._threads.close()
-                await self._sessions.close()
+                await self._executor.close()
+                await first_of(self._sessions.close, self._wait_past_stop_timeout)
                 self.finished = True
 
     def request_stop(self, timeout: float | None = None) -> None:
@@ -82,10 +82,10 @@ class WorkerRun:
         is already stopping.
         """
         if timeout is None:
-            if self._is_stopping:
+            if self.is_stopping:
                 return
             timeout = self._stop_timeout
-        self._is_stopping = True
+        self._scheduler.is_stopping = True
         with suppress(RuntimeError):  # the loop is closed
             self.loop.call_soon_threadsafe(self._stop_requested.set)
             self.loop.call_soon_threadsafe(self.loop.call_later, timeout, self._stop_timed_out.set)
@@ -102,12 +102,13 @@ class WorkerRun:
             if threading.current_thread() is threading.main_thread():
                 for number in (signal.SIGINT, signal.SIGTERM):
                     previous = signal.signal(
-                        number, lambda *_: self.request_stop(0 if self._is_stopping else None)
+                        number, lambda *_: self.request_stop(0 if self.is_stopping else None)
                     )
                     stack.callback(signal.signal, number, previous or signal.SIG_DFL)
             yield
 
     async def _consume(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
+        await self._executor.start()
         for each in self._subscriptions:
             await each.start(TEMPORARY_ERRORS if wait_for_broker else ())
             logger.info("consuming from %s", each.description)
@@ -120,73 +121,26 @@ class WorkerRun:
 
     async def _finish_handlers(self) -> None:
         logger.info("stopping after the running handlers have finished")
-        for each in self._subscriptions:
-            await each.cancel()
-        while self._tasks:
-            await asyncio.wait(self._tasks)
+        for each in self._scheduler.sources:
+            await each.subscription.cancel()
+            each.requeue_waiting()
+        while tasks := [each for each in self._jobs.tasks if not each.done()]:
+            await asyncio.wait(tasks)
 
     async def _abandon_handlers(self) -> None:
         """Cancel the handlers that are still running, and requeue all unacked messages."""
+        self._jobs.is_abandoned = True
+        self._jobs.crashes.close()
         with suppress(TimeoutError):
             async with asyncio.timeout(CLEANUP_TIMEOUT):
-                if self._tasks:
-                    logger.warning("stopping with unfinished messages: %d", len(self._tasks))
-                    for task in self._tasks:
+                if tasks := self._jobs.tasks:
+                    logger.warning("stopping with unfinished messages: %d", len(tasks))
+                    for task in tasks:
                         task.cancel()
-                    await asyncio.wait(self._tasks)
+                    await asyncio.wait(tasks)
                 for each in self._subscriptions:
                     await each.close()
 
-    # -- Handling messages
-
-    async def _receive(self, handler: Handler, session: Session, message: IncomingMessage) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._tasks.add(task)
-        _current_run.set(self)
-        try:
-            async with self._slots:
-                if not (self._is_stopping or message.channel.closed):
-                    await self._handle(handler, session, message, task)
-        except Exception as error:  # noqa: BLE001 -- the message must not stay unacked
-            logger.warning("a message from %r will be redelivered: %s", handler.queue, error)
-            self.loop.call_later(REQUEUE_DELAY, _requeue, message)
-        finally:
-            self._tasks.discard(task)
-
-    async def _handle(
-        self, handler: Handler, session: Session, message: IncomingMessage, task: asyncio.Task[Any]
-    ) -> None:
-        result = failure = None
-        try:
-            result = await self._call(handler, message)
-        except (KeyboardInterrupt, GeneratorExit):
-            raise
-        except BaseException as error:  # includes `sys.exit` and awaiting a cancelled task
-            # Before Python 3.13, a failed `TaskGroup` can leave `cancelling()` above 0.
-            is_cancelled = isinstance(error, asyncio.CancelledError) and task.cancelling()
-            if is_cancelled or self._stop_timed_out.is_set():
-                raise
-            failure = error
-        if message.channel.closed:
-            raise LeaseLost("its channel was closed while the handler was running")
-        if failure is not None:
-            await Outcome(session, handler, message).fail(failure)
-        elif message.reply_to:
-            await Outcome(session, handler, message).succeed(result)
-        if not message.acknowledged:
-            message.ack()
-
-    async def _call(self, handler: Handler, message: IncomingMessage) -> Any:
-        argument = message if handler.pass_message else decode(message)
-        if handler.is_async:
-            return await handler.function(argument)
-        result = await self._threads.call(handler.function, argument)
-        # A decorator or a lambda can hide a coroutine function.
-        return await result if result is not None and isawaitable(result) else result
-
-
-def _requeue(message: IncomingMessage) -> None:
-    with suppress(*TRANSPORT_ERRORS):
-        if not message.channel.closed:
-            message.requeue()
+    async def _wait_past_stop_timeout(self) -> None:
+        await self._stop_timed_out.wait()
+        await asyncio.sleep(CLEANUP_TIMEOUT)

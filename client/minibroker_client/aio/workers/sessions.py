@@ -23,10 +23,12 @@ from ..async_channel import Channel
 from ..async_connection import Connection
 from ..async_message import IncomingMessage
 from ..connecting import prepare_connection
+from ..shells.sockets import SocketShell
 
 logger = logging.getLogger("minibroker_client.workers")
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
 MAX_POOLED_CHANNELS = 32
+DEFAULT_DELIVERY_LIMIT = 20
 CLEANUP_TIMEOUT = 2.0
 """Seconds to spend on an orderly clean-up before the connection is closed regardless."""
 
@@ -36,6 +38,10 @@ class Session:
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
+        self.consumes = False
+        """Whether the connection carries acks, which a blocked publish must not hold up."""
+        self._publisher: Session | None = None
+        self._opening_publisher = asyncio.Lock()
         self._idle: list[Channel] = []
         self._limit = asyncio.Semaphore(MAX_POOLED_CHANNELS)
 
@@ -56,14 +62,66 @@ class Session:
         """Whether the connection leads to a backend such as Redis, and not to a broker."""
         return self.connection._shell.is_backend
 
+    @property
+    def default_delivery_limit(self) -> int | None:
+        """The delivery limit of a quorum queue that was declared without one."""
+        shell = self.connection._shell
+        server = shell.protocol.server_properties if isinstance(shell, SocketShell) else {}
+        return None if str(server.get("version")).startswith("3.") else DEFAULT_DELIVERY_LIMIT
+
+    async def publisher(self) -> Session:
+        """Return the session to publish on.
+
+        During a resource alarm, a broker stops reading from a socket after its first publish. A
+        consumer therefore publishes on a second connection, so that its acks can end the alarm.
+        """
+        if not self.consumes:
+            return self
+        async with self._opening_publisher:
+            is_open = self._publisher is not None and self._publisher.connection.connected
+            if self.connection.connected and not is_open:
+                self._publisher = Session(await self._connect_again())
+        if self._publisher is None or not self.connection.connected:
+            await self.close()
+            return self
+        return self._publisher
+
+    async def _connect_again(self) -> Connection:
+        first = self.connection
+        if isinstance(first._shell, SocketShell):
+            # Another failover URL may lead to a broker that does not have the same queues.
+            second = Connection([first._urls[0]], first.options, False, None)
+            try:
+                await second._attempt(None)
+                return second
+            except TRANSPORT_ERRORS as error:  # such as a connection limit
+                logger.warning("cannot open a second connection for publishing: %s", error)
+        return first
+
+    async def close(self) -> None:
+        """Close the connections. If this is cancelled, stop waiting for the broker."""
+        connections = {each.connection for each in (self, self._publisher) if each is not None}
+        await asyncio.gather(*map(_close, connections))
+
     async def send(self, queue: str, body: Any, **options: Any) -> None:
         """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing.
 
         Where a Kombu program's queue would look missing, that requires `mandatory=True`.
         """
         options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
-        async with self.channel() as channel:
+        async with (await self.publisher()).channel() as channel:
             await channel.default_exchange.publish(body, queue, **options)
+
+
+async def _close(connection: Connection) -> None:
+    try:
+        with suppress(*TRANSPORT_ERRORS):
+            await connection.close()
+    except asyncio.CancelledError:
+        shell = connection._shell
+        if isinstance(shell, SocketShell) and shell.transport is not None:
+            shell.transport.abort()
+        raise
 
 
 class Sessions:
@@ -87,8 +145,11 @@ class Sessions:
     async def close(self) -> None:
         """Close the current connection, which requeues its unacked messages."""
         if self._current is not None:
-            with suppress(*TRANSPORT_ERRORS):
-                await self._current.connection.close()
+            await self._current.close()
+
+
+class Untraced(partial[object]):
+    """A consumer callback that tracing skips, because the message is processed elsewhere."""
 
 
 @dataclass(slots=True, eq=False)
@@ -104,13 +165,23 @@ class Subscription:
     prefetch: int
     arguments: Arguments = None
     on_started: Callable[[], object] = lambda: None
+    supervise: Callable[[Session, Channel], Awaitable[object]] = lambda *_: asyncio.Future()
+    """Runs beside the consumer. If it returns, the consumer is set up again."""
+    is_traced: bool = True
+    """Whether `on_message` gets a `process` span."""
     session: Session | None = None
     """The consumer's session, or `None` while there is no consumer."""
     error: BaseException | None = None
     """The reason why there is no consumer, if an attempt to start one has failed."""
     _channel: Channel | None = None
+    _queue: str = ""
     _tag: str = ""
     _cancelled: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the consumer has been set up, and its channel is open."""
+        return self.session is not None and self._channel is not None and not self._channel.closed
 
     async def start(self, retry_on: tuple[type[Exception], ...]) -> None:
         """Connect, declare the queue and start the consumer, retrying after the given errors."""
@@ -122,8 +193,9 @@ class Subscription:
 
     async def keep_alive(self) -> None:
         """Start the consumer again whenever it or its connection ends."""
-        while self.session is not None:
-            await first_of(self._cancelled.wait, self.session.connection.wait_closed)
+        while self.session is not None and self._channel is not None:
+            supervise = partial(self.supervise, self.session, self._channel)
+            await first_of(self._cancelled.wait, self.session.connection.wait_closed, supervise)
             self.session = None
             logger.warning("lost the consumer of %s, restoring it", self.description)
             await self.start(TRANSPORT_ERRORS)  # a broker that is starting may reject a valid login
@@ -132,16 +204,22 @@ class Subscription:
         await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
         await self.close()
         session = await self._connect(limit)
-        queue = await self.declare(session)
+        session.consumes = True
+        self._queue = await self.declare(session)
         self._channel = channel = await session.connection.channel(confirm=False)
-        self._cancelled = cancelled = asyncio.Event()
+        self._cancelled = asyncio.Event()
         await channel.qos(self.prefetch)
-        self._tag = await channel.consume(
-            queue, partial(self.on_message, session),
-            arguments=self.arguments, on_cancel=lambda _: cancelled.set(),
-        )  # fmt: skip
+        await self.consume(session, channel)
         self.session, self.error = session, None
         self.on_started()
+
+    async def consume(self, session: Session, channel: Channel) -> None:
+        """Start receiving messages on the consumer's channel, also after `cancel`."""
+        cancelled, bind = self._cancelled, partial if self.is_traced else Untraced
+        self._tag = await channel.consume(
+            self._queue, bind(self.on_message, session),
+            arguments=self.arguments, on_cancel=lambda _: cancelled.set(),
+        )  # fmt: skip
 
     async def _connect(self, limit: float | None) -> Session:
         # The margin lets the transport's own error, which names the URL, come first.
@@ -162,9 +240,10 @@ class Subscription:
 
     async def cancel(self) -> None:
         """Stop receiving messages. Delivered messages can still be acked."""
-        if self._channel is not None and self.session is not None:
+        tag, self._tag = self._tag, ""
+        if tag and self._channel is not None and self.session is not None:
             with suppress(*TRANSPORT_ERRORS):
-                await self._channel.cancel(self._tag)
+                await self._channel.cancel(tag)
 
     async def close(self) -> None:
         """Close the consumer's channel, which requeues its unacked messages."""

@@ -1,0 +1,196 @@
+"""Takes each delivered message through its handler to its ack."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import copy_context
+from functools import partial
+from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
+from typing import Any
+
+from ...exceptions import DoNotRetry, LeaseLost
+from .crashes import PUBLISH_TIMEOUT, CrashCounter
+from .execution import Executor
+from .outcomes import DELIVERY_COUNT, EARLIER_DELIVERIES, Outcome, count, describe
+from .scheduling import CHECK_INTERVAL, MAX_WAIT, MAX_WAIT_WITH_TTL, Job, Scheduler, requeue
+from .sessions import logger
+
+REQUEUE_DELAY = 5.0
+"""Seconds to hold a message that no queue accepts, to avoid a tight loop of redeliveries."""
+MAX_PARKED = 1000
+"""The number of finished jobs that may wait for a blocked broker without occupying a slot."""
+SUSPENDABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+
+
+class Jobs:
+    """The tasks that handle a worker's messages, one for each message."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, limit: int, executor: Executor) -> None:
+        self.scheduler = Scheduler(loop, limit, partial(self._start, self._run))
+        self.crashes = CrashCounter(self.scheduler)
+        self.tasks: set[asyncio.Task[None]] = set()
+        self.context = copy_context()
+        """The context variables that each job starts with, whichever job has freed its slot."""
+        self.is_abandoned = False
+        """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
+        self._loop, self._executor = loop, executor
+        self._renewals: set[asyncio.Task[None]] = set()
+        self._parked = 0
+
+    def admit(self, job: Job) -> bool:
+        """Return whether a new delivery is to be handled. Otherwise, a copy replaces it."""
+        message, source = job.message, job.source
+        if message.redelivered or count(message, EARLIER_DELIVERIES):
+            if not source.queues.has_dead_letter_exchange and self._renew_near_limit(job, 0):
+                return False
+            job.is_suspect = source.handler.max_crashes is not None
+        return True
+
+    def requeue(self, job: Job) -> None:
+        """Return a message that has not started to its queue."""
+        if not self._renew_near_limit(job, 1):
+            requeue(job.message)
+
+    def _renew_near_limit(self, job: Job, planned_requeues: int) -> bool:
+        limit = job.source.queues.delivery_limit
+        requeues = count(job.message, DELIVERY_COUNT) + planned_requeues
+        if limit is None or requeues < max(limit // 2, 1) or job.message.channel.closed:
+            return False
+        task = self._start(self._renew, job)
+        self._renewals.add(task)
+        task.add_done_callback(self._renewals.discard)
+        return True
+
+    async def _renew(self, job: Job) -> None:
+        await self._publish(job, _outcome(job).renew())
+        job.message.ack()
+
+    def _start(self, work: Callable[[Job], Awaitable[None]], job: Job) -> asyncio.Task[None]:
+        # An eager task factory would run the job inside the scheduler.
+        task = asyncio.Task(self._guard(work, job), loop=self._loop, context=self.context.copy())
+        self.tasks.add(task)
+        return task
+
+    async def _guard(self, work: Callable[[Job], Awaitable[None]], job: Job) -> None:
+        task = asyncio.current_task()
+        try:
+            await work(job)
+        except Exception as error:  # noqa: BLE001 -- the message must not stay unacked
+            description = describe(job.message, job.source.handler.queue)
+            logger.warning("%s will be redelivered: %s", description, str(error))
+            self._loop.call_later(REQUEUE_DELAY, requeue, job.message)
+        finally:
+            if job.is_suspect:
+                self.crashes.end(job)
+            self.tasks.discard(task)  # type: ignore[arg-type]  # it is never `None`
+            self.scheduler.release(job)
+
+    async def _run(self, job: Job) -> None:
+        message, crash = job.message, None
+        if job.is_suspect:
+            crash = await self.crashes.begin(job)
+            if self._renewals:  # another crash would bring those messages closer to the limit
+                await asyncio.wait(self._renewals, timeout=PUBLISH_TIMEOUT)
+        if self.scheduler.is_stopping or message.channel.closed:
+            return
+        if message.expiration and self._has_expired(job):
+            requeue(message)  # the broker drops or dead-letters it
+        else:
+            await self._process(job, crash)
+
+    def _has_expired(self, job: Job) -> bool:
+        ttl, waited = str(job.message.expiration), self._loop.time() - job.received
+        return ttl.isdecimal() and waited > max(int(ttl) / 1000, MAX_WAIT_WITH_TTL)
+
+    async def _process(self, job: Job, crash: BaseException | None) -> None:
+        """Run the handler, publish the outcome and ack. Tracing wraps this in a span."""
+        message = job.message
+        if crash is not None:
+            await self._publish(job, _outcome(job).dead_letter(crash))
+        else:
+            try:
+                result = await self._executor.call(job.source.handler, message)
+            except BaseException as error:  # includes `sys.exit` and awaiting a cancelled task
+                if self.is_abandoned or _interrupts_the_worker(error):
+                    raise
+                await self._fail(job, error)
+            else:
+                _check_lease(job)
+                if message.reply_to:
+                    await self._reply(job, result)
+        if not message.acknowledged:
+            message.ack()
+
+    async def _fail(self, job: Job, error: BaseException) -> None:
+        try:
+            _check_lease(job)
+            if job.message._state == "REQUEUED":  # a retry would duplicate it
+                description = describe(job.message, job.source.handler.queue)
+                logger.warning(
+                    "the handler requeued %s and then failed", description, exc_info=error
+                )
+            else:
+                await self._publish(job, _outcome(job).fail(error))
+        finally:
+            _free_locals(error)
+
+    async def _reply(self, job: Job, result: Any) -> None:
+        state = job.message._state
+        if state == "REJECTED" and result is None:
+            rejection = DoNotRetry("the handler rejected the request")
+            await self._publish(job, _outcome(job).reply_with(rejection))
+        elif state != "REQUEUED":  # otherwise, a later attempt replies
+            await self._publish(job, _outcome(job).succeed(result))
+
+    async def _publish(self, job: Job, publishing: Awaitable[None]) -> None:
+        """Await a publish. If the broker blocks it, let other jobs drain the queue meanwhile."""
+        timer = self._loop.call_later(CHECK_INTERVAL if self._parked else MAX_WAIT, self._park, job)
+        try:
+            await publishing
+        finally:
+            timer.cancel()
+            self._parked -= job.is_parked
+
+    def _park(self, job: Job) -> None:
+        if self._parked < MAX_PARKED and not job.session.is_backend:
+            self._parked += 1
+            job.is_parked = True
+            self.scheduler.release(job)
+            job.source.pause()  # the unacked message still counts toward the prefetch limit
+
+
+def _outcome(job: Job) -> Outcome:
+    return Outcome(job.session, job.source.queues, job.message)
+
+
+def _check_lease(job: Job) -> None:
+    if job.message.channel.closed:
+        raise LeaseLost("its channel was closed while the handler was running")
+
+
+def _interrupts_the_worker(error: BaseException) -> bool:
+    # Before Python 3.13, a failed `TaskGroup` can leave `cancelling()` above 0.
+    if isinstance(error, asyncio.CancelledError):
+        task = asyncio.current_task()
+        return task is not None and task.cancelling() > 0
+    return isinstance(error, KeyboardInterrupt | GeneratorExit)
+
+
+def _free_locals(error: BaseException) -> None:
+    """Free the variables of a failed attempt, even if a cycle or a log record retains the error."""
+    pending: list[BaseException | None] = [error]
+    seen: set[int] = set()
+    while pending:
+        if (each := pending.pop()) is not None and id(each) not in seen:
+            seen.add(id(each))
+            pending += (each.__cause__, each.__context__)
+            pending += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
+            for frame, _ in traceback.walk_tb(each.__traceback__):
+                # Clearing the frame of a suspended coroutine would close it, and tasks that await
+                # the same future share its exception.
+                if not frame.f_code.co_flags & SUSPENDABLE:
+                    with suppress(RuntimeError):  # it is still executing
+                        frame.clear()

@@ -1,0 +1,169 @@
+"""A handler's queues: the work queue, the delay queues and the dead-letter queue."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ...exceptions import AccessRefused, NotSupported, PreconditionFailed
+from .declarations import (
+    AT_LEAST_ONCE,
+    DELIVERY_LIMIT,
+    NO_DELIVERY_LIMIT,
+    QUEUE_TYPE,
+    QUORUM,
+    declare_work_queue,
+    ensure_queue,
+    read_settings,
+)
+from .handlers import Handler
+from .sessions import Session, logger
+
+NEED_THEIR_CONSUMER = ("exclusive", "auto_delete", "x-expires", "x-single-active-consumer")
+"""The settings with which cancelling a consumer can delete its queue or break its order."""
+
+
+class HandlerQueues:
+    """Declares a handler's queues, and describes the work queue as the broker has it."""
+
+    def __init__(self, handler: Handler) -> None:
+        self.handler = handler
+        self.dead_letters = f"{handler.queue}.dead"
+        self.delivery_limit: int | None = None
+        """The number of requeues after which the broker may remove a message."""
+        self._settings: dict[str, Any] | None = None
+        self._dead_letter_arguments: dict[str, Any] = {}
+        self._delay_queues = {0: handler.queue}
+        self._warnings: set[str] = set()
+
+    @property
+    def has_dead_letter_exchange(self) -> bool:
+        """Whether the work queue was declared with a dead-letter exchange."""
+        return "x-dead-letter-exchange" in (self._settings or {})
+
+    @property
+    def pause_obstacle(self) -> str | None:
+        """The reason why the work queue's consumer cannot be paused, if there is one."""
+        if self._settings is None:
+            return "its arguments cannot be read. Pass a Queue with them and with no_declare=True"
+        if self._settings.get(QUEUE_TYPE) == "stream":
+            return "it is a stream"
+        found = [name for name in NEED_THEIR_CONSUMER if self._settings.get(name)]
+        return f"it is declared with {found[0]}" if found else None
+
+    @property
+    def _is_temporary(self) -> bool:
+        definition = self.handler.definition
+        return definition is not None and bool(definition.exclusive or definition.auto_delete)
+
+    async def declare(self, session: Session) -> str:
+        """Declare the queues that the handler needs at first, and return the work queue's name."""
+        await declare_work_queue(session, self.handler.queue, self.handler.definition)
+        await self._inspect_work_queue(session)
+        if not self._is_temporary:  # each start of a `Broadcast` handler would leave queues behind
+            await self.declare_failure_queues(session)
+        return self.handler.queue
+
+    async def declare_failure_queues(self, session: Session) -> None:
+        """Declare the dead-letter queue and the delay queues."""
+        await self._declare_dead_letter_queue(session)
+        for delay in sorted({*self.handler.delays, *self._delay_queues} - {0}):
+            self._delay_queues[delay] = await self._declare_delay_queue(session, delay)
+
+    async def delay_queue(self, session: Session, delay: int) -> str:
+        """Return the name of the queue in which a message waits for `delay` milliseconds."""
+        if delay not in self._delay_queues:
+            self._delay_queues[delay] = await self._declare_delay_queue(session, delay)
+        return self._delay_queues[delay]
+
+    def warn_once(self, text: str) -> None:
+        """Log a warning about the queues, but not again after each reconnect."""
+        if text not in self._warnings:
+            self._warnings.add(text)
+            logger.warning("%s", text)
+
+    async def _inspect_work_queue(self, session: Session) -> None:
+        name, definition = self.handler.queue, self.handler.definition
+        if definition is None:
+            settings = await read_settings(session, name, {})
+        else:
+            flags = {
+                each: True for each in ("exclusive", "auto_delete") if getattr(definition, each)
+            }
+            settings = (definition._arguments() or {}) | flags
+        is_quorum = definition is not None and (settings or {}).get(QUEUE_TYPE) == "quorum"
+        may_probe = definition is None or (definition.durable and not definition.no_declare)
+        if (
+            settings is not None
+            and may_probe
+            and await _is_quorum_by_default(session, name, settings)
+        ):
+            settings, is_quorum = settings | QUORUM, True
+        self._settings = settings
+        self._dead_letter_arguments = QUORUM | NO_DELIVERY_LIMIT if is_quorum else {}
+        self.delivery_limit = _delivery_limit(session, QUORUM if settings is None else settings)
+
+    async def _declare_dead_letter_queue(self, session: Session) -> None:
+        name, arguments = self.dead_letters, self._dead_letter_arguments
+        try:
+            is_as_declared = await ensure_queue(session, name, arguments)
+        except NotSupported:  # the backend does not count deliveries
+            await ensure_queue(session, name, QUORUM)
+            return
+        settings = arguments if is_as_declared else await read_settings(session, name, {})
+        if settings is None or DELIVERY_LIMIT in settings:
+            return
+        if await _is_quorum_by_default(session, name, settings):
+            settings = QUORUM
+        if (limit := _delivery_limit(session, settings)) is not None:
+            self.warn_once(
+                f"queue {name!r} deletes a dead letter that is inspected more than {limit} times, "
+                "unless a policy sets delivery-limit to -1. Delete the queue while it is empty, "
+                f"and declare it with {DELIVERY_LIMIT}={NO_DELIVERY_LIMIT[DELIVERY_LIMIT]}"
+            )
+
+    async def _declare_delay_queue(self, session: Session, delay: int) -> str:
+        """Declare a queue that keeps an expired message until the work queue has accepted it."""
+        duration = f"{delay}ms" if delay % 1000 else f"{delay // 1000}s"
+        name = f"{self.handler.queue}.retry.{duration}"
+        expiry = {
+            "x-message-ttl": delay,
+            "x-dead-letter-exchange": "",
+            "x-dead-letter-routing-key": self.handler.queue,
+        }
+        is_bounded = str((self._settings or {}).get("x-overflow")).startswith("reject-publish")
+        # Backends have no length limits. A retry must not wait forever for a temporary queue.
+        if session.is_backend or (self._is_temporary and not is_bounded):
+            await ensure_queue(session, name, expiry)
+            return name
+        reliable = expiry | QUORUM | AT_LEAST_ONCE
+        try:
+            if await ensure_queue(session, name, reliable):
+                return name
+            existing = await read_settings(session, name, expiry)
+            if existing == expiry:  # from an earlier release; its messages still expire
+                await ensure_queue(session, f"{name}.quorum", reliable)
+                return f"{name}.quorum"
+            if not is_bounded or AT_LEAST_ONCE.items() <= (existing or {}).items():
+                return name
+        except (AccessRefused, PreconditionFailed):
+            await ensure_queue(session, name, expiry)
+        self.warn_once(
+            f"queue {name!r} loses a retry if {self.handler.queue!r} is full when the delay ends. "
+            f"Declare it with the arguments {reliable}"
+        )
+        return name
+
+
+async def _is_quorum_by_default(session: Session, name: str, settings: dict[str, Any]) -> bool:
+    """Return whether the virtual host's default has made a queue without a type a quorum queue."""
+    if session.is_backend or settings.keys() & {QUEUE_TYPE, "exclusive", "auto_delete", "durable"}:
+        return False
+    actual = await read_settings(session, name, settings | {QUEUE_TYPE: "classic"})
+    return actual is not None and actual.get(QUEUE_TYPE) == "quorum"
+
+
+def _delivery_limit(session: Session, settings: dict[str, Any]) -> int | None:
+    if settings.get(QUEUE_TYPE) != "quorum":
+        return None
+    limit = settings.get(DELIVERY_LIMIT, session.default_delivery_limit)
+    return limit if isinstance(limit, int) and limit >= 0 else None
