@@ -1,0 +1,82 @@
+"""`body_type` and `result_type`, from the caller to the handler and back."""
+
+from dataclasses import dataclass
+from uuid import UUID
+
+import pydantic
+import pytest
+
+from minibroker_client import Connection
+from minibroker_client.exceptions import DecodeError, RemoteError
+
+from ...support.waiting import wait_until
+
+
+@dataclass
+class Order:
+    amount: int
+
+
+class Receipt(pydantic.BaseModel, strict=True):
+    id: UUID
+
+
+def charge(order):
+    return [Receipt(id=UUID(int=order.amount))]
+
+
+def publish_untyped(broker, body):
+    with Connection(broker.url) as connection:
+        channel = connection.default_channel
+        channel.basic_publish(channel.prepare_message(body), exchange="", routing_key="jobs")
+
+
+@pytest.mark.parametrize("serializer", [None, "msgpack"])
+def test_models_are_sent_and_returned(serve, rpc, serializer):
+    serve(charge, body_type=Order)
+    result = rpc.call("jobs", Order(5), result_type=list[Receipt], serializer=serializer)
+    assert result == [Receipt(id=UUID(int=5))]
+
+
+def test_annotation_alone_converts_nothing(serve, rpc, gate):
+    def handle(order: Order):
+        gate.received.append(order)
+
+    serve(handle)
+    rpc.send("jobs", Order(5))
+    gate.wait_for(1)
+    assert gate.received == [{"amount": 5}]
+
+
+def test_invalid_body_is_dead_lettered_at_once_with_the_reason(serve, rpc, broker):
+    serve(charge, body_type=Order, retries=3)
+    with pytest.raises(RemoteError, match=r"not a valid Order: .*amount") as caught:
+        rpc.call("jobs", {"amount": "many"})
+    [dead] = broker.messages("jobs.dead")
+    assert dead.headers["x-attempts"] == 1
+    assert dead.headers["x-exception-message"] == caught.value.message
+
+
+def test_invalid_result_raises_in_the_caller(serve, rpc):
+    serve(lambda body: body)
+    with pytest.raises(DecodeError, match="not a valid Receipt"):
+        rpc.call("jobs", {}, result_type=Receipt)
+
+
+@pytest.mark.parametrize("flavour", ["blocking"], indirect=True)
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        (b'\xef\xbb\xbf {"amount": 5}', Order(5)),
+        (b"21", 21),
+        (b"[1]", "[1]"),
+        (b"abcd", b"abcd"),
+        (str(UUID(int=1)).encode(), UUID(int=1)),
+    ],
+)
+def test_body_without_content_type_is_read_as_the_type(serve, broker, body, expected):
+    received = []
+    serve(received.append, body_type=type(expected))
+    publish_untyped(broker, body)
+    wait_until(lambda: received)
+    assert received == [expected]
