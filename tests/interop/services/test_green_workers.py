@@ -1,0 +1,30 @@
+"""Workers and RPC clients in a process that gevent or eventlet has patched."""
+
+import subprocess
+import sys
+from importlib.util import find_spec
+from pathlib import Path
+
+import pytest
+
+from ...support.installed import missing
+from ...support.servers.serve import environment
+
+HERE = Path(__file__).parent
+
+
+def run(program, library, *arguments):
+    for name in (library, "django"):
+        if find_spec(name) is None:
+            missing(f"the module {name}")
+    done = subprocess.run(
+        [sys.executable, "-W", "ignore", HERE / program, library, *arguments],
+        env=environment(), capture_output=True, text=True, timeout=100, check=False,
+    )  # fmt: skip
+    assert done.returncode == 0, done.stderr[-4000:]
+
+
+@pytest.mark.parametrize("order", ["early"])
+@pytest.mark.parametrize("library", ["gevent", "eventlet"])
+def test_callers_and_handlers_can_query_with_django(library, order):
+    run("green_django.py", library, order, "memory://")
