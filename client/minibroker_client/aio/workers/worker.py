@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from inspect import iscoroutinefunction, signature
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
 from typing import Any, Self, TypeVar
 
 from ...queue import Queue
 from ..undo import result_of
-from .execution import Executor
-from .handlers import Delay, Handler, parse_backoff, parse_timeout
+from . import signals
+from .execution.local import LocalExecutor
+from .handlers import NO_GENERATORS, Delay, Handler, parse_backoff, parse_timeout
 from .models import model_of
-from .running import WorkerRun
 from .sessions import Sessions, Url, first_of
+from .supervision import SupervisedRun
 
 Function = TypeVar("Function", bound=Callable[[Any], Any])
 MAX_CONCURRENCY = 65535
@@ -25,8 +26,18 @@ class BaseWorker:
     """The settings and handlers of a worker."""
 
     def __init__(
-        self, url: Url, *, concurrency: int = 1, stop_timeout: float = 25, **connection_options: Any
+        self,
+        url: Url,
+        *,
+        concurrency: int | None = None,
+        stop_timeout: float = 25,
+        processes: int | None = None,
+        initializer: Callable[[], object] | None = None,
+        **connection_options: Any,
     ) -> None:
+        _check_processes(processes, concurrency, initializer)
+        if concurrency is None:
+            concurrency = processes or 1
         if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
             raise ValueError(
                 f"concurrency must be an integer from 1 to {MAX_CONCURRENCY}, got {concurrency!r}"
@@ -37,9 +48,10 @@ class BaseWorker:
         """The broker to connect to. A test can replace it before it starts the worker."""
         self._concurrency = concurrency
         self._stop_timeout = stop_timeout
+        self._processes, self._initializer = processes, initializer
         self._options = connection_options
         self._handlers: dict[str, Handler] = {}
-        self._run: WorkerRun | None = None
+        self._run: SupervisedRun | None = None
 
     @property
     def running(self) -> bool:
@@ -132,16 +144,23 @@ class BaseWorker:
 
         return register
 
-    def _new_run(self, get_loop: Callable[[], asyncio.AbstractEventLoop]) -> WorkerRun:
+    def _new_run(self, get_loop: Callable[[], asyncio.AbstractEventLoop]) -> SupervisedRun:
         if self.running:
             raise RuntimeError("the worker is already running")
         if not self._handlers:
             raise RuntimeError('the worker has no handlers: add one with @worker.handler("queue")')
+        pool = None
+        if self._processes is not None:
+            from .execution.processes import ProcessExecutor  # noqa: PLC0415 -- slow to import
+
+            pool = ProcessExecutor(self._handlers.values(), self._processes, self._initializer)
         sessions, loop = Sessions(self.url, self._options), get_loop()
-        self._run = WorkerRun(
+        self._run = SupervisedRun(
             sessions, self._handlers.values(),
-            self._concurrency, self._stop_timeout, loop, Executor(loop),
+            self._concurrency, self._stop_timeout, loop,
+            pool or LocalExecutor(loop, self._concurrency),
         )  # fmt: skip
+        signals.register(self._run)
         return self._run
 
 
@@ -150,8 +169,23 @@ def _check_limit(name: str, value: int | None) -> None:
         raise ValueError(f"{name} must be an integer of 1 or more, or None, got {value!r}")
 
 
+def _check_processes(processes: int | None, concurrency: int | None, initializer: object) -> None:
+    _check_limit("processes", processes)
+    if processes is not None and concurrency not in (None, processes):
+        raise ValueError(
+            f"each process runs one handler at a time, so concurrency={concurrency!r} conflicts "
+            f"with processes={processes}: omit concurrency"
+        )
+    if initializer is not None and processes is None:
+        raise ValueError("the initializer runs in child processes, so it requires processes=N")
+    if initializer is not None and not callable(initializer):
+        raise ValueError(f"initializer must be a function without arguments, got {initializer!r}")
+
+
 def _check_signature(function: Callable[..., Any]) -> None:
     """Reject a function that would fail for every message, such as a Kombu callback."""
+    if isgeneratorfunction(function) or isasyncgenfunction(function):
+        raise TypeError(NO_GENERATORS)
     try:
         signature(function, follow_wrapped=False).bind(None)
     except ValueError:  # some built-in functions have no signature
@@ -171,9 +205,13 @@ class Worker(BaseWorker):
 
     Args:
         url: A broker URL, several URLs for failover, or an in-process `Broker`.
-        concurrency: The maximum number of handlers that run at once, and each queue's prefetch
-            limit.
+        concurrency: The maximum number of handlers that run at once. Defaults to `processes`,
+            or to 1.
         stop_timeout: How long running handlers may take to finish during a stop, in seconds.
+        processes: Run the handlers in this many child processes, one call at a time in each. The
+            children are spawned, so handlers must be defined at the top level of a module.
+        initializer: A function without arguments that each child process calls before its first
+            message, for example to load a model. Requires `processes`.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
 
@@ -207,7 +245,8 @@ class Worker(BaseWorker):
 
         Raises:
             AMQPError: The broker rejected the login or a declaration.
-            RuntimeError: The worker is already running, or has no handlers.
+            RuntimeError: The worker is already running, has no handlers, or cannot start its child
+                processes.
         """
         run = self._new_run(asyncio.get_running_loop)
         with run.stop_on_signals():
@@ -216,6 +255,7 @@ class Worker(BaseWorker):
                 await result_of(self._task)
             finally:
                 await self.stop()
+            await signals.others_stopped(run)
 
     async def start(self) -> None:
         """Start the worker in a background task, and return once it is consuming.
@@ -223,7 +263,8 @@ class Worker(BaseWorker):
         Raises:
             OSError: The broker is unreachable.
             AMQPError: The backend is unreachable, or the login or a declaration was rejected.
-            RuntimeError: The worker is already running, or has no handlers.
+            RuntimeError: The worker is already running, has no handlers, or cannot start its child
+                processes.
         """
         run, ready = self._new_run(asyncio.get_running_loop), asyncio.Event()
         self._task = asyncio.create_task(run.serve(wait_for_broker=False, on_ready=ready.set))

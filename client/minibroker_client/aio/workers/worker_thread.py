@@ -5,38 +5,60 @@ from __future__ import annotations
 import asyncio
 import threading
 
-from .running import WorkerRun
-
-SIGNAL_CHECK_INTERVAL = 0.5
-"""Seconds between checks for a signal, which does not interrupt a wait on Windows."""
+from .execution.threads import DaemonExecutor
+from .sessions import logger
+from .stop_deadlines import CHECK_INTERVAL, StopWatcher
+from .supervision import SupervisedRun
 
 
 class WorkerThread(threading.Thread):
     """The thread that runs a worker's event loop."""
 
-    def __init__(self, run: WorkerRun, wait_for_broker: bool) -> None:
+    def __init__(self, run: SupervisedRun, wait_for_broker: bool) -> None:
         super().__init__(name="minibroker-worker", daemon=True)
         self._worker_run, self._wait_for_broker = run, wait_for_broker
         self._error: BaseException | None = None
         self.ready, self.ended = threading.Event(), threading.Event()
 
     def run(self) -> None:
+        """Serve, and then close the loop, which an abandoned handler can delay indefinitely."""
+        self._worker_run.loop.set_default_executor(DaemonExecutor())
+        runner = asyncio.Runner(loop_factory=lambda: self._worker_run.loop)
         try:
-            with asyncio.Runner(loop_factory=lambda: self._worker_run.loop) as runner:
-                runner.run(self._worker_run.serve(self._wait_for_broker, self.ready.set))
+            runner.run(self._worker_run.serve(self._wait_for_broker, self.ready.set))
         except BaseException as error:  # noqa: BLE001 -- raised by `start_and_wait`
             self._error = error
-        self.ready.set()
-        self.ended.set()
+        try:
+            runner.close()
+        finally:
+            self.ready.set()
+            self.ended.set()
+
+    def join(self, timeout: float | None = None) -> None:
+        """Wait for the thread, but not for a handler that outlasts the stop timeout."""
+        if timeout is not None or self._wait(self.ended):
+            super().join(timeout)
 
     def start_and_wait(self, event: threading.Event) -> None:
+        """Start the thread, wait for `ready` or `ended`, and raise the worker's error."""
         self.start()
         try:
-            while not event.wait(SIGNAL_CHECK_INTERVAL):
-                pass
+            self._wait(event)
         except BaseException:
             self._worker_run.request_stop()
             self.join()
             raise
         if self._error is not None:
             raise self._error
+
+    def _wait(self, event: threading.Event) -> bool:
+        watcher = StopWatcher(self._worker_run)
+        while not event.wait(CHECK_INTERVAL):  # on Windows, a signal does not interrupt a wait
+            if watcher.is_stuck():
+                if not self._worker_run.finished:
+                    logger.error(
+                        "a coroutine is blocking the worker's event loop after the stop timeout. "
+                        "Unacked messages are requeued when it returns or the process exits"
+                    )
+                return False
+        return True

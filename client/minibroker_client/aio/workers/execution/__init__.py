@@ -1,4 +1,8 @@
-"""Runs handlers: in the event loop, on threads or in child processes."""
+"""Runs handlers: in the event loop, on threads or in child processes.
+
+`executor` has the interface. `local` implements it with `threads`. `processes` implements it with a
+pool of `child` objects, whose processes run `child_main` and exchange `records`.
+"""
 
 from .executor import Executor
 

@@ -1,40 +1,36 @@
-"""Runs handlers in the worker's own process."""
+"""The interface through which a worker runs its handlers."""
 
 from __future__ import annotations
 
-import asyncio
-from inspect import isawaitable
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from typing import Any
 
 from ...async_message import IncomingMessage
-from ..bodies import decode
 from ..handlers import Handler
-from .threads import HandlerThreads
 
 
-class Executor:
-    """Runs coroutine functions in the event loop, and plain functions on threads."""
+class Executor(ABC):
+    """The place where handlers run. The caller limits the number of concurrent calls."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._threads = HandlerThreads(loop)
+    on_capacity: Callable[[int], None]
+    """Receives the number of calls that can run at once, when it changes. Set it before `start`."""
+    has_leftovers: bool = False
+    """Whether a call that exceeded its time limit may have left threads or tasks behind."""
 
     @property
+    @abstractmethod
     def healthy(self) -> bool:
-        """Whether handlers can run."""
-        return True
+        """Whether handlers can run. Any thread may read this."""
 
+    @abstractmethod
     async def start(self) -> None:
         """Prepare to run handlers."""
 
+    @abstractmethod
     async def call(self, handler: Handler, message: IncomingMessage) -> Any:
         """Decode a message, run its handler, and return the result or raise the failure."""
-        argument = message if handler.pass_message else decode(message, handler.model)
-        if handler.is_async:
-            return await handler.function(argument)
-        result = await self._threads.call(handler.function, argument)
-        # A decorator or a lambda can hide a coroutine function.
-        return await result if result is not None and isawaitable(result) else result
 
+    @abstractmethod
     async def close(self) -> None:
-        """Release the threads."""
-        self._threads.close()
+        """Release all threads and processes, even if `start` has failed or was not called."""

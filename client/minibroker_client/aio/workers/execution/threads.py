@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
+from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeAlias
 
-Result: TypeAlias = tuple[Any, BaseException | None]
-"""A function's return value and its exception."""
+from .results import Result
+
+Jobs: TypeAlias = "SimpleQueue[Callable[[], None] | None]"
+DEFAULT_EXECUTOR_THREADS = min(32, (os.cpu_count() or 1) + 4)
+"""The same limit as that of asyncio's default executor."""
 
 
 class HandlerThreads:
@@ -24,44 +30,33 @@ class HandlerThreads:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._jobs: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
+        self._jobs: Jobs = SimpleQueue()
         self._results: deque[tuple[asyncio.Future[Result], Result]] = deque()
         self._wakeup_scheduled = False
         self._threads = self._busy = 0
 
-    async def call(self, function: Callable[[Any], Any], argument: Any) -> Any:
+    def submit(self, function: Callable[[Any], Any], argument: Any) -> asyncio.Future[Result]:
         """Call a function on a thread, with the task's context variables."""
         if self._busy == self._threads:
-            name = f"minibroker-handler-{self._threads + 1}"
-            threading.Thread(target=self._work, name=name, daemon=True).start()
+            _start_thread(f"minibroker-handler-{self._threads + 1}", self._jobs)
             self._threads += 1
         self._busy += 1
         future: asyncio.Future[Result] = self._loop.create_future()
-        context = copy_context()
-        self._jobs.put(lambda: context.run(self._run, future, function, argument))
-        value, error = await future
-        if error is not None:
-            raise error
-        return value
+        self._jobs.put(partial(copy_context().run, self._run, future, function, argument))
+        return future
 
     def close(self) -> None:
         """Make each thread exit after its current call."""
-        for _ in range(self._threads):
-            self._jobs.put(None)
-
-    def _work(self) -> None:
-        while (job := self._jobs.get()) is not None:
-            job()
-            del job  # an idle thread must not retain a message
+        self._jobs.put(None)
 
     def _run(
         self, future: asyncio.Future[Result], function: Callable[[Any], Any], argument: Any
     ) -> None:
         try:
-            result: Result = function(argument), None
-        except BaseException as error:  # noqa: BLE001 -- raised by `call`
-            result = None, error
-        self._results.append((future, result))
+            self._results.append((future, Result(function(argument), None)))
+        except BaseException as error:  # noqa: BLE001 -- raised by `Result.unwrap`
+            self._results.append((future, Result(None, error)))
+        del future  # the error's traceback refers to this frame
         if not self._wakeup_scheduled:  # waking the loop is a system call, so results share one
             self._wakeup_scheduled = True
             with suppress(RuntimeError):  # the loop was closed after the stop timeout
@@ -74,3 +69,52 @@ class HandlerThreads:
             self._busy -= 1
             if not future.done():
                 future.set_result(result)
+
+
+class DaemonExecutor(ThreadPoolExecutor):
+    """An event loop's executor for `asyncio.to_thread`, which does not keep the process alive.
+
+    It inherits only because `set_default_executor` accepts no other class.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._jobs: Jobs = SimpleQueue()
+        self._daemons: list[threading.Thread] = []
+
+    def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
+        """Schedule a call. Only the event loop's thread may do so."""
+        if len(self._daemons) < DEFAULT_EXECUTOR_THREADS:
+            self._daemons.append(_start_thread("minibroker-to-thread", self._jobs))
+        future: Future[Any] = Future()
+        self._jobs.put(partial(_resolve, future, partial(fn, *args, **kwargs)))
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Make the threads exit after the scheduled calls."""
+        self._jobs.put(None)
+        if wait:
+            for thread in self._daemons:
+                thread.join()
+
+
+def _resolve(future: Future[Any], function: Callable[[], Any]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(function())
+        except BaseException as error:  # noqa: BLE001 -- raised by the future
+            future.set_exception(error)
+            del future  # the error's traceback refers to this frame
+
+
+def _start_thread(name: str, jobs: Jobs) -> threading.Thread:
+    thread = threading.Thread(target=_work, args=[jobs], name=name, daemon=True)
+    thread.start()
+    return thread
+
+
+def _work(jobs: Jobs) -> None:
+    while (job := jobs.get()) is not None:
+        job()
+        del job  # an idle thread must not retain a message
+    jobs.put(None)  # for the next thread

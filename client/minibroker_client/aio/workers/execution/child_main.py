@@ -1,0 +1,160 @@
+"""The program of a child process, which runs one handler at a time in its main thread."""
+
+from __future__ import annotations
+
+import asyncio
+import multiprocessing
+import os
+import pickle
+import signal
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable
+from contextlib import closing, suppress
+from contextvars import copy_context
+from functools import partial
+from importlib import import_module
+from inspect import isawaitable
+from multiprocessing.connection import Connection
+from typing import Any
+
+from ....exceptions import DecodeError, EncodeError, MessageStateError
+from ...shells import COMPLETED
+from ..signals import STOP_SIGNALS, catch_signals
+from .records import Call, Failure, MessageCopy, Settlement, Setup, Success
+from .results import awaited, reject_generator
+
+PARENT_CHECK_INTERVAL = 1.0
+
+
+def main(requests: Connection, replies: Connection) -> None:
+    """Serve a worker until it closes the pipe."""
+    # The worker decides when to stop. Programs that a handler starts would inherit `SIG_IGN`.
+    catch_signals(lambda *_: None)
+    if sys.platform != "win32":
+        os.setsid()  # lets the worker kill the handler's own children too
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+        for pipe in (requests, replies):  # a copy in another process would hide a crash
+            os.set_inheritable(pipe.fileno(), False)
+            os.register_at_fork(after_in_child=pipe.close)
+    _die_with_parent()
+    with closing(asyncio.Runner()) as runner, suppress(EOFError, OSError):
+        server = CallServer(replies, runner)
+        server.answer(partial(server.set_up, requests.recv_bytes()))
+        while True:
+            copy_context().run(server.answer, partial(server.run, requests.recv_bytes()))
+
+
+class CallServer:
+    """Answers the worker's requests. All coroutines share one event loop."""
+
+    def __init__(self, replies: Connection, runner: asyncio.Runner) -> None:
+        self._replies, self._runner = replies, runner
+        self._functions: dict[str, Callable[[Any], Any]] = {}
+
+    def answer(self, action: Callable[[], Any]) -> None:
+        """Call a function, and send its result or its exception to the worker."""
+        try:
+            reply = _pickle_result(action())
+        except BaseException as error:  # noqa: BLE001 -- raised in the worker
+            reply = pickle.dumps(Failure.of(error))
+            traceback.clear_frames(error.__traceback__)
+        with suppress(AttributeError, OSError, ValueError):  # there may be no usable stdout
+            sys.stdout.flush()  # a later call may get this process killed
+        self._replies.send_bytes(reply)
+
+    def set_up(self, request: bytes) -> None:
+        """Import the handlers and run the initializer."""
+        try:
+            setup: Setup = pickle.loads(request)
+        except (AttributeError, ImportError) as error:
+            raise ImportError(
+                "define handlers, body types and the initializer at the top level of a file, "
+                f'outside of `if __name__ == "__main__":` ({error})'
+            ) from error
+        self._functions = setup.functions
+        if setup.initializer is not None:
+            self._complete(setup.initializer())
+
+    def run(self, request: bytes) -> Any:
+        """Run a call, and return its result if the worker needs it."""
+        try:
+            call: Call = pickle.loads(request)
+        except Exception as error:
+            raise DecodeError(f"cannot pass the body to a child process: {error}") from error
+        if call.trace_context:
+            parent = import_module("opentelemetry.propagate").extract(call.trace_context)
+            import_module("opentelemetry.context").attach(parent)
+        with closing(SettlingChannel(self._replies)) as channel:
+            argument = call.argument
+            if isinstance(argument, MessageCopy):
+                argument = argument.restore(channel)
+            value = self._complete(self._functions[call.queue](argument))
+        return value if call.needs_result else None
+
+    def _complete(self, value: Any) -> Any:
+        if isawaitable(value):
+            return self._runner.run(awaited(value), context=copy_context())
+        return reject_generator(value)
+
+
+class SettlingChannel:
+    """A message's channel in a child process. It can only settle that message."""
+
+    _settled = COMPLETED
+
+    def __init__(self, replies: Connection) -> None:
+        self._replies = replies
+        self._lock = threading.Lock()
+        self.closed = False
+
+    def ack(self, _tag: int, multiple: bool) -> None:
+        """Make the worker ack the message."""
+        self._send(Settlement("ack", multiple))
+
+    def reject(self, _tag: int, requeue: bool) -> None:
+        """Make the worker reject the message."""
+        self._send(Settlement("reject", requeue))
+
+    def close(self) -> None:
+        """Reject further calls, which the worker would apply to the next message."""
+        with self._lock:
+            self.closed = True
+
+    def _send(self, settlement: Settlement) -> None:
+        with self._lock:
+            if self.closed:
+                raise MessageStateError("cannot settle a message after its handler has returned")
+            self._replies.send(settlement)
+
+
+def _pickle_result(value: Any) -> bytes:
+    try:
+        return pickle.dumps(Success(bytes(value) if isinstance(value, memoryview) else value))
+    except Exception as error:
+        raise EncodeError(f"cannot return the result from a child process: {error}") from error
+
+
+def _die_with_parent() -> None:
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    if sys.platform == "linux":
+        import fcntl  # noqa: PLC0415 -- not available on Windows
+
+        # The kernel kills this process group when the parent's end of the pipe closes. Unlike the
+        # thread below, that works while native code holds the GIL.
+        with suppress(OSError):
+            fcntl.fcntl(parent.sentinel, fcntl.F_SETOWN, -os.getpid())
+            fcntl.fcntl(parent.sentinel, fcntl.F_SETSIG, signal.SIGKILL)
+            fcntl.fcntl(parent.sentinel, fcntl.F_SETFL, os.O_ASYNC)
+
+    def watch(parent_id: int) -> None:
+        while parent.is_alive() and os.getppid() == parent_id:  # a fork can keep the pipe open
+            time.sleep(PARENT_CHECK_INTERVAL)
+        if sys.platform != "win32":
+            os.killpg(os.getpid(), signal.SIGKILL)
+        os._exit(1)
+
+    threading.Thread(target=watch, args=[os.getppid()], name="parent-watch", daemon=True).start()

@@ -1,0 +1,169 @@
+"""Runs handlers in a pool of child processes."""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+import sys
+from collections.abc import Callable, Collection
+from typing import Any
+
+from ....exceptions import DecodeError, EncodeError, LeaseLost, WorkerCrashed
+from ...async_message import IncomingMessage
+from ..bodies import decode
+from ..handlers import Handler
+from ..sessions import logger
+from .child import Child
+from .executor import Executor
+from .records import Call, Failure, MessageCopy, Settlement, Setup, Success
+from .results import time_limit_error
+
+RESTART_DELAY = 5.0
+"""Seconds between attempts to replace a child."""
+
+
+class ProcessExecutor(Executor):
+    """Runs each call in an idle child process, and replaces the children that die."""
+
+    def __init__(
+        self, handlers: Collection[Handler], size: int, initializer: Callable[[], object] | None
+    ) -> None:
+        functions = {each.queue: each.function for each in handlers}
+        try:
+            self._setup = pickle.dumps(
+                Setup(functions, [each.model for each in handlers], initializer)
+            )
+        except Exception as error:
+            raise TypeError(
+                "with processes, handlers, body types and the initializer must be picklable: "
+                "define them at the top level of a module, with @worker.handler as the outermost "
+                f"decorator ({error})"
+            ) from error
+        self._size = size
+        self._children: set[Child] = set()
+        self._usable: set[Child] = set()
+        self._idle: list[Child] = []
+        self._became_idle = asyncio.Event()
+        self._tasks: list[asyncio.Task[Any]] = []
+        self._failed_slots: set[int] = set()
+
+    @property
+    def healthy(self) -> bool:
+        """Whether all dead children could be replaced."""
+        return not self._failed_slots
+
+    async def start(self) -> None:
+        """Start the children, and wait for their initializers."""
+        self._tasks = [asyncio.create_task(self._start_child()) for _ in range(self._size)]
+        children = await asyncio.gather(*self._tasks)
+        self._tasks = [asyncio.create_task(self._supervise(*each)) for each in enumerate(children)]
+
+    async def call(self, handler: Handler, message: IncomingMessage) -> Any:
+        """Decode a message, run its handler, and return the result or raise the failure."""
+        request = _pickle_call(handler, message)
+        while not self._idle:  # an idle child has died since this call was scheduled
+            self._became_idle.clear()
+            await self._became_idle.wait()
+            if message.channel.closed:
+                raise LeaseLost("its channel was closed before the handler could start")
+        child = self._idle.pop(0)
+        try:
+            async with asyncio.timeout(handler.timeout):
+                child.send(request)
+                while isinstance(reply := _unpickle(await child.receive()), Settlement):
+                    if not message.channel.closed:
+                        getattr(message, reply.method)(reply.argument)
+        except TimeoutError:
+            self._retire(child)
+            raise time_limit_error(handler) from None
+        except BaseException:
+            self._retire(child)
+            raise
+        self._release(child)
+        if isinstance(reply, Failure):
+            raise reply.to_exception()
+        return reply.value
+
+    async def close(self) -> None:
+        """Let the idle children exit, and kill the others."""
+        for task in self._tasks:
+            task.cancel()
+        for child in self._children.difference(self._idle):
+            child.kill()
+        closing = [child.close() for child in self._children]
+        self._children.clear()
+        self._idle.clear()
+        await asyncio.gather(*self._tasks, *closing, return_exceptions=True)
+
+    async def _start_child(self) -> Child:
+        child = Child()
+        self._children.add(child)
+        child.send(self._setup)
+        try:
+            reply = _unpickle(await child.receive())
+        except WorkerCrashed as error:
+            self._children.discard(child)
+            raise RuntimeError(
+                f"{error} while it was starting. Each child imports the main module, so start the "
+                'worker under `if __name__ == "__main__":`. If you do, check the initializer'
+            ) from None
+        if isinstance(reply, Failure):
+            await child.close()
+            self._children.discard(child)
+            raise RuntimeError(
+                f"cannot initialize a child process: {reply.name}: {reply.text}"
+            ) from reply.to_exception()
+        self._release(child)
+        self._usable.add(child)
+        self.on_capacity(len(self._usable))
+        return child
+
+    def _retire(self, child: Child) -> None:
+        child.kill()
+        if child in self._idle:
+            self._idle.remove(child)
+        self._usable.discard(child)
+        self.on_capacity(len(self._usable))
+
+    def _release(self, child: Child) -> None:
+        if not child.ended.is_set():
+            self._idle.append(child)
+            self._became_idle.set()
+
+    async def _supervise(self, slot: int, child: Child) -> None:
+        while True:
+            await child.ended.wait()
+            self._children.discard(child)
+            self._retire(child)
+            logger.warning("%s, replacing it", child.describe_exit())
+            child = await self._replace(slot)
+            self._failed_slots.discard(slot)
+
+    async def _replace(self, slot: int) -> Child:
+        while True:
+            try:
+                return await self._start_child()
+            except (RuntimeError, OSError):
+                self._failed_slots.add(slot)
+                logger.exception("cannot replace a child process, retrying in %g s", RESTART_DELAY)
+            await asyncio.sleep(RESTART_DELAY)
+
+
+def _pickle_call(handler: Handler, message: IncomingMessage) -> bytes:
+    # The worker decodes the body, because a child may lack serializers that `main()` registers.
+    argument = MessageCopy.of(message) if handler.pass_message else decode(message, handler.model)
+    call = Call(handler.queue, argument, bool(message.reply_to), {})
+    if (propagate := sys.modules.get("opentelemetry.propagate")) is not None:
+        propagate.inject(call.trace_context)
+    try:
+        return pickle.dumps(call)
+    except Exception as error:
+        raise DecodeError(f"cannot pass the body to a child process: {error}") from error
+
+
+def _unpickle(data: bytes) -> Success | Failure | Settlement:
+    try:
+        reply: Success | Failure | Settlement = pickle.loads(data)
+    except Exception as error:  # noqa: BLE001 -- unpickling a result runs the application's code
+        return Failure.of(EncodeError(f"cannot return the result from a child process: {error}"))
+    return reply
