@@ -7,11 +7,12 @@ without them, so that a message's bytes do not depend on the installed packages.
 from __future__ import annotations
 
 import json
+import marshal
 import sys
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, is_dataclass
-from datetime import date, time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
@@ -25,8 +26,21 @@ from . import typed_json
 from .validators import libraries_of
 
 SCALARS = frozenset({str, bytes, int, float, bool, type(None)})
+LEAVES = SCALARS | {date, datetime, time, Decimal, UUID}
 COLLECTIONS = (list, tuple, set, frozenset, deque)
 SECRET_MASK = "*" * 10
+
+
+def is_plain(value: Any) -> bool:
+    """Check quickly that a value has no models. A false result is inconclusive."""
+    kind = type(value)
+    if kind in LEAVES or (kind is dict and LEAVES.issuperset(map(type, value.values()))):
+        return True
+    try:
+        marshal.dumps(value)  # accepts only built-in types, and is much faster than a Python loop
+    except ValueError:
+        return False
+    return True
 
 
 @dataclass(slots=True)
@@ -38,7 +52,7 @@ class Converter:
     def body(self, value: Any) -> Any:
         """Replace the models in a value. A value without models is returned unchanged."""
         kind = type(value)
-        if kind in SCALARS:
+        if kind in LEAVES:
             return value
         if isinstance(value, dict):
             items = self._changed(value.values())
@@ -53,7 +67,7 @@ class Converter:
 
     def _changed(self, values: Any) -> list[Any] | None:
         before = list(values)
-        after = [each if type(each) in SCALARS else self.body(each) for each in before]
+        after = [each if type(each) in LEAVES else self.body(each) for each in before]
         return None if all(map(is_, before, after)) else after
 
     def _has_encoder(self, kind: type) -> bool:

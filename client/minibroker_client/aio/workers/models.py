@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import marshal
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
 from ...exceptions import DecodeError, EncodeError
 from ...serialization import plain_format
-from ...serialization.plain_values import SCALARS, Converter
+from ...serialization.plain_values import Converter, is_plain
 from ...serialization.validators import validator_for
 
 
@@ -62,17 +61,9 @@ def to_plain(value: Any, serializer: str | None) -> Any:
     Raises:
         EncodeError: A model cannot be converted.
     """
-    if type(value) in SCALARS or _is_plain(value) or not (name := plain_format(serializer)):
+    if is_plain(value) or not (name := plain_format(serializer)):
         return value
     try:
         return Converter(is_json=name == "json").body(value)
     except Exception as error:
         raise EncodeError(f"cannot encode {type(value).__name__} as {name}: {error}") from error
-
-
-def _is_plain(value: Any) -> bool:
-    try:
-        marshal.dumps(value)  # accepts only built-in types, and is much faster than a Python loop
-    except ValueError:
-        return False
-    return True
