@@ -14,14 +14,13 @@ if library == "gevent":
 else:
     import_module("eventlet").monkey_patch()
 
-# ruff: noqa: E402 -- the patch comes first
-import asyncio
-import threading
+import asyncio  # noqa: E402 -- after the patch
+import threading  # noqa: E402 -- after the patch
 
-from django.conf import settings
-from django.db import connection
+from django.conf import settings  # noqa: E402 -- after the patch
+from django.db import connection  # noqa: E402 -- after the patch
 
-from minibroker_client import RpcClient, Worker
+from minibroker_client import RpcClient, Worker  # noqa: E402 -- after the patch
 
 CALLERS, TIMEOUT = 20, 60
 settings.configure(
