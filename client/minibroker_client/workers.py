@@ -7,10 +7,11 @@ while handlers and callers block.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
+from datetime import timedelta
 from functools import partial
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from minibroker.common.real_time import new_event_loop
 
@@ -20,7 +21,10 @@ from .aio.workers.sessions import Url
 from .aio.workers.worker import BaseWorker
 from .aio.workers.worker_thread import WorkerThread
 from .exceptions import ConnectionLost
+from .queue import Queue
 from .support.loop_thread import LoopEndedError, LoopThread
+
+T = TypeVar("T")
 
 
 class Worker(BaseWorker):
@@ -105,9 +109,9 @@ class Worker(BaseWorker):
 
 
 class RpcClient:
-    """A caller of a worker's handlers. Any number of threads may share it.
+    """A client that calls a worker's handlers or sends them messages. Threads may share it.
 
-    The client connects on the first call in each process, and reconnects by itself. Use it in a
+    The client connects on its first use in each process, and reconnects by itself. Use it in a
     `with` block to close it.
 
     Args:
@@ -133,6 +137,7 @@ class RpcClient:
         timeout: float | None = 30,
         headers: Mapping[str, Any] | None = None,
         serializer: str | None = None,
+        result_type: Any = None,
     ) -> Any:
         """Send a request to a queue, and return the result of the handler that processes it.
 
@@ -144,30 +149,87 @@ class RpcClient:
             headers: Application headers for the request.
             serializer: The serializer name. By default, `bytes` and `str` are sent as they are and
                 other values as JSON.
+            result_type: A dataclass, msgspec or Pydantic type to validate and convert the reply to.
 
         Returns:
             The decoded body of the reply.
 
         Raises:
             RemoteError: The handler raised an exception in its last attempt.
+            DecodeError: The reply cannot be decoded, or is not a valid `result_type`.
             TimeoutError: The timeout expired first. The handler may have run, or may still run.
             MessageNacked: The broker rejected the request, for example because the queue is full.
             ConnectionLost: The client was closed during the call.
         """
+        return self._run(
+            lambda client: client.call(
+                queue, body, timeout=timeout, headers=headers, serializer=serializer,
+                result_type=result_type,
+            )
+        )  # fmt: skip
+
+    def send(  # noqa: PLR0913 -- the options are keyword-only
+        self,
+        queue: str | Queue,
+        body: Any,
+        *,
+        delay: float | timedelta | None = None,
+        timeout: float | None = 30,
+        headers: Mapping[str, Any] | None = None,
+        serializer: str | None = None,
+        priority: int = 0,
+        message_id: str | None = None,
+    ) -> str:
+        """Send a persistent message to a queue, and return once the broker has confirmed it.
+
+        After a connection error, the message is sent again with the same message ID.
+
+        Args:
+            queue: A `Queue` to declare, or a name. Given a name, the client uses the existing queue
+                or creates a durable one.
+            body: The handler's argument.
+            delay: The time before the message enters the queue, in seconds or as a `timedelta`, up
+                to 365 days. On a backend, it is rounded up to whole seconds.
+            timeout: Maximum time to connect and to wait for the confirm, in seconds. `None` waits
+                indefinitely.
+            headers: Application headers. Headers that describe a delivery, such as `x-death`,
+                `x-retry-count` and `CC`, are omitted, so a handler can forward its own.
+            serializer: The serializer name. By default, `bytes` and `str` are sent as they are and
+                other values as JSON.
+            priority: The message priority, from 0 to 255.
+            message_id: The message ID. Defaults to a random one.
+
+        Returns:
+            The message ID.
+
+        Raises:
+            TimeoutError: The timeout expired first. The message may still be delivered.
+            MessageNacked: The broker rejected the message, for example because the queue is full.
+            ConnectionLost: The client was closed before the confirm arrived.
+        """
+        return self._run(
+            lambda client: client.send(
+                queue, body, delay=delay, timeout=timeout, headers=headers, serializer=serializer,
+                priority=priority, message_id=message_id,
+            )
+        )  # fmt: skip
+
+    def _run(self, operation: Callable[[rpc.RpcClient], Coroutine[Any, Any, T]]) -> T:
         # A lock could be inherited in the locked state. If threads race, one entry is stored and
         # the other loops end by garbage collection.
         thread, client = self._by_process.get(os.getpid()) or self._by_process.setdefault(
             os.getpid(), (LoopThread("minibroker-rpc"), self._new_client())
         )
         try:
-            return thread.call(
-                client.call(queue, body, timeout=timeout, headers=headers, serializer=serializer)
-            )
+            return thread.call(operation(client))
         except LoopEndedError:
             raise ConnectionLost(CLOSED) from None
 
     def close(self) -> None:
-        """Fail pending calls, delete the reply queue and disconnect. A later call reconnects."""
+        """Fail pending calls and sends, delete the reply queue and disconnect.
+
+        The client reconnects if it is used again.
+        """
         if (started := self._by_process.pop(os.getpid(), None)) is not None:
             thread, client = started
             with closing(thread), suppress(LoopEndedError):  # it ends when the interpreter exits

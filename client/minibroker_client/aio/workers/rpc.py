@@ -2,21 +2,37 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Self
+from uuid import uuid4
 
 from ...exceptions import RemoteError
+from ...queue import Queue
 from .bodies import decode
 from .calls import Call, Calls
+from .delays import parse_delay
+from .models import model_of, to_plain
 from .outcomes import EXCEPTION_MESSAGE, EXCEPTION_TYPE
+from .sending import Job, Sender, application_headers
 from .sessions import Sessions, Url
 
 
-class RpcClient:
-    """A caller of a worker's handlers, for asyncio. Any number of tasks may share it.
+@dataclass(slots=True)
+class _LoopState:
+    """The connected parts of a client in one event loop. Each is created on its first use."""
 
-    The client connects on the first call and reconnects by itself. Use it in `async with` to close
-    it.
+    calls: Calls | None = None
+    sender: Sender | None = None
+
+
+class RpcClient:
+    """An asyncio client that calls a worker's handlers or sends them messages. Tasks may share it.
+
+    The client connects on its first use in each event loop, and reconnects by itself. Use it in
+    `async with` to close it.
 
     Args:
         url: A broker URL, several URLs for failover, or an in-process `Broker`.
@@ -31,7 +47,7 @@ class RpcClient:
     ) -> None:
         self._url, self._options = url, connection_options
         self._error_classes = {each.__name__: each for each in raises}
-        self._calls: Calls | None = None
+        self._by_loop: dict[asyncio.AbstractEventLoop, _LoopState] = {}
 
     async def call(
         self,
@@ -41,6 +57,7 @@ class RpcClient:
         timeout: float | None = 30,  # noqa: ASYNC109 -- also the request's TTL
         headers: Mapping[str, Any] | None = None,
         serializer: str | None = None,
+        result_type: Any = None,
     ) -> Any:
         """Send a request to a queue, and return the result of the handler that processes it.
 
@@ -52,38 +69,111 @@ class RpcClient:
             headers: Application headers for the request.
             serializer: The serializer name. By default, `bytes` and `str` are sent as they are and
                 other values as JSON.
+            result_type: A dataclass, msgspec or Pydantic type to validate and convert the reply to.
 
         Returns:
             The decoded body of the reply.
 
         Raises:
             RemoteError: The handler raised an exception in its last attempt.
+            DecodeError: The reply cannot be decoded, or is not a valid `result_type`.
             TimeoutError: The timeout expired first. The handler may have run, or may still run.
             MessageNacked: The broker rejected the request, for example because the queue is full.
             ConnectionLost: The client was closed during the call.
         """
-        if timeout is not None and not 0 < timeout < float("inf"):
-            raise ValueError(f"timeout must be a positive number or None, got {timeout!r}")
-        if self._calls is None or self._calls.error is not None:
-            self._calls = Calls(Sessions(self._url, self._options))
-        call = Call(queue, body, {"headers": headers, "serializer": serializer}, timeout)
-        reply = await self._calls.perform(call)
+        _check_timeout(timeout)
+        model, options = model_of(None, result_type), {"headers": headers, "serializer": serializer}
+        call = Call(queue, to_plain(body, serializer), options, timeout)
+        state = self._state()
+        if state.calls is None or state.calls.error is not None:
+            state.calls = Calls(Sessions(self._url, self._options))
+        reply = await state.calls.perform(call)
         if EXCEPTION_TYPE not in reply.headers:
-            return decode(reply)
+            return decode(reply, model)
         name, text = reply.headers[EXCEPTION_TYPE], reply.headers.get(EXCEPTION_MESSAGE, "")
         error = RemoteError(str(name), str(text))
         if error.type_name in self._error_classes:
             raise self._error_classes[error.type_name](error.message) from error
         raise error
 
+    async def send(  # noqa: PLR0913 -- the options are keyword-only
+        self,
+        queue: str | Queue,
+        body: Any,
+        *,
+        delay: float | timedelta | None = None,
+        timeout: float | None = 30,  # noqa: ASYNC109 -- as in `call`
+        headers: Mapping[str, Any] | None = None,
+        serializer: str | None = None,
+        priority: int = 0,
+        message_id: str | None = None,
+    ) -> str:
+        """Send a persistent message to a queue, and return once the broker has confirmed it.
+
+        After a connection error, the message is sent again with the same message ID.
+
+        Args:
+            queue: A `Queue` to declare, or a name. Given a name, the client uses the existing queue
+                or creates a durable one.
+            body: The handler's argument.
+            delay: The time before the message enters the queue, in seconds or as a `timedelta`, up
+                to 365 days. On a backend, it is rounded up to whole seconds.
+            timeout: Maximum time to connect and to wait for the confirm, in seconds. `None` waits
+                indefinitely.
+            headers: Application headers. Headers that describe a delivery, such as `x-death`,
+                `x-retry-count` and `CC`, are omitted, so a handler can forward its own.
+            serializer: The serializer name. By default, `bytes` and `str` are sent as they are and
+                other values as JSON.
+            priority: The message priority, from 0 to 255.
+            message_id: The message ID. Defaults to a random one.
+
+        Returns:
+            The message ID.
+
+        Raises:
+            TimeoutError: The timeout expired first. The message may still be delivered.
+            MessageNacked: The broker rejected the message, for example because the queue is full.
+            ConnectionLost: The client was closed before the confirm arrived.
+        """
+        _check_timeout(timeout)
+        name, definition = (queue.name, queue) if isinstance(queue, Queue) else (queue, None)
+        if not name or not isinstance(name, str):
+            raise ValueError(f"queue must be a name or a Queue with a name, got {queue!r}")
+        if not isinstance(priority, int) or not 0 <= priority <= 255:
+            raise ValueError(f"priority must be an integer from 0 to 255, got {priority!r}")
+        message_id = message_id or uuid4().hex
+        options = {
+            "headers": application_headers(headers), "serializer": serializer,
+            "priority": priority, "message_id": message_id,
+        }  # fmt: skip
+        job = Job(name, definition, to_plain(body, serializer), parse_delay(delay), options)
+        state = self._state()
+        if state.sender is None or state.sender.closed.is_set():
+            state.sender = Sender(Sessions(self._url, self._options))
+        await state.sender.send(job, timeout)
+        return message_id
+
+    def _state(self) -> _LoopState:
+        for loop in list(self._by_loop):
+            if loop.is_closed():
+                self._by_loop.pop(loop, None)
+        return self._by_loop.setdefault(asyncio.get_running_loop(), _LoopState())
+
     async def close(self) -> None:
-        """Fail pending calls, delete the reply queue and disconnect. A later call reconnects."""
-        calls, self._calls = self._calls, None
-        if calls is not None:
-            await calls.close()
+        """Fail this event loop's pending calls and sends, delete its reply queue and disconnect.
+
+        The client reconnects if it is used again.
+        """
+        state = self._by_loop.pop(asyncio.get_running_loop(), _LoopState())
+        await asyncio.gather(*(part.close() for part in (state.calls, state.sender) if part))
 
     async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+def _check_timeout(timeout: float | None) -> None:
+    if timeout is not None and not 0 < timeout < float("inf"):
+        raise ValueError(f"timeout must be a positive number or None, got {timeout!r}")

@@ -1,0 +1,100 @@
+"""Arbitrary delays on a broker, from a bounded number of queues with fixed TTLs.
+
+A delay is split into stages that last a power of two of milliseconds or seconds, and the routing
+key lists them. For 10 seconds it is `start.2s.8s.due`. Each stage's queue dead-letters to a topic
+exchange of the same name, which routes by the next word:
+
+    exchange orders.delay.start  --- #.start.2s.# -->  queue orders.delay.2s
+    exchange orders.delay.2s     --- #.2s.8s.#    -->  queue orders.delay.8s
+    exchange orders.delay.8s     --- #.8s.due.#   -->  queue orders.delay.due  -->  queue orders
+
+The last queue has a TTL of 0. It restores the routing key, and holds the message while the work
+queue is full or missing. Short stages come first, so that broker downtime is most likely to fall
+into the last stage, where it does not add to the delay.
+"""
+
+from __future__ import annotations
+
+import math
+from datetime import timedelta
+from itertools import pairwise
+from typing import Any
+
+from ...exceptions import AccessRefused
+from ..async_channel import Channel
+from .declarations import AT_LEAST_ONCE, QUORUM
+from .sessions import Session
+
+MAX_DELAY = timedelta(days=365)
+START, DUE = "start", "due"
+STAGES = {f"{2**n}ms": 2**n for n in range(10)} | {f"{2**n}s": 1000 * 2**n for n in range(25)}
+"""The TTL of each stage in milliseconds, in ascending order."""
+
+
+def parse_delay(delay: float | timedelta | None) -> int:
+    """Return a delay in milliseconds, rounded up. A negative delay is already over."""
+    if delay is None:
+        return 0
+    seconds = delay.total_seconds() if isinstance(delay, timedelta) else delay
+    try:
+        is_valid = seconds <= MAX_DELAY.total_seconds()
+    except TypeError:
+        raise TypeError(f"delay must be in seconds or a timedelta, got {delay!r}") from None
+    if not is_valid:
+        raise ValueError(f"delay must be at most {MAX_DELAY.days} days, got {delay!r}")
+    return math.ceil(round(max(seconds, 0) * 1000, 3))  # `round` removes floating-point error
+
+
+def stages_of(delay: int) -> list[str]:
+    """Return the stages whose TTLs add up to `delay` milliseconds, shortest first."""
+    stages = []
+    for stage, ttl in reversed(STAGES.items()):
+        if ttl <= delay:
+            stages.append(stage)
+            delay -= ttl
+    return stages[::-1]
+
+
+class DelayQueues:
+    """The delay queues of one work queue, which are declared as messages require them."""
+
+    def __init__(self, session: Session, queue: str) -> None:
+        self._session, self._queue = session, queue
+        self._declared: set[str] = set()
+
+    async def send(self, delay: int, body: Any, options: dict[str, Any]) -> None:
+        """Publish a message that reaches the work queue after `delay` milliseconds."""
+        # A quorum queue expires only its next message, which depends on the priorities in it.
+        priority = options["priority"]
+        prefix = f"{self._queue}.delay" + (f".p{priority}" if priority else "")
+        route = [START, *stages_of(delay), DUE]
+        try:
+            async with self._session.channel() as channel:
+                await self._bind(channel, prefix, route)
+            await self._session.send(".".join(route), body, exchange=f"{prefix}.{START}", **options)
+        except AccessRefused as error:
+            error.add_note(
+                f"A delay requires the configure, write and read permissions for '{prefix}.*'."
+            )
+            raise
+
+    async def _bind(self, channel: Channel, prefix: str, route: list[str]) -> None:
+        for stage in route:
+            if (name := f"{prefix}.{stage}") not in self._declared:
+                await self._declare(channel, name, stage)
+                self._declared.add(name)
+        # The confirm covers only the first stage. Binding each time detects deleted later ones.
+        for stage, after in pairwise(route):
+            await channel.bind_queue(
+                f"{prefix}.{after}", f"{prefix}.{stage}", f"#.{stage}.{after}.#"
+            )
+
+    async def _declare(self, channel: Channel, name: str, stage: str) -> None:
+        if stage == DUE:
+            target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": self._queue}
+        else:
+            target = {"x-dead-letter-exchange": name}
+            await channel.declare_exchange(name, "topic", durable=True)
+        if stage != START:
+            arguments = {"x-message-ttl": STAGES.get(stage, 0), **target, **QUORUM, **AT_LEAST_ONCE}
+            await channel.declare_queue(name, durable=True, arguments=arguments)

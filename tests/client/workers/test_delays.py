@@ -1,0 +1,135 @@
+"""Messages that are sent with a delay."""
+
+import secrets
+import time
+from contextlib import ExitStack
+from datetime import timedelta
+from queue import SimpleQueue
+
+import pytest
+
+from minibroker_client import Connection, Queue, RpcClient, Worker
+
+from ...support.servers.shared import rabbitmq_vhost, shared_server
+from ...support.waiting import TIMEOUT
+from ..backends.namespaces import KINDS, url_of
+from .flavours import take_all
+
+PROFILES = ["rabbitmq-3.10", "rabbitmq-3.13", "rabbitmq-4.2", "rabbitmq-4.3"]
+MILLISECOND = timedelta(milliseconds=1)
+
+
+@pytest.fixture
+def rpc(broker):
+    with RpcClient(broker.url) as rpc:
+        yield rpc
+
+
+def bodies(broker, queue="jobs"):
+    return [each.payload for each in take_all(broker, queue)]
+
+
+@pytest.mark.parametrize("broker", PROFILES, indirect=True)
+def test_each_message_arrives_exactly_when_it_is_due(broker, rpc):
+    delays = [1, 511, 999, 1000, 2007, 60_000, 2**24 * 1000 - 1, 365 * 86_400_000]
+    for delay in reversed(delays):
+        rpc.send("jobs", delay, delay=delay / 1000)
+    for before, delay in zip([0, *delays], delays, strict=False):
+        broker.clock.advance((delay - before - 1) * MILLISECOND)
+        assert bodies(broker) == []
+        broker.clock.advance(MILLISECOND)
+        assert bodies(broker) == [delay]
+    rpc.close()
+    assert len(broker.vhosts["/"].queues) == 1 + 36
+    assert broker.lint() == broker.errors() == []
+
+
+def test_delay_that_is_over_needs_no_delay_queue(broker, rpc):
+    rpc.send("jobs", 1, delay=timedelta(seconds=-1))
+    assert set(broker.vhosts["/"].queues) == {"jobs"}
+    assert bodies(broker) == [1]
+
+
+@pytest.mark.parametrize("broker", PROFILES, indirect=True)
+def test_handler_can_send_itself_a_message_with_its_own_headers(broker, rpc):
+    worker, queue, seen = Worker(broker.url), "eu.*.#.2s", []
+
+    @worker.handler(queue, pass_message=True)
+    def poll(message):
+        seen.append((message.routing_key, message.headers["tenant"]))
+        rpc.send(queue, 1, delay=timedelta(minutes=1), headers=message.headers)
+
+    with worker, rpc:
+        rpc.send(queue, 1, delay=60, headers={"tenant": "a"})
+        broker.clock.advance("3m")
+    assert seen == [(queue, "a")] * 3
+    assert broker.lint() == broker.errors() == []
+
+
+def test_high_priority_does_not_hold_up_an_earlier_message(broker, rpc):
+    rpc.send("jobs", "low", delay=8)
+    broker.clock.advance(7)
+    rpc.send("jobs", "high", delay=8, priority=9)
+    broker.clock.advance(1)
+    assert bodies(broker) == ["low"]
+    broker.clock.advance(7)
+    assert [each.properties["priority"] for each in take_all(broker, "jobs")] == [9]
+
+
+def test_delay_continues_after_a_restart(broker, rpc):
+    rpc.send("jobs", 1, delay=7)
+    broker.clock.advance(2)
+    broker.kill()
+    broker.restart()
+    broker.clock.advance(4)
+    assert bodies(broker) == []
+    broker.clock.advance(1)
+    assert bodies(broker) == [1]
+
+
+def test_deleted_delay_queues_and_exchanges_are_declared_again(broker, rpc, channel):
+    for delete in (channel.delete_queue, channel.delete_exchange):
+        for stage in ("start", "1s", "2s", "due"):
+            delete(f"jobs.delay.{stage}")
+            rpc.send("jobs", stage, delay=3)
+            broker.clock.advance(3)
+            assert bodies(broker) == [stage]
+
+
+def test_due_message_waits_for_its_full_queue_without_holding_up_others(broker, rpc):
+    full = Queue("jobs", max_length=1, queue_arguments={"x-overflow": "reject-publish"})
+    rpc.send(full, 1)
+    rpc.send(full, 2, delay=1)
+    rpc.send("mail", 3, delay=1)
+    broker.clock.advance(1)
+    assert bodies(broker, "mail") == [3]
+    received = bodies(broker)
+    broker.clock.advance("10m")
+    assert received + bodies(broker) == [1, 2]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", ["rabbitmq", *sorted(set(KINDS) - {"valkey", "ministack"})])
+def test_real_server_delivers_by_due_time_after_the_queue_was_deleted(kind):
+    arrivals = SimpleQueue()
+    with ExitStack() as stack:
+        if kind == "rabbitmq":
+            url, options = stack.enter_context(rabbitmq_vhost()), {}
+        else:
+            url, options = url_of(shared_server(kind)), {"prefix": f"t{secrets.token_hex(6)}"}
+        rpc = stack.enter_context(RpcClient(url, transport_options=options))
+        rpc.send("jobs", "deleted")
+        with Connection(url, transport_options=options) as connection:
+            connection.default_channel.delete_queue("jobs")
+        rpc.send("jobs", "first")
+        rpc.send("jobs", "long", delay=4096)
+        due = time.monotonic() + 0.384
+        rpc.send("jobs", "short", delay=0.384)
+        worker = Worker(url, transport_options=options)
+        worker.handler("jobs", pass_message=True)(arrivals.put)
+        with worker:
+            assert arrivals.get(timeout=TIMEOUT).payload == "first"
+            message = arrivals.get(timeout=TIMEOUT)
+            assert time.monotonic() >= due
+    assert (message.payload, message.routing_key) == ("short", "jobs")
+    assert arrivals.empty()
