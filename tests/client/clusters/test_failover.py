@@ -1,14 +1,18 @@
 """Leader changes in real clusters. docs/clusters.md describes the method."""
 
 import os
+from contextlib import contextmanager, nullcontext
 from random import Random
 
 import pytest
+
+from minibroker_client import RpcClient, Worker
 
 from ...support.servers.clusters.mongodb import MongoReplicaSet
 from ...support.servers.clusters.nats import NatsCluster
 from ...support.servers.clusters.rabbitmq import RabbitMQCluster
 from ...support.servers.clusters.redis import RedisCluster, SentinelGroup
+from ...support.waiting import TIMEOUT
 from .load import Load
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("collect_leaked_sockets")]
@@ -30,6 +34,17 @@ def cluster(request, tmp_path):
         yield cluster
 
 
+@contextmanager
+def calls_before_and_after(cluster, victim, survivor):
+    """Check an RPC client whose reply queue is on the RabbitMQ node that the block kills."""
+    worker = Worker(survivor.url)
+    worker.handler("double")(lambda number: 2 * number)
+    with worker, RpcClient(cluster.url([victim, survivor])) as rpc:
+        assert rpc.call("double", 1, timeout=TIMEOUT) == 2
+        yield
+        assert rpc.call("double", 2, timeout=TIMEOUT) == 4
+
+
 def test_confirmed_messages_survive_a_planned_switch_and_a_killed_leader(cluster):
     random = Random(SEED)
     first, *followers = cluster.nodes
@@ -46,8 +61,10 @@ def test_confirmed_messages_survive_a_planned_switch_and_a_killed_leader(cluster
         load.advance(random.randint(20, 40))
         cluster.switch_to(victim)
         load.advance(random.randint(20, 40))
-        cluster.kill(victim)
-        load.advance(random.randint(20, 40))
+        is_rabbitmq = isinstance(cluster, RabbitMQCluster)
+        with calls_before_and_after(cluster, victim, bystander) if is_rabbitmq else nullcontext():
+            cluster.kill(victim)
+            load.advance(random.randint(20, 40))
         confirmed = load.stop_publishers()
         # A running consumer can receive a message just before the cluster loses it.
         load.start_consumer("blocking", cluster.url([first, bystander]), queue="backlog")

@@ -2,13 +2,15 @@
 
 import asyncio
 import pickle
+from dataclasses import dataclass
 
 import pytest
 
-from minibroker_client import Queue, RemoteError, aio
+from minibroker_client import Connection, Queue, RemoteError, aio
 from minibroker_client.exceptions import (
     AccessRefused,
     ConnectionLost,
+    DecodeError,
     EncodeError,
     MessageNacked,
     PreconditionFailed,
@@ -20,6 +22,11 @@ from .flavours import fail, publish, take_all
 TOO_LARGE = (16 << 20) + 1
 
 
+@dataclass
+class Order:
+    amount: int
+
+
 def echo(body):
     return body
 
@@ -28,6 +35,15 @@ def test_values_keep_their_type(serve, rpc):
     serve(echo)
     for value in (None, 0, "", "é", b"", bytes(range(256)) * 4096, {"image": b"\xff"}, [1.5]):
         assert rpc.call("jobs", value) == value
+
+
+def test_model_is_sent_and_the_reply_is_validated(broker, serve, rpc):
+    serve(echo)
+    assert rpc.call("jobs", Order(25), result_type=Order) == Order(25)
+    with pytest.raises(DecodeError, match="amount"):
+        rpc.call("jobs", {}, result_type=Order)
+    rpc.send("orders", Order(7))
+    broker.assert_queue("orders", bodies=[{"amount": 7}])
 
 
 def test_reply_uses_the_serializer_of_the_request(broker, serve, channel):
@@ -143,6 +159,36 @@ def test_request_is_resent_only_if_the_restarted_broker_lost_it(broker, serve, r
     assert call.result(TIMEOUT) == "done"
     broker.settle()
     assert received == [1]
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq-4.2"], indirect=True)
+@pytest.mark.parametrize("durable", [True, False])
+def test_request_is_resent_only_if_its_queue_is_not_durable(broker, serve, rpc, pool, durable):
+    queue, received = Queue("jobs", durable=durable, max_priority=3), []
+    serve(echo, queue).stop()
+    serve(echo, "ping")
+    call = pool.submit(rpc.call, "jobs", 1)
+    wait_until(lambda: broker.messages("jobs"))
+    rpc.call("ping", 0)  # so the client has read the request's confirm
+    broker.kill()
+    broker.restart()
+    with Connection(broker) as connection:
+        queue(connection.default_channel).declare()
+    rpc.call("ping", 0)
+    serve(received.append, queue)
+    call.result(TIMEOUT)
+    broker.settle()
+    assert received == [1]
+
+
+def test_unreachable_reply_queue_is_replaced(broker, serve, rpc):
+    serve(lambda message: message.reply_to, pass_message=True)
+    first = rpc.call("jobs", 1)
+    broker.settle()
+    broker.faults.on("publish", queue=first).nack()
+    broker.kill()
+    broker.restart()
+    assert rpc.call("jobs", 2) != first
 
 
 def test_close_fails_pending_calls_and_their_replies_are_dropped(broker, serve, rpc, gate, pool):

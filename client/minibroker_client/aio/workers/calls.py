@@ -8,7 +8,14 @@ from dataclasses import dataclass, field
 from typing import Any
 from uuid import uuid4
 
-from ...exceptions import ConnectionLost, MessageReturned
+from ...exceptions import (
+    ChannelException,
+    ConnectionLost,
+    MessageNacked,
+    MessageReturned,
+    NotFound,
+    PreconditionFailed,
+)
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ..async_channel import CONNECTION_ERRORS
@@ -32,6 +39,8 @@ class Call:
     id: str = field(default_factory=lambda: uuid4().hex)
     generation: int = 0
     """The reply queue's generation when the request was last published and confirmed."""
+    session: Session | None = None
+    """The latest session in which the request was confirmed, or was found to be still stored."""
     reply: IncomingMessage | None = None
     status: str = "the broker has not confirmed the request"
     """The explanation for a timeout."""
@@ -47,9 +56,12 @@ class Calls:
         """The reason why no more replies will arrive."""
         self._sessions = sessions
         self._pending: dict[str | None, Call] = {}
-        self._reply_queue = f"rpc-reply-{uuid4().hex}"
+        self._reply_queue = _new_reply_queue_name()
         self._generation = 0
         """Increases whenever the reply queue is created. Older requests are then sent again."""
+        self._stores_requests: dict[str, bool] = {}
+        """Whether each request queue has survived the latest outage with its messages."""
+        self._checking = asyncio.Lock()
         self._replies = Subscription(
             sessions, "the RPC reply queue", self._declare, self._on_reply, REPLY_PREFETCH,
             on_started=self._wake_all,
@@ -58,8 +70,6 @@ class Calls:
 
     async def perform(self, call: Call) -> IncomingMessage:
         """Send a request, again if it may have been lost, and return its reply."""
-        if asyncio.get_running_loop() is not self._task.get_loop():
-            raise RuntimeError("this RpcClient is connected in another event loop")
         self._pending[call.id] = call
         limit = asyncio.timeout(call.timeout)
         try:
@@ -81,12 +91,29 @@ class Calls:
             if self.error is not None:
                 raise self.error
             session = self._replies.session
-            if session is None or call.generation == self._generation:
+            is_sent = call.generation == self._generation
+            if session is None or (is_sent and call.session is session):
                 call.changed.clear()
                 await call.changed.wait()
-            elif not await self._send(session, call, deadline):
+                continue
+            step = self._check(session, call) if is_sent else self._send(session, call, deadline)
+            if not await step:
                 await asyncio.sleep(next(delays))
         return call.reply
+
+    async def _check(self, session: Session, call: Call) -> bool:
+        """Mark a request as unsent if an outage may have lost it. Return `False` to try again."""
+        stores = self._stores_requests
+        try:
+            async with self._checking:
+                if call.queue not in stores:
+                    stores[call.queue] = await _survives_outages(session, call.queue)
+        except TEMPORARY_ERRORS:
+            return False
+        call.session = session
+        if not stores[call.queue]:
+            call.generation = 0
+        return True
 
     async def _send(self, session: Session, call: Call, deadline: float | None) -> bool:
         """Publish a request, and return whether its queue has it."""
@@ -103,7 +130,7 @@ class Calls:
         except CONNECTION_ERRORS as error:
             call.status = str(error)
             return False
-        call.generation = generation
+        call.generation, call.session = generation, session
         call.status = "the request was queued, but no worker has replied"
         return True
 
@@ -121,6 +148,15 @@ class Calls:
                 await self._sessions.close()
 
     async def _declare(self, session: Session) -> str:
+        self._stores_requests = {}
+        try:
+            return await self._declare_reply_queue(session)
+        except (MessageNacked, NotFound):
+            # RabbitMQ reserves the name of a durable queue while the queue's node is down.
+            self._reply_queue = _new_reply_queue_name()
+            return await self._declare_reply_queue(session)
+
+    async def _declare_reply_queue(self, session: Session) -> str:
         if not (self._generation and await self._has_reply_queue(session)):
             self._generation += 1
         name, expiry = self._reply_queue, {"x-expires": REPLY_QUEUE_EXPIRY}
@@ -169,3 +205,27 @@ class Calls:
             self._task.cancel()
         if not self._task.done():
             await asyncio.wait([self._task])
+
+
+def _new_reply_queue_name() -> str:
+    return f"rpc-reply-{uuid4().hex}"
+
+
+async def _survives_outages(session: Session, queue: str) -> bool:
+    """Return whether a queue exists and is known to be durable and not auto-delete.
+
+    AMQP reveals these flags only by rejecting a declaration, which compares them before arguments.
+    """
+    if session.is_backend:  # it stores all queues alike, so the reply queue represents them
+        return True
+    try:
+        async with session.channel() as channel:
+            await channel.declare_queue(queue, passive=True)
+            await channel.declare_queue(queue, durable=True)
+    except PreconditionFailed as error:
+        return "inequivalent arg 'x-" in str(error)
+    except NotFound as error:  # RabbitMQ has other texts for a durable queue whose node is down
+        return "no queue" not in str(error)
+    except ChannelException:
+        return False
+    return True
