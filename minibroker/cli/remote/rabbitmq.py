@@ -21,6 +21,8 @@ STATS_DELAY = 12.0
 """Seconds after which RabbitMQ's queue statistics can be assumed to be up to date."""
 DECODED_BYTES = 1 << 20
 """The number of body bytes to fetch for a preview, since RabbitMQ cannot decode a body itself."""
+UNREACHABLE_LIMIT = 2**31 - 1
+"""The delivery limit that is used to mean "unlimited" on every RabbitMQ version."""
 GET_AND_REQUEUE = {"count": 1, "encoding": "auto", "ackmode": "ack_requeue_true"}
 """The body of a `get` request that fetches the first message and requeues it."""
 
@@ -62,7 +64,9 @@ def has_delivery_limit(queue: dict[str, Any], version: str) -> bool:
     policy = queue.get("effective_policy_definition") or {}
     configured = queue["arguments"].get("x-delivery-limit"), policy.get("delivery-limit")
     limits: list[int] = [each for each in configured if each is not None]
-    return max(limits) >= 0 if limits else not version.startswith("3.")
+    if version.startswith("3."):  # a negative limit drops a message at its first requeue
+        return any(each < UNREACHABLE_LIMIT for each in limits)
+    return not limits or any(0 <= each < UNREACHABLE_LIMIT for each in limits)
 
 
 def _version(api: Api) -> str:

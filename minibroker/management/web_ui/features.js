@@ -63,7 +63,7 @@ const DESCRIPTIONS = {
   overflow: (value) => value !== "drop-head" && [String(value), "Publishes to a full queue are rejected."],
   "max-age": (value) => [`max age ${value}`, `The stream retains messages for ${value}.`],
   "max-priority": (value) => value > 0 && [`priority 0–${value}`, "Messages with a higher priority are delivered first."],
-  "delivery-limit": (value) => value >= 0 && [`delivery limit ${value}`, `A message is requeued at most ${count(value, "time")}.`],
+  "delivery-limit": (value) => value >= 0 && value < 2 ** 31 - 1 && [`delivery limit ${value}`, `A message is requeued at most ${count(value, "time")}.`],
   "delayed-retry-type": (value) => value !== "disabled" && ["delayed retry", `Requeued messages are delayed: ${value}.`],
   "consumer-timeout": (value) => [`ack timeout ${exactDuration(value)}`, `A delivery may stay unacked for ${exactDuration(value)}.`],
   "single-active-consumer": (value) => value && ["single active consumer", "Only one consumer at a time receives messages."],

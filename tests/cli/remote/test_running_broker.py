@@ -94,6 +94,7 @@ def test_publish_peek_and_get_a_message(command: Command, name: Callable[[str], 
     [
         (["x-queue-type=classic"], False),
         (["x-queue-type=quorum", "x-delivery-limit=0"], True),
+        (["x-queue-type=quorum", f"x-delivery-limit={2**31 - 1}"], False),
     ],
 )
 def test_peek_loses_no_message_and_warns_of_side_effects(
@@ -117,6 +118,9 @@ def test_peek_loses_no_message_and_warns_of_side_effects(
         ("4.2.5", -1, None, False),
         ("4.2.5", None, -1, False),
         ("4.2.5", -1, 5, True),
+        ("4.2.5", 2**31 - 1, 5, True),
+        ("3.13.7", 2**31 - 1, None, False),
+        ("3.13.7", -1, None, True),
     ],
 )
 def test_a_quorum_queue_has_a_delivery_limit_by_argument_policy_or_version(
