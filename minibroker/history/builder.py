@@ -355,6 +355,11 @@ class TrailBuilder:
         if trail is not None:
             self._record_death(trail, seconds, queue, *death)
 
+    def held_dropped(self, seconds: float, queue: QueueTrails, seq: int, cause: str) -> None:
+        """Record that a held dead letter was removed without being forwarded."""
+        text = f"dropped by queue {queue.name!r}: {cause}"
+        self._note(queue.take(seq), seconds, "gone", text, queue.name)
+
     def _record_death(
         self,
         trail: Trail,

@@ -259,10 +259,14 @@ class HistoryQueueObserver(QueueObserver):
         self.parent.emit(TrailBuilder.held, self.trails, entry.seq, reason, cause)
 
     def on_held_release(self, entry: Entry, reason: str, stays: bool) -> None:
-        """Record that the queue is forwarding or dropping a held dead letter."""
+        """Record that the queue is forwarding a held dead letter."""
         key = id(self.queue.original_message(entry))
         death = key, reason, self.queue.settings.dead_letter_exchange or ""
         self.parent.emit(TrailBuilder.held_released, self.trails, entry.seq, death, stays)
+
+    def on_held_drop(self, entry: Entry, cause: str) -> None:
+        """Record that the queue removed a held dead letter without forwarding it."""
+        self.parent.emit(TrailBuilder.held_dropped, self.trails, entry.seq, cause)
 
     def on_dead_letter(self, message: Message, letter: Message, to: Sequence[BaseQueue]) -> None:
         """Record that a message was republished to a dead-letter exchange."""

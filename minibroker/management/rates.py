@@ -40,7 +40,9 @@ def queue_totals(queues: Collection[BaseQueue]) -> dict[str, int]:
     ready = sum([queue.message_count for queue in queues])
     out = sum(map(unacked, queues))
     return {
-        "messages": ready + out,
+        "messages": ready
+        + out
+        + sum([each.held_count for each in queues if each.kind == "quorum"]),
         "messages_ready": ready,
         "messages_unacknowledged": out,
     }

@@ -131,7 +131,7 @@ class Forwarder:
 
     def _retry(self, held: HeldLetter) -> None:
         if not held.source.at_least_once:
-            self._discard(held)
+            self._discard(held, "at-least-once dead-lettering was turned off")
             return
         plan = self._plan(held)
         if plan.has_targets and not has_space_to_copy(self._vhost.journal, held.entry.published):
@@ -140,13 +140,16 @@ class Forwarder:
         self._to_route.pop(held, None)
         self._apply(held, plan)
 
-    def _discard(self, held: HeldLetter) -> None:
+    def _discard(self, held: HeldLetter, cause: str) -> None:
         source = held.source
         if source.observer is not None:
-            source.observer.on_held_release(held.entry, held.reason, stays=False)
-            cause = "at-least-once dead-lettering was turned off"
-            source.observer.on_dead_letter_dropped(held.entry.published, cause)
+            source.observer.on_held_drop(held.entry, cause)
         source.settle(source.release(held))
+
+    def missing_route(self, held: HeldLetter) -> str:
+        """Return why a held letter has no target, or an empty string if it has one."""
+        plan = self._plan(held)
+        return "" if plan.full else plan.obstacle
 
     def _plan(self, held: HeldLetter) -> _Plan:
         vhost = self._vhost
@@ -197,6 +200,9 @@ class Forwarder:
             self._warn(source, plan)
             if not plan.has_targets:
                 return
+        elif not plan.has_targets:
+            self._discard(held, "every remaining target has a copy")
+            return
         if source.observer is not None:
             source.observer.on_held_release(held.entry, held.reason, stays)
         if not stays:

@@ -19,8 +19,8 @@ class PeekedMessage:
     number: int
     """The number that identifies the message within its queue. In a stream, this is the offset."""
     state: Literal["ready", "unacked", "delayed", "held"]
-    """The message's state. `delayed` means that it awaits a retry, `held` that an exchange holds
-    it.
+    """The message's state. `delayed` means that it awaits a retry, `held` that an exchange delays
+    it or that it is a dead letter that its queue cannot forward yet.
     """
     exchange: str
     routing_key: str

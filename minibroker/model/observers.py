@@ -49,10 +49,13 @@ class QueueObserver(Protocol):
         """Handle a dead letter that stays in the queue for now. Called instead of `on_drop`."""
 
     def on_held_release(self, entry: Entry, reason: str, stays: bool) -> None:
-        """Handle a held dead letter that is about to be forwarded or dropped.
+        """Handle a held dead letter that is about to be forwarded.
 
         `stays` is true if the queue continues to hold it for other targets.
         """
+
+    def on_held_drop(self, entry: Entry, cause: str) -> None:
+        """Handle a held dead letter that is about to be removed without being forwarded."""
 
     def on_dead_letter(self, message: Message, letter: Message, to: Sequence[BaseQueue]) -> None:
         """Handle a message that is being routed to the queues `to` as the dead letter `letter`.

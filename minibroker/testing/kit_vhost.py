@@ -270,8 +270,10 @@ class VHostInspector(Assertions):
             for exchange in vhost.exchanges.values():
                 if isinstance(exchange, DelayedExchange):
                     exchange.delete()  # only drops the delayed messages; the exchange remains
+            vhost.dead_letters.forwarder.pause()  # or held dead letters would refill purged queues
             for queue in vhost.queues.values():
                 queue.purge()
+            vhost.dead_letters.forwarder.resume()
 
     # -- diagnostics
 

@@ -92,7 +92,7 @@ class Contents:
         return _read_page(host, PageReader(source, since, count), where, truncate)
 
     def find(self, queue: str, number: int, *, vhost: str = "/") -> PeekedMessage | None:
-        """Return one ready, unacked or delayed message, without removing or changing it.
+        """Return one ready, unacked, delayed or held message, without removing or changing it.
 
         Args:
             queue: The name of a queue of any type.
@@ -154,7 +154,7 @@ class Contents:
             exchange: The exchange to republish to, as an alternative to `to`.
             routing_key: The routing key to use with `exchange`. Defaults to each message's own.
             numbers: The numbers of the messages to move, as shown by `peek`. `None` moves all
-                messages that are ready now.
+                messages that are ready or held now.
             limit: Maximum number of messages to move.
 
         Returns:
@@ -193,7 +193,7 @@ class Contents:
             exchange: The exchange to republish to, as an alternative to `to`.
             routing_key: The routing key to use with `exchange`. Defaults to each message's own.
             numbers: The numbers of the messages to copy, as shown by `peek`. `None` copies all
-                messages that are ready now.
+                messages that are ready or held now.
             limit: Maximum number of messages to copy.
 
         Returns:
@@ -228,7 +228,7 @@ class Contents:
             vhost: The queue's virtual host.
             origin: Only requeue messages that were first dead-lettered from this queue.
             numbers: The numbers of the messages to requeue, as shown by `peek`. `None` requeues all
-                messages that are ready now.
+                messages that are ready or held now.
             limit: Maximum number of messages to requeue.
 
         Returns:

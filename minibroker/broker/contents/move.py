@@ -40,8 +40,8 @@ class Move:
         """Prepare the operation.
 
         Without a `target`, the messages are deleted. With `keep_source`, they are copied instead of
-        moved. Without `numbers`, the operation covers all ready messages, or the first `limit` of
-        them, but none that arrive later.
+        moved. Without `numbers`, the operation covers all ready and held messages, or the first
+        `limit` of them, but none that arrive later.
         """
         self.vhost = vhost
         self.queue = queue

@@ -115,6 +115,8 @@ def run_list(api: Api, options: Namespace) -> None:
         return
     if len({each.get("vhost") for each in found}) > 1:
         columns = {"vhost": "vhost", **columns}
+    if any(each.get("messages_dlx") for each in found):
+        columns = {**columns, "held dead letters": _count("messages_dlx")}
     rows = [[_value(each, field) for field in columns.values()] for each in found]
     print(*table(list(columns), rows, terminal_width()), sep="\n")
 

@@ -9,7 +9,7 @@ from operator import attrgetter
 
 from ...common.unix_time import EPOCH
 from ...model.message_size import ENTRY_BYTES
-from ...model.queues import BaseQueue, Consumer, Queue
+from ...model.queues import BaseQueue, Consumer, Queue, QuorumQueue
 from ...model.queues.paged import Page
 from ...model.statistics import queue_counts
 from ..body_sizes import body_sizes, unacked_by_queue
@@ -69,6 +69,10 @@ def queue_fields(node: Node) -> Fields[BaseQueue]:
             _tag_of(queue, attrgetter("active")) if queue.settings.single_active_consumer else None
         ),
         **node.with_rates(queue_identity, TOTALS),
+        "messages_dlx": lambda queue: queue.held_count if queue.kind == "quorum" else OMITTED,
+        "message_bytes_dlx": lambda queue: (
+            queue.held_bytes if isinstance(queue, QuorumQueue) else OMITTED
+        ),
         "messages_ram": lambda queue: _messages(queue) - sizes(queue).paged_out_count,
         "messages_ready_ram": lambda queue: queue.message_count - sizes(queue).paged_out_count,
         "messages_unacknowledged_ram": unacked,
@@ -112,9 +116,8 @@ def _messages(queue: BaseQueue) -> int:
     # sequence number shows without a function call.
     if not queue.seq:
         return 0
-    return (
-        queue.message_count + queue.delivered_manual_ack - queue.acked - queue.settled_without_ack
-    )
+    delivered = queue.delivered_manual_ack - queue.acked - queue.settled_without_ack
+    return queue.message_count + delivered + queue.held_count
 
 
 TOTALS: dict[str, Callable[[BaseQueue], int]] = {

@@ -17,12 +17,13 @@ export class MessageActions {
     this.generation = 0; // counts the selection changes that were not made with a checkbox
   }
 
-  // A button that opens a dialog about the selected messages, or all that are ready at that moment.
+  // A button that opens a dialog about the selected messages, or all that are ready or held at that moment.
   // The selection is fixed by the click: if it emptied later, the action would apply to all messages.
   actionButton(title, question, kind) {
+    const movable = (queue) => queue.messages_ready + (queue.messages_dlx ?? 0);
     const ask = async () => {
       const numbers = this.selected.size ? [...this.selected] : undefined;
-      const amount = numbers ? count(numbers.length, "message") : `all ${count((await call("GET", this.apiPath)).messages_ready, "message")}`;
+      const amount = numbers ? count(numbers.length, "message") : `all ${count(movable(await call("GET", this.apiPath)), "message")}`;
       if (!document.querySelector("dialog[open]")) question(amount, numbers); // ignore a double click
     };
     return button(title, () => ask().catch((error) => this.page.notify(error.message, "bad")), kind);

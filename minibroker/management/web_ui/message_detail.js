@@ -12,7 +12,7 @@ import { resendForm } from "./resending.js";
 const MAX_RELATED = 10;
 const STEP_KINDS = new Map([
   ["acked", "ok"],
-  ...["requeued", "expired", "returned", "fault"].map((what) => [what, "warn"]),
+  ...["requeued", "expired", "held", "returned", "fault"].map((what) => [what, "warn"]),
   ...["rejected", "maxlen", "delivery_limit", "dead-lettered", "refused", "lost"].map((what) => [what, "bad"]),
 ]);
 const DEATH_REASONS = new Map([

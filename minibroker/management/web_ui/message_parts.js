@@ -7,7 +7,7 @@ import { count, duration, h, viewUrl } from "./dom.js";
 export const OUTCOMES = new Map([
   ["ready", ["info", "Waiting in a queue"]],
   ["unacked", ["info", "Delivered, but not yet acknowledged"]],
-  ["delayed", ["info", "Held until a delay has passed"]],
+  ["delayed", ["info", "Held until a delay has passed, or until a dead-letter target accepts it"]],
   ["acked", ["ok", "Acknowledged by a consumer"]],
   ["requeued", ["warn", "Returned to its queue after a delivery"]],
   ["rejected", ["bad", "Rejected by a consumer"]],

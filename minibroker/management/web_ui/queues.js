@@ -12,16 +12,18 @@ import {
 import { publishForm } from "./publishing.js";
 
 const COLUMNS =
-  `name,vhost,${FEATURE_COLUMNS},messages,messages_ready,messages_unacknowledged,consumers,` +
+  `name,vhost,${FEATURE_COLUMNS},messages,messages_ready,messages_unacknowledged,messages_dlx,consumers,` +
   "message_stats.publish_details.rate,message_stats.deliver_get_details.rate";
 
 const rateOf = (name) => (queue) => rateCell(queue.message_stats?.[`${name}_details`]?.rate);
 const features = (...items) => h("span", { class: "badges features" }, items);
 
+const heldNote = (queue) => queue.messages_dlx > 0 && h("div", { class: "muted" }, `Holds ${count(queue.messages_dlx, "dead letter")}`);
+
 // Narrow screens have no columns for the type and the features, and show them below the name.
 function nameCell(queue) {
   const items = [...(queue.type === "classic" ? [] : [typeBadge(queue)]), ...featureBadges(queue)];
-  return [nameLink(queue.name, viewUrl("queues", queue.vhost, queue.name)), items.length > 0 && h("div", { class: "below-name" }, features(items))];
+  return [nameLink(queue.name, viewUrl("queues", queue.vhost, queue.name)), heldNote(queue), items.length > 0 && h("div", { class: "below-name" }, features(items))];
 }
 
 function declare(page) {
@@ -118,6 +120,7 @@ function settings(queue) {
     ["Durable", queue.durable ? "yes" : "no"],
     ["Size of bodies", size(queue.message_bytes ?? 0)],
     ["Dead letters go to", deadLetterLink(queue)],
+    ["Held dead letters", queue.messages_dlx > 0 ? count(queue.messages_dlx) : null],
     ["Arguments", pairs(queue.arguments)],
     ["From policies", pairs(queue.effective_policy_definition)],
   ]);

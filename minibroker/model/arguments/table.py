@@ -69,8 +69,8 @@ QUEUE_ARGUMENTS = {
                  "the routing key for dead letters; requires `x-dead-letter-exchange`",
                  checks.check_string, "argument wins"),
         Argument("x-dead-letter-strategy", QUORUM,
-                 "`at-most-once` or `at-least-once`; both behave the same, because a dead letter "
-                 "enters its target queues as it leaves the source",
+                 "`at-most-once` or `at-least-once`; the latter requires `x-overflow` to be "
+                 "`reject-publish`, and holds a dead letter until every target has accepted it",
                  checks.one_of(("at-most-once", "at-least-once"), "invalid_dlx_strategy"),
                  "argument wins"),
         Argument("x-max-length", CLASSIC_AND_QUORUM,

@@ -6,7 +6,7 @@ The logic mirrors `Queue.push`. Source: the TTL and length limit rules in semant
 from __future__ import annotations
 
 from ..message import Message
-from ..queues import BaseQueue, Queue
+from ..queues import BaseQueue, Queue, QuorumQueue
 from .records import QueueReport
 
 
@@ -25,6 +25,8 @@ def explain_queue(queue: BaseQueue, message: Message) -> QueueReport:
         )
     else:
         _explain_without_consumer(queue, message, full, result)
+    if queue.held_count:
+        result.notes.append(f"holds dead letters for a full or missing target ({queue.held_count})")
     return result
 
 
@@ -53,14 +55,16 @@ def _explain_without_consumer(
 def _exceeded_limit(queue: Queue, message: Message) -> str:
     """Describe the length limit that the message would exceed, or return an empty string."""
     settings = queue.settings
+    held, held_bytes = queue.held_count, queue.held_bytes if isinstance(queue, QuorumQueue) else 0
+    suffix = f", {held} held for dead-lettering" if held else ""
     count, max_length = queue.message_count, settings.max_length
-    if max_length is not None and count + 1 > max_length:
-        return f"max-length {max_length}, {count} ready"
+    if max_length is not None and count + held + 1 > max_length:
+        return f"max-length {max_length}, {count} ready{suffix}"
     size = settings.max_length_bytes
     # The body is unknown here, so assume at least one byte.
-    if size is not None and queue.ready_bytes + max(len(message.body), 1) > size:
-        return f"max-length-bytes {size}, {queue.ready_bytes} bytes ready"
-    return ""
+    if size is not None and queue.ready_bytes + held_bytes + max(len(message.body), 1) > size:
+        return f"max-length-bytes {size}, {queue.ready_bytes} bytes ready{suffix}"
+    return "held dead letters are waiting for room" if queue.is_awaited else ""
 
 
 def _describe_rejection(queue: Queue, full: str) -> str:

@@ -205,6 +205,11 @@ class BaseQueue(ABC):
         """The number of ready entries."""
         return 0
 
+    @property
+    def held_count(self) -> int:
+        """The number of dead letters that wait for a target. They are neither ready nor unacked."""
+        return 0
+
     def count_after_get(self, entry: Entry) -> int:
         """Return the message count to report in `basic.get-ok` for this entry."""
         return self.message_count

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from heapq import nsmallest
-from itertools import islice
 from operator import attrgetter
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -64,9 +63,9 @@ def browse(
 ) -> Iterator[BrowsedEntry]:
     """Lazily yield a queue's entries in delivery order, starting at a cursor.
 
-    Pass the virtual host's unacked entries as `unacked` to also get up to `limit` each of unacked
-    entries, entries that await a delayed retry and held dead letters. Raises `InternalError` if the
-    log cannot be read.
+    Pass the virtual host's unacked entries as `unacked` to also get up to `limit` unacked entries
+    and up to `limit` entries that await a delayed retry. Held dead letters come last. Raises
+    `InternalError` if the log cannot be read.
     """
     if unacked is not None and start.rank <= UNACKED:
         held = (each for each in unacked if each.queue is queue and each.seq >= start.number)
@@ -80,19 +79,19 @@ def browse(
         for run in queue.ready.runs():
             if run.rank >= start.rank:
                 yield from _browse_run(queue, run, start.number if run.rank == start.rank else 0)
-    if unacked is not None and isinstance(queue, QuorumQueue):
-        yield from _browse_withheld(queue, start, limit)
+    if isinstance(queue, QuorumQueue):
+        yield from _browse_withheld(queue, start, 0 if unacked is None else limit)
 
 
-def _browse_withheld(queue: QuorumQueue, start: Cursor, limit: int) -> Iterator[BrowsedEntry]:
-    if start.rank <= DELAYED:
+def _browse_withheld(queue: QuorumQueue, start: Cursor, max_delayed: int) -> Iterator[BrowsedEntry]:
+    if max_delayed and start.rank <= DELAYED:
         begin = start.number if start.rank == DELAYED else 0
         waiting = (each for each in queue.delayed if each.seq >= begin)
-        for each in nsmallest(limit, waiting, key=_number):
+        for each in nsmallest(max_delayed, waiting, key=_number):
             yield BrowsedEntry(Cursor(DELAYED, each.seq), each, "delayed", queue.delayed[each].when)
-    begin = start.number if start.rank == HELD else 0
-    for number in islice((each for each in queue.held if each >= begin), limit):
-        yield BrowsedEntry(Cursor(HELD, number), queue.held[number].entry, "held")
+    if start.rank <= HELD:
+        for number in queue.held.irange(start.number if start.rank == HELD else 0):
+            yield BrowsedEntry(Cursor(HELD, number), queue.held[number].entry, "held")
 
 
 def find(queue: BaseQueue, number: int) -> BrowsedEntry | None:

@@ -611,6 +611,7 @@ class Queue(BaseQueue):
         head = self.ready.head()
         due = None if head is None else head.expires
         # With priorities, another entry may have overtaken the one that the timer was set for.
-        if due is not None and isinstance(self.ready, Fifo) and self.deferred is None:
+        is_timed = self.deferred is None and not self.held_count
+        if due is not None and isinstance(self.ready, Fifo) and is_timed:
             assert self.head_timer is not None, "head timer is missing"
             assert self.head_timer.when == due, "head timer is wrong"

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import ClassVar
 
+from sortedcontainers import SortedDict
+
 from ...wire.properties import Properties
 from ...wire.typed_values import Long
 from ..arguments import QueueKind, QueueSettings
@@ -16,7 +18,7 @@ from ..arguments.checks import MAX_EXPIRY
 from ..message import Message
 from ..timers import Timer
 from .base import BaseQueue
-from .classic import Queue
+from .classic import EXPIRY_BATCH, Queue
 from .consumers import Consumer
 from .entry import Entry, ExtendedEntry
 from .held import DUE_BY_REASON, HeldLetter
@@ -26,6 +28,9 @@ DEFAULT_PREFETCH = 2000
 """The prefetch count used for a consumer that requests no limit."""
 DEFAULT_PRIORITY = 4
 TOP_PRIORITY = 31
+HELD_LIMIT = 4096
+HELD_BYTES_LIMIT = 16 << 20
+"""The number and total size of held dead letters at which a queue may pause its expiry."""
 
 
 class QuorumEntry(ExtendedEntry):
@@ -67,8 +72,8 @@ class QuorumQueue(Queue):
     def _make_ready(self) -> ReadyEntries:
         self.delayed: dict[QuorumEntry, Timer] = {}
         """Requeued entries that await a delayed retry, with their timers."""
-        self.held: dict[int, HeldLetter] = {}
-        """The dead letters that not every target has accepted yet, by ascending sequence number."""
+        self.held: SortedDict[int, HeldLetter] = SortedDict()
+        """The dead letters that not every target has accepted yet, by sequence number."""
         self.held_bytes = 0
         self.next_warning = 0
         """The earliest time of the next warning about held dead letters."""
@@ -148,6 +153,8 @@ class QuorumQueue(Queue):
 
     def get(self) -> Entry | None:
         """Remove and return the head for `basic.get`, with its delivery count headers."""
+        while self.held and super()._expire(self.vhost.now(), EXPIRY_BATCH):
+            pass  # expiry may be paused
         entry = super().get()
         if entry is not None:
             self._add_count_headers(entry, include_zero=self.vhost.profile.get_shows_count_0)
@@ -290,6 +297,11 @@ class QuorumQueue(Queue):
 
     # -- At-least-once dead-lettering
 
+    @property
+    def held_count(self) -> int:
+        """The number of dead letters that wait for a target."""
+        return len(self.held)
+
     def _choose_strategy(self, settings: QueueSettings) -> None:
         has_exchange = settings.dead_letter_exchange is not None
         requested = has_exchange and settings.dead_letter_strategy == "at-least-once"
@@ -354,7 +366,22 @@ class QuorumQueue(Queue):
         self.held_bytes -= len(letter.entry.message.body)
         self.discarded += 1
         self.vhost.dead_letters.forwarder.forget(letter)
+        self._schedule_head_timer()  # expiry may be paused
         return letter.entry
+
+    def _expire(self, now: int, limit: int) -> bool:
+        return not (self.held and self._pauses_expiry()) and super()._expire(now, limit)
+
+    def _pauses_expiry(self) -> bool:
+        """Return whether expired entries stay ready, because held ones cannot be paged out.
+
+        This requires a single target, so that all of them would have to wait anyway.
+        """
+        settings = self.settings
+        has_one_target = settings.dead_letter_exchange == "" and settings.dead_letter_routing_key
+        if self.store is None or not has_one_target:
+            return False
+        return len(self.held) >= HELD_LIMIT or self.held_bytes >= HELD_BYTES_LIMIT
 
     def overflows(self, entries: int, size: int) -> bool:
         """Return whether more messages would exceed a limit. Held dead letters count, too."""

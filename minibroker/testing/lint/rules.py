@@ -19,7 +19,7 @@ from ...model.naming import (
     describe_queues,
 )
 from ...model.profile import Profile
-from ...model.queues import BaseQueue
+from ...model.queues import BaseQueue, QuorumQueue
 from ...model.vhost import VHost
 from ..formatting import pluralize
 from ..watching import Recorder, SentError
@@ -315,9 +315,10 @@ def dead_letter_exchange_missing(usage: Usage) -> Findings:
 
 @rule("bind a queue to the dead-letter exchange")
 def dead_letter_unroutable(usage: Usage) -> Findings:
-    """A dead letter was dropped because it was unroutable or would have formed a
+    """A dead letter was dropped or is held because it was unroutable or would have formed a
     dead-letter cycle.
     """
+    yield from _held_without_route(usage.vhost)
     groups: Counter[tuple[str, str, str, tuple[str, ...]]] = Counter()
     for death in usage.deaths:
         letter = death.letter
@@ -356,6 +357,18 @@ def requeue_loop(usage: Usage) -> Findings:
                 "dead-letter exchange"
             )
             yield queue, text
+
+
+def _held_without_route(vhost: VHost) -> Findings:
+    for name, queue in vhost.queues.items():
+        # A missing exchange has its own rule.
+        if (
+            isinstance(queue, QuorumQueue)
+            and queue.settings.dead_letter_exchange in vhost.exchanges
+        ):
+            causes = map(vhost.dead_letters.forwarder.missing_route, queue.held.values())
+            for cause, number in Counter(filter(None, causes)).items():
+                yield name, f"queue {name!r} holds {pluralize(number, 'dead letter')}: {cause}"
 
 
 def _is_expendable(usage: Usage, death: DeadMessage) -> bool:

@@ -147,7 +147,7 @@ class LinkingObserver(HistoryQueueObserver):
             trail.deaths[-1].message = original_of(entry)
 
     def on_held_release(self, entry: Entry, reason: str, stays: bool) -> None:
-        """Record that a held dead letter is forwarded or dropped, as it was in the queue."""
+        """Record that a held dead letter is forwarded, as it was in the queue."""
         self._link(entry)
         trail = self.recorder.find_entry_trail(entry)
         super().on_held_release(entry, reason, stays)

@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from minibroker.model.queues import quorum
 from minibroker.wire.properties import Properties
 
 from ..helpers import drained, entries, next_message, publish, ready, rejected, taken
@@ -46,6 +47,7 @@ def full(channel):
 
 
 @KINDS
+@pytest.mark.semantics("109a")
 def test_held_letters_reach_a_consumer_in_order(channel, connection, kind):
     source(channel)
     target(channel, queue_type=kind)
@@ -127,6 +129,7 @@ def test_a_full_queue_can_dead_letter_to_itself(channel):
 # -- Missing routes
 
 
+@pytest.mark.semantics("109a")
 def test_letters_wait_for_their_exchange_and_its_bindings(channel, caplog):
     source(channel, exchange="late")
     publish(channel, 2)
@@ -160,6 +163,7 @@ def test_new_letters_do_not_overtake_a_backlog_that_is_forwarded_in_batches(chan
 
 
 @pytest.mark.parametrize("limit", ["max_length", "max_length_bytes"])
+@pytest.mark.semantics("109a")
 def test_held_letters_count_toward_the_limits_of_their_source(channel, limit):
     source(channel, **{limit: 2})
     publish(channel, 3)
@@ -200,10 +204,27 @@ def test_the_strategy_requires_reject_publish(channel, caplog):
     assert "dead-letters at most once" in caplog.text
 
 
+def test_a_stored_backlog_expires_only_as_fast_as_its_target_accepts_it(world, clock, monkeypatch):
+    monkeypatch.setattr(quorum, "HELD_LIMIT", 2)
+    world.broker.vhosts["/"].work_batch_size = 1
+    channel = world.channel()
+    source(channel)
+    publish(channel, 5)
+    clock.advance("30d")
+    assert len(held(channel)) == 2
+    target(channel)
+    clock.advance(0)
+    assert held(channel) == [b"1", b"2"]
+    assert channel.get("q") is None
+    channel.vhost.work_batch_size = 100
+    assert drained(channel, "target") == [b"0", b"1", b"2", b"3", b"4"]
+
+
 # -- Restarts
 
 
 @pytest.mark.parametrize("compacts", [False, True])
+@pytest.mark.semantics("109a")
 def test_held_letters_survive_a_restart_with_their_order_and_reasons(world, restart, compacts):
     channel = world.channel()
     source(channel, message_ttl=None, delivery_limit=0)
