@@ -103,7 +103,7 @@ def test_messages_stay_queued_while_no_child_can_start(broker, start, call, tmp_
     ("mode", "text"),
     [
         ("unguarded", "start the worker under `if __name__"),
-        ("guarded_handler", "outside of `if __name__"),
+        pytest.param("guarded_handler", "outside of `if __name__", marks=pytest.mark.full),
         ("broken", "cannot initialize a child process: OSError: no model"),
     ],
 )
@@ -153,7 +153,9 @@ def test_sigterm_ends_forks_and_stops_all_workers(broker, start, call, tmp_path,
 
 
 @pytest.mark.parametrize("mode", ["blocking", "asyncio"])
-@pytest.mark.parametrize("how", ["blocking", "to_thread", "uncancellable"])
+@pytest.mark.parametrize(
+    "how", ["blocking", "to_thread", pytest.param("uncancellable", marks=pytest.mark.full)]
+)
 def test_second_signal_ends_a_process_with_a_stuck_coroutine(broker, start, mode, how):
     process = start(mode)
     begin(broker, process, "stuck", how)
@@ -168,7 +170,7 @@ def test_second_signal_ends_a_process_with_a_stuck_coroutine(broker, start, mode
     ("options", "text"),
     [
         ({"processes": 0}, "processes must"),
-        ({"processes": 2, "concurrency": 8}, "omit concurrency"),
+        ({"processes": 2, "concurrency": 1}, "omit concurrency"),
         ({"initializer": print}, "requires processes"),
         ({"processes": 1, "initializer": "load"}, "must be a function"),
     ],

@@ -22,6 +22,13 @@ MAX_CONCURRENCY = 65535
 """The largest prefetch limit that AMQP can express."""
 
 
+class _Default(int):
+    """A default value that can be distinguished from the same number in an argument."""
+
+
+ONE_PER_PROCESS = _Default(1)
+
+
 class BaseWorker:
     """The settings and handlers of a worker."""
 
@@ -29,14 +36,14 @@ class BaseWorker:
         self,
         url: Url,
         *,
-        concurrency: int | None = None,
+        concurrency: int = ONE_PER_PROCESS,
         stop_timeout: float = 25,
         processes: int | None = None,
         initializer: Callable[[], object] | None = None,
         **connection_options: Any,
     ) -> None:
         _check_processes(processes, concurrency, initializer)
-        if concurrency is None:
+        if concurrency is ONE_PER_PROCESS:
             concurrency = processes or 1
         if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
             raise ValueError(
@@ -169,9 +176,9 @@ def _check_limit(name: str, value: int | None) -> None:
         raise ValueError(f"{name} must be an integer of 1 or more, or None, got {value!r}")
 
 
-def _check_processes(processes: int | None, concurrency: int | None, initializer: object) -> None:
+def _check_processes(processes: int | None, concurrency: int, initializer: object) -> None:
     _check_limit("processes", processes)
-    if processes is not None and concurrency not in (None, processes):
+    if processes is not None and concurrency is not ONE_PER_PROCESS and concurrency != processes:
         raise ValueError(
             f"each process runs one handler at a time, so concurrency={concurrency!r} conflicts "
             f"with processes={processes}: omit concurrency"
