@@ -108,6 +108,7 @@ class Failure:
     def to_exception(self) -> Exception:
         """Build an exception with the original's class name, text, traceback and retry rule."""
         base = DoNotRetry if self.is_permanent else Exception
-        error: Exception = type(self.name, (base,), {"__module__": self.module})(self.text)
+        kind: Any = type(self.name, (base,), {"__module__": self.module})
+        error: Exception = kind(self.text)
         error.add_note(f"\nIn the child process:\n{self.trace}")
         return error

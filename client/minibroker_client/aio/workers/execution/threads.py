@@ -42,7 +42,8 @@ class HandlerThreads:
             self._threads += 1
         self._busy += 1
         future: asyncio.Future[Result] = self._loop.create_future()
-        self._jobs.put(partial(copy_context().run, self._run, future, function, argument))
+        in_context: Callable[..., None] = copy_context().run
+        self._jobs.put(partial(in_context, self._run, future, function, argument))
         return future
 
     def close(self) -> None:
