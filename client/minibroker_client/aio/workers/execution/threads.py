@@ -42,7 +42,7 @@ class HandlerThreads:
             self._threads += 1
         self._busy += 1
         future: asyncio.Future[Result] = self._loop.create_future()
-        in_context: Callable[..., None] = copy_context().run
+        in_context: Any = copy_context().run
         self._jobs.put(partial(in_context, self._run, future, function, argument))
         return future
 
