@@ -139,12 +139,12 @@ class RpcClient:
         name, definition = (queue.name, queue) if isinstance(queue, Queue) else (queue, None)
         if not name or not isinstance(name, str):
             raise ValueError(f"queue must be a name or a Queue with a name, got {queue!r}")
-        if not isinstance(priority, int) or not 0 <= priority <= 255:
+        if priority not in range(256):
             raise ValueError(f"priority must be an integer from 0 to 255, got {priority!r}")
         message_id = message_id or uuid4().hex
         options = {
             "headers": application_headers(headers), "serializer": serializer,
-            "priority": priority, "message_id": message_id,
+            "priority": int(priority), "message_id": message_id,
         }  # fmt: skip
         job = Job(name, definition, to_plain(body, serializer), parse_delay(delay), options)
         state = self._state()
