@@ -1,6 +1,7 @@
 """`body_type` and `result_type`, from the caller to the handler and back."""
 
 from dataclasses import dataclass
+from threading import get_ident
 from uuid import UUID
 
 import pydantic
@@ -80,3 +81,12 @@ def test_body_without_content_type_is_read_as_the_type(serve, broker, body, expe
     publish_untyped(broker, body)
     wait_until(lambda: received)
     assert received == [expected]
+
+
+@pytest.mark.parametrize("timeout", [None, 60])
+def test_validators_run_on_the_handler_thread(serve, rpc, timeout):
+    class Checked(pydantic.BaseModel):
+        thread: int = pydantic.Field(default_factory=get_ident)
+
+    serve(lambda body: body.thread == get_ident(), body_type=Checked, timeout=timeout)
+    assert rpc.call("jobs", {})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Any
 
 from ...async_message import IncomingMessage
@@ -43,13 +44,14 @@ class LocalExecutor(Executor):
 
     async def call(self, handler: Handler, message: IncomingMessage) -> Any:
         """Decode a message, run its handler, and return the result or raise the failure."""
-        argument = message if handler.pass_message else decode(message, handler.model)
+        undecoded = handler.pass_message or (handler.model is not None and not handler.is_async)
+        argument = message if undecoded else decode(message, handler.model)
         if handler.timeout is not None:
             return await self._call_within(handler.timeout, handler, argument)
         if handler.is_async:
             value = await handler.function(argument)
             return None if value is None else await completed(value)
-        value = (await self._threads.submit(handler.function, argument)).unwrap()
+        value = (await self._threads.submit(_thread_function(handler), argument)).unwrap()
         return None if value is None else await awaited(value)
 
     async def close(self) -> None:
@@ -83,7 +85,7 @@ class LocalExecutor(Executor):
             return Result(None, error)
 
     async def _on_thread(self, handler: Handler, argument: Any) -> Any:
-        future = self._threads.submit(handler.function, argument)
+        future = self._threads.submit(_thread_function(handler), argument)
         try:
             return (await result_of(future)).unwrap()
         finally:
@@ -109,3 +111,10 @@ class LocalExecutor(Executor):
             self.on_capacity(self._concurrency)
         if not call.cancelled():
             call.result().error = None  # its traceback may refer back to the future
+
+
+def _thread_function(handler: Handler) -> Callable[[Any], Any]:
+    """Move validation to the handler's thread, because a validator may block or use Django."""
+    if handler.model is None:
+        return handler.function
+    return lambda message: handler.function(decode(message, handler.model))
