@@ -11,6 +11,7 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from ..common.descriptors import raise_open_file_limit
+from ..common.green import new_queue
 from ..server.hosting import HostedServer
 from ..server.listener import Server
 from ..server.settings import ServerSettings
@@ -32,7 +33,7 @@ class OnDemandBroker:
 
     def __init__(self, directory: Path, lock: ServingLock, options: dict[str, Any]) -> None:
         """Open the directory and accept clients. `options` are arguments for `Broker`."""
-        self._stop_requests: SimpleQueue[None] = SimpleQueue()
+        self._stop_requests: SimpleQueue[None] = new_queue()
         """A queue, because unlike an event it can be used from a signal handler."""
         self._accepted = -1
         """The number of accepted clients at the last check, or -1 if any was connected."""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import queue
 import sys
+from typing import Any
 
 
 def patched_by(module: str) -> str | None:
@@ -18,3 +20,11 @@ def patched_by(module: str) -> str | None:
 def patches_threads() -> bool:
     """Return whether a new `threading.Thread` is a greenlet."""
     return patched_by("threading") is not None
+
+
+def new_queue() -> queue.SimpleQueue[Any]:
+    """Create a `SimpleQueue` that is cooperative even if the patch came after our import.
+
+    That is the order with `gunicorn --preload`. The original class would block every greenlet.
+    """
+    return queue.SimpleQueue()

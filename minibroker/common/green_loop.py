@@ -8,9 +8,11 @@ that other greenlets can run loops of their own.
 from __future__ import annotations
 
 import asyncio
+import os
 import select
 import selectors
 import sys
+import threading
 from functools import cache
 from importlib import import_module
 from typing import Any
@@ -39,8 +41,29 @@ class GreenLoop(asyncio.SelectorEventLoop):
 
 
 class _GreenSelector(selectors.SelectSelector):
+    def __init__(self) -> None:
+        super().__init__()
+        self._process = os.getpid()
+
     def _select(self, read: Any, write: Any, errors: Any, timeout: float | None) -> Any:
-        return select.select(read, write, errors, timeout)  # the base class has the unpatched one
+        try:
+            return select.select(read, write, errors, timeout)  # the base class's is unpatched
+        except ValueError:  # gevent's `select` rejects descriptors above 1023
+            return _poll(read, write, timeout)
+        finally:
+            # Unlike a thread, a greenlet survives a fork, and would read from the parent's sockets.
+            if os.getpid() != self._process:
+                threading.Event().wait()
+
+
+def _poll(read: set[int], write: set[int], timeout: float | None) -> tuple[list[int], ...]:
+    poll = select.poll()
+    for file in read | write:
+        poll.register(file, select.POLLIN * (file in read) | select.POLLOUT * (file in write))
+    ready = poll.poll(timeout and timeout * 1000)
+    readable = [file for file, events in ready if events & ~select.POLLOUT]
+    writable = [file for file, events in ready if events & ~select.POLLIN]
+    return readable, writable, []
 
 
 def _swap(greenlet: object) -> None:

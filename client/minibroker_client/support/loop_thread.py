@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import queue
 import threading
 from collections.abc import Coroutine
+from queue import SimpleQueue
 from typing import Any, TypeVar
 from weakref import finalize
 
+from minibroker.common.green import new_queue
 from minibroker.common.real_time import new_event_loop
 
 T = TypeVar("T")
@@ -34,8 +35,7 @@ class LoopThread:
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the loop and return its result. Interrupting the wait cancels it."""
         # Not a `Future`: a badly timed Ctrl-C leaves its lock in an inconsistent state.
-        # The class is looked up here, because gevent may replace it after this module is imported.
-        done: queue.SimpleQueue[asyncio.Task[T]] = queue.SimpleQueue()
+        done: SimpleQueue[asyncio.Task[T]] = new_queue()
         tasks: list[asyncio.Task[T]] = []
         try:
             with self._lock:
@@ -61,7 +61,7 @@ class LoopThread:
 
 
 def _start_task(
-    coroutine: Coroutine[Any, Any, T], done: queue.SimpleQueue[Any], tasks: list[Any]
+    coroutine: Coroutine[Any, Any, T], done: SimpleQueue[Any], tasks: list[Any]
 ) -> None:
     task = asyncio.ensure_future(coroutine)
     tasks.append(task)

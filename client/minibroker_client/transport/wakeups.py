@@ -14,6 +14,7 @@ from contextlib import suppress
 from queue import SimpleQueue
 
 from minibroker.common import forks
+from minibroker.common.green import new_queue
 
 logger = logging.getLogger(__name__)
 
@@ -67,7 +68,7 @@ class CallbackWakeup:
 
     def __init__(self, callback: Callable[[], object]) -> None:
         self._callback = callback
-        self._requests: SimpleQueue[None] = SimpleQueue()
+        self._requests: SimpleQueue[None] = new_queue()
         self._is_set = self._closed = False
         threading.Thread(target=self._run, name="minibroker-wakeup", daemon=True).start()
 

@@ -24,7 +24,12 @@ def run(program, library, *arguments):
     assert done.returncode == 0, done.stderr[-4000:]
 
 
-@pytest.mark.parametrize("order", ["early"])
+@pytest.mark.parametrize("order", ["early", "late"])
 @pytest.mark.parametrize("library", ["gevent", "eventlet"])
 def test_callers_and_handlers_can_query_with_django(library, order):
     run("green_django.py", library, order, "memory://")
+
+
+@pytest.mark.parametrize("fresh_amqp_server", ["minibroker"], indirect=True)
+def test_calls_work_with_many_open_files_and_after_a_fork(fresh_amqp_server):
+    run("green_fork.py", "gevent", fresh_amqp_server.url)

@@ -12,6 +12,8 @@ from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import TypeVar
 
+from minibroker.common.green import new_queue
+
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ...outbox.sender import Sender
 from .loop_channel import LOOP_CHECK_INTERVAL
@@ -33,7 +35,7 @@ class OutboxThread:
 
     def __init__(self, host: LoopHost) -> None:
         self._host = host
-        self._jobs: SimpleQueue[Callable[[], None]] = SimpleQueue()
+        self._jobs: SimpleQueue[Callable[[], None]] = new_queue()
         self._is_woken, self._is_stopped = False, True
         self._shell = host.shell
         """The transport connection on which the sender was last restarted."""

@@ -11,16 +11,18 @@ from .stop_deadlines import CHECK_INTERVAL, StopWatcher
 from .supervision import SupervisedRun
 
 
-class WorkerThread(threading.Thread):
+class WorkerThread:
     """The thread that runs a worker's event loop."""
 
     def __init__(self, run: SupervisedRun, wait_for_broker: bool) -> None:
-        super().__init__(name="minibroker-worker", daemon=True)
+        # Not a subclass: its `join` would hang if gevent patches `Thread` after this import.
+        self._thread = threading.Thread(target=self._run, name="minibroker-worker", daemon=True)
+        self.is_alive = self._thread.is_alive
         self._worker_run, self._wait_for_broker = run, wait_for_broker
         self._error: BaseException | None = None
         self.ready, self.ended = threading.Event(), threading.Event()
 
-    def run(self) -> None:
+    def _run(self) -> None:
         """Serve, and then close the loop, which an abandoned handler can delay indefinitely."""
         self._worker_run.loop.set_default_executor(DaemonExecutor())
         runner = asyncio.Runner(loop_factory=lambda: self._worker_run.loop)
@@ -37,11 +39,11 @@ class WorkerThread(threading.Thread):
     def join(self, timeout: float | None = None) -> None:
         """Wait for the thread, but not for a handler that outlasts the stop timeout."""
         if timeout is not None or self._wait(self.ended):
-            super().join(timeout)
+            self._thread.join(timeout)
 
     def start_and_wait(self, event: threading.Event) -> None:
         """Start the thread, wait for `ready` or `ended`, and raise the worker's error."""
-        self.start()
+        self._thread.start()
         try:
             self._wait(event)
         except BaseException:

@@ -14,6 +14,8 @@ from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 from weakref import ref
 
+from minibroker.common.green import new_queue
+
 if TYPE_CHECKING:
     from .connection import RemoteConnection
 
@@ -30,7 +32,7 @@ class LeaseRenewer:
         self._connection = ref(connection)
         self._interval = connection.driver.lease_seconds / 6
         # Both must be reentrant for signal handlers, which rules out `Event` and `Lock`.
-        self._wake: SimpleQueue[None] = SimpleQueue()
+        self._wake: SimpleQueue[None] = new_queue()
         self._lock = threading.RLock()
         self._running = False
         self._stopped = False

@@ -17,6 +17,8 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
+from minibroker.common.green import new_queue
+
 from ..core.driver import DriverError, Leased
 
 ABANDONED_POLL_TIMEOUT = 1.0
@@ -43,7 +45,7 @@ class Poll:
         """Whether messages are put back as soon as they arrive."""
         self.awaited = False
         """Whether `wait_for_abandoned` has already waited for this poll."""
-        self.release: SimpleQueue[None] = SimpleQueue()
+        self.release: SimpleQueue[None] = new_queue()
         """Ends the thread's wait for a call to take the messages."""
 
     def pop(self, limit: float) -> list[Leased]:
@@ -87,7 +89,7 @@ class Polls:
         self._put_back = put_back
         self._latest: dict[str, Poll] = {}
         self._running: set[Poll] = set()
-        self._wakeups: SimpleQueue[None] = SimpleQueue()
+        self._wakeups: SimpleQueue[None] = new_queue()
         self._interrupted = False
 
     def is_polling(self, queue: str) -> bool:

@@ -15,6 +15,8 @@ from multiprocessing.connection import Connection
 from multiprocessing.util import Finalize
 from queue import SimpleQueue
 
+from minibroker.common.green import new_queue
+
 from ....exceptions import WorkerCrashed
 from ..signals import STOP_SIGNALS
 from .child_main import main
@@ -31,7 +33,7 @@ class Child:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._outgoing: SimpleQueue[bytes | None] = SimpleQueue()
+        self._outgoing: SimpleQueue[bytes | None] = new_queue()
         self._incoming: asyncio.Queue[bytes | None] = asyncio.Queue()
         self._is_program_exiting = False
         self.ended = asyncio.Event()

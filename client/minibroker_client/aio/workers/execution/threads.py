@@ -14,6 +14,8 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, TypeAlias
 
+from minibroker.common.green import new_queue
+
 from .results import Result
 
 Jobs: TypeAlias = "SimpleQueue[Callable[[], None] | None]"
@@ -30,7 +32,7 @@ class HandlerThreads:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._jobs: Jobs = SimpleQueue()
+        self._jobs: Jobs = new_queue()
         self._results: deque[tuple[asyncio.Future[Result], Result]] = deque()
         self._wakeup_scheduled = False
         self._threads = self._busy = 0
@@ -80,7 +82,7 @@ class DaemonExecutor(ThreadPoolExecutor):
 
     def __init__(self) -> None:
         super().__init__()
-        self._jobs: Jobs = SimpleQueue()
+        self._jobs: Jobs = new_queue()
         self._daemons: list[threading.Thread] = []
 
     def submit(self, fn: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Future[Any]:
