@@ -58,7 +58,7 @@ def message_loss_warning(queue: str, delivery: Delivery) -> str | None:
     returns = headers.get("x-delivery-count")
     if delivery.redelivered and isinstance(returns, int) and returns >= DELIVERY_COUNT_WARNING:
         return (
-            f"a message has been requeued {returns} times in queue {queue!r} and will be "
+            f"a message has been requeued {returns} times in queue {queue!r} and may be "
             "dead-lettered or dropped at the delivery limit (20 by default since RabbitMQ 4)"
         )
     return None
