@@ -1,12 +1,16 @@
-"""Recognizes the messages that a worker must publish in order to finish a job.
+"""Recognizes a worker's consumers, and the messages that it must publish in order to finish a job.
 
-A full data directory admits them, because blocking them would stop the workers that free the disk.
-Only the headers identify them: Celery's pool publishes from other processes than it consumes in.
+A full data directory admits those messages, because blocking them would stop the workers that free
+the disk. Only the headers identify them: Celery's pool publishes from other processes than it
+consumes in.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+
+WORKER_TAG_PREFIX = "minibroker-worker-"
+"""Marks a consumer that a busy `Worker` cancels only for a while. The test kit waits for it."""
 
 
 def is_retry(headers: Mapping[str, object] | None) -> bool:

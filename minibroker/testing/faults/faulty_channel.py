@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from copy import copy
 from typing import Any, Literal, cast
 
+from ...common.follow_ups import WORKER_TAG_PREFIX
 from ...model import credit
 from ...model.channel import Channel, DeclareOk, GetOk
 from ...model.connection import Connection, Event
@@ -58,6 +59,7 @@ class FaultyChannel(Channel):
         "observer",
         "recorder",
         "unconfirmed",
+        "worker_queue",
     )
 
     def __init__(self, connection: Connection, number: int) -> None:
@@ -70,6 +72,8 @@ class FaultyChannel(Channel):
         """The publish tags that storage will confirm later, possibly with `multiple`."""
         self.duplicate_tags: set[int] = set()
         """The tags of deliveries that are to be redelivered after their ack."""
+        self.worker_queue: BaseQueue | None = None
+        """The queue that a `Worker` reads on this channel, even while its consumer is paused."""
         super().__init__(connection, number)
 
     def _update_fast_path(self) -> None:
@@ -174,6 +178,8 @@ class FaultyChannel(Channel):
             return got
 
     def _subscribe(self, consumer: Consumer) -> None:
+        if consumer.tag.startswith(WORKER_TAG_PREFIX):
+            self.worker_queue = consumer.queue
         super()._subscribe(consumer)
         self.faults.lost_consumers.on_consume(consumer.queue)
 

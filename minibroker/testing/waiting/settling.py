@@ -352,10 +352,21 @@ def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -
             if channel._transaction is not None and channel._transaction.published:
                 count = len(channel._transaction.published)
                 yield f"{describe_channel(channel)} has not committed {count} publishes"
+        yield from _describe_paused_workers(connection)
         if waiting := list(_undrained(connection)):
             name = describe_connection(connection)
             bodies = samples([item.message.body for item in waiting])
             yield f"{len(waiting)} auto-ack deliveries for {name} have not been read yet{bodies}"
+
+
+def _describe_paused_workers(connection: Connection) -> Iterator[str]:
+    """Describe the messages that a `Worker` between two jobs is about to fetch."""
+    for channel in connection.channels:
+        queue = getattr(channel, "worker_queue", None)
+        if queue is None or channel.consumers or not queue.message_count:
+            continue
+        if not any(each._unacked for each in connection.channels):
+            yield f"{describe_channel(channel)} has not fetched from queue {queue.name!r} yet"
 
 
 def _undrained(connection: Connection) -> Iterator[Entry]:
