@@ -70,6 +70,22 @@ def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:
     return brokers.acquire(address.hostname or "", partial(new_broker, address))
 
 
+def keep_until_consumed(name: str, vhost: str, queue: str, delay_prefix: str) -> None:
+    """Keep the broker of `memory://name` open while a queue or its delay queues have messages."""
+
+    def has_messages(broker: Broker) -> bool:
+        if (host := broker.vhosts.get(vhost)) is None:
+            return False
+        with host.broker.lock:  # a message may be moving between two queues
+            return any(
+                each.message_count or each.held_count
+                for each in host.queues.values()
+                if each.name == queue or each.name.startswith(delay_prefix)
+            )
+
+    brokers.keep_while(name, (vhost, queue), has_messages)
+
+
 def new_broker(address: Address) -> Broker:
     """Create the broker for an unused name. Warns if the parent of this fork used the name."""
     url = f"memory://{address.hostname or ''}"

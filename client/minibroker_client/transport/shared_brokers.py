@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Generic, Protocol, TypeAlias, TypeVar
 
@@ -27,6 +27,7 @@ BrokerT = TypeVar("BrokerT", bound=Closable)
 class _SharedBroker(Generic[BrokerT]):
     broker: BrokerT
     users: int = 0
+    keep_while: dict[object, Callable[[BrokerT], bool]] = field(default_factory=dict)
 
 
 class NamedBrokers(Generic[BrokerT]):
@@ -50,11 +51,19 @@ class NamedBrokers(Generic[BrokerT]):
             shared.users += 1
             return shared.broker, partial(self._release, name, shared)
 
+    def keep_while(self, name: str, key: object, condition: Callable[[BrokerT], bool]) -> None:
+        """Keep a broker open if a condition holds when its last user releases it."""
+        with self._lock:
+            if (shared := self._shared.get(name)) is not None:
+                shared.keep_while[key] = condition
+
     def _release(self, name: str, shared: _SharedBroker[BrokerT]) -> None:
         """Release one reference. The last one closes the broker and frees its name."""
         with self._lock:
             shared.users -= 1
             if shared.users or self._shared.get(name) is not shared:  # in use, or the parent's
+                return
+            if any(condition(shared.broker) for condition in list(shared.keep_while.values())):
                 return
             del self._shared[name]
             # Close under the lock: a new broker may need the resources that this one releases.
