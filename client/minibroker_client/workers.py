@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 
 from minibroker.common.real_time import new_event_loop
 
-from .aio.workers import rpc
+from .aio.workers import rpc, signals
 from .aio.workers.calls import CLOSED
 from .aio.workers.sessions import Url
 from .aio.workers.worker import BaseWorker
@@ -35,9 +35,13 @@ class Worker(BaseWorker):
 
     Args:
         url: A broker URL, several URLs for failover, or an in-process `Broker`.
-        concurrency: The maximum number of handlers that run at once, and each queue's prefetch
-            limit.
+        concurrency: The maximum number of handlers that run at once. Defaults to `processes`,
+            or to 1.
         stop_timeout: How long running handlers may take to finish during a stop, in seconds.
+        processes: Run the handlers in this many child processes, one call at a time in each. The
+            children are spawned, so handlers must be defined at the top level of a module.
+        initializer: A function without arguments that each child process calls before its first
+            message, for example to load a model. Requires `processes`.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
 
@@ -66,11 +70,12 @@ class Worker(BaseWorker):
 
         Raises:
             AMQPError: The broker rejected the login or a declaration.
-            RuntimeError: The worker is already running, or has no handlers.
+            RuntimeError: The worker is already running, has no handlers, or cannot start its child
+                processes.
         """
         run = self._new_run(new_event_loop)
         self._thread = thread = WorkerThread(run, wait_for_broker=True)
-        with run.stop_on_signals():
+        with signals.stop_on_signals(run):
             thread.start_and_wait(thread.ended)
 
     def start(self) -> None:
@@ -79,7 +84,8 @@ class Worker(BaseWorker):
         Raises:
             OSError: The broker is unreachable.
             AMQPError: The backend is unreachable, or the login or a declaration was rejected.
-            RuntimeError: The worker is already running, or has no handlers.
+            RuntimeError: The worker is already running, has no handlers, or cannot start its child
+                processes.
         """
         self._thread = thread = WorkerThread(self._new_run(new_event_loop), wait_for_broker=False)
         thread.start_and_wait(thread.ready)
@@ -94,6 +100,7 @@ class Worker(BaseWorker):
             timeout: Seconds after which the messages of running handlers are requeued too. Their
                 threads continue, but do not keep the process alive. Defaults to `stop_timeout`.
         """
+        self._warn_if_stopped_in_child()
         if self._run is not None:
             self._run.request_stop(timeout)
             thread = self._thread

@@ -173,3 +173,17 @@ def test_a_workers_handler_continues_the_callers_trace(spans: Spans) -> None:
     worker.handler("jobs")(lambda _: str(trace.get_current_span().get_span_context().trace_id))
     with worker, RpcClient(worker.url) as rpc, spans.tracer.start_as_current_span("web") as span:
         assert rpc.call("jobs", 1) == str(span.get_span_context().trace_id)
+
+
+def test_each_failed_attempt_of_a_handler_has_an_error_span(spans: Spans) -> None:
+    worker, divisors = Worker("memory://traced"), iter([0, 1, 0, 0])
+    worker.handler("jobs", retries=1, backoff=0)(lambda number: number / next(divisors))
+    with worker, RpcClient(worker.url, raises=[ZeroDivisionError]) as rpc:
+        rpc.call("jobs", 1)
+        with pytest.raises(ZeroDivisionError):
+            rpc.call("jobs", 2)
+    found = [each for each in spans.exporter.get_finished_spans() if "process jobs" in each.name]
+    failed, succeeded = (False, ["exception"]), (True, [])
+    assert [(each.status.is_ok, [event.name for event in each.events]) for each in found] == [
+        failed, succeeded, failed, failed,
+    ]  # fmt: skip

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from minibroker_client import Connection, DoNotRetry, RemoteError, RpcClient
+from minibroker_client import Connection, DoNotRetry, Queue, RemoteError, RpcClient
 
 from ...support.servers.kinds import create_server
 from ...support.servers.process import ServerProcess
@@ -50,7 +50,12 @@ def url(request, kind):
 
 
 @pytest.fixture
-def target(kind, tmp_path):
+def lease():
+    return LEASE
+
+
+@pytest.fixture
+def target(kind, tmp_path, lease):
     """Yield a dedicated broker or backend."""
     data = tmp_path / "data"
     with ExitStack() as stack:
@@ -59,7 +64,7 @@ def target(kind, tmp_path):
             stack.enter_context(Connection(url)).connect()
             yield Target(url)
         elif kind in KINDS:
-            options = {"lock": LEASE} if kind == "azureservicebus" else {}
+            options = {"lock": lease} if kind == "azureservicebus" else {}
             server = create_server(kind, tmp_path, **options)
             if server.service:
                 pytest.skip("a real service is not killed")
@@ -104,6 +109,9 @@ class Service:
 
 
 def check_outcomes(service, pool):
+    if not service.url.startswith("sqs"):  # SQS reserves a deleted queue's name for a minute
+        with Connection(service.url) as connection:
+            connection.default_channel.queue_delete(f"{service.queue}.dead")
     service.publish(b"{", content_type="application/json")
     orders = ["flaky", *(f"good-{number}" for number in range(8))]
     assert list(pool.map(service.call, orders)) == orders
@@ -156,6 +164,69 @@ def test_every_message_is_answered_or_dead_lettered(target, pool):
             check_outcomes(service, pool)
         if target.restart:
             check_restart(services, target.restart, pool)
+
+
+@pytest.mark.parametrize("kind", ["memory", *SERVER_KINDS])
+def test_idle_worker_gets_the_calls(url):
+    with Flavour("blocking") as flavour:
+        gate = Gate()
+        flavour.callback(gate.open)
+        for _ in range(2):
+            worker = flavour.worker(url, transport_options=OPTIONS)
+            worker.handler("train")(gate)
+            worker.handler("predict")(str)
+            worker.start()
+        call = partial(flavour.rpc(url).call, timeout=TIMEOUT)
+        publish(url, "model", routing_key="train")
+        gate.wait_for(1)
+        assert [call("predict", number) for number in range(3)] == ["0", "1", "2"]
+        assert gate.received == ["model"]
+
+
+CRASHING = """
+import logging, os, pathlib, sys, time
+from minibroker_client import Queue, Worker
+url, queue_type, lease = sys.argv[1:]
+logging.basicConfig()
+worker = Worker(url, concurrency=4, transport_options={"lease": int(lease)})
+
+@worker.handler(Queue("jobs", queue_arguments={"x-queue-type": queue_type}), retries=3)
+def handle(name):
+    if name == "poison":
+        os._exit(9)
+    time.sleep(0.3)  # so that the crash interrupts healthy jobs
+    pathlib.Path(f"{name}.done").touch()
+
+worker.handler("jobs.dead")(lambda name: pathlib.Path(f"{name}.dead").touch())
+with worker:
+    while len({each.stem for each in pathlib.Path().glob("*.d???")}) < 5:
+        time.sleep(0.05)
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("lease", [3])
+@pytest.mark.parametrize(
+    ("kind", "queue_type"),
+    [
+        *((each.values[0], "classic") for each in SERVER_KINDS),
+        ("file", "classic"), ("rabbitmq", "quorum"), ("profile-4.3", "quorum"),
+    ],
+)  # fmt: skip
+def test_only_the_message_that_kills_the_process_is_dead_lettered(
+    request, kind, queue_type, lease, tmp_path
+):
+    url = (tmp_path / "data").as_uri() if kind == "file" else request.getfixturevalue("url")
+    with Connection(url, transport_options={"lease": lease}) as connection:
+        Queue("jobs", queue_arguments={"x-queue-type": queue_type})(connection).declare()
+    publish(url, "a", "poison", "b", "c", "d")
+    command = [sys.executable, "-c", CRASHING, url, queue_type, str(lease)]
+    run = partial(subprocess.call, command, cwd=tmp_path, env=environment(), timeout=2 * TIMEOUT)
+    crashes = next((number for number in range(12) if run() != 9), None)
+    results = sorted(each.name for each in tmp_path.glob("*.d???"))
+    assert results == ["a.done", "b.done", "c.done", "d.done", "poison.dead"]
+    # A record's lease can end later than its message's, and that crash is then not counted.
+    assert crashes == 4 or (kind in KINDS and crashes > 4)
 
 
 def start_example(stack, directory, name, url):

@@ -182,7 +182,7 @@ def test_copies_keep_the_content_and_reach_no_other_queue(broker, serve, channel
         message_id="m", priority=3, user_id="guest", headers={"tenant": "t", "CC": ["audit"]},
     )  # fmt: skip
     broker.clock.advance("999ms")
-    broker.assert_queue("jobs.retry.1s", ready=1)
+    broker.assert_queue("jobs.retry.1s.p3", ready=1)
     broker.clock.advance("1d")
     message = dead_letter(broker)
     assert message.payload == {"n": 1}

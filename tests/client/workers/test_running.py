@@ -271,3 +271,18 @@ def test_running_worker_rejects_a_second_start_and_new_handlers(serve):
         worker.start()
     with pytest.raises(RuntimeError, match="before you start"):
         worker.handler("mail")(str)
+
+
+def test_worker_is_healthy_only_while_it_is_connected(broker, flavour):
+    worker = flavour.worker(broker.url)
+    worker.handler("jobs")(str)
+    assert not worker.healthy
+    worker.start()
+    assert worker.healthy
+    broker.kill()
+    wait_until(lambda: not worker.healthy)
+    assert worker.running
+    broker.restart()
+    wait_until(lambda: worker.healthy)
+    worker.stop()
+    assert not worker.healthy

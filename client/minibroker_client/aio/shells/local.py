@@ -154,6 +154,11 @@ class LocalShell(Shell["MemoryChannel"]):
         """Return an awaitable for the channel's acks so far; see `Shell.settled`."""
         return _Written(channel, True) if isinstance(channel, PersistentChannel) else COMPLETED
 
+    def write_out(self) -> None:
+        """Write the broker's changes to its data directory, if it has one."""
+        if self._inner._write_out is not None:
+            self._inner._write_out()
+
     def _watch_flow_control(self) -> str | None:
         """Return the reason for blocking, if any, and make sure that `_unblocked` is pending."""
         if self._unblocked is not None and not self._unblocked.done():

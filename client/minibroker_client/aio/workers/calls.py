@@ -20,6 +20,7 @@ from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ..async_channel import CONNECTION_ERRORS
 from ..async_message import IncomingMessage
+from .outcomes import REPLY_QUEUE_PREFIX
 from .sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription
 
 REPLY_PREFETCH = 100
@@ -208,7 +209,7 @@ class Calls:
 
 
 def _new_reply_queue_name() -> str:
-    return f"rpc-reply-{uuid4().hex}"
+    return REPLY_QUEUE_PREFIX + uuid4().hex
 
 
 async def _survives_outages(session: Session, queue: str) -> bool:

@@ -168,7 +168,7 @@ def _queue(job: Job) -> str:
 
 def _fingerprint(message: IncomingMessage) -> str:
     """Identify a message, which need not have an ID. Equal messages each get their own record."""
-    headers = sorted(application_headers(message).items())
+    headers = sorted(application_headers(message.headers).items())
     fields = message.message_id, message.correlation_id, message.original_routing_key, headers
     digest = blake2b(ascii(fields).encode(), digest_size=16)
     digest.update(message._delivery.message.body)

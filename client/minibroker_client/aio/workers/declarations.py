@@ -17,6 +17,8 @@ AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "rejec
 QUEUE_TYPE, DELIVERY_LIMIT = "x-queue-type", "x-delivery-limit"
 NO_DELIVERY_LIMIT = {DELIVERY_LIMIT: 2**31 - 1}
 """The documented value for "unlimited" is -1, but RabbitMQ 3 then drops each requeued message."""
+DELAY_QUEUE = QUORUM | AT_LEAST_ONCE | NO_DELIVERY_LIMIT
+"""The arguments of a delay queue that loses nothing, and that an operator can inspect."""
 MAX_ARGUMENTS = 25
 MISMATCH = re.compile(
     r"inequivalent arg '(?P<name>[^']+)'.* but current is "

@@ -22,7 +22,7 @@ from typing import Any
 
 from ...exceptions import AccessRefused
 from ..async_channel import Channel
-from .declarations import AT_LEAST_ONCE, QUORUM
+from .declarations import DELAY_QUEUE
 from .sessions import Session
 
 MAX_DELAY = timedelta(days=365)
@@ -96,5 +96,5 @@ class DelayQueues:
             target = {"x-dead-letter-exchange": name}
             await channel.declare_exchange(name, "topic", durable=True)
         if stage != START:
-            arguments = {"x-message-ttl": STAGES.get(stage, 0), **target, **QUORUM, **AT_LEAST_ONCE}
+            arguments = {"x-message-ttl": STAGES.get(stage, 0), **target, **DELAY_QUEUE}
             await channel.declare_queue(name, durable=True, arguments=arguments)

@@ -12,7 +12,7 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from typing import Any
 
 from ...exceptions import DoNotRetry, LeaseLost
-from .crashes import PUBLISH_TIMEOUT, CrashCounter
+from .crashes import BURST, PUBLISH_TIMEOUT, CrashCounter
 from .execution import Executor
 from .outcomes import DELIVERY_COUNT, EARLIER_DELIVERIES, Outcome, count, describe
 from .scheduling import CHECK_INTERVAL, MAX_WAIT, MAX_WAIT_WITH_TTL, Job, Scheduler, requeue
@@ -38,7 +38,7 @@ class Jobs:
         """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
         self._loop, self._executor = loop, executor
         self._renewals: set[asyncio.Task[None]] = set()
-        self._parked = 0
+        self._parked = self._started = 0
 
     def admit(self, job: Job) -> bool:
         """Return whether a new delivery is to be handled. Otherwise, a copy replaces it."""
@@ -85,7 +85,7 @@ class Jobs:
         finally:
             if job.is_suspect:
                 self.crashes.end(job)
-            self.tasks.discard(task)  # type: ignore[arg-type]  # it is never `None`
+            self.tasks.discard(task)
             self.scheduler.release(job)
 
     async def _run(self, job: Job) -> None:
@@ -96,6 +96,9 @@ class Jobs:
                 await asyncio.wait(self._renewals, timeout=PUBLISH_TIMEOUT)
         if self.scheduler.is_stopping or message.channel.closed:
             return
+        self._started += 1
+        if job.is_suspect or self._started <= BURST:  # in a crash loop, the culprit comes early
+            job.session.store_deliveries()
         if message.expiration and self._has_expired(job):
             requeue(message)  # the broker drops or dead-letters it
         else:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
@@ -28,10 +27,10 @@ class Model:
             raise DecodeError(f"the body is not a valid {name}: {error}") from error
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return model_of, (None, self.body_type)
+        return model_of, (self.body_type,)
 
 
-def model_of(_function: Callable[..., Any] | None, body_type: Any) -> Model | None:
+def model_of(body_type: Any) -> Model | None:
     """Return the validator for a type, or `None` if no type is given.
 
     Raises:

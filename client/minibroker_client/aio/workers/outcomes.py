@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import traceback
+from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
@@ -14,6 +15,7 @@ from ...exceptions import (
     DoNotRetry,
     MessageNacked,
     MessageReturned,
+    NotFound,
     SerializationError,
 )
 from ...serialization import registry
@@ -24,6 +26,7 @@ from .models import to_plain
 from .queues import HandlerQueues
 from .sessions import Session, logger
 
+REPLY_QUEUE_PREFIX = "rpc-reply-"
 RETRY_COUNT, ATTEMPTS = "x-retry-count", "x-attempts"
 ORIGINAL_QUEUE = "x-original-queue"
 ORIGINAL_EXCHANGE, ORIGINAL_KEY = "x-original-exchange", "x-original-routing-key"
@@ -61,7 +64,8 @@ class Outcome:
 
     def __init__(self, session: Session, queues: HandlerQueues, message: IncomingMessage) -> None:
         # The handler may have changed the headers, properties or body of its own message object.
-        self._message = message = IncomingMessage(message._delivery, message.channel)
+        channel: Any = message.channel
+        self._message = message = IncomingMessage(message._delivery, channel)
         self._session, self._queues = session, queues
         self._handler = handler = queues.handler
         headers = message.headers
@@ -127,7 +131,9 @@ class Outcome:
 
     async def _return_after(self, delay: int, headers: dict[str, Any], **properties: Any) -> None:
         try:
-            queue = await self._queues.delay_queue(self._session, delay)
+            queue = await self._queues.delay_queue(
+                self._session, delay, self._message.priority or 0
+            )
             await self._copy(queue, headers, **properties)
         except MessageNacked:
             if delay:
@@ -169,11 +175,18 @@ class Outcome:
 
     async def _reply(self, body: Any, **options: Any) -> None:
         request = self._message
-        if request.reply_to:
+        if not request.reply_to:
+            return
+        try:
             with suppress(MessageReturned):  # the caller has disconnected
                 await self._session.send(
                     request.reply_to, body, correlation_id=request.correlation_id, **options
                 )
+        except MessageNacked:
+            if self._session.is_backend or not request.reply_to.startswith(REPLY_QUEUE_PREFIX):
+                raise
+            # The reply queue's node is down, and its `RpcClient` sends the request again.
+            logger.warning("the reply to %s was rejected", self._description)
 
     async def _copy(self, queue: str, headers: dict[str, Any], **kept: Any) -> None:
         """Publish the message to a queue as it was received, but with additional headers."""
@@ -194,8 +207,12 @@ class Outcome:
                 await channel.publish("", queue, body, properties, mandatory=True)
 
         try:
+            await self._session.detect_deleted_queue(queue)
             await publish()
-        except MessageReturned:  # the queue is declared on demand, or an operator has deleted it
+        except (MessageReturned, NotFound, MessageNacked) as error:
+            if isinstance(error, MessageNacked) and not self._session.is_backend:
+                raise
+            # The queue is declared on demand, or an operator has deleted it.
             await self._queues.declare_failure_queues(self._session)
             await publish()
 
@@ -213,13 +230,17 @@ def count(message: IncomingMessage, header: str) -> int:
     return max(value, 0) if isinstance(value, int) else 0
 
 
-def application_headers(message: IncomingMessage) -> dict[str, Any]:
-    """Return the headers that redeliveries and copies do not change."""
-    origin = {ORIGINAL_QUEUE, ORIGINAL_EXCHANGE, ORIGINAL_KEY}
-    return _without(message.headers, DROPPED_HEADERS | origin)
+def application_headers(headers: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Copy headers, without those that describe a delivery.
+
+    With a forwarded `x-death`, a broker would take a delayed message for a dead-letter cycle.
+    """
+    return _without(
+        headers or {}, DROPPED_HEADERS | {ORIGINAL_QUEUE, ORIGINAL_EXCHANGE, ORIGINAL_KEY}
+    )
 
 
-def _without(values: dict[str, Any], names: frozenset[str]) -> dict[str, Any]:
+def _without(values: Mapping[str, Any], names: frozenset[str]) -> dict[str, Any]:
     return {name: value for name, value in values.items() if name not in names}
 
 

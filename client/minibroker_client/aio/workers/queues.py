@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from ...exceptions import AccessRefused, NotSupported, PreconditionFailed
 from .declarations import (
     AT_LEAST_ONCE,
+    DELAY_QUEUE,
     DELIVERY_LIMIT,
     NO_DELIVERY_LIMIT,
     QUEUE_TYPE,
@@ -20,6 +22,7 @@ from .sessions import Session, logger
 
 NEED_THEIR_CONSUMER = ("exclusive", "auto_delete", "x-expires", "x-single-active-consumer")
 """The settings with which cancelling a consumer can delete its queue or break its order."""
+MAX_QUORUM_PRIORITY = 31
 
 
 class HandlerQueues:
@@ -32,7 +35,8 @@ class HandlerQueues:
         """The number of requeues after which the broker may remove a message."""
         self._settings: dict[str, Any] | None = None
         self._dead_letter_arguments: dict[str, Any] = {}
-        self._delay_queues = {0: handler.queue}
+        self._delay_queues: dict[tuple[int, int], str] = {}
+        """The declared delay queues, by delay and priority."""
         self._warnings: set[str] = set()
 
     @property
@@ -66,14 +70,22 @@ class HandlerQueues:
     async def declare_failure_queues(self, session: Session) -> None:
         """Declare the dead-letter queue and the delay queues."""
         await self._declare_dead_letter_queue(session)
-        for delay in sorted({*self.handler.delays, *self._delay_queues} - {0}):
-            self._delay_queues[delay] = await self._declare_delay_queue(session, delay)
+        for key in sorted(
+            {*((each, 0) for each in self.handler.delays if each), *self._delay_queues}
+        ):
+            self._delay_queues[key] = await self._declare_delay_queue(session, *key)
 
-    async def delay_queue(self, session: Session, delay: int) -> str:
-        """Return the name of the queue in which a message waits for `delay` milliseconds."""
-        if delay not in self._delay_queues:
-            self._delay_queues[delay] = await self._declare_delay_queue(session, delay)
-        return self._delay_queues[delay]
+    async def delay_queue(self, session: Session, delay: int, priority: int) -> str:
+        """Return the name of the queue in which a message waits for `delay` milliseconds.
+
+        A quorum queue expires only its next message, so higher priorities would hold up the others.
+        """
+        if not delay:
+            return self.handler.queue
+        key = delay, 0 if session.is_backend else min(priority, MAX_QUORUM_PRIORITY)
+        if key not in self._delay_queues:
+            self._delay_queues[key] = await self._declare_delay_queue(session, *key)
+        return self._delay_queues[key]
 
     def warn_once(self, text: str) -> None:
         """Log a warning about the queues, but not again after each reconnect."""
@@ -121,7 +133,7 @@ class HandlerQueues:
                 f"and declare it with {DELIVERY_LIMIT}={NO_DELIVERY_LIMIT[DELIVERY_LIMIT]}"
             )
 
-    async def _declare_delay_queue(self, session: Session, delay: int) -> str:
+    async def _declare_delay_queue(self, session: Session, delay: int, priority: int) -> str:
         """Declare a queue that keeps an expired message until the work queue has accepted it."""
         duration = f"{delay}ms" if delay % 1000 else f"{delay // 1000}s"
         name = f"{self.handler.queue}.retry.{duration}"
@@ -135,7 +147,11 @@ class HandlerQueues:
         if session.is_backend or (self._is_temporary and not is_bounded):
             await ensure_queue(session, name, expiry)
             return name
-        reliable = expiry | QUORUM | AT_LEAST_ONCE
+        reliable = expiry | DELAY_QUEUE
+        if priority:
+            with suppress(AccessRefused, PreconditionFailed):
+                await ensure_queue(session, f"{name}.p{priority}", reliable)
+                return f"{name}.p{priority}"
         try:
             if await ensure_queue(session, name, reliable):
                 return name

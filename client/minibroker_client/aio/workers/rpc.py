@@ -15,8 +15,8 @@ from .bodies import decode
 from .calls import Call, Calls
 from .delays import parse_delay
 from .models import model_of, to_plain
-from .outcomes import EXCEPTION_MESSAGE, EXCEPTION_TYPE
-from .sending import Job, Sender, application_headers
+from .outcomes import EXCEPTION_MESSAGE, EXCEPTION_TYPE, application_headers
+from .sending import Outgoing, Sender
 from .sessions import Sessions, Url
 
 
@@ -82,7 +82,7 @@ class RpcClient:
             ConnectionLost: The client was closed during the call.
         """
         _check_timeout(timeout)
-        model, options = model_of(None, result_type), {"headers": headers, "serializer": serializer}
+        model, options = model_of(result_type), {"headers": headers, "serializer": serializer}
         call = Call(queue, to_plain(body, serializer), options, timeout)
         state = self._state()
         if state.calls is None or state.calls.error is not None:
@@ -146,11 +146,13 @@ class RpcClient:
             "headers": application_headers(headers), "serializer": serializer,
             "priority": int(priority), "message_id": message_id,
         }  # fmt: skip
-        job = Job(name, definition, to_plain(body, serializer), parse_delay(delay), options)
+        outgoing = Outgoing(
+            name, definition, to_plain(body, serializer), parse_delay(delay), options
+        )
         state = self._state()
         if state.sender is None or state.sender.closed.is_set():
             state.sender = Sender(Sessions(self._url, self._options))
-        await state.sender.send(job, timeout)
+        await state.sender.send(outgoing, timeout)
         return message_id
 
     def _state(self) -> _LoopState:

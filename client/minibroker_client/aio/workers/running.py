@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import signal
-import threading
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from functools import partial
+from math import inf
+
+from minibroker.common.real_time import monotonic
 
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from .execution import Executor
@@ -35,9 +36,11 @@ class WorkerRun:
         self.loop = loop
         self.finished = False
         """Whether `serve` has ended."""
+        self.stop_deadline = inf
         self._sessions = sessions
         self._stop_timeout = stop_timeout
         self._executor = executor
+        executor.on_capacity = self._set_capacity
         self._jobs = jobs = Jobs(loop, concurrency, executor)
         self._scheduler = scheduler = jobs.scheduler
         scheduler.sources = [
@@ -56,6 +59,11 @@ class WorkerRun:
         """Whether the worker is connected to all of its queues, and can run handlers."""
         is_connected = all(each.is_connected for each in self._subscriptions)
         return is_connected and self._executor.healthy and not self.is_stopping
+
+    @property
+    def has_leftovers(self) -> bool:
+        """Whether a handler may still be running after its time limit or the stop's deadline."""
+        return self._executor.has_leftovers or self.stop_deadline <= monotonic()
 
     async def serve(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
         """Handle messages until a stop is requested or an error ends the worker."""
@@ -85,6 +93,7 @@ class WorkerRun:
             if self.is_stopping:
                 return
             timeout = self._stop_timeout
+        self.stop_deadline = min(self.stop_deadline, monotonic() + timeout)
         self._scheduler.is_stopping = True
         with suppress(RuntimeError):  # the loop is closed
             self.loop.call_soon_threadsafe(self._stop_requested.set)
@@ -95,17 +104,9 @@ class WorkerRun:
         """Whether the caller is one of this run's handlers, and so cannot wait for the stop."""
         return _current_run.get() is self
 
-    @contextmanager
-    def stop_on_signals(self) -> Iterator[None]:
-        """In the main thread, stop on SIGTERM or SIGINT: gracefully at first, then at once."""
-        with ExitStack() as stack:
-            if threading.current_thread() is threading.main_thread():
-                for number in (signal.SIGINT, signal.SIGTERM):
-                    previous = signal.signal(
-                        number, lambda *_: self.request_stop(0 if self.is_stopping else None)
-                    )
-                    stack.callback(signal.signal, number, previous or signal.SIG_DFL)
-            yield
+    def _set_capacity(self, capacity: int) -> None:
+        self._scheduler.limit = capacity
+        self._scheduler.dispatch()
 
     async def _consume(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
         await self._executor.start()

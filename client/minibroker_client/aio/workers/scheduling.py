@@ -142,7 +142,7 @@ class Scheduler:
         """Pause the consumers whose messages would not start soon, and repeat while any may."""
         self._timer, now = None, self.loop.time()
         deadlines = [(job.source, job.deadline) for job in self._waiting if isinstance(job, Job)]
-        if len(self.sources) > 1 and (len(self.running) == self.limit or self.suspect):
+        if len(self.sources) > 1 and (len(self.running) >= self.limit or self.suspect):
             consuming = (each for each in self.sources if not each.is_paused)
             deadlines += [(each, self._last_start + MAX_WAIT) for each in consuming]
         overdue = {each for each, deadline in deadlines if deadline <= now and not self.is_checking}
@@ -169,7 +169,7 @@ class Source:
         self.subscription = Subscription(
             sessions, f"queue {handler.queue!r}", self.queues.declare, self._receive, self.limit,
             None if handler.definition is None else handler.definition.consumer_arguments,
-            on_started=scheduler.dispatch, supervise=self._supervise, is_traced=False,
+            on_started=scheduler.dispatch, supervise=self._supervise, is_worker=True,
         )  # fmt: skip
         self._scheduler, self._admit, self._requeue = scheduler, admit, requeue
         self._paused = asyncio.Event()

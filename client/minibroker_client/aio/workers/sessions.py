@@ -13,7 +13,11 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeAlias
+from uuid import uuid4
 
+from minibroker.common.follow_ups import WORKER_TAG_PREFIX
+
+from ...exceptions import AccessRefused
 from ...lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ...settings.entry_points import WORKER
@@ -23,12 +27,15 @@ from ..async_channel import Channel
 from ..async_connection import Connection
 from ..async_message import IncomingMessage
 from ..connecting import prepare_connection
+from ..shells.local import LocalShell
 from ..shells.sockets import SocketShell
 
 logger = logging.getLogger("minibroker_client.workers")
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
 MAX_POOLED_CHANNELS = 32
 DEFAULT_DELIVERY_LIMIT = 20
+NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats"})
+"""The backends that reject a message if another client has just deleted its queue."""
 CLEANUP_TIMEOUT = 2.0
 """Seconds to spend on an orderly clean-up before the connection is closed regardless."""
 
@@ -69,6 +76,11 @@ class Session:
         server = shell.protocol.server_properties if isinstance(shell, SocketShell) else {}
         return None if str(server.get("version")).startswith("3.") else DEFAULT_DELIVERY_LIMIT
 
+    def store_deliveries(self) -> None:
+        """Make an in-process broker record its deliveries now, because it dies with the process."""
+        if isinstance(shell := self.connection._shell, LocalShell):
+            shell.write_out()
+
     async def publisher(self) -> Session:
         """Return the session to publish on.
 
@@ -102,6 +114,18 @@ class Session:
         """Close the connections. If this is cancelled, stop waiting for the broker."""
         connections = {each.connection for each in (self, self._publisher) if each is not None}
         await asyncio.gather(*map(_close, connections))
+
+    async def raise_if_missing(self, queue: str) -> None:
+        """Raise `NotFound` if a queue does not exist."""
+        with suppress(AccessRefused):  # the user may only publish
+            async with self.channel() as channel:
+                await channel.declare_queue(queue, passive=True)
+
+    async def detect_deleted_queue(self, queue: str) -> None:
+        """Raise `NotFound` on a backend that would confirm a message for a just deleted queue."""
+        is_nacking = self.connection._urls[0].transport in NACKING_BACKENDS
+        if self.is_backend and not (is_nacking or self.connection._shell.has_implicit_queues):
+            await self.raise_if_missing(queue)
 
     async def send(self, queue: str, body: Any, **options: Any) -> None:
         """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing.
@@ -167,8 +191,8 @@ class Subscription:
     on_started: Callable[[], object] = lambda: None
     supervise: Callable[[Session, Channel], Awaitable[object]] = lambda *_: asyncio.Future()
     """Runs beside the consumer. If it returns, the consumer is set up again."""
-    is_traced: bool = True
-    """Whether `on_message` gets a `process` span."""
+    is_worker: bool = False
+    """Whether the consumer belongs to a worker, which pauses it and creates its own spans."""
     session: Session | None = None
     """The consumer's session, or `None` while there is no consumer."""
     error: BaseException | None = None
@@ -215,9 +239,10 @@ class Subscription:
 
     async def consume(self, session: Session, channel: Channel) -> None:
         """Start receiving messages on the consumer's channel, also after `cancel`."""
-        cancelled, bind = self._cancelled, partial if self.is_traced else Untraced
+        cancelled, bind = self._cancelled, Untraced if self.is_worker else partial
         self._tag = await channel.consume(
             self._queue, bind(self.on_message, session),
+            tag=WORKER_TAG_PREFIX + uuid4().hex if self.is_worker else "",
             arguments=self.arguments, on_cancel=lambda _: cancelled.set(),
         )  # fmt: skip
 

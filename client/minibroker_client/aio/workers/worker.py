@@ -14,8 +14,8 @@ from . import signals
 from .execution.local import LocalExecutor
 from .handlers import NO_GENERATORS, Delay, Handler, parse_backoff, parse_timeout
 from .models import model_of
-from .sessions import Sessions, Url, first_of
-from .supervision import SupervisedRun
+from .running import WorkerRun
+from .sessions import Sessions, Url, first_of, logger
 
 Function = TypeVar("Function", bound=Callable[[Any], Any])
 MAX_CONCURRENCY = 65535
@@ -58,7 +58,7 @@ class BaseWorker:
         self._processes, self._initializer = processes, initializer
         self._options = connection_options
         self._handlers: dict[str, Handler] = {}
-        self._run: SupervisedRun | None = None
+        self._run: WorkerRun | None = None
 
     @property
     def running(self) -> bool:
@@ -145,13 +145,22 @@ class BaseWorker:
             is_async = iscoroutinefunction(function)
             self._handlers[name] = Handler(
                 function, is_async, pass_message, name, definition, retries, delays,
-                seconds, concurrency, max_crashes, model_of(function, body_type),
+                seconds, concurrency, max_crashes, model_of(body_type),
             )  # fmt: skip
             return function
 
         return register
 
-    def _new_run(self, get_loop: Callable[[], asyncio.AbstractEventLoop]) -> SupervisedRun:
+    def _warn_if_stopped_in_child(self) -> None:
+        if self._run is None and self._processes is not None:
+            from multiprocessing import parent_process  # noqa: PLC0415 -- slow to import
+
+            if parent_process() is not None:
+                logger.warning(
+                    "stop() has no effect in a child process: send SIGTERM to its parent"
+                )
+
+    def _new_run(self, get_loop: Callable[[], asyncio.AbstractEventLoop]) -> WorkerRun:
         if self.running:
             raise RuntimeError("the worker is already running")
         if not self._handlers:
@@ -162,7 +171,7 @@ class BaseWorker:
 
             pool = ProcessExecutor(self._handlers.values(), self._processes, self._initializer)
         sessions, loop = Sessions(self.url, self._options), get_loop()
-        self._run = SupervisedRun(
+        self._run = WorkerRun(
             sessions, self._handlers.values(),
             self._concurrency, self._stop_timeout, loop,
             pool or LocalExecutor(loop, self._concurrency),
@@ -256,7 +265,7 @@ class Worker(BaseWorker):
                 processes.
         """
         run = self._new_run(asyncio.get_running_loop)
-        with run.stop_on_signals():
+        with signals.stop_on_signals(run):
             self._task = asyncio.create_task(run.serve(wait_for_broker=True, on_ready=lambda: None))
             try:
                 await result_of(self._task)
@@ -290,6 +299,7 @@ class Worker(BaseWorker):
             timeout: Seconds after which running handlers are cancelled and their messages are
                 requeued. Defaults to `stop_timeout`.
         """
+        self._warn_if_stopped_in_child()
         if self._run is not None and self.running:
             self._run.request_stop(timeout)
             if not self._run.is_inside_handler:

@@ -6,15 +6,15 @@ import asyncio
 import threading
 
 from .execution.threads import DaemonExecutor
+from .running import WorkerRun
 from .sessions import logger
 from .stop_deadlines import CHECK_INTERVAL, StopWatcher
-from .supervision import SupervisedRun
 
 
 class WorkerThread:
     """The thread that runs a worker's event loop."""
 
-    def __init__(self, run: SupervisedRun, wait_for_broker: bool) -> None:
+    def __init__(self, run: WorkerRun, wait_for_broker: bool) -> None:
         # Not a subclass: its `join` would hang if gevent patches `Thread` after this import.
         self._thread = threading.Thread(target=self._run, name="minibroker-worker", daemon=True)
         self.is_alive = self._thread.is_alive

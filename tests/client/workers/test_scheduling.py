@@ -1,0 +1,126 @@
+"""A worker with several queues holds only the messages that it can start soon."""
+
+from contextvars import ContextVar
+
+import pytest
+
+from minibroker_client import Queue
+from minibroker_client.aio.workers import scheduling
+
+from ...support.waiting import wait_until
+from .flavours import publish
+
+
+@pytest.fixture(autouse=True)
+def _short_waits(monkeypatch):
+    monkeypatch.setattr(scheduling, "MAX_WAIT", 0.02)
+
+
+@pytest.fixture
+def busy(broker, flavour, gate):
+    """Return a function that starts a worker for "mail", and occupies it with a job."""
+
+    def start(queue="mail"):
+        worker = flavour.worker(broker.url)
+        worker.handler("jobs")(worker.handler(queue)(gate))
+        worker.start()
+        publish(broker, "long")
+        gate.wait_for(1)
+        return worker
+
+    return start
+
+
+def wait_for_pause(channel, ready):
+    def is_paused():
+        queue = channel.declare_queue("mail", passive=True)
+        return (queue.consumer_count, queue.message_count) == (0, ready)
+
+    wait_until(is_paused)
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [{}, {"x-max-priority": 3, "x-dead-letter-exchange": "7"}, {"x-queue-type": "quorum"}],
+)
+def test_messages_wait_in_their_queue_and_keep_their_order(broker, channel, busy, gate, arguments):
+    channel.declare_queue("mail", durable=True, arguments=arguments)
+    worker = busy()
+    publish(broker, *range(50), routing_key="mail")
+    wait_for_pause(channel, 50)
+    assert worker.healthy
+    gate.open()
+    broker.settle()
+    assert gate.received == ["long", *range(50)]
+    wait_until(lambda: channel.declare_queue("mail", passive=True).consumer_count)
+
+
+def test_message_that_expires_while_the_worker_is_busy_never_starts(broker, channel, busy, gate):
+    busy()
+    publish(broker, "late", routing_key="mail", expiration=5)
+    publish(broker, "last", routing_key="mail")
+    wait_for_pause(channel, 2)
+    broker.clock.advance(6)
+    gate.open()
+    gate.wait_for(2)
+    assert gate.received == ["long", "last"]
+
+
+@pytest.mark.parametrize("loss", ["connection", "queue"])
+def test_paused_consumer_is_restored(broker, channel, busy, gate, loss):
+    busy()
+    wait_for_pause(channel, 0)
+    if loss == "queue":
+        channel.delete_queue("mail")
+    else:
+        broker.kill()
+        broker.restart()
+    gate.open()
+    broker.settle(consumed=["mail"])
+    publish(broker, "next", routing_key="mail")
+    wait_until(lambda: "next" in gate.received)
+
+
+@pytest.mark.parametrize("by_name", [False, True])
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"auto_delete": True},
+        {"expires": 60},
+        {"queue_arguments": {"x-single-active-consumer": True}},
+    ],
+)
+def test_queue_that_needs_its_consumer_keeps_it(broker, channel, busy, caplog, options, by_name):
+    queue = Queue("mail", **options)
+    queue(channel).declare()
+    busy("mail" if by_name else queue)
+    publish(broker, 1, routing_key="mail")
+    wait_until(lambda: "cannot be paused, because it is declared with" in caplog.text)
+    assert channel.declare_queue("mail", passive=True).consumer_count == 1
+
+
+def test_handler_limit_leaves_slots_for_other_queues(broker, flavour, gate, rpc):
+    worker = flavour.worker(broker.url, concurrency=3)
+    worker.handler("jobs", concurrency=2)(gate)
+    worker.handler("mail")(str)
+    worker.start()
+    publish(broker, *range(5))
+    gate.wait_for(2)
+    assert rpc.call("mail", 7) == "7"
+    assert sorted(gate.received) == [0, 1]
+
+
+def test_job_does_not_inherit_context_variables_from_the_previous_one(broker, flavour, channel):
+    tenant, seen, worker = ContextVar("tenant", default=None), [], flavour.worker(broker)
+
+    async def handle(body):
+        seen.append(tenant.get())
+        tenant.set(body)
+
+    for name in ("jobs", "mail"):
+        channel.declare_queue(name, durable=True)
+        publish(broker, 1, 2, 3, routing_key=name)
+        worker.handler(name)(handle)
+    worker.start()
+    wait_until(lambda: len(seen) == 6)
+    assert seen == [None] * 6
