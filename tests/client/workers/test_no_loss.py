@@ -147,6 +147,19 @@ def test_delivery_limit_with_a_dead_letter_exchange_still_applies(broker, serve,
     broker.assert_queue("poison", bodies=[b"7"])
 
 
+def test_message_near_its_limit_runs_if_it_cannot_be_copied(broker, flavour, channel):
+    quorum_queue(broker, channel, "existing")
+    publish(broker, 7)
+    channel.get("jobs").requeue()
+    broker.add_user("reader", password="secret")
+    broker.set_permissions("reader", configure=".*", write="^$", read=".*")
+    worker, seen = flavour.worker(f"amqp://reader:secret@{broker.host}:{broker.port}/"), []
+    worker.handler("jobs")(seen.append)
+    worker.start()
+    broker.settle()
+    assert seen == [7]
+
+
 @pytest.mark.parametrize("over_tcp", [False, True])
 @pytest.mark.parametrize("outcome", ["retry", "dead letter", "reply"])
 def test_single_slot_drains_the_backlog_behind_a_blocked_publish(pool, outcome, over_tcp):

@@ -1,5 +1,6 @@
 """A worker with several queues holds only the messages that it can start soon."""
 
+import time
 from contextvars import ContextVar
 
 import pytest
@@ -81,7 +82,7 @@ def test_paused_consumer_is_restored(broker, channel, busy, gate, loss):
     wait_until(lambda: "next" in gate.received)
 
 
-@pytest.mark.parametrize("by_name", [False, True])
+@pytest.mark.parametrize("given", [None, "mail", Queue("mail", no_declare=True)], ids=repr)
 @pytest.mark.parametrize(
     "options",
     [
@@ -90,13 +91,27 @@ def test_paused_consumer_is_restored(broker, channel, busy, gate, loss):
         {"queue_arguments": {"x-single-active-consumer": True}},
     ],
 )
-def test_queue_that_needs_its_consumer_keeps_it(broker, channel, busy, caplog, options, by_name):
+def test_queue_that_needs_its_consumer_keeps_it(broker, channel, busy, caplog, options, given):
     queue = Queue("mail", **options)
     queue(channel).declare()
-    busy("mail" if by_name else queue)
+    busy(given or queue)
     publish(broker, 1, routing_key="mail")
     wait_until(lambda: "cannot be paused, because it is declared with" in caplog.text)
     assert channel.declare_queue("mail", passive=True).consumer_count == 1
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq-4.2"], indirect=True)
+def test_keeping_a_paused_queue_alive_respects_its_policy(broker, channel, busy, gate, monkeypatch):
+    monkeypatch.setattr(scheduling, "KEEPALIVE_INTERVAL", 0.001)
+    broker.set_policy("low", "^mail$", {"delivery-limit": 3})
+    busy(Queue("mail", queue_arguments={"x-queue-type": "quorum"}))
+    wait_for_pause(channel, 0)
+    sent = int(time.time()) - 100
+    publish(broker, 7, routing_key="mail", reply_to="rpc-reply-1", timestamp=sent, expiration=500)
+    wait_until(lambda: len(broker.published(routing_key="mail")) > 2)
+    gate.open()
+    gate.wait_for(2)
+    assert 0 < int(broker.published(routing_key="mail")[-1].properties.expiration) <= 400_000
 
 
 def test_handler_limit_leaves_slots_for_other_queues(broker, flavour, gate, rpc):

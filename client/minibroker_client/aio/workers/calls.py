@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -123,7 +124,7 @@ class Calls:
             await session.send(
                 call.queue, call.body, reply_to=self._reply_queue, correlation_id=call.id,
                 message_id=call.id, expiration=None if deadline is None else max(deadline - now, 0),
-                **call.options,
+                timestamp=int(time.time()), **call.options,
             )  # fmt: skip
         except MessageReturned:
             call.status = "the queue does not exist"

@@ -21,7 +21,7 @@ from ..async_message import IncomingMessage
 from .declarations import QUEUE_TYPE, ensure_queue
 from .outcomes import EXCEPTION_TYPE, ORIGINAL_KEY, application_headers, describe
 from .scheduling import CHECK_INTERVAL, Job, Scheduler, Source, requeue
-from .sessions import Session, logger
+from .sessions import logger
 
 CRASH_COUNT = "x-crash-count"
 MAX_RECORDS = 32
@@ -48,8 +48,6 @@ class CrashCounter:
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
         self._records: dict[Job, IncomingMessage] = {}
-        self._sessions: dict[str | None, Session] = {}
-        """The session on which each recent record was written, by the record's message ID."""
         self._unavailable_until: dict[Source, float] = {}
         self._budget, self._budget_time = float(BURST), scheduler.loop.time()
         self._isolated: Job | None = None
@@ -127,14 +125,15 @@ class CrashCounter:
             await asyncio.sleep(CHECK_INTERVAL)
 
     async def _read(self, job: Job, fingerprint: str) -> int:
+        if await job.session.publisher() is job.session:  # an alarm would block its acks
+            raise ConnectionRefusedError("publishing to it requires a second connection")
         # Scans would use up the delivery limit of a quorum queue.
         await ensure_queue(job.session, _queue(job), {QUEUE_TYPE: "classic"})
         record = await _scan(job, fingerprint, None)
         if record is None:
             return 0
         self._records[job] = record
-        writer = self._sessions.get(record.message_id)
-        was_orderly = writer is not None and "shutdown" in str(writer.connection._shell.reason)
+        was_orderly = int(record.body) <= job.source.subscription.sessions.last_shutdown
         return int(record.headers[CRASH_COUNT]) - was_orderly
 
     async def _write(self, job: Job, fingerprint: str, crashes: int) -> None:
@@ -154,9 +153,7 @@ class CrashCounter:
             if (record := await _scan(job, None, record_id)) is not None:
                 if job in self._records:
                     self._records[job].ack()
-                self._records[job], self._sessions[record_id] = record, job.session
-                if len(self._sessions) > BURST:
-                    del self._sessions[next(iter(self._sessions))]
+                self._records[job] = record
                 break
         # The handler may kill the process at once, so wait until the broker has all acks.
         await job.message.channel.qos(job.source.limit)

@@ -7,21 +7,25 @@ import traceback
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import replace
 from functools import partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from typing import Any
 
-from ...exceptions import DoNotRetry, LeaseLost
+from ...exceptions import AccessRefused, DoNotRetry, LeaseLost
+from ...lifecycle.steps import TRANSPORT_ERRORS
 from .crashes import BURST, PUBLISH_TIMEOUT, CrashCounter
 from .execution import Executor
-from .outcomes import DELIVERY_COUNT, EARLIER_DELIVERIES, Outcome, count, describe
-from .scheduling import CHECK_INTERVAL, MAX_WAIT, MAX_WAIT_WITH_TTL, Job, Scheduler, requeue
+from .outcomes import DELIVERY_COUNT, EARLIER_DELIVERIES, REJECTIONS, Outcome, count, describe
+from .scheduling import CHECK_INTERVAL, MAX_WAIT, MAX_WAIT_WITH_TTL, Job, Scheduler, Source, requeue
 from .sessions import logger
 
 REQUEUE_DELAY = 5.0
 """Seconds to hold a message that no queue accepts, to avoid a tight loop of redeliveries."""
 MAX_PARKED = 1000
 """The number of finished jobs that may wait for a blocked broker without occupying a slot."""
+MAX_PROTECTED_DELIVERIES = 100
+"""The deliveries after which a queue's own dead-letter exchange may take a message."""
 SUSPENDABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
 
 
@@ -38,35 +42,53 @@ class Jobs:
         """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
         self._loop, self._executor = loop, executor
         self._renewals: set[asyncio.Task[None]] = set()
+        self._requeuing: set[Source] = set()
+        """The queues whose handlers have called `message.requeue()`."""
         self._parked = self._started = 0
 
     def admit(self, job: Job) -> bool:
         """Return whether a new delivery is to be handled. Otherwise, a copy replaces it."""
-        message, source = job.message, job.source
-        if message.redelivered or count(message, EARLIER_DELIVERIES):
-            if not source.queues.has_dead_letter_exchange and self._renew_near_limit(job, 0):
-                return False
-            job.is_suspect = source.handler.max_crashes is not None
-        return True
+        if not (job.message.redelivered or count(job.message, EARLIER_DELIVERIES)):
+            return True
+        job.is_suspect = job.source.handler.max_crashes is not None
+        return self._is_left_to_the_broker(job) or not self._renew_near_limit(job, by_choice=False)
 
     def requeue(self, job: Job) -> None:
         """Return a message that has not started to its queue."""
-        if not self._renew_near_limit(job, 1):
+        if not self._renew_near_limit(job, by_choice=True):
             requeue(job.message)
 
-    def _renew_near_limit(self, job: Job, planned_requeues: int) -> bool:
-        limit = job.source.queues.delivery_limit
-        requeues = count(job.message, DELIVERY_COUNT) + planned_requeues
-        if limit is None or requeues < max(limit // 2, 1) or job.message.channel.closed:
+    def _is_left_to_the_broker(self, job: Job) -> bool:
+        """Return whether the application relies on its queue to end a loop of redeliveries."""
+        return job.source.queues.has_dead_letter_exchange and (
+            job.source in self._requeuing
+            or not job.is_suspect
+            or count(job.message, EARLIER_DELIVERIES) > MAX_PROTECTED_DELIVERIES
+        )
+
+    def _renew_near_limit(self, job: Job, by_choice: bool) -> bool:
+        requeues = count(job.message, DELIVERY_COUNT) + by_choice
+        if job.message.channel.closed or not job.source.queues.is_near_limit(requeues, by_choice):
             return False
-        task = self._start(self._renew, job)
+        task = self._start(partial(self._renew, by_choice), job)
         self._renewals.add(task)
         task.add_done_callback(self._renewals.discard)
         return True
 
-    async def _renew(self, job: Job) -> None:
-        await self._publish(job, _outcome(job).renew())
-        job.message.ack()
+    async def _renew(self, by_choice: bool, job: Job) -> None:
+        try:
+            async with asyncio.timeout(None if job.session.is_backend else PUBLISH_TIMEOUT):
+                await _outcome(job).renew(counts=not by_choice)
+        except (*TRANSPORT_ERRORS, *REJECTIONS) as error:  # requeuing it might delete it
+            job.source.queues.may_publish &= not isinstance(error, AccessRefused)
+            job.source.queues.warn_once(
+                f"cannot protect a message from the delivery limit of {job.source.handler.queue!r} "
+                f"by copying it: {type(error).__name__}"
+            )
+            # With a new `Job`, the end of this task does not release its slot.
+            self.scheduler.submit(replace(job, received=self._loop.time()), first=True)
+        else:
+            job.message.ack()
 
     def _start(self, work: Callable[[Job], Awaitable[None]], job: Job) -> asyncio.Task[None]:
         # An eager task factory would run the job inside the scheduler.
@@ -126,6 +148,8 @@ class Jobs:
                     await self._reply(job, result)
         if not message.acknowledged:
             message.ack()
+        elif message._state == "REQUEUED":
+            self._requeuing.add(job.source)
 
     async def _fail(self, job: Job, error: BaseException) -> None:
         try:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 import traceback
+from calendar import timegm
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -102,10 +104,14 @@ class Outcome:
                 logger.warning("the retry of %s was rejected: %s", self._description, rejection)
         await self.dead_letter(error)
 
-    async def renew(self) -> None:
-        """Replace the message with a copy, before its queue's delivery limit deletes it."""
+    async def renew(self, counts: bool) -> None:
+        """Replace the message with a copy, before its queue's delivery limit deletes it.
+
+        `counts` says whether its deliveries so far count toward `MAX_DELIVERIES`.
+        """
         message = self._message
-        deliveries = count(message, EARLIER_DELIVERIES) + count(message, DELIVERY_COUNT) + 1
+        recent = count(message, DELIVERY_COUNT) + 1 if counts else 0
+        deliveries = max(count(message, EARLIER_DELIVERIES) + recent, 1)
         if deliveries > MAX_DELIVERIES:
             with suppress(*REJECTIONS):
                 await self.dead_letter(DoNotRetry(f"the message was delivered {deliveries} times"))
@@ -114,7 +120,7 @@ class Outcome:
         headers |= self._origin | {EARLIER_DELIVERIES: deliveries}
         if self._attempt > 1:
             headers[RETRY_COUNT] = self._attempt - 1
-        await self._return_after(0, headers, expiration=message.expiration)
+        await self._return_after(0, headers, **_remaining_ttl(message))
 
     @property
     def _description(self) -> str:
@@ -215,6 +221,16 @@ class Outcome:
             # The queue is declared on demand, or an operator has deleted it.
             await self._queues.declare_failure_queues(self._session)
             await publish()
+
+
+def _remaining_ttl(message: IncomingMessage) -> dict[str, Any]:
+    """Return the properties with which the copy of an RPC request expires at the same time."""
+    ttl, sent = message.expiration, message.timestamp
+    if not (ttl and sent and (message.reply_to or "").startswith(REPLY_QUEUE_PREFIX)):
+        return {"expiration": ttl}
+    now = int(time.time())
+    age = now - (timegm(sent.utctimetuple()) if isinstance(sent, datetime) else sent)
+    return {"expiration": str(max(int(ttl) - 1000 * max(age, 0), 0)), "timestamp": now}
 
 
 def describe(message: IncomingMessage, queue: str) -> str:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
-from ...exceptions import AccessRefused, NotSupported, PreconditionFailed
+from ...exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
+from ...queue import Queue
 from .declarations import (
     AT_LEAST_ONCE,
     DELAY_QUEUE,
@@ -23,6 +24,8 @@ from .sessions import Session, logger
 NEED_THEIR_CONSUMER = ("exclusive", "auto_delete", "x-expires", "x-single-active-consumer")
 """The settings with which cancelling a consumer can delete its queue or break its order."""
 MAX_QUORUM_PRIORITY = 31
+LOWEST_POLICY_LIMIT = 3
+"""The lowest delivery limit that pausing respects if a policy, which AMQP hides, has set it."""
 
 
 class HandlerQueues:
@@ -31,8 +34,9 @@ class HandlerQueues:
     def __init__(self, handler: Handler) -> None:
         self.handler = handler
         self.dead_letters = f"{handler.queue}.dead"
-        self.delivery_limit: int | None = None
-        """The number of requeues after which the broker may remove a message."""
+        self.may_publish = True
+        """False once the broker has refused the worker a copy for lack of permission."""
+        self._delivery_limit: int | None = None
         self._settings: dict[str, Any] | None = None
         self._dead_letter_arguments: dict[str, Any] = {}
         self._delay_queues: dict[tuple[int, int], str] = {}
@@ -45,12 +49,31 @@ class HandlerQueues:
         return "x-dead-letter-exchange" in (self._settings or {})
 
     @property
+    def is_quorum(self) -> bool:
+        """Whether the work queue is known to be a quorum queue."""
+        return (self._settings or {}).get(QUEUE_TYPE) == "quorum"
+
+    def is_near_limit(self, requeues: int, by_choice: bool) -> bool:
+        """Return whether a copy should replace a message, to reset its delivery count."""
+        settings, limit = self._settings or {}, self._delivery_limit
+        if by_choice and self.is_quorum and DELIVERY_LIMIT not in settings:
+            return requeues >= LOWEST_POLICY_LIMIT
+        if limit is None:
+            return False
+        is_ordered = settings.get("x-single-active-consumer")  # a copy loses its position
+        return requeues >= max(limit if is_ordered else limit // 2, 1)
+
+    @property
     def pause_obstacle(self) -> str | None:
         """The reason why the work queue's consumer cannot be paused, if there is one."""
         if self._settings is None:
-            return "its arguments cannot be read. Pass a Queue with them and with no_declare=True"
+            return (
+                "its arguments cannot be read. Pass a Queue with its type, arguments and no_declare"
+            )
         if self._settings.get(QUEUE_TYPE) == "stream":
             return "it is a stream"
+        if not self.may_publish:
+            return "it limits deliveries, and the worker may not publish copies"
         found = [name for name in NEED_THEIR_CONSUMER if self._settings.get(name)]
         return f"it is declared with {found[0]}" if found else None
 
@@ -98,11 +121,9 @@ class HandlerQueues:
         if definition is None:
             settings = await read_settings(session, name, {})
         else:
-            flags = {
-                each: True for each in ("exclusive", "auto_delete") if getattr(definition, each)
-            }
-            settings = (definition._arguments() or {}) | flags
-        is_quorum = definition is not None and (settings or {}).get(QUEUE_TYPE) == "quorum"
+            settings = await _settings_of(session, definition)
+        given = {} if definition is None else definition.queue_arguments or {}
+        is_quorum = given.get(QUEUE_TYPE) == "quorum"
         may_probe = definition is None or (definition.durable and not definition.no_declare)
         if (
             settings is not None
@@ -111,8 +132,12 @@ class HandlerQueues:
         ):
             settings, is_quorum = settings | QUORUM, True
         self._settings = settings
-        self._dead_letter_arguments = QUORUM | NO_DELIVERY_LIMIT if is_quorum else {}
-        self.delivery_limit = _delivery_limit(session, QUORUM if settings is None else settings)
+        if is_quorum:
+            unlimited = NO_DELIVERY_LIMIT if session.default_delivery_limit else {}
+            self._dead_letter_arguments = QUORUM | unlimited
+        elif (settings or {}).get(QUEUE_TYPE) == "classic":  # the default type may be quorum
+            self._dead_letter_arguments = {QUEUE_TYPE: "classic"}
+        self._delivery_limit = _delivery_limit(session, QUORUM if settings is None else settings)
 
     async def _declare_dead_letter_queue(self, session: Session) -> None:
         name, arguments = self.dead_letters, self._dead_letter_arguments
@@ -168,6 +193,19 @@ class HandlerQueues:
             f"Declare it with the arguments {reliable}"
         )
         return name
+
+
+async def _settings_of(session: Session, queue: Queue) -> dict[str, Any] | None:
+    flags = {each: True for each in ("exclusive", "auto_delete") if getattr(queue, each)}
+    given = (queue._arguments() or {}) | flags
+    if not queue.no_declare or flags:
+        return given
+    with suppress(ChannelException):  # the broker has not compared this definition
+        async with session.channel() as channel:
+            await channel.declare_queue(queue.name, passive=True)
+        if (actual := await read_settings(session, queue.name, given)) is not None:
+            return actual
+    return given or None
 
 
 async def _is_quorum_by_default(session: Session, name: str, settings: dict[str, Any]) -> bool:

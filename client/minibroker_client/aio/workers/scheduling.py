@@ -30,6 +30,8 @@ QUICK_WAIT, QUICK_FETCHES = 0.01, 20
 """A consumer resumes when this many fetches beyond its limit have waited less than this long."""
 KEEPALIVE_INTERVAL = 5.0
 """Seconds between passive declarations of a paused queue, which a policy could otherwise expire."""
+QUORUM_KEEPALIVE_ROUNDS = 10
+"""A quorum queue counts only a fetch as use. That costs a delivery, so it is done less often."""
 
 
 @dataclass(slots=True, eq=False)
@@ -226,9 +228,7 @@ class Source:
             fetch, since = Fetch(self, loop.create_future()), loop.time()
             scheduler.submit(fetch)
             try:
-                while not (await asyncio.wait([fetch.granted], timeout=KEEPALIVE_INTERVAL))[0]:
-                    if channel.closed or not session.is_backend:
-                        await channel.declare_queue(self.handler.queue, passive=True)
+                await self._keep_queue_alive(session, channel, fetch.granted)
                 quick = quick + 1 if loop.time() - since < QUICK_WAIT else 0
                 message = await channel.get(self.handler.queue)
                 if message is None:
@@ -237,6 +237,20 @@ class Source:
             finally:
                 fetch.granted.cancel()
                 scheduler.release(fetch)
+
+    async def _keep_queue_alive(
+        self, session: Session, channel: Channel, until: asyncio.Future[None]
+    ) -> None:
+        queue, rounds = self.handler.queue, 0
+        while not (await asyncio.wait([until], timeout=KEEPALIVE_INTERVAL))[0]:
+            if session.is_backend and not channel.closed:  # backends have no policies
+                continue
+            rounds += 1
+            may_fetch = self.queues.is_quorum and self.queues.may_publish
+            if rounds % QUORUM_KEEPALIVE_ROUNDS or not may_fetch:
+                await channel.declare_queue(queue, passive=True)
+            elif (message := await channel.get(queue)) is not None:
+                self._requeue(Job(self, session, message, self._scheduler.loop.time()))
 
 
 def requeue(message: IncomingMessage) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
@@ -92,23 +93,28 @@ class Session:
         async with self._opening_publisher:
             is_open = self._publisher is not None and self._publisher.connection.connected
             if self.connection.connected and not is_open:
-                self._publisher = Session(await self._connect_again())
+                self._publisher = await self._open_publisher()
         if self._publisher is None or not self.connection.connected:
             await self.close()
             return self
         return self._publisher
 
-    async def _connect_again(self) -> Connection:
+    async def _open_publisher(self) -> Session:
         first = self.connection
-        if isinstance(first._shell, SocketShell):
-            # Another failover URL may lead to a broker that does not have the same queues.
-            second = Connection([first._urls[0]], first.options, False, None)
-            try:
-                await second._attempt(None)
+        if not isinstance(first._shell, SocketShell):
+            return Session(first)  # blocked publishes must not use up the channels for declarations
+        # Another failover URL may lead to a broker that does not have the same queues.
+        second = Session(Connection([first._urls[0]], first.options, False, None))
+        try:
+            await second.connection._attempt(None)
+            self._publisher = second  # `close` must find it if this task is cancelled
+            async with second.channel():
                 return second
-            except TRANSPORT_ERRORS as error:  # such as a connection limit
-                logger.warning("cannot open a second connection for publishing: %s", error)
-        return first
+        except TRANSPORT_ERRORS as error:  # such as a limit on connections or channels
+            logger.warning("cannot open a second connection for publishing: %s", error)
+            if self._publisher is second:
+                await second.close()
+            return self
 
     async def close(self) -> None:
         """Close the connections. If this is cancelled, stop waiting for the broker."""
@@ -155,6 +161,8 @@ class Sessions:
         self._connect = prepare_connection(url, WORKER, **options)
         WORKER.check({"recover": options.get("recover")}, self._connect.settings)
         self.retry = self._connect.settings.background_retry
+        self.last_shutdown = 0.0
+        """The Unix time at which an orderly shutdown of the broker was last noticed."""
         self._current: Session | None = None
         self._lock = asyncio.Lock()
 
@@ -162,6 +170,8 @@ class Sessions:
         """Return the open session, or make one attempt to open a new one."""
         async with self._lock:
             if self._current is None or not self._current.connection.connected:
+                if self._current and "shutdown" in str(self._current.connection._shell.reason):
+                    self.last_shutdown = time.time()
                 await self.close()
                 self._current = Session(await self._connect)
             return self._current
