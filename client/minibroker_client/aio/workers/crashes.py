@@ -73,13 +73,13 @@ class CrashCounter:
             self._scheduler.end_isolation(job)
         return None
 
-    def end(self, job: Job) -> None:
-        """Delete the record of a job, unless the job has lost its channel."""
+    def end(self, job: Job, crashed: bool = False) -> None:
+        """Delete the record of a job, unless the job has crashed or has lost its channel."""
         if self._isolated is job:
             self._isolated = None
             _isolation.release()
         record = self._records.pop(job, None)
-        if record is not None and not record.channel.closed:
+        if record is not None and not (crashed or record.channel.closed):
             with suppress(*TRANSPORT_ERRORS):
                 record.ack()
 
@@ -133,8 +133,8 @@ class CrashCounter:
         if record is None:
             return 0
         self._records[job] = record
-        was_orderly = int(record.body) <= job.source.subscription.sessions.last_shutdown
-        return int(record.headers[CRASH_COUNT]) - was_orderly
+        was_outage = int(record.body) <= job.source.subscription.sessions.last_outage
+        return int(record.headers[CRASH_COUNT]) - was_outage
 
     async def _write(self, job: Job, fingerprint: str, crashes: int) -> None:
         headers = {

@@ -104,6 +104,9 @@ class Jobs:
             description = describe(job.message, job.source.handler.queue)
             logger.warning("%s will be redelivered: %s", description, str(error))
             self._loop.call_later(REQUEUE_DELAY, requeue, job.message)
+        except BaseException:  # unless this is a stop, the event loop is being torn down
+            self.crashes.end(job, crashed=not self.is_abandoned)
+            raise
         finally:
             if job.is_suspect:
                 self.crashes.end(job)

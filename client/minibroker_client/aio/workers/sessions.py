@@ -161,8 +161,8 @@ class Sessions:
         self._connect = prepare_connection(url, WORKER, **options)
         WORKER.check({"recover": options.get("recover")}, self._connect.settings)
         self.retry = self._connect.settings.background_retry
-        self.last_shutdown = 0.0
-        """The Unix time at which an orderly shutdown of the broker was last noticed."""
+        self.last_outage = 0.0
+        """The Unix time at which the broker was last found down, which is no job's fault."""
         self._current: Session | None = None
         self._lock = asyncio.Lock()
 
@@ -170,11 +170,22 @@ class Sessions:
         """Return the open session, or make one attempt to open a new one."""
         async with self._lock:
             if self._current is None or not self._current.connection.connected:
-                if self._current and "shutdown" in str(self._current.connection._shell.reason):
-                    self.last_shutdown = time.time()
-                await self.close()
-                self._current = Session(await self._connect)
+                await self._reconnect()
+            assert self._current is not None
             return self._current
+
+    async def _reconnect(self) -> None:
+        lost = self._current
+        # A lost connection alone proves nothing: a job that holds the GIL can cause it.
+        if lost and "shutdown" in str(lost.connection._shell.reason):
+            self.last_outage = time.time()
+        await self.close()
+        try:
+            self._current = Session(await self._connect)
+        except TRANSPORT_ERRORS:
+            if lost:
+                self.last_outage = time.time()
+            raise
 
     async def close(self) -> None:
         """Close the current connection, which requeues its unacked messages."""

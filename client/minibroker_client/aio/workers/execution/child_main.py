@@ -96,7 +96,12 @@ class CallServer:
 
     def _complete(self, value: Any) -> Any:
         if isawaitable(value):
-            return self._runner.run(awaited(value), context=copy_context())
+            loop = self._runner.get_loop()
+            task = loop.create_task(awaited(value))
+            while not task.done():
+                with suppress(SystemExit, KeyboardInterrupt):  # from any task, they stop the loop
+                    loop.run_until_complete(task)
+            return task.result()
         return reject_generator(value)
 
 
