@@ -184,6 +184,8 @@ class Source:
 
     def pause(self) -> None:
         """Stop prefetching, and requeue the messages that are waiting for a slot."""
+        if not self.subscription.is_connected:
+            return
         if (obstacle := self.queues.pause_obstacle) is not None:
             self.queues.warn_once(
                 f"messages from {self.handler.queue!r} may wait in this busy worker, so give that "
