@@ -132,7 +132,11 @@ class RpcClient:
     def __init__(
         self, url: Url, *, raises: Iterable[type[Exception]] = (), **connection_options: Any
     ) -> None:
-        self._new_client = partial(rpc.RpcClient, url, raises=tuple(raises), **connection_options)
+        self.url = url
+        """The broker to connect to. A test can replace it while the client is not connected."""
+        self._new_client: partial[rpc.RpcClient] = partial(
+            rpc.RpcClient, raises=tuple(raises), **connection_options
+        )
         self._by_process: dict[int, tuple[LoopThread, rpc.RpcClient]] = {}
         """The entry of a parent process stays, so that a forked child does not finalize it."""
 
@@ -225,7 +229,7 @@ class RpcClient:
         # A lock could be inherited in the locked state. If threads race, one entry is stored and
         # the other loops end by garbage collection.
         thread, client = self._by_process.get(os.getpid()) or self._by_process.setdefault(
-            os.getpid(), (LoopThread("minibroker-rpc"), self._new_client())
+            os.getpid(), (LoopThread("minibroker-rpc"), self._new_client(url=self.url))
         )
         try:
             return thread.call(operation(client))

@@ -1,5 +1,9 @@
 """Which interruptions of a handler count toward `max_crashes`. `test_every_url` kills processes."""
 
+import subprocess
+import sys
+from contextlib import suppress
+
 import pytest
 
 from minibroker_client import RemoteError
@@ -65,3 +69,47 @@ def test_message_runs_with_a_warning_if_its_crashes_cannot_be_counted(
     publish(broker, 7)
     wait_until(lambda: done)
     assert "max_crashes has no effect" in caplog.text
+
+
+EXITING = """
+import asyncio, sys, time
+from minibroker_client import Worker
+worker = Worker(sys.argv[1], processes=int(sys.argv[2]) or None)
+
+async def step(codes):
+    if codes - {0}:
+        sys.exit(*codes)
+
+@worker.handler("jobs", max_crashes=1, body_type=set[int], pass_message=True)
+async def handle(message):
+    await asyncio.gather(step(message.payload))
+
+if __name__ == "__main__":
+    with worker:
+        while worker.running:
+            time.sleep(0.01)
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("processes", ["0", "1"])
+def test_exit_in_a_subtask_fails_only_its_own_message(broker, channel, tmp_path, processes):
+    script = tmp_path / "exiting.py"
+    script.write_text(EXITING)
+    channel.declare_queue("jobs", durable=True)
+    publish(broker, [2], [0])
+    for _ in range(3):
+        with subprocess.Popen([sys.executable, script, broker.url, processes]) as process:
+            try:
+                wait_until(lambda: process.poll() is not None or is_drained(broker))
+            finally:
+                process.kill()
+    broker.assert_queue("jobs.dead", bodies=[b"[2]"])
+    broker.assert_queue("jobs", ready=0, unacked=0)
+
+
+def is_drained(broker):
+    with suppress(AssertionError):
+        broker.assert_queue("jobs", ready=0, unacked=0)
+        return True
+    return False

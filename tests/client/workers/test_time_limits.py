@@ -128,7 +128,6 @@ def test_stop_does_not_wait_for_a_stuck_coroutine(broker, serve, gate, blocks_lo
         ({"concurrency": 0}, "concurrency must"),
         ({"concurrency": 2}, "exceeds the worker's"),
         ({"max_crashes": 0}, "max_crashes must"),
-        ({"pass_message": True, "body_type": dict}, "no effect"),
     ],
 )
 def test_invalid_handler_option_is_explained(options, text):

@@ -7,7 +7,7 @@ from uuid import UUID
 import pydantic
 import pytest
 
-from minibroker_client import Connection
+from minibroker_client import Connection, RpcClient
 from minibroker_client.exceptions import DecodeError, RemoteError
 
 from ...support.waiting import wait_until
@@ -90,3 +90,17 @@ def test_validators_run_on_the_handler_thread(serve, rpc, timeout):
 
     serve(lambda body: body.thread == get_ident(), body_type=Checked, timeout=timeout)
     assert rpc.call("jobs", {})
+
+
+def test_message_has_the_validated_payload_and_its_id(broker, serve):
+    seen, client = [], RpcClient("memory://unused")
+    serve(
+        lambda each: seen.append((each.message_id, each.payload)),
+        body_type=set[int],
+        pass_message=True,
+    )
+    client.url = broker.url
+    with client:
+        sent = [client.send("jobs", body) for body in ([1], ["invalid"])]
+    broker.settle()
+    assert seen == [(sent[0], {1})]

@@ -45,7 +45,9 @@ class RpcClient:
     def __init__(
         self, url: Url, *, raises: Iterable[type[Exception]] = (), **connection_options: Any
     ) -> None:
-        self._url, self._options = url, connection_options
+        self.url = url
+        """The broker to connect to. A test can replace it while the client is not connected."""
+        self._options = connection_options
         self._error_classes = {each.__name__: each for each in raises}
         self._by_loop: dict[asyncio.AbstractEventLoop, _LoopState] = {}
 
@@ -86,7 +88,7 @@ class RpcClient:
         call = Call(queue, to_plain(body, serializer), options, timeout)
         state = self._state()
         if state.calls is None or state.calls.error is not None:
-            state.calls = Calls(Sessions(self._url, self._options))
+            state.calls = Calls(Sessions(self.url, self._options))
         reply = await state.calls.perform(call)
         if EXCEPTION_TYPE not in reply.headers:
             return decode(reply, model)
@@ -151,7 +153,7 @@ class RpcClient:
         )
         state = self._state()
         if state.sender is None or state.sender.closed.is_set():
-            state.sender = Sender(Sessions(self._url, self._options))
+            state.sender = Sender(Sessions(self.url, self._options))
         await state.sender.send(outgoing, timeout)
         return message_id
 

@@ -107,7 +107,7 @@ class BaseWorker:
             max_crashes: How many runs of a redelivered message may end with the death of the whole
                 worker or a lost lease before the message is dead-lettered. `None` sets no limit.
             body_type: A dataclass, msgspec struct or Pydantic model to convert the body to. An
-                invalid body is dead-lettered.
+                invalid body is dead-lettered. With `pass_message`, the value is `message.payload`.
 
         Returns:
             A decorator that returns its function unchanged.
@@ -133,8 +133,6 @@ class BaseWorker:
                 f"the handler's concurrency of {concurrency} exceeds the worker's, which is "
                 f"{self._concurrency}: raise the worker's limit"
             )
-        if pass_message and body_type is not None:
-            raise ValueError("body_type has no effect with pass_message=True: use only one of them")
 
         def register(function: Function) -> Function:
             if self.running:

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from ...async_message import IncomingMessage
+from ..bodies import decode
 from ..handlers import Handler
 
 
@@ -34,3 +35,12 @@ class Executor(ABC):
     @abstractmethod
     async def close(self) -> None:
         """Release all threads and processes, even if `start` has failed or was not called."""
+
+
+def argument_for(handler: Handler, message: IncomingMessage) -> Any:
+    """Return the decoded body, or the message. With a body type, its payload is validated."""
+    if not handler.pass_message:
+        return decode(message, handler.model)
+    if handler.model is not None:
+        message.payload = decode(message, handler.model)
+    return message

@@ -8,10 +8,9 @@ from typing import Any
 
 from ...async_message import IncomingMessage
 from ...undo import result_of
-from ..bodies import decode
 from ..handlers import Handler
 from ..sessions import logger
-from .executor import Executor
+from .executor import Executor, argument_for
 from .results import Result, awaited, completed, time_limit_error
 from .threads import HandlerThreads
 
@@ -44,8 +43,8 @@ class LocalExecutor(Executor):
 
     async def call(self, handler: Handler, message: IncomingMessage) -> Any:
         """Decode a message, run its handler, and return the result or raise the failure."""
-        undecoded = handler.pass_message or (handler.model is not None and not handler.is_async)
-        argument = message if undecoded else decode(message, handler.model)
+        undecoded = handler.model is not None and not handler.is_async
+        argument = message if undecoded else argument_for(handler, message)
         if handler.timeout is not None:
             return await self._call_within(handler.timeout, handler, argument)
         if handler.is_async:
@@ -117,4 +116,4 @@ def _thread_function(handler: Handler) -> Callable[[Any], Any]:
     """Move validation to the handler's thread, because a validator may block or use Django."""
     if handler.model is None:
         return handler.function
-    return lambda message: handler.function(decode(message, handler.model))
+    return lambda message: handler.function(argument_for(handler, message))

@@ -10,11 +10,10 @@ from typing import Any
 
 from ....exceptions import DecodeError, EncodeError, LeaseLost, WorkerCrashed
 from ...async_message import IncomingMessage
-from ..bodies import decode
 from ..handlers import Handler
 from ..sessions import logger
 from .child import Child
-from .executor import Executor
+from .executor import Executor, argument_for
 from .records import Call, Failure, MessageCopy, Settlement, Setup, Success
 from .results import time_limit_error
 
@@ -151,7 +150,9 @@ class ProcessExecutor(Executor):
 
 def _pickle_call(handler: Handler, message: IncomingMessage) -> bytes:
     # The worker decodes the body, because a child may lack serializers that `main()` registers.
-    argument = MessageCopy.of(message) if handler.pass_message else decode(message, handler.model)
+    argument = argument_for(handler, message)
+    if handler.pass_message:
+        argument = MessageCopy.of(message)
     call = Call(handler.queue, argument, bool(message.reply_to), {})
     if (propagate := sys.modules.get("opentelemetry.propagate")) is not None:
         propagate.inject(call.trace_context)

@@ -47,6 +47,8 @@ class MessageCopy:
     delivery: Any
     delivery_info: dict[str, Any]
     accept: Collection[str] | None
+    payload: Any
+    """The validated body, or `None` if the handler has no body type."""
 
     @classmethod
     def of(cls, message: IncomingMessage) -> Self:
@@ -62,12 +64,14 @@ class MessageCopy:
             tag=message.delivery_tag, redelivered=message.redelivered, message=published,
             consumer=None,
         )  # fmt: skip
-        return cls(delivery, message.delivery_info, message.accept)
+        return cls(delivery, message.delivery_info, message.accept, vars(message).get("payload"))
 
     def restore(self, channel: Any) -> IncomingMessage:
         """Build a message that is settled through `channel`."""
         message = IncomingMessage(self.delivery, channel, self.accept)
         message.delivery_info = self.delivery_info
+        if self.payload is not None:
+            message.payload = self.payload
         return message
 
 
