@@ -192,8 +192,10 @@ class Forwarder:
         """Give a held letter to the targets that accept it, and wait for the others."""
         source, route, stays = held.source, plan.route, bool(plan.obstacle)
         if stays:
-            held.accepted_by += tuple(("queue", each.name) for each in route.queues)
-            held.accepted_by += tuple(("exchange", each.name) for each in route.holders)
+            held.accepted_by += tuple[Resource, ...](("queue", each.name) for each in route.queues)
+            held.accepted_by += tuple[Resource, ...](
+                ("exchange", each.name) for each in route.holders
+            )
             size = len(plan.letter.body)
             self._wait_for_room(held, tuple(each for each in plan.full if _can_fit(each, size)))
             self._watch(held, _resources(plan))
@@ -286,6 +288,6 @@ def _resources(plan: _Plan) -> tuple[Resource, ...]:
         return tuple(("queue", key) for key in (letter.routing_key, *letter.extra_keys))
     found: list[Resource] = [("exchange", letter.exchange)]
     for exchange in plan.route.exchanges:
-        found += [("exchange", name) for name in (exchange.name, exchange.alternate) if name]
-    found += [("queue", queue.name) for queue in plan.full]
+        found.extend(("exchange", name) for name in (exchange.name, exchange.alternate) if name)
+    found.extend(("queue", queue.name) for queue in plan.full)
     return tuple(dict.fromkeys(found))
