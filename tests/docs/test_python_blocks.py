@@ -44,7 +44,7 @@ class Block:
     def compiled(self) -> CodeType:
         """Compile the code with the Markdown file's line numbers."""
         source = "\n" * (self.line - 1) + "\n".join(self.code)
-        return compile(source, self.page, "exec")
+        return compile(source, self.page, "exec", dont_inherit=True)
 
 
 def blocks_of(page: str, text: str) -> list[list[Block]]:
