@@ -287,6 +287,8 @@ class Sender(Link):
                 self._drop()
                 raise
             refused += [Refused(index, str(error), full) for index in indexes]
+        finally:
+            self._deadline = inf
 
 
 def is_detached(link: Any) -> bool:

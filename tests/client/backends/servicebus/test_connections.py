@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import time
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -49,6 +51,16 @@ def test_an_idle_link_is_reopened_for_the_next_message(
     assert driver.renew([first]) == []
     assert driver.ack([first, second]) == []
     assert driver.size("q") == 0
+
+
+@pytest.mark.parametrize("pause", [2 * links.REQUEST_TIMEOUT, 2 * links.IDLE_TIMEOUT])
+def test_the_timeout_of_one_send_does_not_apply_to_the_next(
+    driver: ServiceBusDriver, monkeypatch: pytest.MonkeyPatch, pause: float
+) -> None:
+    put(driver, b"1")
+    monkeypatch.setattr(links, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + pause))
+    put(driver, b"2")
+    assert driver.size("q") == 2
 
 
 def test_a_broken_link_is_reopened_by_the_call_after_the_error(
