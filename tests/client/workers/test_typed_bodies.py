@@ -4,13 +4,14 @@ from dataclasses import dataclass
 from threading import get_ident
 from uuid import UUID
 
-import pydantic
 import pytest
 
 from minibroker_client import Connection, RpcClient
 from minibroker_client.exceptions import DecodeError, RemoteError
 
 from ...support.waiting import wait_until
+
+pydantic = pytest.importorskip("pydantic", exc_type=ImportError)  # Wine 8 cannot load it
 
 
 @dataclass
