@@ -51,6 +51,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     would replace the `broker` fixture of a plugin that a project loads with `-p`.
     """
     _add_options(parser)
+    _keep_bytecode(pluginmanager)
     names = set(FIXTURE_NAMES)
     for name, plugin in pluginmanager.list_name_plugin():
         if not name.endswith("conftest.py"):  # a conftest overrides all plugins anyway
@@ -58,6 +59,18 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     fixtures = ModuleType(plugin_fixtures.__name__)
     vars(fixtures).update({name: getattr(plugin_fixtures, name) for name in names})
     pluginmanager.register(fixtures)
+
+
+def _keep_bytecode(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Stop pytest from rewriting the assertions in MiniBroker's own modules.
+
+    pytest rewrites every package of a distribution that has a plugin. That ignores the installed
+    bytecode, so each new environment would compile the broker again. There is no public way to
+    opt out.
+    """
+    hook = getattr(pluginmanager, "rewrite_hook", None)
+    getattr(hook, "_must_rewrite", set()).difference_update({"minibroker", "minibroker_client"})
+    getattr(hook, "_marked_for_rewrite_cache", {}).clear()
 
 
 def _fixtures_defined_by(plugin: object) -> set[str]:

@@ -79,12 +79,13 @@ def rule(remedy: str, optional: bool = False) -> Callable[[Check], Check]:
 
     The function's name becomes the rule's code. The first paragraph of its docstring becomes the
     rule's description in the reference, so it states the problem rather than starting with a verb.
+    With `-OO`, the description is empty.
     """
 
     def add(check: Check) -> Check:
         code = check.__name__.replace("_", "-")
         about = " ".join((check.__doc__ or "").partition("\n\n")[0].split()).rstrip(".")
-        RULES[code] = Rule(code, about[0].lower() + about[1:], remedy, check, optional)
+        RULES[code] = Rule(code, about[:1].lower() + about[1:], remedy, check, optional)
         return check
 
     return add

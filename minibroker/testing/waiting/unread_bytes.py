@@ -6,17 +6,20 @@ socket when the client's call returns.
 
 from __future__ import annotations
 
+import os
 import select
 import socket
+import stat
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from ...common.real_time import monotonic
+from ...common.unix_sockets import AF_UNIX
 from ...model.connection import Connection
 from ...server import HostedServer, Server
 from ...server.listener import _Socket
@@ -167,13 +170,22 @@ def _own_sockets(inspect_socket: Callable[[socket.SocketType], T]) -> Iterator[T
     except OSError:
         return
     for number in numbers:
-        with suppress(OSError):  # not a socket, or already closed
-            borrowed = socket.SocketType(fileno=number)
-            try:
-                seen = inspect_socket(borrowed)
-            finally:
-                borrowed.detach()
-            yield seen
+        with suppress(OSError):  # already closed
+            # Closing the duplicate of a regular file would release the process's locks on it.
+            if stat.S_ISSOCK(os.fstat(number).st_mode):
+                yield _inspect_duplicate(number, inspect_socket)
+
+
+def _inspect_duplicate(number: int, inspect_socket: Callable[[socket.SocketType], T]) -> T:
+    """Call `inspect_socket` with a duplicate of a descriptor, without changing its blocking mode.
+
+    After `socket.setdefaulttimeout`, creating a socket object for a descriptor makes it
+    non-blocking. The object is therefore created first, and its descriptor is then replaced.
+    """
+    with closing(socket.SocketType(AF_UNIX or 0)) as duplicate:  # has the longest addresses
+        duplicate.settimeout(None)
+        os.dup2(number, duplicate.fileno(), inheritable=False)
+        return inspect_socket(duplicate)
 
 
 def unread_by(servers: Iterable[HostedServer]) -> list[str]:
