@@ -9,13 +9,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from ..common.advice import did_you_mean
+from ..common.advice import caller_location, did_you_mean, warn_at
 from ..history.builder import DEATH_TEXTS
 from ..wire.properties import FIELDS, Properties
 from .formatting import numbered_lines, pluralize
 from .matching import ANYTHING, difference, matches, mismatched_keys
+from .negative import Names, body_problems, dead_letter_problems, publish_problems, type_problems
 from .waiting.deadline import Deadline
-from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage, decoded
+from .watching.bodies import decoded, decompressed
+from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage
 
 T = TypeVar("T")
 PROPERTIES = frozenset(FIELDS) - {"headers"} | {"mandatory"}
@@ -76,6 +78,26 @@ class Assertions(ABC):
     def _history_gap(self) -> str:
         """Return a sentence about history that has been discarded, or "" if it is complete."""
         return ""
+
+    def _names(self) -> Names | None:
+        """Return the exchanges and queues that have existed, or `None` if they are unknown."""
+        return None
+
+    @property
+    def _is_strict(self) -> bool:
+        return False
+
+    def _warn(self, text: str) -> None:
+        warn_at(text, caller_location())
+
+    def _report_never_matching(self, criteria: Mapping[str, object], problems: list[str]) -> None:
+        """Warn about a negative assertion that has `problems`, or fail in strict mode."""
+        __tracebackhide__ = True
+        if problems:
+            text = f"the assertion{describe_criteria(criteria)} can never match: {problems[0]}"
+            if self._is_strict:
+                raise AssertionError(text)
+            self._warn(text)
 
     def _wait_until(self, condition: Callable[[], bool]) -> None:  # noqa: B027 -- optional hook
         """Wait briefly until `condition` is true. Overridden for brokers that lag
@@ -143,7 +165,8 @@ class Assertions(ABC):
             headers: Headers that the message must have. Other headers are ignored.
             times: The exact number of matching messages. `None` requires at least one, and 0 is
                 equivalent to `assert_not_published`.
-            within: How long to keep retrying the assertion, in seconds of real time.
+            within: How long to keep retrying the assertion, in seconds of real time. With
+                `times=0`, the assertion must hold for that long.
             **properties: AMQP properties by name, such as `correlation_id="7"`, or `mandatory`.
 
         Returns:
@@ -153,11 +176,18 @@ class Assertions(ABC):
             AssertionError: The assertion failed. The message lists the messages that were
                 published.
             TypeError: A property name is unknown, or `headers` is not a mapping.
-            ValueError: `within` was combined with `times=0`.
         """
         __tracebackhide__ = True
         criteria = build_criteria(exchange, routing_key, body, headers, properties)
-        return _retry_assertion(partial(self._assert_published, criteria, times), within, times)
+        found = _retry_assertion(partial(self._assert_published, criteria, times), within, times)
+        if times == 0:
+            everything, names = self._all_published(), self._names()
+            others = {**criteria, "body": ANYTHING}
+            candidates = [each for each in everything if not _mismatched_fields(others, each)]
+            problems = [*type_problems(criteria, everything), *body_problems(body, candidates)]
+            problems += [] if names is None else publish_problems(criteria, names, everything)
+            self._report_never_matching(criteria, problems)
+        return found
 
     def assert_not_published(
         self,
@@ -165,18 +195,22 @@ class Assertions(ABC):
         routing_key: object = ANYTHING,
         body: object = ANYTHING,
         headers: Mapping[str, object] | None = None,
+        *,
+        within: float = 0,
         **properties: object,
     ) -> None:
         """Assert that no matching message was published.
 
         Criteria are matched as in `published`. In addition, a dict or list `body` matches JSON that
-        was published without a content type.
+        was published without its content type. Criteria that can never match, such as an exchange
+        that has never existed, cause a warning, or fail in strict mode.
 
         Args:
             exchange: The exchange name; `""` is the default exchange.
             routing_key: The routing key.
             body: The body, decoded according to its content type, or the raw bytes.
             headers: Headers that the message must have. Other headers are ignored.
+            within: How long the assertion must hold, in seconds of real time.
             **properties: AMQP properties by name, such as `correlation_id="7"`, or `mandatory`.
 
         Raises:
@@ -184,7 +218,9 @@ class Assertions(ABC):
             TypeError: A property name is unknown, or `headers` is not a mapping.
         """
         __tracebackhide__ = True
-        self._assert_published(build_criteria(exchange, routing_key, body, headers, properties), 0)
+        if "times" in properties:
+            raise TypeError("unknown message property 'times': use assert_published(times=...)")
+        self.assert_published(exchange, routing_key, body, headers, 0, within, **properties)
 
     def _assert_published(
         self, criteria: Mapping[str, object], times: int | None
@@ -373,8 +409,10 @@ class Assertions(ABC):
             reason: `"rejected"`, `"expired"`, `"maxlen"` or `"delivery_limit"`.
             body: The body, decoded according to its content type, or the raw bytes.
             to: A queue that received the dead letter.
-            times: The exact number of matching messages. `None` requires at least one.
-            within: How long to keep retrying the assertion, in seconds of real time.
+            times: The exact number of matching messages. `None` requires at least one. With 0, a
+                queue that has never existed causes a warning, or fails in strict mode.
+            within: How long to keep retrying the assertion, in seconds of real time. With
+                `times=0`, the assertion must hold for that long.
 
         Returns:
             The first matching message, or `None` for `times=0`.
@@ -382,7 +420,7 @@ class Assertions(ABC):
         Raises:
             AssertionError: The assertion failed. The message lists all dead-lettered and dropped
                 messages.
-            ValueError: `reason` is unknown, or `within` was combined with `times=0`.
+            ValueError: `reason` is unknown.
         """
         __tracebackhide__ = True
         matching = partial(self._matching_dead_letters, queue, reason, body, to)
@@ -416,18 +454,27 @@ class Assertions(ABC):
                 lines += _content_type_hint([body], dead)
             raise _failure(lines, gap)
 
-        return _retry_assertion(check, within, times)
+        first = _retry_assertion(check, within, times)
+        if times == 0:
+            others, names = self._matching_dead_letters(queue, reason, ANYTHING, to), self._names()
+            problems = [*type_problems(criteria, ()), *body_problems(body, others)]
+            problems += [] if names is None else dead_letter_problems(criteria, names)
+            self._report_never_matching(criteria, problems)
+        return first
 
 
 def _retry_assertion(assertion: Callable[[], T], within: float, times: int | None = None) -> T:
-    """Retry `assertion` for up to `within` seconds, then return its result or raise its error."""
+    """Retry `assertion` for up to `within` seconds, then return its result or raise its error.
+
+    With `times=0`, it is true before anything happens, so it is repeated until it fails instead.
+    """
     __tracebackhide__ = True
-    if within and times == 0:
-        raise ValueError(
-            f"times=0 cannot be combined with within={within}, because it is true before "
-            "anything happens: call settle() first, then assert without `within`"
-        )
     deadline = Deadline(within or 0)
+    if times == 0:
+        result = assertion()
+        while deadline.pause():
+            result = assertion()
+        return result
     while True:
         try:
             return assertion()
@@ -502,10 +549,10 @@ def _mismatched_fields(criteria: Mapping[str, object], message: MessageView) -> 
 
 
 def _matches_untyped_json(body: object, message: MessageView) -> bool:
-    """Return whether a message has no content type and its body matches when parsed as JSON."""
-    if not isinstance(body, Mapping | list) or message.properties.content_type is not None:
+    """Return whether a message's body is not decoded, but matches when it is parsed as JSON."""
+    if not isinstance(body, Mapping | list) or not isinstance(message.body, bytes | str):
         return False
-    return matches(body, decoded(message.raw, JSON))
+    return matches(body, decoded(decompressed(message.raw, message.properties, guess=True), JSON))
 
 
 def _field_matches(name: str, value: object, message: MessageView) -> bool:
@@ -522,10 +569,10 @@ def _field(name: str, message: MessageView) -> object:
 
 
 def _body_matches(expected: object, message: MessageView) -> bool:
-    if isinstance(expected, bytes) and message.raw == expected:
-        return True
-    if isinstance(expected, str) and message.raw == expected.encode():
-        return True
+    if isinstance(expected, bytes | str):
+        data = expected.encode() if isinstance(expected, str) else expected
+        if data == message.raw or data == decompressed(message.raw, message.properties):
+            return True
     return expected is ANYTHING or matches(expected, message.body)
 
 

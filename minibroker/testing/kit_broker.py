@@ -76,7 +76,8 @@ class TestBroker(Broker, VHostInspector):
         state: A snapshot from `save` to start from, which also provides the default profile.
             Loading 100 queues takes less than a millisecond.
         strict: Reject exchange types that require a RabbitMQ plugin not listed in `plugins`, and
-            make `close` raise `AssertionError` if a fault never fired.
+            raise `AssertionError` for a fault that never fired (in `close`) and for a negative
+            assertion that can never match.
         plugins: The plugins enabled on your RabbitMQ, such as
             `"rabbitmq_delayed_message_exchange"`.
 

@@ -19,6 +19,7 @@ from .consumers import Consumers, VHostClients
 from .faults import Faults
 from .lint import Finding, lint
 from .matching import ANYTHING, matches, require_list
+from .negative import Names
 from .reports import Journey, journeys, summary
 from .waiting.settling import SettleRequest, checked_patterns, matches_any
 from .watching import SentError
@@ -73,6 +74,22 @@ class VHostInspector(Assertions):
 
     def _history_gap(self) -> str:
         return self._broker.recorder.history_gap(self._vhost_name)
+
+    def _names(self) -> Names:
+        with self._current() as vhost:
+            recorder = self._broker.recorder
+            known = {"exchange": set(vhost.exchanges), "queue": set(vhost.queues)}
+            for where, kind, name in recorder.declared:
+                if where == vhost.name:
+                    known[kind].add(name)
+            known["exchange"].update(each.exchange for each in recorder.publications(vhost.name))
+            for each in recorder.dead_letters(vhost.name):
+                known["queue"].update([each.queue, *each.to])
+            return Names(known["exchange"], known["queue"])
+
+    @property
+    def _is_strict(self) -> bool:
+        return self._broker.strict
 
     def _state(self, queue: str) -> QueueState:
         __tracebackhide__ = True

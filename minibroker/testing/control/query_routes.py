@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from ...common.text_values import split_commas
 from ..assertions import PROPERTIES
+from ..kit_vhost import TestVHost
 from ..matching import ANYTHING
 from ..waiting.settling import SettleRequest
 from . import views
@@ -71,23 +73,32 @@ def _times_and_within(request: Request) -> dict[str, Any]:
     return {"within": request.number("within", 0.0), **request.integers("times")}
 
 
+def _collecting_warning(target: Target, request: Request) -> tuple[TestVHost, dict[str, str]]:
+    """Return the request's virtual host, and the reply field that receives its first warning."""
+    vhost: Any = target.at(request.vhost)  # a new object for each request
+    reply: dict[str, str] = {}
+    vhost._warn = partial(reply.setdefault, "warning")
+    return vhost, reply
+
+
 def _assert_published(target: Target, request: Request) -> object:
-    found = target.at(request.vhost).assert_published(
-        **_message_criteria(request), **_times_and_within(request)
-    )
-    return {"published": None if found is None else views.published_view(found)}
+    vhost, reply = _collecting_warning(target, request)
+    found = vhost.assert_published(**_message_criteria(request), **_times_and_within(request))
+    return {"published": None if found is None else views.published_view(found), **reply}
 
 
 def _assert_not_published(target: Target, request: Request) -> object:
-    target.at(request.vhost).assert_not_published(**_message_criteria(request))
-    return {"published": None}
+    vhost, reply = _collecting_warning(target, request)
+    vhost.assert_not_published(**_message_criteria(request), within=request.number("within", 0.0))
+    return {"published": None, **reply}
 
 
 def _assert_dead_lettered(target: Target, request: Request) -> object:
-    found = target.at(request.vhost).assert_dead_lettered(
+    vhost, reply = _collecting_warning(target, request)
+    found = vhost.assert_dead_lettered(
         **_dead_letter_criteria(request), **_times_and_within(request)
     )
-    return {"dead_lettered": None if found is None else views.dead_letter_view(found)}
+    return {"dead_lettered": None if found is None else views.dead_letter_view(found), **reply}
 
 
 def _assert_queue(target: Target, request: Request) -> object:
@@ -200,8 +211,9 @@ QUERY_ROUTES = (
         "POST",
         "/assert/not_published",
         _assert_not_published,
-        "assert that no matching message was published; otherwise 409 with the matches",
-        PUBLISHED_FIELDS,
+        "assert that no matching message was published; otherwise 409 with the matches. If the "
+        "criteria can never match, the reply has a `warning`",
+        (*PUBLISHED_FIELDS, "within"),
     ),
     Route(
         "POST",

@@ -284,12 +284,14 @@ class FaultyChannel(Channel):
             if not fields.get("passive"):
                 self.faults.broker._check_plugins(type, fields.get("arguments") or {})
             super().declare_exchange(name, type, **fields)
+            self.recorder.mark_declared(self.vhost.name, "exchange", name)
             self.faults._hit(Case("declare", self.connection, self, name)).finish()
 
     def declare_queue(self, name: str = "", **fields: Any) -> DeclareOk:
         """Declare a queue, and apply `declare` faults."""
         with self.lock:
             done = super().declare_queue(name, **fields)
+            self.recorder.mark_declared(self.vhost.name, "queue", done.queue)
             self.faults._hit(Case("declare", self.connection, self, queues=(done.queue,))).finish()
             return done
 

@@ -14,41 +14,10 @@ from ...model.queues.ready import TwoPriorityLevels
 from ...model.queues.stream import Stream
 from ...wire.properties import Properties
 from ..formatting import requeued_text, truncated_repr
+from .bodies import decoded
 
 EntryKey: TypeAlias = tuple[str, str, int]
 """Identifies an entry by virtual host, queue name and sequence number."""
-UNSAFE_CONTENT_TYPES = {"application/x-python-serialize"}
-"""Content types that are never decoded, because decoding would run code chosen by the sender."""
-
-
-def decoded(body: bytes, properties: Properties) -> object:
-    """Decode a body according to its content type: text, JSON, msgpack or YAML.
-
-    A body with a `compression` header is decompressed first. The bytes are returned unchanged if
-    the content type is unknown or decoding fails.
-    """
-    content_type = properties.content_type
-    packed = (properties.headers or {}).get("compression")
-    if content_type is None and packed is None:
-        return body
-    from minibroker_client import compression, serialization  # noqa: PLC0415 -- lazy import
-    from minibroker_client.exceptions import SerializationError  # noqa: PLC0415 -- lazy import
-
-    encoding = properties.content_encoding
-    try:
-        plain = compression.decompress(body, packed) if isinstance(packed, str) else body
-        if content_type is None or content_type in UNSAFE_CONTENT_TYPES:
-            return plain
-        kind, _, parameters = map(str.strip, content_type.lower().partition(";"))
-        if kind.startswith("text/"):
-            charset = parameters.partition("charset=")[2].partition(";")[0].strip('"')
-            return plain.decode(encoding or charset or "utf-8")
-        is_json = kind == "application/json" or kind.endswith("+json")
-        if is_json and content_type not in serialization.registry.type_to_name:
-            content_type = "application/json"
-        return serialization.loads(plain, content_type, encoding or "binary", accept=[content_type])
-    except (SerializationError, ValueError, LookupError):
-        return body
 
 
 class MessageView:

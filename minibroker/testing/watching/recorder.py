@@ -81,6 +81,8 @@ class Recorder(MessageHistory):
         """The virtual host and name of each queue that a client read from, most recent last."""
         self.inspected: set[tuple[str, str]] = set()
         """The virtual host and name of each queue that the test inspected."""
+        self.declared: OrderedDict[tuple[str, str, str], None] = OrderedDict()
+        """The virtual host, kind and name of each declared queue and exchange."""
         self._evicted: Counter[str] = Counter()
 
     def forget(self, vhost: str) -> None:
@@ -89,6 +91,8 @@ class Recorder(MessageHistory):
         super().forget(vhost)
         for key in [each for each in self.read if each[0] == vhost]:
             del self.read[key]
+        for name in [each for each in self.declared if each[0] == vhost]:
+            del self.declared[name]
         self.inspected = {each for each in self.inspected if each[0] != vhost}
         del self._evicted[vhost]
 
@@ -186,6 +190,12 @@ class Recorder(MessageHistory):
         self.read.move_to_end((vhost, queue))
         if len(self.read) > self.limit:
             self.read.popitem(last=False)
+
+    def mark_declared(self, vhost: str, kind: str, name: str) -> None:
+        """Record that a client declared a "queue" or an "exchange"."""
+        self.declared[vhost, kind, name] = None
+        if len(self.declared) > self.limit:
+            self.declared.popitem(last=False)
 
     def changed(self) -> None:
         """Count an event and wake any waiting threads."""

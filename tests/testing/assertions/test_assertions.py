@@ -127,7 +127,7 @@ class TestPublished:
         )
 
     def test_times_0_asserts_not_published(self, broker: TestBroker) -> None:
-        assert broker.assert_published("invoices", times=0) is None
+        assert broker.assert_published("amq.fanout", times=0) is None
         with pytest.raises(AssertionError, match="^a message was unexpectedly published with body"):
             broker.assert_published(body={"n": 1}, times=0)
 

@@ -108,6 +108,7 @@ def test_times_0_finds_dead_lettered_json_without_a_content_type(
     channel.declare_queue("brief", arguments={"x-max-length": 0, "x-dead-letter-exchange": ""})
     channel.publish("", "brief", b'{"id": 7}')
     broker.assert_dead_lettered(body={"id": 8}, times=0)
+    channel.declare_queue("bills")
     broker.assert_dead_lettered("bills", body={"id": 7}, times=0)
     with pytest.raises(AssertionError, match="1 message was dead-lettered .*, expected 0"):
         broker.assert_dead_lettered(body={"id": 7}, times=0)

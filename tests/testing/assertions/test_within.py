@@ -56,12 +56,3 @@ def test_timeout_reports_the_actual_state() -> None:
         broker.connect().channel().declare_queue("q")
         with pytest.raises(AssertionError, match="ready: 0, expected 1"):
             broker.assert_queue("q", ready=1, within=0.01)
-
-
-def test_within_is_rejected_for_negative_assertions() -> None:
-    with TestBroker() as broker:
-        for assertion in (broker.assert_published, broker.assert_dead_lettered):
-            with pytest.raises(ValueError, match=r"times=0 .* within=2, .*: call settle\(\) first"):
-                assertion(times=0, within=2)
-        with pytest.raises(TypeError, match="within"):
-            broker.assert_not_published(within=2)

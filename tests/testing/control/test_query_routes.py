@@ -236,3 +236,9 @@ def test_settle_skips_ignored_queues(api: ControlClient, connection: LocalConnec
     assert "'queues'" in api.expect_error("POST", "/ignore_unacked", 400, queues="")
     assert api.post("/ignore_unacked", queues="mail, ord*")["queues"] == ["mail", "ord*"]
     assert api.post("/settle", timeout=0)["settled"]
+
+
+def test_negative_assertion_that_can_never_match_has_a_warning(api: ControlClient) -> None:
+    assert "warning" not in api.post("/assert/not_published", exchange="amq.topic", within=0.01)
+    reply = api.post("/assert/not_published", exchange="amq.topik")
+    assert reply["warning"].endswith("did you mean 'amq.topic'?")
