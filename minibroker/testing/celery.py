@@ -23,7 +23,6 @@ from .kit_broker import TestBroker
 from .patches.program_time import as_datetime
 from .waiting.deadline import Deadline
 from .waiting.settling import NotSettled
-from .waiting.unread_bytes import unread_by
 
 __all__ = ["follow_clock"]
 
@@ -255,7 +254,7 @@ def _wait_for_tasks(
     deadline, waited = Deadline(timeout), False
     while True:
         before = broker.recorder.changes  # a task may start or be sent between the checks
-        reasons = _unacked_tasks(broker, waiting) + _running_tasks(app) + unread_by(broker._hosted)
+        reasons = _unacked_tasks(broker, waiting) + _running_tasks(app) + broker.settler.unread()
         if not reasons and (broker.recorder.changes == before or not deadline.remaining):
             return waited
         if reasons and not deadline.pause(TASK_POLL_INTERVAL):

@@ -276,6 +276,8 @@ class TestBroker(Broker, VHostInspector):
             host, port, unix=unix, tls=tls, settings=settings, management=management, mqtt=mqtt
         )
         server.call_soon(send_heartbeats)
+        addresses = [address for address, *_ in server._server._endpoints]
+        self.faults.clients.watch(each[1] for each in addresses if isinstance(each, tuple))
         self._hosted.append(server)
         return server
 
@@ -437,6 +439,7 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
+        self.faults._postponed.wait()
         with self._lock:
             self.faults.deferred.finish_all()
         if self.killed:
@@ -475,11 +478,13 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
+        self.faults._postponed.close()
         self.faults.deferred.discard_all()
         if self._clock_waits is not None:
             self._clock_waits.close()
         for server in self._hosted:
             server.close(CLOSE_TIMEOUT)
+        self.faults.clients.unwatch()
         close_loops(CLOSE_TIMEOUT)
         unused = self.faults._take_unused()
         super().close()

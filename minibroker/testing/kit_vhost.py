@@ -55,6 +55,8 @@ class VHostInspector(Assertions):
         socket when the test makes its assertion.
         """
         self._broker.settler.catch_up()
+        if self._broker.settler.wait_for_faults():
+            self._broker.settler.catch_up()
         with self._broker._model.lock:
             yield self._broker.vhosts[self._vhost_name]
 
@@ -248,7 +250,7 @@ class VHostInspector(Assertions):
         Returns:
             A `Consumers` object for this virtual host.
         """
-        return Consumers(VHostClients(self._broker._model, self._vhost_name))
+        return Consumers(VHostClients(self._broker._model, self._vhost_name), self._broker.faults)
 
     # -- between tests
 

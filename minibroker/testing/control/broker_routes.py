@@ -312,9 +312,13 @@ SNAPSHOT_ROUTES = (
 
 MAX_TIME_MS = 253_402_300_799_999
 """The last millisecond of the year 9999."""
+CONSUMER_TIMEOUT = 0.25
+"""The default time that consumers get at each deadline, in seconds. It is short because a test's
+own client may be holding a delivery while it waits for the response.
+"""
 
 
-def _clock_view(target: Target, _: Request) -> object:
+def _clock_view(target: Target, _: Request) -> dict[str, object]:
     now = target.broker.clock.now()
     deadline = target.deadline
     return {
@@ -343,12 +347,18 @@ def _advance_to_next(target: Target, request: Request) -> object:
 
 def _advance_by(target: Target, request: Request, by: str | float) -> object:
     heartbeats = request.boolean("heartbeats")
-    clock = target.manual_clock()
+    timeout = request.number("timeout", CONSUMER_TIMEOUT)
+    clock, waits = target.manual_clock(), target.broker._clock_waits
+    assert waits is not None
+    warnings: list[str] = []
     try:
         if clock.now() + parse_duration(by) > MAX_TIME_MS:
             raise ValueError(f"{by!r} would advance the clock beyond the year 9999")
         target.broker._ignores_missed_heartbeats = not heartbeats
-        with nullcontext() if heartbeats else heartbeat_checks_suspended(target.server):
+        with (
+            nullcontext() if heartbeats else heartbeat_checks_suspended(target.server),
+            waits.for_other_processes(timeout, warnings.append),
+        ):
             clock.advance(by)
     except ValueError as error:
         raise HttpError(400, f"invalid field 'by': {error}") from None
@@ -356,7 +366,8 @@ def _advance_by(target: Target, request: Request, by: str | float) -> object:
         target.broker._ignores_missed_heartbeats = True
     if target.on_clock_advance is not None:
         target.on_clock_advance(clock.now())
-    return _clock_view(target, request)
+    view = _clock_view(target, request)
+    return {**view, "warning": warnings[0]} if warnings else view
 
 
 CLOCK_ROUTES = (
@@ -373,8 +384,9 @@ CLOCK_ROUTES = (
         _advance,
         "advance the clock `by` a duration (30m, 1h30m, 250ms, or a number of seconds) and fire "
         "all due timers in order. With `heartbeats`, clients that miss their heartbeats in that "
-        "time are disconnected",
-        ("by", "heartbeats"),
+        "time are disconnected. At each timer, consumers get `timeout` seconds (0.25 by default) "
+        "to settle their deliveries; if that is not enough, the reply has a `warning`",
+        ("by", "heartbeats", "timeout"),
     ),
     Route(
         "POST",
@@ -382,6 +394,6 @@ CLOCK_ROUTES = (
         _advance_to_next,
         "advance the clock to the next timer, which is at most a minute away while deliveries "
         "are unacked; 409 if no timer is pending",
-        ("heartbeats",),
+        ("heartbeats", "timeout"),
     ),
 )

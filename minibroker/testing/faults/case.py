@@ -35,6 +35,7 @@ Kind: TypeAlias = Literal["publish", "delivery", "ack", "get", "declare", "reque
 KINDS: tuple[Kind, ...] = get_args(Kind)
 DEFAULT_REPLY_TEXT = "an injected fault"
 """The reply text that clients receive unless the test specifies another."""
+CRASHED = "the consumer was crashed by an injected fault"
 
 
 class ConfirmOutcome(Enum):
@@ -59,6 +60,8 @@ class Action:
     """A description of the condition that `applies` checks, for use in warnings."""
     closes: bool = False
     """Whether the action closes the client's channel or connection."""
+    later: Callable[[Case], None] | None = None
+    """A hook that runs without the broker's lock once the clients are idle; see `postponed`."""
 
     @property
     def name(self) -> str:
@@ -82,10 +85,18 @@ class Case:
     queues: tuple[str, ...] = ()
     message: Message | None = None
     entry: Entry | None = None
+    count: int = 1
+    """The number of deliveries that an ack settles."""
+    passive: bool = False
+    """Whether a declaration only checks that its queue or exchange exists."""
     actions: list[Action] = field(default_factory=list)
     """The actions of all triggered faults, in the order in which they were added."""
     dropped: bool = False
-    """Whether the event is suppressed: a publish reaches no queue, or an ack is ignored."""
+    """Whether the event is suppressed: a publish reaches no queue, a delivery is not sent, or an
+    ack is ignored.
+    """
+    bypassed: frozenset[str] = frozenset()
+    """The queues that a published message does not enter, although it is routed to them."""
     is_duplicate: bool = False
     """Whether this delivery is itself a duplicate that `deliver_twice()` created."""
     duplicate: bool = False

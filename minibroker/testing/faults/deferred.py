@@ -17,7 +17,9 @@ from ...broker.local import LocalConnection
 from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Consumer, Entry
+from ..patches.origins import KIT_THREAD
 from ..waiting.deadline import Deadline, is_debugged
+from ..waiting.in_transit import is_in_transit_to_clients
 from ..waiting.threads import busy_positions, wait_until_idle
 from ..waiting.unread_bytes import unread_by_clients
 from .case import Case
@@ -88,7 +90,7 @@ class DeferredFaults:
         fault = DeferredFault(case, entry, channel)
         if self.by_consumer.setdefault(entry.consumer, fault) is fault:
             threading.Thread(
-                target=self._watch, args=(fault,), name="minibroker-fault", daemon=True
+                target=self._watch, args=(fault,), name=KIT_THREAD, daemon=True
             ).start()
 
     def on_settle(self, channel: Channel, tags: Container[int]) -> None:
@@ -157,6 +159,7 @@ class DeferredFaults:
         return (
             not connection.delivery_queue
             and (socket is None or socket.is_flushed)
+            and not is_in_transit_to_clients(self._broker._hosted)
             and connection not in unread_by_clients(self._broker._hosted)
             and wait_until_idle(0)
             and not (fault.earlier and busy_positions())

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 from ...clock import Duration, parse_duration
 from ...common.advice import caller_location
 from ...errors import AMQPError, ChannelException, ConnectionException, ConnectionForced
+from ..consumers.acks import patch_acks
 from ..watching.client_errors import ERROR_CLASSES
-from .case import DEFAULT_REPLY_TEXT, KINDS, Action, Case, ConfirmOutcome, Kind
+from .case import CRASHED, DEFAULT_REPLY_TEXT, KINDS, Action, Case, ConfirmOutcome, Kind
 from .faulty_socket import abort_connection
 from .kill import check_kill, kill_nowait
 from .trigger import Trigger
@@ -53,6 +54,18 @@ def _lose_confirm(case: Case) -> None:
 
 def _drop(case: Case) -> None:
     case.dropped = True
+
+
+def _lose_publish(case: Case) -> None:
+    case.dropped, case.confirm_outcome = True, ConfirmOutcome.LOST
+
+
+def _withhold_delivery(case: Case) -> None:
+    case.dropped = case.dropped or case.kind == "delivery"
+
+
+LOSE_PUBLISH = Action("lose_publish()", _lose_publish)
+"""The action for the publishes that follow a lost one on its connection."""
 
 
 def _closing_action(text: str, after_event: Callable[[Case], None]) -> Action:
@@ -244,6 +257,57 @@ class Fault:
         text = "kill()" if keep else "kill(keep=False)"
         return self._add_action(_closing_action(text, after_event), CONNECTION_KINDS)
 
+    def restart(self) -> Fault:
+        """Restart the broker, like `TestBroker.restart`, once the clients are idle.
+
+        A publisher first receives its confirm. A delivery is not sent, so its message is still in
+        the broker at the restart.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is a requeue.
+        """
+        return self._restart_with(self._faults.broker.restart)
+
+    def _restart_with(self, restart: Callable[[], None]) -> Fault:
+        action = Action("restart()", _withhold_delivery, later=lambda _: restart())
+        return self._add_action(action, CONNECTION_KINDS)
+
+    def crash_consumer(self) -> Fault:
+        """Crash a consumer of `broker_consumer` in its ack call, and start it again.
+
+        The ack takes effect, but the code after the call does not run. Add `lose_ack()` for a crash
+        just before the ack. The consumer's connections are dropped, and its function is ended by
+        a subclass of `SystemExit`, or cancelled if it is a coroutine. `stop` is not called.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not an ack.
+        """
+        faults = self._faults
+
+        def after_event(case: Case) -> None:
+            owner = faults._owner_of(case.connection)
+            assert owner is not None
+            owner.crash()
+            connections = faults.broker._model.connections()
+            faults._drop_connections(
+                (each for each in connections if faults._owner_of(each) is owner), CRASHED
+            )
+
+        patch_acks()
+        action = Action(
+            "crash_consumer()",
+            after=after_event,
+            applies=lambda case: faults._owner_of(case.connection) is not None,
+            precondition="a consumer that broker_consumer or broker.consumers() runs",
+        )
+        return self._add_action(action, ("ack",))
+
     def block(self, duration: Duration) -> Fault:
         """Block all publishers for a time; see `Faults.block`.
 
@@ -287,6 +351,31 @@ class Fault:
             ValueError: The trigger is not a publish.
         """
         return self._add_action(Action("drop_message()", _drop), ("publish",))
+
+    def lose_publish(self) -> Fault:
+        """Discard the published message without a confirm, and then drop the connection.
+
+        The connection is dropped once the clients are idle. Until then, its acks still take effect,
+        and its other publishes are lost too. A transaction fails at once.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not a publish.
+        """
+
+        def after_event(case: Case) -> None:
+            if case.channel is not None and case.channel._transaction is not None:
+                self._drop_connection(case)
+                case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
+
+        action = Action("lose_publish()", _lose_publish, after_event, later=self._drop_connection)
+        return self._add_action(action, ("publish",))
+
+    def _drop_connection(self, case: Case) -> None:
+        with self._faults.lock:
+            self._faults._drop_connections([case.connection], DEFAULT_REPLY_TEXT)
 
     def lose_confirm(self) -> Fault:
         """Enqueue the published message, but never confirm it.
@@ -348,6 +437,20 @@ class Fault:
         # A duplicate is not duplicated again.
         action = Action("deliver_twice()", before_event, applies=lambda case: not case.is_duplicate)
         return self._add_action(action, ("publish", "delivery"))
+
+    def lose_delivery(self) -> Fault:
+        """Drop the connection while the delivery is on its way to the consumer.
+
+        The message is redelivered, unless the consumer uses auto-ack.
+
+        Returns:
+            This fault.
+
+        Raises:
+            ValueError: The trigger is not a delivery.
+        """
+        action = Action("lose_delivery()", _drop, later=self._drop_connection)
+        return self._add_action(action, ("delivery",))
 
     def lose_ack(self) -> Fault:
         """Ignore the ack, so that the delivery stays unacked until its channel closes.

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from ...clock import Duration
 from ...common.advice import caller_location
+from ...errors import ConnectionForced
 from ...history.trail import format_time
 from ...model.connection import Connection
 from ...model.locks import BrokerLock
@@ -17,14 +19,17 @@ from ...model.message import Message
 from ...model.naming import describe_connection
 from ...model.queues import BaseQueue
 from ...model.users import Users
+from ..consumers.acks import patch_acks
 from ..matching import ANYTHING, matches
+from ..patches.origins import UNKNOWN, ConsumerCrashed, Origin, Owner
 from ..watching.messages import original_of
-from .case import KINDS, Case, Kind
+from .case import CRASHED, KINDS, Case, Kind
 from .deferred import DeferredFaults
 from .delays import DelayedConfirms, PublisherBlock
-from .fault import Fault, error_for_code
-from .faulty_socket import ClientSockets, Split, abort_connection
+from .fault import LOSE_PUBLISH, Fault, error_for_code
+from .faulty_socket import ClientSockets, Split, abort_connection, origin_of
 from .lost_consumers import LostConsumers
+from .postponed import PostponedFaults
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, connection_matches, explain_unused
 
 if TYPE_CHECKING:
@@ -86,7 +91,14 @@ class Faults:
         self.clients = ClientSockets()
         self.delayed_confirms = DelayedConfirms(broker._model)
         self.deferred = DeferredFaults(broker)
+        self._postponed = PostponedFaults(broker)
         self.lost_consumers = LostConsumers()
+        self._origins: WeakKeyDictionary[Connection, Origin] = WeakKeyDictionary()
+        """The origin of each connection that was opened in this process."""
+        self._watchers: list[Callable[[Case], None]] = []
+        """Functions that receive every event before the triggers do."""
+        self._restarts_consumers = False
+        """Whether a background consumer that exits is started again, as by a supervisor."""
         self.copies: set[tuple[BaseQueue, Message]] = set()
         """The duplicates that `deliver_twice()` created, with their queues."""
         self.caller: int | None = None
@@ -322,7 +334,9 @@ class Faults:
             vhost: If given, other virtual hosts keep their delayed confirms and the faults whose
                 `vhost` filter names them.
         """
-        with self._synced_lock():
+        self.broker.settler.read_pending()
+        self._postponed.wait()
+        with self.lock:
             others = self._other_vhosts(vhost)
             self.deferred.finish_all(except_vhosts=others)
             for faults in self.at.values():
@@ -406,6 +420,15 @@ class Faults:
 
     # -- hooks for channels, delivery queues and actions
 
+    def _is_armed(self, kind: Kind) -> bool:
+        """Return whether events of this kind must be passed to `_hit`."""
+        return bool(self.at[kind] or self._watchers or self._postponed.pending)
+
+    def _has_action(self, kind: Kind, name: str) -> bool:
+        """Return whether a fault that can still fire has the action with this name."""
+        with self.lock:  # so that a fault which is firing has finished
+            return any(action.name == name for each in self.at[kind] for action in each.actions)
+
     def _hit(self, case: Case) -> Case:
         """Apply the actions of all triggered faults to an event that is about to happen.
 
@@ -413,6 +436,10 @@ class Faults:
         """
         if self.clients.down:
             return case
+        for watch in self._watchers:
+            watch(case)
+        if case.kind == "publish" and self._postponed.is_dropping("publish", case.connection):
+            case.actions.append(LOSE_PUBLISH)
         faults = self.at[case.kind]
         for fault in [each for each in faults if each.actions and each.trigger.hits(case)]:
             actions = [action for action in fault.actions if action.applies(case)]
@@ -428,7 +455,9 @@ class Faults:
             text = f"fault injected at {case.kind}: {done}"
             message = case.message if case.entry is None else original_of(case.entry)
             self.broker.recorder.note(message, case.connection.vhost.name, "fault", text)
-        return case.prepare()
+        if any(action.later for action in case.prepare().actions):
+            self._postponed.add(case)
+        return case
 
     def _on_kill(self, keep: bool) -> None:
         """Discard duplicates and delays after a kill, and record it. Call with the lock held."""
@@ -443,7 +472,26 @@ class Faults:
 
         Call with the broker's lock held.
         """
+        origin = origin_of(connection)
+        if origin is not None:
+            self._origins[connection] = origin
+            if origin.must_exit and connection._is_local:
+                raise ConsumerCrashed
+            if origin.is_crashed:
+                raise ConnectionForced(CRASHED)
+            if self._has_action("ack", "crash_consumer"):
+                patch_acks()  # the client may have been imported after the fault was created
         self._hit(Case("connect", connection)).finish()
+
+    def _owner_of(self, connection: Connection) -> Owner | None:
+        """Return the run of the background consumer that opened a connection, if any."""
+        return self._origins.get(connection, UNKNOWN).owner
+
+    def _drop_connections(self, connections: Iterable[Connection], text: str) -> None:
+        """Abort connections, and expect their consumers to return. Call with the lock held."""
+        for each in self.broker._model.stop_deliveries(list(connections)):
+            self.lost_consumers.add(each.channels)
+            abort_connection(each, text)
 
     def _refuses_login(self, user: str) -> bool:
         """Return whether a fault rejects this login, and count it. Call with the lock held."""

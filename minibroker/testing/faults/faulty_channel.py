@@ -45,6 +45,12 @@ def reordered(queue: Queue, entries: Sequence[Entry], order: Sequence[int]) -> l
     return copies
 
 
+def _without_bypassed(case: Case, queues: tuple[BaseQueue, ...]) -> tuple[BaseQueue, ...]:
+    if not case.bypassed:
+        return queues
+    return tuple(queue for queue in queues if queue.name not in case.bypassed)
+
+
 @records_errors
 class FaultyChannel(Channel):
     """A `Channel` that records its errors and applies faults.
@@ -92,8 +98,9 @@ class FaultyChannel(Channel):
             return super()._enqueue(message, queues, mandatory)
         if self._confirm_mode and case.confirm_outcome is not None:
             self.confirm_faults[self._published + 1] = case
+        entered = () if case.dropped else _without_bypassed(case, queues)
         tag = super()._enqueue(
-            message, () if case.dropped else queues, mandatory and not case.dropped
+            message, entered, mandatory and entered is queues and not case.dropped
         )
         self._after_publish(case, message, queues)
         return tag
@@ -118,7 +125,7 @@ class FaultyChannel(Channel):
 
     def _before_publish(self, message: Message, queues: tuple[BaseQueue, ...]) -> Case | None:
         """Trigger the publish faults. Return `None` if there are none."""
-        if not self.faults.at["publish"]:
+        if not self.faults._is_armed("publish"):
             return None
         names = tuple(queue.name for queue in queues)
         route = message.exchange, message.routing_key
@@ -173,7 +180,7 @@ class FaultyChannel(Channel):
         """Fetch the next message from a queue, and apply `get` faults."""
         with self.lock:
             got = super().get(queue, no_ack)
-            if got is not None and self.faults.at["get"]:
+            if got is not None and self.faults._is_armed("get"):
                 self.faults._hit(self._case_for("get", got.entry)).finish()
             return got
 
@@ -192,7 +199,9 @@ class FaultyChannel(Channel):
         with self.lock:
             self._finish_deferred_fault(tag, multiple)
             last = max(self._unacked, default=0) if multiple and not tag else tag
-            self._ack_unless_lost(self._unacked.get(last), lambda: self._ack(tag, multiple))
+            is_counted = multiple and last in self._unacked and self.faults._is_armed("ack")
+            count = len(self._resolve_tags(tag, multiple)) if is_counted else 1
+            self._ack_unless_lost(self._unacked.get(last), count, lambda: self._ack(tag, multiple))
 
     def accept(self, tags: Iterable[int]) -> None:
         """Accept deliveries for an AMQP 1.0 client, and apply `ack` faults."""
@@ -206,7 +215,7 @@ class FaultyChannel(Channel):
                 credit.settle(self, again, "nack", requeue=True)
                 super(FaultyChannel, self).accept([tag for tag in known if tag not in again])
 
-            self._ack_unless_lost(self._unacked[known[-1]] if known else None, settle)
+            self._ack_unless_lost(self._unacked[known[-1]] if known else None, len(known), settle)
 
     def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
         self._finish_deferred_fault(tag, multiple)
@@ -217,15 +226,18 @@ class FaultyChannel(Channel):
         if self.faults.deferred.by_consumer:
             self.faults.deferred.on_settle(self, self._resolve_tags(tag, multiple))
 
-    def _ack_unless_lost(self, entry: Entry | None, settle: Callable[[], None]) -> None:
+    def _ack_unless_lost(self, entry: Entry | None, count: int, settle: Callable[[], None]) -> None:
         """Trigger `ack` faults for `entry`, and call `settle` unless a fault drops the ack."""
-        if entry is None or not self.faults.at["ack"]:
+        if entry is None or not self.faults._is_armed("ack"):
             settle()
             return
-        case = self.faults._hit(self._case_for("ack", entry))
-        if not case.dropped:
+        case = self._case_for("ack", entry)
+        case.count = count
+        if not self.faults._hit(case).dropped:
             settle()
         case.finish()
+        if (owner := self.faults._owner_of(self.connection)) is not None:
+            owner.on_acks(count)
 
     def _ack(self, tag: int, multiple: bool) -> None:
         again = (
@@ -285,14 +297,17 @@ class FaultyChannel(Channel):
                 self.faults.broker._check_plugins(type, fields.get("arguments") or {})
             super().declare_exchange(name, type, **fields)
             self.recorder.mark_declared(self.vhost.name, "exchange", name)
-            self.faults._hit(Case("declare", self.connection, self, name)).finish()
+            passive = bool(fields.get("passive"))
+            self.faults._hit(Case("declare", self.connection, self, name, passive=passive)).finish()
 
     def declare_queue(self, name: str = "", **fields: Any) -> DeclareOk:
         """Declare a queue, and apply `declare` faults."""
         with self.lock:
             done = super().declare_queue(name, **fields)
             self.recorder.mark_declared(self.vhost.name, "queue", done.queue)
-            self.faults._hit(Case("declare", self.connection, self, queues=(done.queue,))).finish()
+            case = Case("declare", self.connection, self, queues=(done.queue,))
+            case.passive = bool(fields.get("passive"))
+            self.faults._hit(case).finish()
             return done
 
 
@@ -320,8 +335,9 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
             if isinstance(each, Entry):
                 if self._is_withheld(each):
                     continue
-                if self.faults.at["delivery"]:  # before appending: pops do not take the lock
-                    self._match_delivery_faults(each)
+                # Before appending, because pops do not take the lock.
+                if self.faults._is_armed("delivery") and self._match_delivery_faults(each).dropped:
+                    continue
             else:
                 if type(each) is ChannelClosed:
                     self._recorder.errors.on_channel(each.channel, each.error, awaited=False)
@@ -329,24 +345,28 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
             super().append(each)
 
     def _is_withheld(self, entry: Entry) -> bool:
-        """Return whether a deferred fault is going to requeue a delivery, so it is not sent."""
-        consumer = entry.consumer
+        """Return whether a fault is going to close the consumer, so a delivery is not sent."""
+        consumer, postponed = entry.consumer, self.faults._postponed
+        assert consumer is not None
+        if postponed.pending and postponed.is_dropping("delivery", consumer.channel.connection):
+            return True
         return consumer in self.faults.deferred.by_consumer and not consumer.no_ack
 
-    def _match_delivery_faults(self, entry: Entry) -> None:
+    def _match_delivery_faults(self, entry: Entry) -> Case:
         consumer = entry.consumer
         assert consumer is not None
         channel = cast("FaultyChannel", consumer.channel)
         case = channel._case_for("delivery", entry)
         case.is_duplicate = (entry.queue, original_of(entry)) in self.faults.copies
-        if not self.faults._hit(case).actions:
-            return
+        if not self.faults._hit(case).actions or case.dropped:
+            return case
         if case.duplicate and not consumer.no_ack:
             channel.duplicate_tags.add(entry.tag)
         if must_defer(case):
             self.faults.deferred.add(case)
         else:
             self._pending_cases[entry] = case
+        return case
 
     def popleft(self) -> Entry | Event:
         """Pop the next delivery or event, or raise `IndexError` if there is none.

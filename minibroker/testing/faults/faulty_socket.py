@@ -16,6 +16,9 @@ from ...model.connection import Connection
 from ...model.naming import describe_connection
 from ...server.listener import Server, _Socket
 from ...server.protocol import MISSED_HEARTBEATS, server_connection_of
+from ..patches.addresses import patch_sockets
+from ..patches.client_sockets import ClientSocket, unwatch_port, watch_port
+from ..patches.origins import Origin, current_origin
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
 
@@ -195,6 +198,19 @@ class FaultySocket(_Socket):
         """Whether a fault has stopped all traffic on the socket."""
         return self.wire.frozen
 
+    @property
+    def client(self) -> ClientSocket | None:
+        """The other end of the socket, if it is known to be in this process."""
+        own, peer = self.protocol.peer.own_address, self.protocol.peer.address
+        return self._clients.by_port.get(own[1], {}).get(peer[1]) if own and peer else None
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Clean up, and forget the client, whose port another process may get."""
+        own, peer = self.protocol.peer.own_address, self.protocol.peer.address
+        if own and peer:
+            self._clients.by_port.get(own[1], {}).pop(peer[1], None)
+        super().connection_lost(exc)
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wrap the transport of a newly accepted client."""
         clients = self._clients
@@ -242,6 +258,14 @@ def socket_of(connection: Connection) -> FaultySocket | None:
     return outlet if isinstance(outlet, FaultySocket) else None
 
 
+def origin_of(connection: Connection) -> Origin | None:
+    """Return the origin of a connection that is being opened, unless it is in another process."""
+    socket = socket_of(connection)
+    if socket is None:
+        return current_origin() if connection._is_local else None
+    return None if (client := socket.client) is None else client.origin
+
+
 def abort_connection(connection: Connection, text: str = DEFAULT_REPLY_TEXT) -> None:
     """Drop a connection without a close handshake. Call with the broker's lock held."""
     socket = socket_of(connection)
@@ -261,6 +285,18 @@ class ClientSockets:
         self.numbers = count(1)
         """The source of socket numbers."""
         self._half_open: WeakSet[FaultySocket] = WeakSet()
+        self.by_port: dict[int, dict[int, ClientSocket]] = {}
+        """The clients in this process, by the server's port and by their own."""
+
+    def watch(self, ports: Iterable[int]) -> None:
+        """Record this process's connections to these ports."""
+        patch_sockets()
+        self.by_port.update({port: watch_port(port) for port in ports})
+
+    def unwatch(self) -> None:
+        """Stop recording connections, because the servers are closed."""
+        while self.by_port:
+            unwatch_port(self.by_port.popitem()[0])
 
     def freeze(self, connection: Connection) -> None:
         """Make a connection's socket half-open. Raises ValueError for an in-process connection."""

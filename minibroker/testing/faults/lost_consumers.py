@@ -33,8 +33,8 @@ class LostConsumers:
         """
         lost = [each for each in self._lost if each.queue.vhost.name == queue.vhost.name]
         matching = [each for each in lost if each.queue.name == queue.name]
-        if _is_temporary(queue):
-            matching += [each for each in lost if _is_temporary(each.queue)]
+        if is_temporary(queue):
+            matching += [each for each in lost if is_temporary(each.queue)]
         if matching:
             del self._lost[matching[0]]
 
@@ -60,7 +60,8 @@ class LostConsumers:
         self.forget([each for each in self._lost if vhost in {None, each.queue.vhost.name}])
 
 
-def _is_temporary(queue: BaseQueue) -> bool:
+def is_temporary(queue: BaseQueue) -> bool:
+    """Return whether a queue belongs to one client, and so does not outlast it."""
     declared = queue.declaration
     return declared.exclusive or declared.auto_delete or declared.server_named
 

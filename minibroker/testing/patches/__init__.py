@@ -1,1 +1,1 @@
-"""Patches that the test kit applies to the test process: the time and connection addresses."""
+"""Patches that the test kit applies to the test process: time, sockets, threads and tasks."""

@@ -1,6 +1,7 @@
 """Redirects this process's connections from a given address to a test broker.
 
-Other processes are not affected, and a server at the original address is never contacted.
+Other processes are not affected, and a server at the original address is never contacted. The same
+patches report each connection to `client_sockets`.
 """
 
 from __future__ import annotations
@@ -10,13 +11,15 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache, wraps
+from functools import partial, wraps
 from importlib import import_module
-from importlib.util import find_spec
 from itertools import count
 from math import inf
 from typing import Any, TypeAlias
 from weakref import WeakKeyDictionary
+
+from .client_sockets import after_connect, before_connect
+from .wrapping import uvloop_class, wrap_once
 
 Address: TypeAlias = tuple[str, int]
 LOOPBACK = "127.0.0.1"
@@ -49,7 +52,6 @@ def redirected(host: str, port: int, target: int | Callable[[], int]) -> Iterato
 
     `target` can be a function that returns the port. It is called for each connection.
     """
-    _patch_event_loops()
     patch_sockets()
     names = LOCAL_HOSTS if host.lower() in LOCAL_HOSTS else (host.lower(),)
     redirects = [((name, port), target) for name in names]
@@ -85,7 +87,7 @@ def _target(host: object, port: object) -> int | None:
 
 
 def patch_sockets() -> None:
-    """Patch sockets, name resolution and thread start, unless they are patched already.
+    """Patch sockets, event loops, name resolution and thread start, unless they are patched.
 
     eventlet and gevent replace these objects, which removes the patches of an earlier call.
     """
@@ -95,21 +97,12 @@ def patch_sockets() -> None:
         (socket, "getaddrinfo", _wrap_getaddrinfo),
         (threading.Thread, "start", _wrap_thread_start),
     ):
-        real = getattr(owner, name)
-        if not hasattr(real, "redirects_to_test_broker"):
-            patched: Any = wrap(real)
-            patched.redirects_to_test_broker = True
-            setattr(owner, name, patched)
-
-
-@cache
-def _patch_event_loops() -> None:
+        wrap_once(owner, name, wrap)
     if sys.platform == "win32":  # pragma: no cover -- the proactor loop bypasses `socket.connect`
-        proactor: Any = import_module("asyncio.windows_events").IocpProactor
-        proactor.connect = _wrap_proactor_connect(proactor.connect)
-    if find_spec("uvloop") is not None:  # uvloop bypasses Python's sockets
-        loop: Any = import_module("uvloop").Loop
-        loop.create_connection = _wrap_create_connection(loop.create_connection)
+        proactor = import_module("asyncio.windows_events").IocpProactor
+        wrap_once(proactor, "connect", _wrap_proactor_connect)
+    if (loop := uvloop_class()) is not None:  # uvloop bypasses Python's sockets
+        wrap_once(loop, "create_connection", _wrap_create_connection)
 
 
 def _destination(sock: socket.socket, address: Any) -> Any:
@@ -121,10 +114,23 @@ def _destination(sock: socket.socket, address: Any) -> Any:
     return address
 
 
+def _connect(sock: socket.socket, address: Any, connect: Callable[[Any], Any]) -> Any:
+    """Call `connect` with the destination for `address`, and record a test broker's client."""
+    destination = _destination(sock, address)
+    is_tcp = isinstance(destination, tuple) and sock.type == socket.SOCK_STREAM
+    port: Any = destination[1] if is_tcp and len(destination) > 1 else None
+    client = before_connect(port)
+    try:
+        return connect(destination)
+    finally:  # a non-blocking socket raises an exception while it connects
+        if client is not None:
+            after_connect(client, port, sock)
+
+
 def _wrap_connect(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     def connect(self: socket.socket, address: Any) -> Any:
-        return real(self, _destination(self, address))
+        return _connect(self, address, partial(real, self))
 
     return connect
 
@@ -132,7 +138,7 @@ def _wrap_connect(real: Callable[..., Any]) -> Callable[..., Any]:
 def _wrap_proactor_connect(real: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(real)
     def connect(self: Any, sock: socket.socket, address: Any) -> Any:
-        return real(self, sock, _destination(sock, address))
+        return _connect(sock, address, partial(real, self, sock))
 
     return connect
 
@@ -156,7 +162,11 @@ def _wrap_create_connection(real: Callable[..., Any]) -> Callable[..., Any]:
         target = _target(host, port)
         if target is not None:
             host, port = LOOPBACK, target
-        return await real(self, factory, host, port, **kwargs)
+        client = before_connect(port)
+        connected = await real(self, factory, host, port, **kwargs)
+        if client is not None and (sock := connected[0].get_extra_info("socket")) is not None:
+            after_connect(client, port, sock)
+        return connected
 
     return create_connection
 

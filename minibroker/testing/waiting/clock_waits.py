@@ -2,13 +2,15 @@
 
 Messages that become due at one moment are delivered, and processed by consumers in other threads or
 behind sockets, before the clock moves on. The clock does not wait for a consumer that merely holds
-a delivery, or for one that runs in the thread that advances the clock.
+a delivery, or for one that runs in the thread that advances the clock. The threads of another
+process cannot be inspected, so its consumers count as busy while they hold a delivery.
 """
 
 from __future__ import annotations
 
 import warnings
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from ...common.advice import caller_location, warn_at
@@ -16,6 +18,7 @@ from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
 from .deadline import Deadline
+from .in_transit import in_transit_to_servers, is_in_transit_to_clients
 from .settling import blocked_loop_hint
 from .threads import (
     IDLE_IS_EXACT,
@@ -24,15 +27,15 @@ from .threads import (
     has_unstarted_task,
     wait_until_idle,
 )
-from .unread_bytes import CAN_LIST_SOCKETS, external_connections, unread_by_clients
+from .unread_bytes import external_connections, unread_by_clients
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
 
 BUSY_THREAD_TIMEOUT = 0.25
 """Seconds that one `advance` waits for busy threads when no delivery is unacked."""
-EXTERNAL_CONSUMER_GRACE = 0.25
-"""Seconds to wait for consumers in other processes, whose threads cannot be inspected."""
+DRIVE_TIMEOUT = 0.25
+"""Seconds for which `drive` is called before the clock first moves."""
 INITIAL_DELAY_FACTOR, MAX_INITIAL_DELAY = 0.5, 0.002
 """The delay before the first check, as a fraction of the last wait, and its maximum in seconds."""
 WARNING_STACKLEVEL = 6
@@ -58,6 +61,8 @@ class ClockWaits:
         """Channels that are not waited for until they have settled the given delivery."""
         self._checked_count: int | None = None
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
+        self._external_timeout: float | None = None
+        self._warn: Callable[[str], object] = lambda text: warn_at(text, caller_location())
         broker.clock._before_advance.append(self._before_advance)
         broker.clock._settle_hooks.append(self._after_step)
         broker.clock._time_listeners.append(self._warn_about_blocked_loop)
@@ -70,17 +75,27 @@ class ClockWaits:
             clock._settle_hooks.remove(self._after_step)
             clock._time_listeners.remove(self._warn_about_blocked_loop)
 
+    @contextmanager
+    def for_other_processes(self, timeout: float, warn: Callable[[str], object]) -> Iterator[None]:
+        """Set the wait for consumers in other processes, and the recipient of its warning."""
+        before = self._external_timeout, self._warn
+        self._external_timeout, self._warn = timeout, warn
+        try:
+            yield
+        finally:
+            self._external_timeout, self._warn = before
+
     def _before_advance(self) -> None:
         """Read pending client data before the clock advances, and note whether clients are idle."""
         if self._settler.holds_lock():
             return
         idle = self._settler.catch_up()
+        idle = not self._settler.wait_for_faults() and idle
         self._handled_count, self._busy_timeout = None, BUSY_THREAD_TIMEOUT
         held = self._held()
         if not held:
             self._idle_positions = busy_positions()
-        grace = Deadline(EXTERNAL_CONSUMER_GRACE)
-        if idle and not self._is_in_progress(held, grace) and not self._run_drive(grace):
+        if idle and not self._is_in_progress(held) and not self._run_drive(Deadline(DRIVE_TIMEOUT)):
             self._handled_count = self._broker.recorder.sent_to_clients
 
     def _after_step(self) -> bool:
@@ -93,6 +108,8 @@ class ClockWaits:
         ):
             return False
         self._wait()
+        if self._settler.wait_for_faults():
+            self._wait()
         self._handled_count = self._broker.recorder.sent_to_clients
         return True
 
@@ -117,7 +134,7 @@ class ClockWaits:
             warn_at("\n  ".join(lines), caller_location())
 
     def _wait(self) -> None:
-        deadline, grace = Deadline(None), Deadline(EXTERNAL_CONSUMER_GRACE)
+        deadline, external_deadline = Deadline(None), Deadline(self._external_timeout)
         began = monotonic()
         while True:
             if not IDLE_IS_EXACT:  # the server's thread may seem idle before it has written
@@ -130,11 +147,14 @@ class ClockWaits:
             if not idle and not held:
                 self._busy_timeout = 0.0  # the threads are busy with unrelated work
                 return
-            if idle and not self._is_in_progress(held, grace):
+            if idle and not self._is_in_progress(held):
                 if not self._run_drive(deadline):
                     return
                 held = self._held()
-            if not deadline.remaining:
+            if external := self._external(held):
+                if not external_deadline.remaining:
+                    self._skip_external(external, external_deadline)
+            elif not deadline.remaining:
                 self._skip_with_warning(held)
                 return
             self._settler.wait_for_change()
@@ -149,17 +169,19 @@ class ClockWaits:
                 del self._skipped[channel]
         return held
 
-    def _is_in_progress(self, held: dict[Channel, Entry], grace: Deadline) -> bool:
+    def _external(self, held: dict[Channel, Entry]) -> dict[Channel, Entry]:
+        """Return the items of `held` whose clients are in other processes."""
+        outside = external_connections(self._broker._hosted) if held else ()
+        return {each: entry for each, entry in held.items() if each.connection in outside}
+
+    def _is_in_progress(self, held: dict[Channel, Entry]) -> bool:
         """Return whether deliveries may still be in progress even though all threads are idle."""
-        if not held:
-            return False
-        outside = external_connections(self._broker._hosted)
-        if any(channel.connection in outside for channel in held):
-            if grace.remaining or (not CAN_LIST_SOCKETS and self._is_working(held)):
-                return True
-            self._skipped.update(held)
-            return False
-        return self._is_working(held)
+        hosted = self._broker._hosted
+        if is_in_transit_to_clients(hosted) or in_transit_to_servers(hosted):
+            return True
+        if self._external(held):
+            return True
+        return bool(held) and self._is_working(held)
 
     def _is_working(self, held: dict[Channel, Entry]) -> bool:
         """Return whether a consumer in this process may still be working on a delivery."""
@@ -167,7 +189,9 @@ class ClockWaits:
             return True
         # A consumer may have woken up and finished since the threads were found idle, and its ack
         # may still be on the way to the broker.
-        return not wait_until_idle(self._busy_timeout) or self._held() != held
+        if not wait_until_idle(self._busy_timeout):
+            return True
+        return bool(in_transit_to_servers(self._broker._hosted)) or self._held() != held
 
     def _run_drive(self, deadline: Deadline) -> bool:
         """Call the clock's `drive` function until it has no effect. Return whether it had any."""
@@ -182,8 +206,20 @@ class ClockWaits:
         self._settler.catch_up()
         return recorder.changes != before
 
+    def _skip_external(self, held: dict[Channel, Entry], deadline: Deadline) -> None:
+        """Stop waiting for consumers in other processes, and emit a warning."""
+        self._skipped.update(held)
+        lines = [
+            f"the clock stopped waiting for another process after {deadline.seconds:g} seconds:",
+            *self._settler.describe_unacked(held),
+            "increase the timeout, or use ignore_unacked if it holds these messages on purpose",
+        ]
+        self._warn("\n  ".join(lines))
+
     def _skip_with_warning(self, held: dict[Channel, Entry]) -> None:
         """Stop waiting for consumers that take too long, and emit a warning."""
+        if not held:
+            return
         self._skipped.update(held)
         lines = [
             "the clock stopped waiting for consumers that are still busy:",

@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from itertools import filterfalse
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from ...clock import ManualClock
 from ...common.advice import caller_location, warn_at
@@ -28,7 +28,8 @@ from ..formatting import MAX_RECENT, requeued_text, samples, section
 from ..watching.messages import MessageView
 from .deadline import Deadline
 from .greenlets import greenlets
-from .threads import has_no_other_threads, wait_until_idle
+from .in_transit import in_transit_to_servers, wait_until_arrived
+from .threads import has_no_other_threads, running_loop, wait_until_idle
 from .unread_bytes import (
     QUIET_ITERATIONS,
     external_connections,
@@ -77,6 +78,17 @@ class SettleRequest:
     """Receives the report about consumers that did not reconnect."""
 
 
+class Recovery(Protocol):
+    """The application's recovery from a fault that the test itself does not know about."""
+
+    def reasons(self) -> list[str]:
+        """Describe the consumers that have yet to return. Empty after the reconnect timeout."""
+        ...
+
+    def wait(self) -> None:
+        """Block until the application has reconnected and has caught up."""
+
+
 def matches_any(queue: str, patterns: Collection[str]) -> bool:
     """Return whether a queue name is among `patterns` or matches one of them as a glob."""
     return queue in patterns or any(fnmatchcase(queue, each) for each in patterns)
@@ -101,6 +113,8 @@ class Settler:
         self._parked: list[Callable[[Entry], bool]] = []
         self.ignored_queues: dict[str, tuple[str, ...]] = {}
         """The patterns from `ignore_unacked`, by virtual host."""
+        self.recovery: Recovery | None = None
+        """Set during fault exploration, where it replaces the wait for lost consumers."""
         self._busy_timeout = BUSY_THREAD_TIMEOUT
         self._changed = broker.recorder.activity
 
@@ -146,7 +160,32 @@ class Settler:
         wait_until_read(
             hosted, quiet=1 if idle and not external_connections(hosted) else QUIET_ITERATIONS
         )
+        self._read_late_data()
         return idle and self.broker.recorder.changes == changes
+
+    def wait_for_faults(self) -> bool:
+        """Block until postponed faults and any recovery are over. Return whether there were any."""
+        postponed, recovery = self.broker.faults._postponed, self.recovery
+        if not (postponed.pending or recovery) or self.holds_lock():
+            return False
+        waited = bool(postponed.pending) or self._is_recovering()
+        postponed.wait()
+        if recovery is not None and running_loop() is None:
+            recovery.wait()
+        return waited
+
+    def _is_recovering(self) -> bool:
+        """Return whether an explored fault is causing a delay that the test cannot expect."""
+        recovery = self.recovery
+        if recovery is None:
+            return False
+        return bool(self.broker.faults._postponed.pending or recovery.reasons())
+
+    def _extended(self, deadline: Deadline) -> Deadline:
+        """Return a new deadline during a recovery, so that it does not count toward a timeout."""
+        if not self._is_recovering():
+            return deadline
+        return max(Deadline(deadline.seconds), Deadline(None), key=lambda each: each.seconds)
 
     def read_pending(self) -> None:
         """Let the servers read the data that clients have already sent, without waiting for
@@ -154,6 +193,19 @@ class Settler:
         """
         if self.broker._hosted and not self.holds_lock():
             read_pending(self.broker._hosted)
+            self._read_late_data()
+
+    def _read_late_data(self) -> None:
+        """Let the servers read the data that was still on its way to their sockets."""
+        this = threading.current_thread()
+        servers = [each for each in self.broker._hosted if each._thread is not this]
+        if wait_until_arrived(servers):
+            read_pending(servers)
+
+    def unread(self) -> list[str]:
+        """Describe the data that is in or between the sockets, one line each."""
+        hosted = self.broker._hosted
+        return [*in_transit_to_servers(hosted), *unread_by(hosted)]
 
     def holds_lock(self) -> bool:
         """Return whether the calling thread holds the broker's lock."""
@@ -171,6 +223,7 @@ class Settler:
         self.catch_up()
         deadline = Deadline(timeout)
         while not self._is_settled(request):
+            deadline = self._extended(deadline)
             left = deadline.remaining
             if not left:
                 self._on_timeout(request, deadline, blocked_loop_hint())
@@ -189,6 +242,7 @@ class Settler:
         deadline = Deadline(timeout)
         self.catch_up()
         while not self._is_settled(request):
+            deadline = self._extended(deadline)
             if not deadline.remaining:
                 self._on_timeout(request, deadline)
                 return
@@ -211,7 +265,7 @@ class Settler:
         request.warn(str(error))
 
     def _missing_consumers(self, request: SettleRequest) -> dict[Consumer, str]:
-        if not request.wait_for_reconnect or self.broker.killed:
+        if not request.wait_for_reconnect or self.broker.killed or self.recovery is not None:
             return {}
         with self._changed:
             return self.broker.faults.lost_consumers.missing(request.vhosts())
@@ -227,7 +281,7 @@ class Settler:
         with self._changed:
             self._changed.wait(
                 seconds
-                if self._has_deliveries_in_flight(vhosts)
+                if self.broker.faults._postponed.pending or self._has_deliveries_in_flight(vhosts)
                 else min(seconds, SHORT_POLL_INTERVAL)
             )
 
@@ -247,7 +301,7 @@ class Settler:
             self.broker.clock._run_due_now()
         before = self.broker.recorder.changes
         is_busy = self._has_deliveries_in_flight(request.vhosts()) or self._reasons(request)
-        if is_busy or unread_by(self.broker._hosted):
+        if is_busy or self.unread():
             return False
         return not self._reasons(request) and self.broker.recorder.changes == before
 
@@ -258,7 +312,9 @@ class Settler:
             held = [reason for vhost in vhosts for reason in in_flight(vhost, self._is_parked)]
             held += self.broker.faults.delayed_confirms.reasons(vhosts)
             held += self.broker.faults.deferred.reasons(vhosts)
+            held += self.broker.faults._postponed.reasons(vhosts)
             held += self._missing_consumers(request).values()
+            held += [] if self.recovery is None else self.recovery.reasons()
             queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
             busy = {queue.name for queue in queues if queue.consumers} if consumed else ()
         held += [f"queue {name!r} has no consumer" for name in consumed if name not in busy]
@@ -312,7 +368,7 @@ class Settler:
 
     def _not_settled(self, request: SettleRequest, deadline: Deadline, hint: str) -> NotSettled:
         vhosts = request.vhosts()
-        reasons = [*self._reasons(request), *unread_by(self.broker._hosted)]
+        reasons = [*self._reasons(request), *self.unread()]
         if not reasons:
             reasons.append("messages are circulating endlessly, or new activity keeps occurring")
         lines: list[str] = []
@@ -331,9 +387,7 @@ class Settler:
 
 def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()") -> str:
     """Return a hint to use the async method if this thread runs an event loop, or else ""."""
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
+    if running_loop() is None:
         return ""
     return (
         f"{called} was called in a coroutine and blocked its event loop: use `await "

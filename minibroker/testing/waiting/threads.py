@@ -22,6 +22,7 @@ from typing import Any, TypeAlias
 
 from ...common.green import patches_threads
 from ...common.real_time import monotonic
+from ..patches.origins import BROKER_THREADS
 from .greenlets import greenlets
 
 TASKS = "/proc/self/task"
@@ -31,8 +32,6 @@ MIN_POLL_INTERVAL, MAX_POLL_INTERVAL = 0.00005, 0.001
 """The minimum and maximum time between checks, in seconds."""
 CPU_SAMPLE_INTERVAL = 0.002
 """The minimum sampling period, in seconds, on platforms that do not expose thread states."""
-BROKER_THREADS = frozenset({"minibroker-log", "minibroker-server", "minibroker-ticker"})
-"""The names of the broker's own threads, which only react to other threads."""
 RUNNABLE_STATES = frozenset(b"RD")
 """The Linux thread states for running or runnable (R) and waiting for disk I/O (D)."""
 
@@ -198,6 +197,14 @@ def busy_positions() -> set[StackPosition]:
             if _is_in_user_code(frames):
                 found.add((number, tuple((id(each.f_code), each.f_lasti) for each in frames)))
     return found
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop that is running in this thread, if any."""
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
 
 
 def has_unstarted_task() -> bool:

@@ -128,17 +128,20 @@ def readable(numbers: list[int]) -> list[int]:
 def external_connections(servers: Iterable[HostedServer]) -> set[Connection]:
     """Return the connections whose clients are in other processes.
 
-    On Windows, where a process cannot list its own sockets, all clients with a socket count.
+    On Windows, where a process cannot list its own sockets, that includes the clients that bypass
+    both Python's sockets and its event loops.
     """
     found = set()
     ours: set[object] | None = None
     for each in clients_of(servers):
+        if each.protocol.model is None or getattr(each, "client", None) is not None:
+            continue
         if each not in _is_external:
             ours = set(_own_sockets(lambda own: own.getsockname())) if ours is None else ours
             peer = each.transport.get_extra_info("peername")
             _is_external[each] = bool(peer) and peer not in ours
-        if _is_external[each] and each.protocol.model is not None:
-            found.add(each.protocol.model)
+        if _is_external[each] and (model := each.protocol.model) is not None:
+            found.add(model)
     return found
 
 

@@ -10,6 +10,7 @@ import pika
 from minibroker.clock import SystemClock
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Target, serve_control
+from minibroker.testing.waiting import clock_waits
 
 from .http_client import ControlClient
 
@@ -111,3 +112,13 @@ def test_system_clock_is_reported_but_cannot_be_advanced() -> None:
             assert "--clock manual" in api.expect_error("POST", "/clock/advance_to_next", 409)
             assert api.get("/clock")["now"] < before + 60_000
         endpoint.close()
+
+
+def test_reply_warns_if_the_clock_moves_on_without_a_consumer(api, broker, monkeypatch) -> None:
+    monkeypatch.setattr(clock_waits, "external_connections", lambda _: broker.connections())
+    channel = broker.connect().channel()
+    channel.declare_queue("q", durable=True)
+    assert "warning" not in api.post("/clock/advance", by="1s")
+    channel.publish("", "q", b"held")
+    channel.get("q")
+    assert "after 0.01 seconds" in api.post("/clock/advance", by="1s", timeout=0.01)["warning"]

@@ -55,10 +55,12 @@ def test_a_connection_is_closed_after_the_third_publish(api: ControlClient, chan
 
 def test_every_action_is_available_over_http() -> None:
     names = {name for name in vars(Fault) if not name.startswith("_")}
-    assert set(ACTIONS) == names - {"call", "times", "optional"}
+    assert set(ACTIONS) == names - {"call", "crash_consumer", "times", "optional"}
 
 
-@pytest.mark.parametrize("action", sorted(set(ACTIONS) - {"lose_ack", "out_of_order"}))
+@pytest.mark.parametrize(
+    "action", sorted(set(ACTIONS) - {"lose_ack", "lose_delivery", "out_of_order"})
+)
 def test_every_action_is_accepted_for_a_publish(
     api: ControlClient, broker: TestBroker, action: str
 ) -> None:

@@ -72,7 +72,7 @@ def test_index_lists_all_routes(api: ControlClient) -> None:
         "does": "list all routes",
         "fields": [],
     }
-    assert listed["POST", "/clock/advance"]["fields"] == ["by", "heartbeats"]
+    assert listed["POST", "/clock/advance"]["fields"] == ["by", "heartbeats", "timeout"]
     assert len(listed) == len(response["routes"]) == len(routes().routes)
 
 

@@ -18,7 +18,7 @@ import pytest
 from minibroker import ManualClock
 from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
-from minibroker.testing.waiting import clock_waits, deadline
+from minibroker.testing.waiting import deadline
 
 from ...support.counting import calls
 from ...support.platforms import requires
@@ -271,12 +271,13 @@ def test_no_warning_for_a_coroutine_that_holds_a_delivery_and_advances(
 
 
 WORKER_PROGRAM = """
-import sys, pika
+import sys, time, pika
 channel = pika.BlockingConnection(pika.URLParameters(sys.argv[1])).channel()
 channel.queue_declare("tries")
 
 def fail(channel, method, properties, body):
     channel.basic_publish("", "tries", body)
+    time.sleep(0.3 if body == b"slow" else 0)
     if body != b"hold":
         channel.basic_reject(method.delivery_tag, False)
 
@@ -286,21 +287,21 @@ channel.start_consuming()
 
 
 @pytest.mark.integration
-def test_consumer_in_another_process_gets_a_grace_period(
+def test_clock_waits_for_a_consumer_in_another_process_or_warns(
     broker: TestBroker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     worker = subprocess.Popen([sys.executable, "-W", "ignore", "-c", WORKER_PROGRAM, broker.url])
     try:
         broker.settle(60, consumed=["jobs"])
-        monkeypatch.setattr(
-            clock_waits, "EXTERNAL_CONSUMER_GRACE", 60.0
-        )  # long enough for a busy machine
-        publish(broker, "jobs")
+        monkeypatch.setattr(deadline, "_default_timeout", [60.0])
+        publish(broker, "jobs", b"slow")
         broker.clock.advance("3m")
         broker.assert_queue("tries", ready=4)
-        monkeypatch.setattr(clock_waits, "EXTERNAL_CONSUMER_GRACE", 0.0)
+        broker.vhosts["/"].queues["wait"].purge()
+        monkeypatch.setattr(deadline, "_default_timeout", [0.05])
         publish(broker, "jobs", b"hold")
-        broker.clock.advance("1s")
+        with pytest.warns(UsageWarning, match="(?s)another process after 0.05 .* b'hold'"):
+            broker.clock.advance("1s")
         broker.settler.wait_for_change = pytest.fail  # type: ignore[method-assign]  # must not wait again
         broker.clock.advance("1s")
     finally:

@@ -1,26 +1,36 @@
-"""Runs the consumers of the code under test in threads for the duration of a test."""
+"""Starts and stops background consumers, and re-raises their exceptions in the test."""
 
 from __future__ import annotations
 
 import asyncio
-import inspect
 import threading
 import traceback
-from collections.abc import Callable, Collection, Coroutine, Hashable
-from typing import Any, Protocol, Self
+from collections.abc import Callable, Collection, Hashable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
-from ..errors import ConnectionForced
-from ..model.broker_model import BrokerModel
-from ..model.connection import Connection
-from .matching import require_list
-from .waiting.deadline import POLL_INTERVAL, Deadline
-from .waiting.threads import current_frames
+from ...errors import ConnectionForced
+from ...model.broker_model import BrokerModel
+from ...model.connection import Connection
+from ..matching import require_list
+from ..patches.origins import KIT_THREAD, UNKNOWN, running_for
+from ..waiting.deadline import POLL_INTERVAL, Deadline
+from ..waiting.threads import current_frames
+from .errors import is_connection_error
+from .run import ConsumerRun
 
-CLIENT_PACKAGES = frozenset({
-    "aio_pika", "aiormq", "amqp", "amqpstorm", "kombu", "minibroker", "minibroker_client", "pamqp",
-    "pika", "rabbitpy",
-})  # fmt: skip
-"""Client packages. An exception from one of these is expected when a connection is closed."""
+if TYPE_CHECKING:
+    from ..faults import Faults
+
+ErrorTypes: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
+CRASH_EXIT_TIMEOUT = 1.5
+"""Seconds for a crashed consumer's function to exit before it is called again regardless."""
+RESTART_DELAY = 0.02
+"""Seconds before a supervised consumer is started again, so that a crash loop does not spin."""
+UNHANDLED_NOTE = (
+    "A callback, task or thread of {} did not handle this exception. If that is intended, pass "
+    "expected_errors={} when you start the consumer."
+)
 
 
 class Clients(Protocol):
@@ -83,10 +93,12 @@ class Consumers:
 
     Args:
         clients: Access to the broker's client connections.
+        faults: The broker's faults, if it has any.
     """
 
-    def __init__(self, clients: Clients) -> None:
+    def __init__(self, clients: Clients, faults: Faults | None = None) -> None:
         self._clients = clients
+        self._faults = faults
         self._running: list[ConsumerThread] = []
 
     def __call__(
@@ -95,6 +107,7 @@ class Consumers:
         *arguments: Any,
         stop: Callable[[], object] | None = None,
         consumes: Collection[str] | bool = True,
+        expected_errors: ErrorTypes = (),
     ) -> ConsumerThread:
         """Call `run(*arguments)` in a new thread, and return once it is consuming.
 
@@ -109,6 +122,9 @@ class Consumers:
             consumes: The queues that must have a consumer before this call returns. `True` waits
                 for a consumer on any queue. `False` does not wait, which suits code that polls with
                 `basic.get`.
+            expected_errors: The exception classes that callbacks, tasks and threads of the
+                consumer may raise, for example to make aio-pika reject a message. Any other
+                exception that they do not handle is re-raised like one from `run`.
 
         Returns:
             A handle with `stop()` and `join()` methods.
@@ -118,7 +134,7 @@ class Consumers:
             RuntimeError: `run` returned before it was seen consuming.
         """
         queues = () if isinstance(consumes, bool) else require_list("consumes", consumes)
-        started = ConsumerThread(self._clients, run, arguments, stop)
+        started = ConsumerThread(self._clients, run, arguments, stop, self._faults, expected_errors)
         self._running.append(started)
         if consumes:
             self._wait_until_consuming(started, queues)
@@ -167,6 +183,8 @@ class ConsumerThread:
         run: Callable[..., object],
         arguments: tuple[Any, ...],
         stop: Callable[[], object] | None,
+        faults: Faults | None = None,
+        expected_errors: ErrorTypes = (),
     ) -> None:
         self.name = getattr(run, "__qualname__", None) or repr(run)
         self.error: BaseException | None = None
@@ -177,30 +195,75 @@ class ConsumerThread:
         """The consumer's connections, once `claim_connections` has identified them."""
         self._stop = stop
         self._stopping = False
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._task: asyncio.Task[object] | None = None
-        self._thread = threading.Thread(
-            target=self._run, args=(run, arguments), name=f"consumer {self.name}", daemon=True
-        )
-        self._thread.start()
+        self._function = partial(run, *arguments)
+        self._faults = faults
+        self._expected_errors = expected_errors
+        self._unhandled: list[BaseException] = []
+        """The first exception that a callback, task or thread did not handle, if any."""
+        self._restarter: threading.Thread | None = None
+        self._start()
 
-    def _run(self, run: Callable[..., object], arguments: tuple[Any, ...]) -> None:
-        try:
-            outcome = run(*arguments)
-            if inspect.iscoroutine(outcome):
-                asyncio.run(self._run_coroutine(outcome))
-        except asyncio.CancelledError as error:
-            self.error = None if self._stopping else error
-        except BaseException as error:  # noqa: BLE001 -- `stop` re-raises it in the test's thread
-            self.error = (
-                None
-                if self._stopping and self._stop is None and _is_connection_error(error)
-                else error
+    def _start(self) -> None:
+        self._run = ConsumerRun(self, self._function)
+        with running_for(UNKNOWN):
+            self._run.thread.start()
+
+    def _on_exit(self, error: BaseException | None) -> None:
+        """Record the outcome of the consumer's function. Runs in the consumer's thread."""
+        faults = self._faults
+        if faults is not None and faults._restarts_consumers and not self._stopping:
+            self._crash()
+        elif not (self._stopping and error is not None and self._is_due_to_stop(error)):
+            self.error = error
+
+    def _is_due_to_stop(self, error: BaseException) -> bool:
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        return is_cancelled or (self._stop is None and is_connection_error(error))
+
+    # -- exceptions of callbacks, tasks and threads
+
+    @property
+    def _is_disrupted(self) -> bool:
+        """Whether the test may have closed the consumer's connections."""
+        return self._stopping or (self._faults is not None and self._faults.count > 0)
+
+    def _add_unhandled(self, error: BaseException) -> None:
+        if not self._unhandled and not isinstance(error, self._expected_errors):
+            error.add_note(UNHANDLED_NOTE.format(self, type(error).__name__))
+            self._unhandled.append(error)
+
+    # -- crashes
+
+    @property
+    def _expects_crash(self) -> bool:
+        return self._faults is not None and self._faults._has_action("ack", "crash_consumer")
+
+    def _crash(self) -> None:
+        run = self._run
+        if not run.crashed:
+            run.collect_task_errors()
+            thread = threading.Thread(
+                target=self._restart, args=[run], name=KIT_THREAD, daemon=True
             )
+            thread.start()
+            self._restarter, run.crashed = thread, True
+            run.cancel()
 
-    async def _run_coroutine(self, work: Coroutine[Any, Any, object]) -> None:
-        self._task, self._loop = asyncio.current_task(), asyncio.get_running_loop()
-        await work
+    @property
+    def _is_restarting(self) -> bool:
+        return self._restarter is not None and self._restarter.is_alive()
+
+    def _restart(self, crashed: ConsumerRun) -> None:
+        """Call the function again. `stop` is not used, because its effect is usually permanent."""
+        crashed.thread.join(CRASH_EXIT_TIMEOUT)
+        Deadline(None).pause(RESTART_DELAY)
+        # Threads that remain after the function has exited are shared, such as those of a pool.
+        crashed.crashed = crashed.thread.is_alive()
+        self._earlier_connections, self._own_connections = set(self._clients.connections()), None
+        if not self._stopping:
+            self._start()
+
+    # -- connections
 
     def connections(self) -> dict[Hashable, bool]:
         """Return the connections opened since the start, each mapped to whether it has
@@ -219,7 +282,8 @@ class ConsumerThread:
 
     def is_alive(self) -> bool:
         """Return whether the consumer's thread is still running."""
-        return self._thread.is_alive()
+        # A crash or a restart may happen between two of these checks.
+        return self._is_restarting or self._run.thread.is_alive() or self._is_restarting
 
     def join(self, timeout: float | None = None) -> None:
         """Wait for the consumer to return, and re-raise its exception (only once).
@@ -252,34 +316,31 @@ class ConsumerThread:
         self._wait_for_exit(deadline, f"{deadline.seconds:g} seconds after it was stopped{hint}")
 
     def _wait_for_exit(self, deadline: Deadline, since: str) -> None:
-        while self._thread.is_alive():
+        while self.is_alive():
             if self._stopping and self._stop is None:
                 self._interrupt()
-            self._thread.join(POLL_INTERVAL)
-            if not deadline.remaining and self._thread.is_alive():
+            if self._is_restarting:
+                deadline.pause()
+            else:
+                self._run.thread.join(POLL_INTERVAL)
+            if not deadline.remaining and self.is_alive():
                 raise TimeoutError(f"{self} is still running {since}\n{self.format_stack()}")
-        error, self.error = self.error, None
-        if error is not None:
-            raise error
+        self._run.collect_task_errors()
+        errors = [each for each in (self.error, *self._unhandled) if each is not None]
+        self.error, self._unhandled = None, []
+        if errors:
+            raise errors[0]
 
     def _interrupt(self) -> None:
-        loop, task = self._loop, self._task
-        if loop is None or task is None:
+        if not self._run.cancel():
             self._clients.close_connections(
                 self.connections() if self._own_connections is None else self._own_connections
             )
-        elif not loop.is_closed() and not task.cancelling():
-            loop.call_soon_threadsafe(task.cancel)
 
     def format_stack(self) -> str:
         """Format the innermost three frames of the consumer's current stack."""
-        frame = current_frames().get(self._thread.ident or 0)
+        frame = current_frames().get(self._run.thread.ident or 0)
         return "" if frame is None else "".join(traceback.format_stack(frame)[-3:])
 
     def __str__(self) -> str:
         return f"consumer {self.name!r}"
-
-
-def _is_connection_error(error: BaseException) -> bool:
-    """Return whether an exception could be a client's report of a lost connection."""
-    return isinstance(error, OSError) or type(error).__module__.partition(".")[0] in CLIENT_PACKAGES

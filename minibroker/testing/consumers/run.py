@@ -1,0 +1,144 @@
+"""One run of a background consumer: its thread, its exceptions, and its end by a crash."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import threading
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from ..patches.origins import ConsumerCrashed, Origin, running_for, track_origins
+from .errors import comes_from_client, is_connection_error, is_internal, watch_callback_logs
+
+if TYPE_CHECKING:
+    from .background import ConsumerThread
+
+CANCEL_ROUNDS, CANCEL_TIMEOUT = 10, 0.1
+"""The number of attempts to end the tasks of a crashed coroutine, and the seconds for each."""
+
+
+class ConsumerRun:
+    """A call of a consumer's function in a thread. Implements `origins.Owner`. Thread-safe."""
+
+    def __init__(self, consumer: ConsumerThread, function: Callable[[], object]) -> None:
+        self.consumer = consumer
+        self.crashed = False
+        self.acks_sent = self.acks_received = 0
+        """The acks of the client and of the broker, counted while a crash is expected."""
+        self.waits_for_acks = True
+        """Whether the client's ack call waits for the broker; see `acks`."""
+        self._failed_tasks: list[asyncio.Future[Any]] = []
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._task: asyncio.Task[object] | None = None
+        track_origins()
+        watch_callback_logs()
+        self.thread = threading.Thread(
+            target=self._run, args=(function,), name=f"consumer {consumer.name}", daemon=True
+        )
+
+    def _run(self, function: Callable[[], object]) -> None:
+        raised: BaseException | None = None
+        try:
+            with running_for(Origin(self, is_test=False)):
+                outcome = function()
+                if inspect.iscoroutine(outcome):
+                    asyncio.run(self._run_coroutine(outcome))
+        except BaseException as error:  # noqa: BLE001 -- `stop` re-raises it in the test's thread
+            raised = error
+        if not self.crashed:
+            self.consumer._on_exit(raised)
+
+    async def _run_coroutine(self, work: Coroutine[Any, Any, object]) -> None:
+        self._task, self._loop = asyncio.current_task(), asyncio.get_running_loop()
+        try:
+            await work
+        finally:
+            if self.crashed:
+                await _cancel_other_tasks()
+                await _abort_transports()
+
+    @property
+    def is_cancellable(self) -> bool:
+        """Whether the run is a coroutine, which a crash cancels without `ConsumerCrashed`."""
+        return self._task is not None
+
+    def crash_error(self) -> BaseException:
+        """Return the exception that ends the calling code after a crash."""
+        in_own_loop = self.is_cancellable and threading.current_thread() is self.thread
+        return asyncio.CancelledError() if in_own_loop else ConsumerCrashed()
+
+    def cancel(self) -> bool:
+        """Cancel the coroutine. Return False if the consumer is not a coroutine."""
+        loop, task = self._loop, self._task
+        if loop is None or task is None:
+            return False
+        if not task.cancelling():
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(task.cancel)
+        return True
+
+    # -- exceptions
+
+    def on_error(self, error: BaseException) -> None:
+        """Record an exception that a callback or thread did not handle.
+
+        After a fault, a client's errors are expected: an ack on a lost connection fails.
+        """
+        consumer = self.consumer
+        if self.crashed or isinstance(error, asyncio.CancelledError | SystemExit):
+            return
+        if is_connection_error(error) and is_internal(error):
+            return
+        if not (consumer._is_disrupted and comes_from_client(error)):
+            consumer._add_unhandled(error)
+
+    def on_task_done(self, task: asyncio.Future[Any]) -> None:
+        """Store a task that has failed, because other code may still retrieve its exception."""
+        if _is_unretrieved(task) and not self.crashed:
+            self._failed_tasks.append(task)
+
+    def collect_task_errors(self) -> None:
+        """Record the exceptions of the tasks that no code has awaited."""
+        while self._failed_tasks:
+            task = self._failed_tasks.pop(0)
+            if _is_unretrieved(task) and (error := task.exception()) is not None:
+                self.on_error(error)
+
+    # -- crashes
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the consumer has exited and will not be started again."""
+        return not self.consumer.is_alive()
+
+    def on_acks(self, count: int) -> None:
+        """Record that the broker has processed this many acks from the run."""
+        self.acks_received += count
+
+    def crash(self) -> None:
+        """End the run, and start the consumer again. Does not block."""
+        self.consumer._crash()
+
+
+async def _cancel_other_tasks() -> None:
+    """Cancel the loop's other tasks, and the tasks that those start when they are cancelled."""
+    for _ in range(CANCEL_ROUNDS):
+        if not (tasks := asyncio.all_tasks() - {asyncio.current_task()}):
+            return
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks, timeout=CANCEL_TIMEOUT)
+
+
+async def _abort_transports() -> None:
+    """Close the loop's sockets, as the end of a process would. asyncio has no public list."""
+    for transport in list(getattr(asyncio.get_running_loop(), "_transports", {}).values()):
+        transport.abort()
+    await asyncio.sleep(0)
+
+
+def _is_unretrieved(task: asyncio.Future[Any]) -> bool:
+    """Return whether asyncio would log "Task exception was never retrieved" for a task."""
+    return bool(getattr(task, "_log_traceback", False))

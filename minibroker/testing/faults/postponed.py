@@ -1,0 +1,122 @@
+"""Runs the part of a fault that must wait until the clients have reacted to its event.
+
+A lost publish is only a lost message once the publisher has gone on to ack its input. Likewise, a
+restart only loses a transient message once the publisher has received its confirm. If the
+connection dropped at once, the client would repeat its work and hide the bug.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Container
+from typing import TYPE_CHECKING
+
+from ...model.connection import Connection
+from ...model.vhost import VHost
+from ..patches.origins import KIT_THREAD
+from ..waiting.deadline import Deadline
+from ..waiting.in_transit import is_in_transit_to_clients
+from ..waiting.threads import busy_positions, wait_until_idle
+from ..waiting.unread_bytes import external_connections, unread_by_clients
+from .case import Case
+
+if TYPE_CHECKING:
+    from ..kit_broker import TestBroker
+
+MAX_DELAY = 2.0
+"""Seconds of real time after which a fault takes effect even though clients are still busy."""
+IDLE_TIMEOUT = 0.05
+"""Seconds for one attempt to find all threads idle."""
+EXTERNAL_DELAY = 0.25
+"""Seconds for clients in other processes, whose threads cannot be inspected."""
+
+
+class PostponedFaults:
+    """The faults of one broker that are waiting for idle clients. Thread-safe."""
+
+    def __init__(self, broker: TestBroker) -> None:
+        self._broker = broker
+        self.pending: dict[Case, threading.Thread] = {}
+        self._is_closed = False
+
+    def add(self, case: Case) -> None:
+        """Run the `later` hooks of an event's actions once the clients are idle."""
+        thread = threading.Thread(target=self._run, args=[case], name=KIT_THREAD, daemon=True)
+        self.pending[case] = thread
+        thread.start()
+
+    def is_dropping(self, kind: str, connection: Connection) -> bool:
+        """Return whether a connection has lost a publish or delivery, and so loses the next."""
+        return any(
+            case.kind == kind and case.dropped and case.connection is connection
+            for case in list(self.pending)
+        )
+
+    def reasons(self, vhosts: Container[VHost]) -> list[str]:
+        """Describe each pending fault in these virtual hosts, or in all during a restart."""
+        return [
+            f"a fault is waiting until the clients have reacted to the {case}"
+            for case in list(self.pending)
+            if case.connection.vhost in vhosts or case.connection.closed
+        ]
+
+    def wait(self) -> None:
+        """Block until the pending faults have taken effect, unless the caller holds the lock."""
+        if self.pending and not self._broker.settler.holds_lock():
+            with self._broker._model.lock:  # a thread is added and started with the lock held
+                threads = list(self.pending.values())
+            for thread in threads:
+                if thread is not threading.current_thread():
+                    thread.join()
+
+    def close(self) -> None:
+        """Drop the pending faults, because the broker is closing."""
+        self._is_closed = True
+        self.wait()
+
+    def _run(self, case: Case) -> None:
+        broker = self._broker
+        try:
+            self._wait_for_clients(case)
+            if not (self._is_closed or broker.killed):
+                self._apply(case)
+        except Exception as error:  # noqa: BLE001 -- logged, because there is no caller
+            broker._model.on_error(f"applying a fault at the {case}", error)
+        finally:
+            with broker._model.lock:
+                del self.pending[case]
+                broker.recorder.changed()
+
+    def _apply(self, case: Case) -> None:
+        if case.kind == "delivery" and case.dropped:  # it is never popped, which would do this
+            with self._broker._model.lock:
+                case.finish()
+        for action in case.actions:
+            if action.later is not None:
+                action.later(case)
+
+    def _wait_for_clients(self, case: Case) -> None:
+        is_external = external_connections(self._broker._hosted)
+        deadline = Deadline(EXTERNAL_DELAY if is_external else MAX_DELAY)
+        while not self._is_closed and deadline.pause():
+            if not is_external and self._have_clients_reacted(case):
+                return
+
+    def _have_clients_reacted(self, case: Case) -> bool:
+        broker = self._broker
+        changes = broker.recorder.changes
+        if not wait_until_idle(IDLE_TIMEOUT):
+            return False
+        held = [entry for entry in broker.settler.held().values() if entry is not case.entry]
+        if held and busy_positions():  # a handler is sleeping in its own code
+            return False
+        unread = unread_by_clients(broker._hosted)
+        with broker._model.lock:
+            is_expected = any(each.consumers for one in unread for each in one.channels)
+        return not (
+            is_expected
+            or case.connection in unread
+            or is_in_transit_to_clients(broker._hosted)
+            or broker.settler.unread()
+            or broker.recorder.changes != changes
+        )

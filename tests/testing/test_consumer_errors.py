@@ -1,0 +1,181 @@
+"""An exception anywhere in a background consumer fails the test."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import threading
+from contextlib import ExitStack, suppress
+
+import aio_pika
+import aiormq
+import pika
+import pytest
+
+from ..support.waiting import wait_until
+
+retained = set()
+
+
+async def with_aio_pika(url, callback):
+    async with await aio_pika.connect(url) as connection:
+        queue = await (await connection.channel()).declare_queue("orders", durable=True)
+        await queue.consume(callback)
+        await asyncio.Future()
+
+
+async def aio_pika_callback(url, fail):
+    async def handle(message):
+        async with message.process():
+            fail()
+
+    await with_aio_pika(url, handle)
+
+
+async def aiormq_callback(url, fail):
+    async def handle(_):
+        fail()
+
+    async with aiormq.Connection(url) as connection:
+        channel = await connection.channel()
+        await channel.queue_declare("orders", durable=True)
+        await channel.basic_consume("orders", handle, no_ack=True)
+        await asyncio.Future()
+
+
+async def spawned_task(url, fail):
+    async def work():
+        fail()
+
+    async def handle(message):
+        retained.add(asyncio.create_task(work()))  # so that asyncio never logs the exception
+        await message.ack()
+
+    await with_aio_pika(url, handle)
+
+
+async def loop_callback(url, fail):
+    async def handle(message):
+        asyncio.get_running_loop().call_soon(fail)
+        await message.ack()
+
+    await with_aio_pika(url, handle)
+
+
+def task_in_own_loop(url, fail):
+    async def main():
+        async with await aio_pika.connect(url) as connection:
+            queue = await (await connection.channel()).declare_queue("orders", durable=True)
+            await queue.consume(handle, no_ack=True)
+            closed = asyncio.Event()
+            connection.close_callbacks.add(lambda *_: closed.set())
+            await closed.wait()
+
+    async def handle(_):
+        retained.add(asyncio.create_task(work()))
+
+    async def work():
+        fail()
+
+    asyncio.run(main())
+
+
+def with_pika(url, callback):
+    closed = threading.Event()
+    with pika.Connection(pika.URLParameters(url), None, lambda *_: closed.set()) as connection:
+        channel = connection.channel()
+        channel.queue_declare("orders", durable=True)
+        channel.basic_consume("orders", callback, auto_ack=True)
+        closed.wait()
+
+
+def pika_callback(url, fail):
+    with_pika(url, lambda *_: fail())
+
+
+def spawned_thread(url, fail):
+    def handle(*_):
+        thread = threading.Thread(target=fail)
+        thread.start()
+        thread.join()
+
+    with_pika(url, handle)
+
+
+CONSUMERS = [
+    aio_pika_callback,
+    aiormq_callback,
+    spawned_task,
+    loop_callback,
+    task_in_own_loop,
+    pika_callback,
+    spawned_thread,
+]
+
+
+@pytest.fixture(autouse=True)
+def without_logging():
+    logging.disable()
+    yield
+    logging.disable(logging.NOTSET)
+    retained.clear()
+
+
+def fail_once(broker, consumer, **options):
+    """Make a consumer raise KeyError, and return the stack that stops it."""
+    failed = []
+
+    def fail():
+        failed.append(True)
+        raise KeyError("customer")
+
+    stack = ExitStack()
+    stack.enter_context(broker.consumers())(consumer, broker.url, fail, **options)
+    broker.connect().channel().publish("", "orders", b"{}")
+    wait_until(lambda: failed)
+    broker.settle()
+    return stack
+
+
+@pytest.mark.parametrize("consumer", CONSUMERS)
+def test_unhandled_exception_is_reraised(broker, consumer):
+    with pytest.raises(KeyError, match=r"(?s)customer.*expected_errors=KeyError"):
+        fail_once(broker, consumer).close()
+
+
+@pytest.mark.parametrize("consumer", [aio_pika_callback, spawned_task, pika_callback])
+def test_expected_exception_is_not_reraised(broker, consumer):
+    fail_once(broker, consumer, expected_errors=LookupError).close()
+
+
+def test_exception_of_an_awaited_task_is_not_reraised(broker):
+    async def consumer(url, fail):
+        async def work():
+            fail()
+
+        async def handle(message):
+            with suppress(KeyError):
+                await asyncio.create_task(work())
+            await message.ack()
+
+        await with_aio_pika(url, handle)
+
+    fail_once(broker, consumer).close()
+
+
+@pytest.mark.parametrize("is_injected", [True, False])
+def test_client_error_in_a_callback_is_expected_only_after_a_fault(broker, is_injected):
+    async def handle(message):
+        async with message.process():
+            await message.channel.basic_publish(b"", routing_key="full")
+
+    channel = broker.connect().channel()
+    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    channel.declare_queue("full", durable=True, arguments={} if is_injected else full)
+    if is_injected:
+        broker.faults.on("publish", queue="full").nack()
+    expectation = ExitStack() if is_injected else pytest.raises(aiormq.DeliveryError)
+    with expectation, broker.consumers() as run:
+        run(with_aio_pika, broker.url, handle)
+        channel.publish("", "orders", b"{}")
+        broker.settle()
