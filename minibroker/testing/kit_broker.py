@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import count
 from types import TracebackType
@@ -58,6 +58,8 @@ CLOSE_TIMEOUT = 0.005
 A client with its own I/O thread needs a millisecond or two. A client whose I/O loop no longer runs
 never replies, and sees the close the next time it reads.
 """
+creation_listeners: list[Callable[[TestBroker], None]] = []
+"""Functions that receive each new `TestBroker`."""
 
 
 class TestBroker(Broker, VHostInspector):
@@ -146,6 +148,8 @@ class TestBroker(Broker, VHostInspector):
             self._clock_waits = ClockWaits(self)
         if state is not None:
             apply(self, state)
+        for listener in creation_listeners:
+            listener(self)
 
     def _prepare(self) -> None:
         self.recorder = Recorder(self.clock.now, self._lock)

@@ -62,11 +62,11 @@ class VHostInspector(Assertions):
 
     def _all_published(self) -> list[PublishedMessage]:
         with self._current() as vhost:
-            return self._broker.recorder.publications(vhost.name)
+            return self._broker.recorder.visible(self._broker.recorder.publications(vhost.name))
 
     def _all_dead_letters(self) -> list[DeadMessage]:
         with self._current() as vhost:
-            return self._broker.recorder.dead_letters(vhost.name)
+            return self._broker.recorder.visible(self._broker.recorder.dead_letters(vhost.name))
 
     def _summary(self) -> str:
         if self._vhost_name not in self._broker.vhosts:

@@ -17,7 +17,7 @@ import pytest
 
 from . import plugin_fixtures
 from .plugin_fixtures import REAL
-from .plugin_state import HAS_PASSED, IS_SUPPORTED, SHARED
+from .plugin_state import CASE, EXPLORATION, EXPLORE, HAS_PASSED, IS_RERUN, IS_SUPPORTED, SHARED
 
 FIXTURES = ("broker", "broker_vhost")
 """The fixtures whose activity is added to the report of a failed test."""
@@ -33,6 +33,11 @@ MARKERS = (
     (
         "broker_lint(ignore=[...], also=[...]): at the end of the test, fail on unread "
         "queues, unroutable publishes and other lint findings"
+    ),
+    (
+        "broker_explore(exclude_faults=[...], exclude_queues=[...], exclude_connections=[...], "
+        "...): rerun this test with a realistic failure at each publish, delivery and ack of the "
+        "application"
     ),
 )
 
@@ -99,9 +104,21 @@ def _add_options(parser: pytest.Parser) -> None:
         help="run the lint rules at the end of every test that uses a broker",
     )
     group.addoption(
+        EXPLORE,
+        action="store_true",
+        help="rerun each passing test with a realistic failure at each distinct publish, delivery "
+        "and ack of the application",
+    )
+    group.addoption(
+        CASE,
+        metavar="CASE",
+        help="explore only this case, such as lose-ack:orders:1, and show its full report",
+    )
+    group.addoption(
         "--minibroker-strict",
         action="store_true",
-        help="fail tests whose faults never fired, and reject exchange types that require a "
+        help="fail tests whose faults never fired or whose negative assertions can never "
+        "match, and reject exchange types that require a "
         "RabbitMQ plugin (recommended for new test suites)",
     )
     group.addoption(
@@ -161,9 +178,36 @@ def pytest_configure(config: pytest.Config) -> None:
             raise pytest.UsageError(f"{option} = {timeout}: {error}") from None
 
 
+def _start_exploring(config: pytest.Config) -> None:
+    if not IS_SUPPORTED:
+        raise pytest.UsageError("fault exploration requires pytest 7.0 or later")
+    from .explore.pytest_plugin import register  # noqa: PLC0415 -- lazy import
+
+    register(config)
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Load fault exploration if a test has its marker."""
+    if any(item.get_closest_marker("broker_explore") for item in items):
+        _start_exploring(config)
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """Summarize fault exploration. With pytest-xdist, the results arrive only in the reports."""
+    reports = [each for group in terminalreporter.stats.values() for each in group]
+    explored = [each for each in reports if hasattr(each, EXPLORATION)]
+    if explored or terminalreporter.config.pluginmanager.has_plugin(EXPLORATION):
+        from .explore.summary import write_summary  # noqa: PLC0415 -- lazy import
+
+        write_summary(terminalreporter, explored)
+
+
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Check the real broker, or start the run-wide redirect, before any test module is imported."""
     config = session.config
+    if config.getoption(EXPLORE) or config.getoption(CASE):
+        _start_exploring(config)
     if _redirects_localhost(config):
         from .fixtures import redirect_localhost  # noqa: PLC0415 -- lazy import
 
@@ -225,7 +269,7 @@ def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Generator[None, A
     if call.when != "call" or assertions is None or outcome.excinfo or not IS_SUPPORTED:
         return
     report = outcome.get_result()
-    item.stash[HAS_PASSED] = report.passed
+    item.stash[HAS_PASSED] = report.passed and not item.stash.get(IS_RERUN, False)
     for name in FIXTURES if report.failed else ():
         fixture: Any = getattr(item, "funcargs", {}).get(name, object())
         if isinstance(fixture, assertions.Assertions) and (text := fixture._summary()):

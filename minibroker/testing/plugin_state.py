@@ -12,10 +12,15 @@ import pytest
 if TYPE_CHECKING:
     from .fixtures import SharedBroker
 
+EXPLORE, CASE = "--minibroker-explore", "--minibroker-case"
+EXPLORATION = "minibroker_exploration"
+"""The name of the exploration plugin, and of the attribute that it adds to a test's report."""
 IS_SUPPORTED = hasattr(pytest, "StashKey")
 """Whether this is pytest 7.0 or later."""
 _new_key: Any = getattr(pytest, "StashKey", object)
 HAS_PASSED: pytest.StashKey[bool] = _new_key()
 """Stores whether a test passed, for the checks that run during teardown."""
+IS_RERUN: pytest.StashKey[bool] = _new_key()
+"""Stores whether fault exploration is running a test again."""
 SHARED: pytest.StashKey[SharedBroker] = _new_key()
 """Stores the session-wide broker, once a fixture or an option has required it."""

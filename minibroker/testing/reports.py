@@ -127,7 +127,7 @@ def summary(broker: TestBroker, vhost: VHost) -> str:
     if held := section("in flight", in_flight(vhost)):
         lines += [*held, *broker.settler.celery_hint([vhost])]
     clock: Clock = broker.clock
-    if isinstance(clock, ManualClock) and _has_pending_deadline(vhost):
+    if isinstance(clock, ManualClock) and has_pending_deadline(vhost):
         now = format_time(clock.now())
         lines.append(f"the clock is stopped at {now}; call `broker.clock.advance` to move it")
     lines += section("injected faults", faults.happened[-MAX_RECENT:])
@@ -152,7 +152,7 @@ def _deadline(queue: BaseQueue) -> int | None:
     return None
 
 
-def _has_pending_deadline(vhost: VHost) -> bool:
+def has_pending_deadline(vhost: VHost) -> bool:
     """Return whether advancing the clock would expire a message or release a delayed one."""
     return any(_deadline(queue) is not None for queue in vhost.queues.values()) or any(
         isinstance(exchange, DelayedExchange) and exchange.held

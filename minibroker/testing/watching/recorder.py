@@ -7,7 +7,8 @@ import threading
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
-from typing import cast
+from itertools import filterfalse
+from typing import TypeVar, cast
 
 from ...broker.broker import Broker
 from ...history import MessageHistory, Step, Trail
@@ -27,6 +28,7 @@ from .messages import (
 )
 from .observer import RecordingObserver, ViewBuilder
 
+View = TypeVar("View", PublishedMessage, DeadMessage)
 LIMIT = 100_000
 MAX_BYTES = 512 << 20
 
@@ -46,6 +48,8 @@ class Recorder(MessageHistory):
         self.activity = threading.Condition(lock)
         """A condition on the broker's lock that is notified of every recorded event."""
         self.is_paused = False
+        self.is_hidden: Callable[[PublishedMessage | DeadMessage], bool] | None = None
+        """During fault exploration, selects the records that assertions do not count."""
         self.errors = ErrorLog(now)
         self._aliases: dict[object, Trail] = {}
         """The trails by their additional keys; see `add_alias`."""
@@ -109,6 +113,10 @@ class Recorder(MessageHistory):
         """
         deaths = [death for trail in self._trails_of(vhost) for death in trail.deaths]
         return cast("list[DeadMessage]", sorted(deaths, key=lambda death: death.number))
+
+    def visible(self, views: list[View]) -> list[View]:
+        """Return the views without those that `is_hidden` selects."""
+        return views if self.is_hidden is None else list(filterfalse(self.is_hidden, views))
 
     def _trails_of(self, *vhosts: str) -> list[Trail]:
         return [trail for trail in self.trails.values() if trail.vhost in vhosts]

@@ -1,0 +1,312 @@
+"""Fault exploration in nested pytest runs: its points, its options and its reports."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+import pytest
+
+from ...support.platforms import requires
+
+pytest_plugins = ["pytester"]
+
+CHARGES = """
+    def test_it(broker, start, put):
+        charges = []
+        start(charges.append)
+        put("order 7")
+        broker.settle()
+        assert charges == ["order 7"]
+"""
+SEND = """
+    def test_it(broker):
+        send(broker, "order 7", {})
+        broker.assert_published(routing_key="orders", times=1)
+        broker.assert_queue("orders", bodies=["order 7"])
+"""
+
+
+def marked(options, test):
+    return f"\n    @pytest.mark.broker_explore({options})" + test
+
+
+def words_of(result):
+    return " ".join(result.stdout.str().split())
+
+
+def test_report_names_the_fault_the_cause_and_a_command_for_that_case(explore):
+    result = explore(CHARGES)
+    result.assert_outcomes(failed=1)
+    text = words_of(result)
+    assert (
+        "dropped before the broker had received the ack of the message 'order 7' from queue" in text
+    )
+    assert "the message 'order 7' was handled twice: make the handler idempotent" in text
+    assert "requeued to queue 'orders'" in text
+    assert "Same cause: crash-before-ack:orders:1" in text
+    assert "4 points explored in 1 test (6 reruns), 0 skipped: 1 problem found" in text
+    _, *arguments = shlex.split(re.search("Rerun: (.*)", result.stdout.str())[1])
+    again = explore(CHARGES, *arguments, option=None)
+    again.stdout.fnmatch_lines([">*assert charges == *", "1 point explored in 1 test*"])
+
+
+@pytest.mark.integration
+class TestPoints:
+    def test_reruns_do_not_grow_with_similar_messages(self, explore):
+        result = explore(
+            """
+            @pytest.mark.parametrize("count", [3, 30])
+            def test_it(broker, start, put, count):
+                invoices = set()
+                start(lambda order: send(broker, order, "invoices"))
+                start(invoices.add, "invoices")
+                for number in range(count):
+                    put(number)
+                broker.settle()
+                assert invoices == set(range(count))
+            """
+        )
+        result.assert_outcomes(passed=2)
+        result.stdout.fnmatch_lines(["44 points explored in 2 tests (44 reruns), 319 skipped*"])
+
+    def test_fixtures_are_fresh_but_wider_ones_are_set_up_once(self, explore):
+        result = explore(
+            """
+            calls = []
+
+            @pytest.fixture(scope="module")
+            def wide():
+                calls.append("set up")
+                yield
+                raise LookupError(f"torn down after {calls}")
+
+            class TestIt:
+                def test_it(self, broker, wide, tmp_path):
+                    assert not vars(self) and not list(tmp_path.iterdir())
+                    self.file = (tmp_path / "used").touch()
+                    send(broker, "order 7")
+            """
+        )
+        result.assert_outcomes(passed=1, errors=1)
+        result.stdout.fnmatch_lines(["*torn down after [[]'set up'[]]", "4 points explored*"])
+
+    def test_own_set_up_and_checks_are_not_affected(self, explore):
+        result = explore(
+            """
+            import pika
+
+            @pytest.fixture
+            def earlier(broker):
+                send(broker, "sent by a fixture", "earlier", attempts=1)
+
+            def test_it(broker, earlier, start):
+                start(lambda order: send(broker, order, "", exchange="amq.fanout", declare=[]))
+                with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
+                    channel = connection.channel()
+                    results = channel.queue_declare("", exclusive=True).method.queue
+                    channel.queue_bind(results, "amq.fanout")
+                    channel.basic_publish("", "orders", b"transient")
+                    broker.settle()
+                    assert channel.basic_get(results, auto_ack=True)[2] == b"transient"
+                    assert channel.basic_get(results)[2] is None
+            """
+        )
+        result.assert_outcomes(passed=1)
+        result.stdout.fnmatch_lines(["8 points explored in 1 test (8 reruns), 0 skipped*"])
+
+    @pytest.mark.parametrize(
+        "test",
+        [
+            "def test_it(broker_vhost): check(broker_vhost, broker_vhost.url)",
+            "def test_it():\n with TestBroker() as it: check(it, it)",
+            "class TestIt(BrokerTestCase):\n def test_it(self): check(self.broker, self.broker)",
+            "@pytest.mark.broker(data=True)\ndef test_it(broker): check(broker, broker)",
+        ],
+        ids=["broker_vhost", "own broker", "unittest", "data directory"],
+    )
+    def test_each_kind_of_broker_is_explored(self, explore, test):
+        result = explore(
+            "from minibroker.testing import BrokerTestCase\n"
+            "def check(broker, target):\n"
+            "    send(target, 7, delivery_mode=1)\n"
+            "    broker.assert_queue('orders', ready=1)\n" + test
+        )
+        result.stdout.fnmatch_lines(["fault exploration found 1 problem: transient message"])
+
+
+@pytest.mark.integration
+class TestOptions:
+    @pytest.mark.parametrize(
+        ("options", "summary"),
+        [
+            ("exclude_faults=['lose-ack', 'crash']", "1 point explored*3 skipped: no problem*"),
+            ("exclude_queues=['ord*']", "nothing was explored"),
+            ("exclude_connections=['connection *']", "nothing was explored"),
+            ("skip=True", "1 test not explored: its broker_explore marker has skip=True"),
+        ],
+    )
+    def test_exclusions(self, explore, options, summary):
+        result = explore(marked(f"always=False, {options}", CHARGES))
+        result.assert_outcomes(passed=1)
+        result.stdout.fnmatch_lines([summary])
+
+    def test_marker_explores_without_the_option_unless_always_is_false(self, explore):
+        explore(marked("", CHARGES), option=None).assert_outcomes(failed=1)
+        result = explore(marked("always=False", CHARGES), option=None)
+        result.assert_outcomes(passed=1)
+        result.stdout.no_fnmatch_line("*fault exploration*")
+
+    def test_duplicates_are_hidden_unless_exactly_once_is_required(self, explore):
+        explore(SEND.format("")).assert_outcomes(passed=1)
+        result = explore(marked("exactly_once=True", SEND.format("")))
+        result.stdout.fnmatch_lines(["fault exploration found 1 problem: published twice"])
+
+    def test_equal_messages_of_the_happy_path_are_not_hidden(self, explore):
+        tests = """
+            def test_it(broker):
+                send(broker, "ping"), send(broker, "ping")
+                broker.assert_queue("orders", bodies=["ping", "ping"])
+        """
+        explore(tests).assert_outcomes(passed=1)
+
+    def test_error_that_reaches_the_caller_is_a_kind_of_its_own(self, explore):
+        test = SEND.format("attempts=1")
+        explore(test).stdout.fnmatch_lines(
+            ["fault exploration found 1 problem: error in the caller"]
+        )
+        explore(marked("allow_publish_errors=True", test)).assert_outcomes(passed=1)
+
+    def test_consumer_that_exits_needs_a_supervisor(self, explore):
+        test = """
+    def test_it(broker, broker_consumer, put):
+        orders = set()
+        broker_consumer(consume, broker, orders.add)
+        put(7)
+        broker.settle()
+        assert orders == {7}
+"""
+        explore(test).stdout.fnmatch_lines(["fault exploration found 1 problem: no reconnect"])
+        explore(marked("supervised=True", test)).assert_outcomes(passed=1)
+
+    def test_connection_of_the_test_can_be_included(self, explore):
+        test = """
+    def test_it(broker, put):
+        put(7)
+        broker.assert_published(body=7)
+"""
+        result = explore(marked("include_connections=['*']", test))
+        result.stdout.fnmatch_lines(["fault exploration found 1 problem: no confirms"])
+
+    @pytest.mark.parametrize(
+        ("options", "text"),
+        [
+            ("exclude_queue=['a']", "did you mean 'exclude_queues'?"),
+            ("exclude_faults=['nak']", "did you mean 'nack'?"),
+            ("exclude_queues='orders'", "must be a list, not a single string*"),
+            ("reconnect_timeout='5s'", "must be a number of seconds*"),
+            ("True", "only keyword arguments are accepted"),
+        ],
+    )
+    def test_invalid_option_is_an_error(self, explore, options, text):
+        result = explore(marked(options, CHARGES))
+        result.assert_outcomes(errors=1)
+        result.stdout.fnmatch_lines([f"@pytest.mark.broker_explore: *{text}"])
+
+
+@pytest.mark.integration
+class TestNothingExplored:
+    @pytest.mark.parametrize(
+        ("test", "reason"),
+        [
+            ("def test_it(): pass", "no passing test used a test broker"),
+            ("def test_it(broker): pass", "did not publish or receive a message"),
+            ("def test_it(put): put(7)", "connections that test code had opened"),
+            ("def test_it(broker_server): send(broker_server, 7)", "its broker outlives the test"),
+            (
+                "def test_it(broker): broker.faults.after(publish=1).nack(); send(broker, 7)",
+                "faults of its own",
+            ),
+            (
+                "left = [1]\ndef test_it(broker): send(broker, 7); left.pop()",
+                "second time without a fault",
+            ),
+        ],
+    )
+    def test_run_fails_and_gives_the_reason(self, explore, test, reason):
+        result = explore(test)
+        assert result.ret == pytest.ExitCode.TESTS_FAILED
+        assert "nothing was explored" in words_of(result)
+        assert reason in words_of(result)
+        assert "1 passed, 1 not explored" in result.outlines[-1]
+
+    def test_marked_test_fails(self, explore):
+        result = explore("@pytest.mark.broker_explore\ndef test_it(broker): pass", option=None)
+        result.assert_outcomes(failed=1)
+
+    def test_unknown_case_is_reported(self, explore):
+        result = explore(CHARGES, "--minibroker-case=lose-ack:ordres:1", option=None)
+        assert result.ret == pytest.ExitCode.TESTS_FAILED
+        assert "it has no case 'lose-ack:ordres:1'" in words_of(result)
+
+
+@pytest.mark.integration
+class TestUndecided:
+    def test_failure_that_cannot_be_reproduced_is_only_listed(self, explore):
+        result = explore(
+            """
+            runs = []
+
+            def test_it(broker):
+                send(broker, 7)
+                runs.append(1)
+                assert len(runs) != 2
+            """
+        )
+        result.assert_outcomes(passed=1)
+        result.stdout.fnmatch_lines(
+            ["*1 skipped: the test failed once*", "*=lose-publish:orders:1"]
+        )
+
+    def test_test_that_does_not_wait_for_the_reconnect_is_not_blamed(self, explore):
+        result = explore(
+            """
+            from contextlib import suppress
+
+            @pytest.mark.broker_explore(exclude_faults=["crash", "lose-ack"])
+            def test_it(broker, broker_consumer, put):
+                handled, test_is_over, stop = (threading.Event() for _ in range(3))
+
+                def reconnect_late():
+                    with suppress(Exception):
+                        consume(broker, lambda _: handled.set(), stop=stop)
+                    interrupted.set()
+                    test_is_over.wait()
+                    stop.wait(0.2)
+                    consume(broker, id, stop=stop)
+
+                interrupted = threading.Event()
+                broker_consumer(reconnect_late, stop=stop.set)
+                put(7)
+                while not (handled.is_set() or interrupted.wait(0.01)):
+                    pass
+                test_is_over.set()
+                assert handled.is_set()
+            """
+        )
+        result.stdout.fnmatch_lines(
+            ["*1 skipped: the test ended before a consumer had reconnected*"]
+        )
+
+    @requires("SIGALRM")
+    def test_rerun_that_waits_forever_fails(self, explore, project):
+        project.configure("minibroker_timeout = 0.5")
+        tests = """
+            @pytest.mark.broker_explore(reconnect_timeout=0.1, exclude_faults=["lose-*", "nack"])
+            def test_it(broker):
+                send(broker, 7, delivery_mode=1)
+                if not broker.messages("orders"):
+                    threading.Event().wait()
+        """
+        result = explore(tests, in_subprocess=True)
+        result.stdout.fnmatch_lines(["*transient message", "*the test did not finish within*"])
