@@ -11,7 +11,7 @@ from uuid import uuid4
 
 import aio_pika
 from aio_pika.abc import AbstractIncomingMessage
-from aio_pika.exceptions import AMQPError
+from aio_pika.exceptions import AMQPError, ChannelInvalidStateError
 from fastapi import FastAPI, HTTPException
 
 DUE = {"x-queue-type": "quorum"}
@@ -56,7 +56,7 @@ async def place_order() -> dict[str, str]:
     message = aio_pika.Message(number.encode(), delivery_mode=aio_pika.DeliveryMode.PERSISTENT)
     try:
         await app.state.exchange.publish(message, "orders.open", timeout=5)
-    except (AMQPError, TimeoutError) as error:
+    except (AMQPError, ChannelInvalidStateError, TimeoutError) as error:
         raise HTTPException(503, "try again later") from error
     orders[number] = "open"
     return {"number": number}

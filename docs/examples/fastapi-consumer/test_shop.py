@@ -43,6 +43,12 @@ def test_paid_order_is_not_cancelled(
     assert client.get(f"/orders/{number}").json() == {"state": "paid"}
 
 
+def test_order_fails_while_the_broker_is_down(broker: TestBroker, client: TestClient) -> None:
+    broker.kill()
+    assert client.post("/orders").status_code == 503
+    broker.restart()
+
+
 def test_order_fails_if_the_broker_nacks_the_message(
     broker: TestBroker, client: TestClient
 ) -> None:
