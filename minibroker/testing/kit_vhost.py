@@ -248,9 +248,10 @@ class VHostInspector(Assertions):
         provides the same object.
 
         Returns:
-            A `Consumers` object for this virtual host.
+            A `Consumers` object for this virtual host, or for all of them on a `TestBroker`.
         """
-        return Consumers(VHostClients(self._broker._model, self._vhost_name), self._broker.faults)
+        vhost = None if self is self._broker else self._vhost_name
+        return Consumers(VHostClients(self._broker._model, vhost), self._broker.faults)
 
     # -- between tests
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
 import aio_pika
@@ -102,7 +103,22 @@ def spawned_thread(url, fail):
     with_pika(url, handle)
 
 
+async def unawaited_executor_call(url, fail):
+    async def handle(message):
+        await asyncio.wait([asyncio.get_running_loop().run_in_executor(None, fail)])
+        await message.ack()
+
+    await with_aio_pika(url, handle)
+
+
+def unread_pool_future(url, fail):
+    with ThreadPoolExecutor(1) as pool:
+        with_pika(url, lambda *_: pool.submit(fail))
+
+
 CONSUMERS = [
+    unawaited_executor_call,
+    unread_pool_future,
     aio_pika_callback,
     aiormq_callback,
     spawned_task,
@@ -148,7 +164,7 @@ def test_expected_exception_is_not_reraised(broker, consumer):
     fail_once(broker, consumer, expected_errors=LookupError).close()
 
 
-def test_exception_of_an_awaited_task_is_not_reraised(broker):
+def test_exception_that_is_retrieved_is_not_reraised(broker):
     async def consumer(url, fail):
         async def work():
             fail()
@@ -156,6 +172,10 @@ def test_exception_of_an_awaited_task_is_not_reraised(broker):
         async def handle(message):
             with suppress(KeyError):
                 await asyncio.create_task(work())
+            with suppress(KeyError):
+                await asyncio.to_thread(fail)
+            with suppress(KeyError), ThreadPoolExecutor(1) as pool:
+                pool.submit(fail).result()
             await message.ack()
 
         await with_aio_pika(url, handle)

@@ -189,3 +189,8 @@ def test_consumer_can_be_run_after_a_restart_or_restore(anew) -> None:
         consumer = run(work, broker.url, consumes=["orders"])
         consumer.stop()
         assert not consumer.is_alive()
+
+
+def test_consumer_may_use_any_virtual_host_of_a_test_broker() -> None:
+    with TestBroker() as broker, broker.consumers() as run:
+        run(work, broker.at("shop").url, consumes=["orders"])

@@ -13,7 +13,7 @@ from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
 from ..matching import require_list
-from ..patches.origins import KIT_THREAD, UNKNOWN, running_for
+from ..patches.origins import KIT_THREAD
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from ..waiting.threads import current_frames
 from .errors import is_connection_error
@@ -53,14 +53,17 @@ class VHostClients:
     """The clients of one virtual host of a `TestBroker`.
 
     The virtual host is looked up by name on each call, because a restart replaces the object.
+    `None` stands for all virtual hosts.
     """
 
-    def __init__(self, model: BrokerModel, vhost: str) -> None:
+    def __init__(self, model: BrokerModel, vhost: str | None) -> None:
         self._model = model
         self._vhost = vhost
 
     def _open_connections(self) -> list[Connection]:
-        return [each for each in self._model.connections() if each.vhost.name == self._vhost]
+        return [
+            each for each in self._model.connections() if self._vhost in {None, each.vhost.name}
+        ]
 
     def connections(self) -> dict[Hashable, bool]:
         """Return the open connections, each mapped to whether it has a consumer."""
@@ -73,8 +76,9 @@ class VHostClients:
     def unconsumed(self, queues: Collection[str]) -> list[str]:
         """Return the names in `queues` that have no consumer."""
         with self._model.lock:
-            existing = self._model.vhosts[self._vhost].queues
-            return [name for name in queues if name not in existing or not existing[name].consumers]
+            channels = (one for each in self._open_connections() for one in each.channels)
+            consumed = {each.queue.name for one in channels for each in one.consumers.values()}
+            return [name for name in queues if name not in consumed]
 
     def close_connections(self, connections: Collection[Hashable]) -> None:
         """Close the given connections with 320 CONNECTION_FORCED."""
@@ -205,8 +209,7 @@ class ConsumerThread:
 
     def _start(self) -> None:
         self._run = ConsumerRun(self, self._function)
-        with running_for(UNKNOWN):
-            self._run.thread.start()
+        self._run.thread.start()
 
     def _on_exit(self, error: BaseException | None) -> None:
         """Record the outcome of the consumer's function. Runs in the consumer's thread."""

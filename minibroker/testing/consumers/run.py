@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import inspect
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from ..patches.origins import ConsumerCrashed, Origin, running_for, track_origins
+from ..patches.origins import ConsumerCrashed, Origin, set_thread_origin, track_origins
 from .errors import comes_from_client, is_connection_error, is_internal, watch_callback_logs
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ class ConsumerRun:
         """The acks of the client and of the broker, counted while a crash is expected."""
         self.waits_for_acks = True
         """Whether the client's ack call waits for the broker; see `acks`."""
-        self._failed_tasks: list[asyncio.Future[Any]] = []
+        self._failed_tasks: list[Any] = []
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[object] | None = None
         track_origins()
@@ -40,11 +41,11 @@ class ConsumerRun:
 
     def _run(self, function: Callable[[], object]) -> None:
         raised: BaseException | None = None
+        set_thread_origin(Origin(self, is_test=False))
         try:
-            with running_for(Origin(self, is_test=False)):
-                outcome = function()
-                if inspect.iscoroutine(outcome):
-                    asyncio.run(self._run_coroutine(outcome))
+            outcome = function()
+            if inspect.iscoroutine(outcome):
+                asyncio.run(self._run_coroutine(outcome))
         except BaseException as error:  # noqa: BLE001 -- `stop` re-raises it in the test's thread
             raised = error
         if not self.crashed:
@@ -94,10 +95,15 @@ class ConsumerRun:
         if not (consumer._is_disrupted and comes_from_client(error)):
             consumer._add_unhandled(error)
 
-    def on_task_done(self, task: asyncio.Future[Any]) -> None:
-        """Store a task that has failed, because other code may still retrieve its exception."""
-        if _is_unretrieved(task) and not self.crashed:
-            self._failed_tasks.append(task)
+    def watch_future(self, future: Any) -> None:
+        """Record the exception of a task or future, unless other code retrieves it."""
+        if type(future) is concurrent.futures.Future:
+            future.__class__ = _ObservedFuture
+        future.add_done_callback(self._on_done)
+
+    def _on_done(self, future: Any) -> None:
+        if _is_unretrieved(future) and not self.crashed:
+            self._failed_tasks.append(future)  # other code may still retrieve the exception
 
     def collect_task_errors(self) -> None:
         """Record the exceptions of the tasks that no code has awaited."""
@@ -112,6 +118,11 @@ class ConsumerRun:
     def has_ended(self) -> bool:
         """Whether the consumer has exited and will not be started again."""
         return not self.consumer.is_alive()
+
+    @property
+    def exit_error(self) -> BaseException | None:
+        """The exception that has ended the consumer, if any."""
+        return self.consumer.error
 
     def on_acks(self, count: int) -> None:
         """Record that the broker has processed this many acks from the run."""
@@ -139,6 +150,26 @@ async def _abort_transports() -> None:
     await asyncio.sleep(0)
 
 
-def _is_unretrieved(task: asyncio.Future[Any]) -> bool:
-    """Return whether asyncio would log "Task exception was never retrieved" for a task."""
-    return bool(getattr(task, "_log_traceback", False))
+class _ObservedFuture(concurrent.futures.Future[Any]):
+    """The future of a thread pool, which notes whether its outcome was retrieved."""
+
+    is_retrieved = False
+
+    def result(self, timeout: float | None = None) -> Any:
+        try:
+            return super().result(timeout)
+        finally:
+            self.is_retrieved = self.done()
+
+    def exception(self, timeout: float | None = None) -> BaseException | None:
+        try:
+            return super().exception(timeout)
+        finally:
+            self.is_retrieved = self.done()
+
+
+def _is_unretrieved(future: Any) -> bool:
+    """Return whether a finished future has an exception that no code has retrieved."""
+    if isinstance(future, _ObservedFuture):
+        return not future.is_retrieved and future._exception is not None
+    return bool(getattr(future, "_log_traceback", False))  # asyncio's own flag

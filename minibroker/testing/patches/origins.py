@@ -10,6 +10,7 @@ import asyncio
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import wraps
@@ -45,6 +46,11 @@ class Owner(Protocol):
         ...
 
     @property
+    def exit_error(self) -> BaseException | None:
+        """The exception that has ended the consumer, if any."""
+        ...
+
+    @property
     def is_cancellable(self) -> bool:
         """Whether the run is a coroutine, which a crash cancels without `ConsumerCrashed`."""
         ...
@@ -52,8 +58,8 @@ class Owner(Protocol):
     def on_error(self, error: BaseException) -> None:
         """Record an exception that a callback or thread did not handle."""
 
-    def on_task_done(self, task: asyncio.Future[Any]) -> None:
-        """Record that one of the run's tasks has finished."""
+    def watch_future(self, future: Any) -> None:
+        """Record the exception of a task or future, unless other code retrieves it."""
 
     def on_acks(self, count: int) -> None:
         """Record that the broker has processed this many acks from the run."""
@@ -85,14 +91,27 @@ _inherited: ContextVar[Origin] = ContextVar("minibroker_origin", default=UNKNOWN
 _classifiers: list[Callable[[FrameType], bool | None]] = []
 
 
+def _inherited_origin() -> Origin:
+    """Return the origin of the task or thread. A callback has only that of its thread."""
+    origin = _inherited.get()
+    if origin is UNKNOWN:
+        return getattr(threading.current_thread(), "_minibroker_origin", UNKNOWN)
+    return origin
+
+
+def set_thread_origin(origin: Origin) -> None:
+    """Set the origin of the calling thread."""
+    vars(threading.current_thread())["_minibroker_origin"] = origin
+
+
 def current_owner() -> Owner | None:
     """Return the run of the background consumer that the calling code belongs to, if any."""
-    return _inherited.get().owner
+    return _inherited_origin().owner
 
 
 def current_origin() -> Origin:
     """Return the origin of the calling code."""
-    origin = _inherited.get()
+    origin = _inherited_origin()
     if origin.owner is None:
         for classify in _classifiers[-1:]:
             if (is_test := classify(sys._getframe())) is not None:
@@ -101,8 +120,8 @@ def current_origin() -> Origin:
 
 
 @contextmanager
-def running_for(origin: Origin) -> Iterator[None]:
-    """Set the origin of the calling thread or task within a `with` block."""
+def _running_for(origin: Origin) -> Iterator[None]:
+    """Set the origin that new tasks inherit within a `with` block."""
     token = _inherited.set(origin)
     try:
         yield
@@ -130,6 +149,8 @@ def track_origins() -> None:
     wrap_once(threading.Thread, "start", _wrap_start)
     for loop in filter(None, [asyncio.BaseEventLoop, uvloop_class()]):
         wrap_once(loop, "create_task", _wrap_create_task)
+        wrap_once(loop, "run_in_executor", _wrap_create_task)
+    wrap_once(ThreadPoolExecutor, "submit", _wrap_submit)
 
 
 def _wrap_start(real: Function) -> Function:
@@ -151,7 +172,7 @@ def _run_for(thread: Any, origin: Origin) -> None:
 
     def run() -> None:
         del thread.run  # breaks the reference cycle
-        _inherited.set(origin)
+        set_thread_origin(origin)
         try:
             real()
         except ConsumerCrashed:
@@ -170,10 +191,21 @@ def _wrap_create_task(real: Function) -> Function:
         origin = current_origin()
         if origin is UNKNOWN:
             return real(self, *arguments, **options)
-        with running_for(origin):
+        with _running_for(origin):
             task = real(self, *arguments, **options)
         if origin.owner is not None:
-            task.add_done_callback(origin.owner.on_task_done)
+            origin.owner.watch_future(task)
         return task
 
     return create_task
+
+
+def _wrap_submit(real: Function) -> Function:
+    @wraps(real)
+    def submit(self: Any, /, *arguments: Any, **options: Any) -> Any:
+        future = real(self, *arguments, **options)
+        if (owner := current_owner()) is not None:
+            owner.watch_future(future)
+        return future
+
+    return submit
