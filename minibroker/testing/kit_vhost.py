@@ -97,7 +97,7 @@ class VHostInspector(Assertions):
         __tracebackhide__ = True
         with self._current() as vhost:
             found = self._inspect_queue(vhost, queue)
-            ready = [self._queued(entry) for entry in ready_entries(found)]
+            ready = self._broker.recorder.visible(list(map(self._queued, ready_entries(found))))
             return QueueState(len(ready), found.unacked, len(found.consumers), lambda: ready)
 
     def unacked(self, queue: str) -> list[QueuedMessage]:

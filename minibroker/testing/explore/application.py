@@ -14,7 +14,7 @@ from ..faults.kill import KILLED
 from ..patches.origins import UNKNOWN, Owner
 from ..watching.messages import original_of, ready_entries
 from .failures import place_of
-from .options import Options, is_named
+from .options import Options
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -51,11 +51,11 @@ class Application:
         if self.vhost not in {None, connection.vhost.name} or not connection._listed:
             return False
         origin = self.broker.faults._origins.get(connection, UNKNOWN)
-        return not origin.is_test or is_named(connection, self._options.include_connections)
+        return self._options.lists("include_connections", connection) or not origin.is_test
 
     def is_excluded(self, connection: Connection) -> bool:
         """Return whether the test has exempted a connection from faults."""
-        return is_named(connection, self._options.exclude_connections)
+        return self._options.lists("exclude_connections", connection)
 
     def _connections(self) -> list[Connection]:
         return [each for vhost in self.vhosts() for each in vhost.connections if self.owns(each)]

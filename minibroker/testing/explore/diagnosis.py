@@ -13,6 +13,7 @@ from ..formatting import truncated_repr
 from ..watching.messages import MessageView
 from .trial import Input, Trial
 
+COUNTING = "If the test counts the handler's calls, or scripts a mock for each, use skip=True"
 MAX_STEPS = 14
 """Maximum number of steps of a message in a report."""
 NO_RECONNECT, DUPLICATE, CALLER_ERROR = "no reconnect", "not idempotent", "error in the caller"
@@ -100,13 +101,20 @@ def _no_reconnect(evidence: Evidence) -> Cause | None:
     recovery = evidence.trial.recovery
     if recovery is None or not recovery.missing:
         return None
-    text = (
-        f"the consumer of queue {recovery.missing[0]!r} did not reconnect: connect and consume "
-        "again in a loop, or use a client that does, such as aio_pika.connect_robust. If a "
-        "supervisor restarts its process, pass supervised=True to the broker_explore marker; if it "
-        f"waits more than {evidence.trial.options.reconnect_timeout:g} seconds, pass "
-        "reconnect_timeout"
-    )
+    consumer = f"the consumer of queue {recovery.missing[0]!r}"
+    if recovery.exit_errors:
+        text = (
+            f"{consumer} exited with {truncated_repr(recovery.exit_errors[0])}: catch that error, "
+            "and connect and consume again in a loop. If a supervisor restarts its process, pass "
+            "supervised=True to the broker_explore marker"
+        )
+    else:
+        text = (
+            f"{consumer} did not reconnect: connect and consume again in a loop, or use a client "
+            "that does, such as aio_pika.connect_robust. If it waits longer than "
+            f"{evidence.trial.options.reconnect_timeout:g} s, pass reconnect_timeout to the "
+            "broker_explore marker"
+        )
     return Cause(NO_RECONNECT, recovery.missing[0], text)
 
 
@@ -122,7 +130,8 @@ def _no_confirms(evidence: Evidence) -> Cause | None:
 
 
 def _caller_error(evidence: Evidence) -> Cause | None:
-    if evidence.raised is None or not comes_from_client(evidence.raised):
+    raised = evidence.raised
+    if raised is None or isinstance(raised, TimeoutError) or not comes_from_client(raised):
         return None
     text = (
         "the client's error reached the caller, so this is not a silent loss: reconnect and "
@@ -150,7 +159,9 @@ def _ignored_nack(evidence: Evidence) -> Cause | None:
         return None
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
-        "and retry after a nack or a lost connection. A consumer must ack its input only after that"
+        "and retry after a nack or a lost connection. A consumer must ack its input only after "
+        "that. If the application reports the failure to its caller, for example as HTTP 503, "
+        "test that separately and list the publish faults in exclude_faults"
     )
     return Cause("ignored nack" if evidence.fault == "nack" else "no retry", evidence.place, text)
 
@@ -197,6 +208,37 @@ def _temporary_queue(evidence: Evidence) -> Cause | None:
     return None
 
 
+def _new_message_id(evidence: Evidence) -> Cause | None:
+    first = evidence.trial.target_message
+    for copy in evidence.trial.repeated if evidence.fault == "lose-confirm" else ():
+        is_copy = copy in evidence.trial.publishes.duplicates and copy.body == first.body
+        if is_copy and copy.properties.message_id != first.properties.message_id:
+            text = (
+                f"{evidence.name} was published again with a new message_id, so its consumer "
+                "could not recognize the copy: create the ID once, before the first attempt"
+            )
+            return Cause("new message ID", evidence.place, text, copy)
+    return None
+
+
+def _skipped_redelivery(evidence: Evidence) -> Cause | None:
+    trial = evidence.trial
+    if trial.redelivered_unseen and not trial.repeated:
+        text = (
+            f"{evidence.name} arrived with the redelivered flag, although no handler had seen it: "
+            "do not take that flag as proof of a duplicate"
+        )
+        return Cause("skipped redelivery", evidence.place, text)
+    if not (evidence.is_unpublished and trial.repeated):
+        return None
+    source, queue = next(iter(trial.repeated.items()))
+    text = (
+        f"{name_of(source)} was redelivered, but its handler did not repeat the failed publish: "
+        f"publish the result again even for a known message, or use an outbox table. {COUNTING}"
+    )
+    return Cause("skipped redelivery", queue, text, source)
+
+
 def _duplicate(evidence: Evidence) -> Cause | None:
     trial = evidence.trial
     if not trial.repeated:
@@ -205,8 +247,7 @@ def _duplicate(evidence: Evidence) -> Cause | None:
     message = own if own in trial.repeated else next(iter(trial.repeated))
     text = (
         f"{name_of(message)} was handled twice: make the handler idempotent, for example by "
-        "storing the IDs of handled messages together with their effects. A test that counts the "
-        "handler's calls, or that scripts a mock for each call, cannot be explored"
+        f"storing the IDs of handled messages together with their effects. {COUNTING}"
     )
     return Cause(DUPLICATE, trial.repeated[message], text, message)
 
@@ -233,6 +274,8 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _early_ack,
     _ignored_nack,
     _temporary_queue,
+    _new_message_id,
+    _skipped_redelivery,
     _duplicate,
     _duplicate_publish,
 )
@@ -256,12 +299,15 @@ def describe_fault(trial: Trial) -> str:
 
 
 def history_of(trial: Trial, message: Message) -> list[str]:
-    """Return the steps of a message, one line each."""
+    """Return the steps of a message, one line each, or only those around the fault."""
     assert trial.application is not None
     broker = trial.application.broker
     with broker._model.lock:
         trail = broker.recorder.find_trail(message)
         steps = [] if trail is None else [step.text for step in trail.root.all_steps()]
     if len(steps) > MAX_STEPS:
-        steps[MAX_STEPS - 1 :] = [f"... {len(steps) - MAX_STEPS + 1} more steps"]
+        at_fault = next((n for n, text in enumerate(steps) if text.startswith("fault ")), 0)
+        start = min(max(at_fault - MAX_STEPS // 2, 0), len(steps) - MAX_STEPS)
+        before, after = ["..."] * (start > 0), ["..."] * (start + MAX_STEPS < len(steps))
+        return [*before, *steps[start : start + MAX_STEPS], *after]
     return steps

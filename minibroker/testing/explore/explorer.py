@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ...common.real_time import monotonic
+from ..waiting.settling import NotSettled
 from .diagnosis import CALLER_ERROR, NO_RECONNECT, Cause, Evidence, describe_fault, diagnose
-from .failures import FAILURES, Point
+from .failures import FAILURES, Event, Failure, Point
 from .trial import Trial
 
 CONFIRMATIONS = 2
@@ -19,9 +20,13 @@ KEEP_CONNECTIONS = ("nack", "crash-before-ack", "crash-after-ack")
 
 SIMILAR = "similar to an explored point"
 EXCLUDED = "excluded"
+IN_FIXTURE = "the event occurs in a fixture, and faults apply only in the test function"
+CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed"
 NOT_REACHED = "the event did not occur in the rerun"
 AFTER_NO_RECONNECT = "a consumer does not reconnect"
-DID_NOT_WAIT = "the test ended before a consumer had reconnected: call broker.settle() in it"
+DID_NOT_WAIT = (
+    "the test failed before the application had recovered, so it may not wait long enough"
+)
 DELAYED = (
     "the application delayed a message after the fault, and the test did not advance the clock"
 )
@@ -120,12 +125,19 @@ class Explorer:
             for number, failure in enumerate(FAILURES):
                 if failure.kind != event.kind or not failure.applies(event):
                     continue
-                if event.is_excluded or self._options.excludes_fault(failure.name):
-                    self._result.skipped[EXCLUDED] += 1
+                if reason := self._why_omitted(event, failure):
+                    self._result.skipped[reason] += 1
                 else:
                     point = Point(failure, event.place, event.number)
                     groups.setdefault((number, event.place), []).append(point)
         return [groups[key] for key in sorted(groups)]
+
+    def _why_omitted(self, event: Event, failure: Failure) -> str:
+        if event.is_excluded or self._options.excludes_fault(failure.name):
+            return EXCLUDED
+        if event.in_fixture:
+            return IN_FIXTURE
+        return CANNOT_CRASH if failure.is_crash and not event.can_crash else ""
 
     def _run(self, point: Point | None) -> Run:
         result, began = self._result, monotonic()
@@ -181,10 +193,14 @@ class Explorer:
         trial = run.trial
         assert trial.point is not None
         if cause.name == NO_RECONNECT:
-            return NOT_RESTARTABLE if trial.point.failure.name.startswith("crash") else ""
+            return NOT_RESTARTABLE if trial.point.failure.is_crash else ""
         if cause.name == CALLER_ERROR or trial.losses.topology or trial.losses.messages:
             return ""
-        if trial.end.was_recovering and cause.name != "no confirms":
+        has_timed_out = isinstance(run.raised, TimeoutError) and not isinstance(
+            run.raised, NotSettled
+        )
+        is_early = trial.end.was_recovering or (has_timed_out and trial.end.has_work_left)
+        if is_early and cause.name != "no confirms":
             return DID_NOT_WAIT
         is_delayed = trial.end.has_delayed_message and not self._baseline.end.has_delayed_message
         return DELAYED if is_delayed else ""

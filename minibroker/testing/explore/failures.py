@@ -40,6 +40,9 @@ class Event:
     number: int
     """The position among the events of this kind and place, from 1."""
     is_excluded: bool = False
+    in_fixture: bool = False
+    is_follow_up: bool = False
+    """Whether this is a retry, dead letter or reply of `Worker`, which takes a nack as final."""
     has_confirms: bool = False
     in_transaction: bool = False
     stays_queued: bool = False
@@ -59,6 +62,11 @@ class Failure(NamedTuple):
     add_actions: Callable[[Fault, Callable[[], None]], object]
     """Adds the actions to a fault. The second argument restarts the broker."""
     applies: Callable[[Event], bool] = lambda _: True
+
+    @property
+    def is_crash(self) -> bool:
+        """Whether the failure kills a consumer."""
+        return self.name.startswith("crash")
 
 
 FAILURES = (
@@ -81,7 +89,7 @@ FAILURES = (
         "publish",
         "The broker nacked {message} for {place}.",
         lambda fault, _: fault.nack(),
-        lambda event: event.has_confirms,
+        lambda event: event.has_confirms and not event.is_follow_up,
     ),
     Failure(
         "restart-after-publish",
@@ -121,14 +129,12 @@ FAILURES = (
         "ack",
         "The consumer died just before it acked {message} from {place}, and was started again.",
         lambda fault, _: fault.lose_ack().crash_consumer(),
-        lambda event: event.can_crash,
     ),
     Failure(
         "crash-after-ack",
         "ack",
         "The consumer died just after it had acked {message} from {place}, and was started again.",
         lambda fault, _: fault.crash_consumer(),
-        lambda event: event.can_crash,
     ),
 )
 FAILURE_NAMES = tuple(dict.fromkeys(each.name for each in FAILURES))

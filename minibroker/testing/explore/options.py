@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass, fields
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, fields
+from functools import partial
 from typing import Any
 
 from ...common.advice import list_choices
@@ -32,11 +33,12 @@ class Options:
     reconnect_timeout: float = 12.0
     always: bool = True
     skip: bool = False
+    _matched: set[tuple[str, str]] = field(default_factory=set, init=False)
 
     @classmethod
     def parse(cls, given: Mapping[str, Any]) -> Options:
         """Create the options from a marker's arguments. Raises ValueError or TypeError."""
-        known = [each.name for each in fields(cls)]
+        known = [each.name for each in fields(cls) if each.init]
         for name in given.keys() - known:
             raise ValueError(f"unknown argument {name!r}{list_choices(name, known)}")
         options = cls(**given)
@@ -59,15 +61,31 @@ class Options:
 
     def excludes_queue(self, name: str) -> bool:
         """Return whether a queue or an exchange is exempt from faults."""
-        return matches_any(name, [*self.exclude_queues, *CONTROL_TRAFFIC])
+        is_listed = self._matches("exclude_queues", lambda pattern: matches_any(name, [pattern]))
+        return is_listed or matches_any(name, CONTROL_TRAFFIC)
+
+    def lists(self, option: str, connection: Connection) -> bool:
+        """Return whether `include_connections` or `exclude_connections` names a connection."""
+        return self._matches(option, partial(_is_named, connection))
+
+    def _matches(self, option: str, test: Callable[[str], bool]) -> bool:
+        found = {(option, pattern) for pattern in getattr(self, option) if test(pattern)}
+        self._matched |= found
+        return bool(found)
+
+    def pattern_use(self) -> dict[str, bool]:
+        """Return whether each pattern for queues and connections has matched so far."""
+        return {
+            f"{pattern!r} in {option}": (option, pattern) in self._matched
+            for option in LISTS
+            if option != "exclude_faults"
+            for pattern in getattr(self, option)
+        }
 
 
 def _selects(pattern: str, fault: str) -> bool:
     return matches_any(fault, [pattern, f"{pattern}-*"])
 
 
-def is_named(connection: Connection, patterns: Collection[str]) -> bool:
-    """Return whether one of a connection's names matches a pattern."""
-    return bool(patterns) and connection_matches(
-        lambda name: matches_any(name, patterns), connection
-    )
+def _is_named(connection: Connection, pattern: str) -> bool:
+    return connection_matches(lambda name: matches_any(name, [pattern]), connection)

@@ -14,7 +14,12 @@ from ..plugin_state import CASE, EXPLORATION, EXPLORE
 from .explorer import Exploration, Explorer, Run
 from .failures import Point
 from .options import Options
-from .pytest_runs import ItemRunner, collect_garbage, garbage_collection_disabled
+from .pytest_runs import (
+    ItemRunner,
+    collect_garbage,
+    garbage_collection_disabled,
+    is_unexpected_pass,
+)
 from .summary import describe_findings, to_record
 from .trial import Trial
 
@@ -101,7 +106,7 @@ class ExplorationPlugin:
     def _run_and_explore(self, runner: ItemRunner, options: Options, is_marked: bool) -> list[Any]:
         item, only = runner.item, self._config.getoption(CASE)
         first = runner.run(Trial(options))
-        if not all(each.passed and not hasattr(each, "wasxfail") for each in first.reports):
+        if first.failures or any(each.skipped for each in first.reports):
             return first.reports
         result = Exploration(obstacle=self._obstacle(item, first))
         if not result.obstacle:
@@ -112,7 +117,10 @@ class ExplorationPlugin:
             is_unknown = only and not result.reruns
             result.obstacle = f"it has no case {only!r}" if is_unknown else ALL_SKIPPED
         report = first.reports[1]
-        if result.findings:
+        if result.findings and is_unexpected_pass(report):
+            reason = str(report.longrepr or "").removeprefix("[XPASS(strict)] ")
+            report.outcome, report.wasxfail = "skipped", getattr(report, "wasxfail", reason)
+        elif result.findings:
             report.outcome = "failed"
             report.longrepr = describe_findings(
                 result, lambda each: _command(item, each), bool(only)
@@ -122,7 +130,11 @@ class ExplorationPlugin:
             report.outcome = "failed"
             report.longrepr = f"no fault was explored in this test, because {result.obstacle}"
         if result.obstacle != NO_BROKER:
-            setattr(report, EXPLORATION, to_record(result, lambda each: _command(item, each)))
+            setattr(
+                report,
+                EXPLORATION,
+                to_record(result, options.pattern_use(), lambda each: _command(item, each)),
+            )
         return first.reports
 
     def _obstacle(self, item: pytest.Item, first: Run) -> str:

@@ -75,7 +75,7 @@ class ItemRunner:
         if not config.getoption(CASE):
             config.option.tbstyle = "line"  # formatting a traceback can take longer than the test
         try:
-            with _without_side_effect_warnings():
+            with _without_side_effect_warnings(), _without_reports(config):
                 yield
         finally:
             config.option.tbstyle = style
@@ -162,7 +162,8 @@ class ItemRunner:
         """Record the outcome of one phase of the test."""
         run = self._run
         assert run is not None
-        if not report.failed:
+        is_expected = report.skipped and hasattr(report, "wasxfail")
+        if not (report.failed or is_expected) or is_unexpected_pass(report):
             return
         error = None if call.excinfo is None else call.excinfo.value
         if call.when == "call":
@@ -173,6 +174,28 @@ class ItemRunner:
         if (crash := getattr(report.longrepr, "reprcrash", None)) is not None:
             text = f"{Path(crash.path).name}:{crash.lineno}: {text}"
         run.failures.append("\n".join(text.splitlines()[:MAX_FAILURE_LINES]))
+
+
+def is_unexpected_pass(report: pytest.TestReport) -> bool:
+    """Return whether a test with an `xfail` marker has passed."""
+    is_strict = report.failed and str(report.longrepr).startswith("[XPASS(strict)]")
+    return is_strict or (report.passed and hasattr(report, "wasxfail"))
+
+
+@contextmanager
+def _without_reports(config: pytest.Config) -> Iterator[None]:
+    """Discard the reports that subtests log by themselves."""
+    manager: Any = config.pluginmanager
+    real = manager._inner_hookexec
+
+    def call(name: str, *arguments: Any) -> Any:
+        return [] if name == "pytest_runtest_logreport" else real(name, *arguments)
+
+    manager._inner_hookexec = call
+    try:
+        yield
+    finally:
+        manager._inner_hookexec = real
 
 
 def _is_from_closing(error: BaseException | None) -> bool:

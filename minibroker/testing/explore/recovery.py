@@ -32,8 +32,15 @@ class ConsumerRecovery:
         self._has_caught_up = False
         self.waited = 0.0
         """The seconds that were spent waiting for consumers which did return."""
+        self.exit_errors: list[BaseException] = []
+        """The exceptions that have ended the missing consumers."""
         self.missing: list[str] = []
         """The places whose consumer did not return in time."""
+
+    def expect_current_consumers(self) -> None:
+        """Also wait for the consumers that have started since the fault's event."""
+        with self._broker._model.lock:
+            self._expected.update(self._application.consumed())
 
     def reasons(self) -> list[str]:
         """Describe the consumers that have yet to return. Empty after the timeout."""
@@ -48,6 +55,8 @@ class ConsumerRecovery:
             self._deadline = self._deadline or Deadline(self._timeout)
             if not self._deadline.remaining or all(map(self._has_exited, awaited)):
                 self.missing += awaited
+                owners = (each for place in awaited for each in self._expected[place] if each)
+                self.exit_errors += filter(None, (each.exit_error for each in owners))
                 self._deadline = None
                 for place in awaited:
                     del self._expected[place]

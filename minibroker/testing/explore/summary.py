@@ -9,7 +9,7 @@ from typing import Any
 
 from ..formatting import pluralize
 from ..plugin_state import CASE, EXPLORATION, EXPLORE
-from .diagnosis import history_of
+from .diagnosis import history_of, name_of
 from .explorer import Exploration, Finding
 from .failures import Point
 
@@ -20,7 +20,8 @@ SLOW_RECONNECTS = 5.0
 """The total time for reconnects, in seconds, from which the summary explains how to shorten it."""
 RECONNECT_HINT = (
     "{:.0f} seconds were spent waiting for consumers to reconnect. Shorten their delay in tests: "
-    "reconnect_interval for aio-pika and FastStream, or interval_start and interval_step for Kombu"
+    "?reconnect_interval=0.01 in aio-pika's URL, the argument reconnect_interval of FastStream, "
+    "interval_start for Kombu and Worker, or CONSUMER_RESTART_DELAY_SECS in dramatiq.worker"
 )
 
 
@@ -40,9 +41,10 @@ def _describe(finding: Finding, command: Callable[[Point], str]) -> Iterator[str
     trial, cause = finding.run.trial, finding.cause
     yield _paragraph(f"Fault: {finding.fault}")
     yield _paragraph(f"Likely cause: {cause.text}.")
-    if steps := history_of(trial, cause.message or trial.target_message):
-        yield "History of the message:"
-        yield from (f"  {step}" for step in steps)
+    for message in dict.fromkeys([trial.target_message, cause.message or trial.target_message]):
+        if steps := history_of(trial, message):
+            yield f"History of {name_of(message)}:"
+            yield from (f"  {step}" for step in steps)
     if finding.run.failures:
         yield "The test failed with:"
         yield from (indent(each, "  ") for each in finding.run.failures)
@@ -55,7 +57,9 @@ def _paragraph(text: str) -> str:
     return fill(text, WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
 
 
-def to_record(result: Exploration, command: Callable[[Point], str]) -> dict[str, Any]:
+def to_record(
+    result: Exploration, patterns: dict[str, bool], command: Callable[[Point], str]
+) -> dict[str, Any]:
     """Return the data for the summary, in types that pytest-xdist can send."""
     return {
         "explored": result.explored,
@@ -64,6 +68,7 @@ def to_record(result: Exploration, command: Callable[[Point], str]) -> dict[str,
         "skipped": dict(result.skipped),
         "undecided": [[reason, command(point)] for point, reason in result.undecided],
         "obstacle": result.obstacle,
+        "patterns": patterns,
         "seconds": result.seconds,
         "reconnect_seconds": result.reconnect_seconds,
     }
@@ -99,6 +104,10 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     waited = sum(each["reconnect_seconds"] for each in records)
     if waited > max(SLOW_RECONNECTS, sum(each["seconds"] for each in records) / 2):
         terminal.line(RECONNECT_HINT.format(waited))
+    patterns = [pair for each in records for pair in each["patterns"].items()]
+    matched = {pattern for pattern, has_matched in patterns if has_matched}
+    for pattern in sorted({pattern for pattern, _ in patterns} - matched):
+        terminal.line(f"warning: {pattern} matched nothing in any test", yellow=True)
     _write_obstacles(terminal, reports)
     if not explored and not reports:
         terminal.stats["not explored"] = list(terminal.stats.get("passed", ()))
@@ -112,7 +121,7 @@ def _write_obstacles(terminal: Any, reports: Sequence[Any]) -> None:
             by_obstacle[obstacle].append(report.nodeid)
             terminal.stats.setdefault("not explored", []).append(report)
     for obstacle, tests in by_obstacle.items():
-        terminal.line(f"{pluralize(tests, 'test')} not explored: {obstacle}", yellow=True)
+        terminal.line(f"not explored, because {obstacle}:", yellow=True)
         shown = tests if terminal.verbosity > 0 else tests[:MAX_LISTED_TESTS]
         for test in shown:
             terminal.line(f"  {test}")

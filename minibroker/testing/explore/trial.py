@@ -16,7 +16,7 @@ from ..faults.lost_consumers import is_temporary
 from ..faults.trigger import Filters, Trigger
 from ..kit_broker import TestBroker
 from ..reports import has_pending_deadline
-from ..watching.messages import DeadMessage, PublishedMessage, original_of
+from ..watching.messages import DeadMessage, MessageView, PublishedMessage, original_of
 from .application import Application, RestartLosses
 from .duplicates import Publishes
 from .failures import Event, Point, place_of, place_of_publish
@@ -36,6 +36,8 @@ class EndState:
     has_delayed_message: bool = False
     was_recovering: bool = False
     """Whether the test function ended before the application had recovered from the fault."""
+    has_work_left: bool = False
+    """Whether the application had not finished a message that it had received."""
     has_own_faults: bool = False
 
 
@@ -77,7 +79,7 @@ class Trial:
         self._fault_counts: dict[TestBroker, int] = {}
         self.application: Application | None = None
         """The application on the first broker that it used during the test function."""
-        self._is_active = False
+        self._is_active = self._has_begun = False
         self.events: list[Event] = []
         self.test_events = 0
         """The number of publishes, deliveries and acks on the test's own connections."""
@@ -89,6 +91,8 @@ class Trial:
         self._last_input: dict[object, Input] = {}
         self.settled_inputs: dict[str, Input] = {}
         """By place, the input that a consumer had already settled when it published there."""
+        self.redelivered_unseen = False
+        """Whether the message of a withheld delivery has reached the application afterward."""
         self.repeated: dict[Message, str] = {}
         """The messages that the application received again after the fault, with their queues."""
         self.target: Case | None = None
@@ -145,7 +149,7 @@ class Trial:
         """Start counting events, because the fixtures are set up and the test function starts."""
         for broker in self.brokers:
             broker.settler.read_pending()
-        self._is_active = True
+        self._is_active = self._has_begun = True
 
     def finish(self, pause: Callable[[float], object] = time.sleep) -> None:
         """Wait until the fault and the recovery are over, and record the state of the broker."""
@@ -167,8 +171,14 @@ class Trial:
             vhosts = application.vhosts()
             self.end.consumed = set(application.consumed())
             self.end.with_messages = application.with_ready_messages()
+            held = any(application.owns(each.connection) for each in broker.settler.held())
+            self.end.has_work_left = held or bool(self.end.with_messages & self._read)
             deaths = [each for vhost in vhosts for each in broker.recorder.dead_letters(vhost.name)]
-            self.end.rejected = [each for each in deaths if each.reason == "rejected"]
+            self.end.rejected = [
+                each
+                for each in deaths
+                if each.reason == "rejected" and not self._is_duplicate(each)
+            ]
             self.end.has_delayed_message = any(map(has_pending_deadline, vhosts))
 
     # -- events; called with the broker's lock held
@@ -199,6 +209,8 @@ class Trial:
         elif case.kind != "ack":
             self._on_delivery(case, place)
         if not self._is_active:
+            if self.point is None and not self._has_begun:
+                self.events.append(_describe(application, self.options, case, place, 0))
             return
         earlier = self._counts[case.kind, place]
         self._counts[case.kind, place] += case.count
@@ -247,9 +259,11 @@ class Trial:
         self._read.add(place)
         if self.target is not None and self.recovery is not None and self.baseline is not None:
             is_withheld = self.target.kind == "delivery" and message is self.target_message
+            self.redelivered_unseen |= is_withheld
             is_repeated = (place, message) in self._delivered and not is_withheld
             if is_repeated or message in self.publishes.duplicates:
                 self.repeated[message] = case.queues[0]
+            self.recovery.expect_current_consumers()
             has_returned = case.connection is not self.target.connection
             if has_returned and place in self.baseline.end.with_messages:
                 self.recovery.forget_stopped([place])  # the test will stop it with work left
@@ -273,13 +287,22 @@ class Trial:
         assert case.message is not None
         return case.message if case.entry is None else original_of(case.entry)
 
-    def _is_hidden(self, view: PublishedMessage | DeadMessage) -> bool:
-        is_duplicate = view.message in self.publishes.duplicates and not self.options.exactly_once
-        return is_duplicate or self.publishes.is_lost(view.message)
+    def _is_duplicate(self, view: MessageView) -> bool:
+        """Return whether a message is a copy that the fault explains, or its dead letter."""
+        assert self.application is not None
+        trail = self.application.broker.recorder.find_trail(view.message)
+        return (view.message if trail is None else trail.root.message) in self.publishes.duplicates
+
+    def _is_hidden(self, view: MessageView) -> bool:
+        if isinstance(view, PublishedMessage) and self.publishes.is_lost(view.message):
+            return True
+        return not self.options.exactly_once and self._is_duplicate(view)
 
     def _restart(self) -> None:
         assert self.application is not None
         with self.application.broker._model.lock:
+            if self.recovery is not None:
+                self.recovery.expect_current_consumers()
             self.losses = self.application.restart(self.publishes.cases)
             self.publishes.lost.update(self.losses.messages)
 
@@ -289,6 +312,7 @@ def _describe(
 ) -> Event:
     channel, entry = case.channel, case.entry
     assert channel is not None
+    assert case.message is not None
     names = case.queues or (case.exchange,)
     is_excluded = application.is_excluded(case.connection) or all(
         map(options.excludes_queue, names)
@@ -298,6 +322,8 @@ def _describe(
         place,
         number,
         is_excluded=is_excluded,
+        in_fixture=not number,
+        is_follow_up="x-original-queue" in case.message.headers or place.startswith("rpc-reply-"),
         has_confirms=channel._confirm_mode,
         in_transaction=channel._transaction is not None,
         auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,

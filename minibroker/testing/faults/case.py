@@ -109,6 +109,11 @@ class Case:
     error: AMQPError | None = None
     """The error with which to close the client's channel or connection."""
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether a publish is discarded without a reply."""
+        return self.dropped and self.confirm_outcome is ConfirmOutcome.LOST
+
     def prepare(self) -> Case:
         """Run the `before` hooks of the actions, which decide the outcome of the event."""
         for action in self.actions:

@@ -356,7 +356,7 @@ class Fault:
         """Discard the published message without a confirm, and then drop the connection.
 
         The connection is dropped once the clients are idle. Until then, its acks still take effect,
-        and its other publishes are lost too. A transaction fails at once.
+        and its other publishes are lost too. A transaction is rolled back at once.
 
         Returns:
             This fault.
@@ -529,6 +529,8 @@ class Fault:
             raise ValueError(
                 f"{action.text} does not apply to {kind} events, only to: {', '.join(kinds)}"
             )
+        if action.later is not None:
+            self._faults._postponed.prepare()
         with self._faults.lock:
             self.actions.append(action)
         return self

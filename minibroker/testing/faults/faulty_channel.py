@@ -109,19 +109,34 @@ class FaultyChannel(Channel):
         self, transaction: Transaction, published: list[tuple[Message, Destinations]]
     ) -> bool:
         """Commit a transaction's publishes, applying faults to each before it is enqueued."""
-        accepted = True
-        hit: list[tuple[Case, Message, tuple[BaseQueue, ...]]] = []
+        routed = []
         for message, way in published:
             queues = self._route_committed(transaction, message, way)
-            case = self._before_publish(message, queues)
-            if case is not None:
-                hit.append((case, message, queues))
+            routed.append((message, way, queues, self._before_publish(message, queues)))
+        hit = [(case, message, queues) for message, _, queues, case in routed if case is not None]
+        if any(case.is_lost for case, _, _ in hit):
+            self._roll_back(transaction, [case for case, _, _ in hit])
+        accepted = True
+        for message, way, queues, case in routed:
+            # Storage may copy the message, and the copy is linked to this trail.
+            self.recorder.builder.incoming = self.recorder.find_trail(message)
             if case is None or not case.dropped:
-                accepted = self._enqueue_committed(transaction, message, way, queues) and accepted
+                entered = queues if case is None else _without_bypassed(case, queues)
+                if entered or entered is queues:
+                    accepted &= self._enqueue_committed(transaction, message, way, entered)
         for case, message, queues in hit:
             accepted = accepted and case.confirm_outcome is not ConfirmOutcome.NACKED
             self._after_publish(case, message, queues)
         return accepted
+
+    def _roll_back(self, transaction: Transaction, cases: list[Case]) -> None:
+        """Undo a commit that the broker has not received: its publishes and its settlements."""
+        for case in cases:
+            if not case.dropped and case.message is not None:
+                case.dropped = True
+                self.observer.on_fault_drop(case.message, self.vhost.name, "dropped")
+        self._restore_unacked(transaction.settled)
+        transaction.settled.clear()
 
     def _before_publish(self, message: Message, queues: tuple[BaseQueue, ...]) -> Case | None:
         """Trigger the publish faults. Return `None` if there are none."""

@@ -16,7 +16,7 @@ from ...model.vhost import VHost
 from ..patches.origins import KIT_THREAD
 from ..waiting.deadline import Deadline
 from ..waiting.in_transit import is_in_transit_to_clients
-from ..waiting.threads import busy_positions, wait_until_idle
+from ..waiting.threads import StackPosition, busy_positions, wait_until_idle
 from ..waiting.unread_bytes import external_connections, unread_by_clients
 from .case import Case
 
@@ -38,6 +38,12 @@ class PostponedFaults:
         self._broker = broker
         self.pending: dict[Case, threading.Thread] = {}
         self._is_closed = False
+        self._unrelated: set[StackPosition] = set()
+
+    def prepare(self) -> None:
+        """Note the threads that already sleep in user code, so that no fault waits for them."""
+        if not self._broker.settler.held():
+            self._unrelated = busy_positions()
 
     def add(self, case: Case) -> None:
         """Run the `later` hooks of an event's actions once the clients are idle."""
@@ -108,7 +114,7 @@ class PostponedFaults:
         if not wait_until_idle(IDLE_TIMEOUT):
             return False
         held = [entry for entry in broker.settler.held().values() if entry is not case.entry]
-        if held and busy_positions():  # a handler is sleeping in its own code
+        if held and busy_positions() - self._unrelated:  # a handler is sleeping in its own code
             return False
         unread = unread_by_clients(broker._hosted)
         with broker._model.lock:

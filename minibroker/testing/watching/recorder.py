@@ -21,6 +21,7 @@ from .client_errors import ErrorLog
 from .messages import (
     DeadMessage,
     EntryKey,
+    MessageView,
     PublishedMessage,
     entry_key,
     original_of,
@@ -28,7 +29,7 @@ from .messages import (
 )
 from .observer import RecordingObserver, ViewBuilder
 
-View = TypeVar("View", PublishedMessage, DeadMessage)
+View = TypeVar("View", bound=MessageView)
 LIMIT = 100_000
 MAX_BYTES = 512 << 20
 
@@ -48,8 +49,8 @@ class Recorder(MessageHistory):
         self.activity = threading.Condition(lock)
         """A condition on the broker's lock that is notified of every recorded event."""
         self.is_paused = False
-        self.is_hidden: Callable[[PublishedMessage | DeadMessage], bool] | None = None
-        """During fault exploration, selects the records that assertions do not count."""
+        self.is_hidden: Callable[[MessageView], bool] | None = None
+        """During fault exploration, selects the messages that assertions do not count."""
         self.errors = ErrorLog(now)
         self._aliases: dict[object, Trail] = {}
         """The trails by their additional keys; see `add_alias`."""

@@ -113,7 +113,9 @@ class TestPoints:
             """
         )
         result.assert_outcomes(passed=1)
-        result.stdout.fnmatch_lines(["8 points explored in 1 test (8 reruns), 0 skipped*"])
+        result.stdout.fnmatch_lines(
+            ["8 points explored in 1 test*", "*3 skipped: the event occurs in a fixture*"]
+        )
 
     @pytest.mark.parametrize(
         "test",
@@ -136,14 +138,123 @@ class TestPoints:
 
 
 @pytest.mark.integration
+class TestCorrectPrograms:
+    def test_consumer_may_start_after_the_publish(self, explore):
+        tests = """
+            def test_it(broker, broker_consumer):
+                orders, stop = set(), threading.Event()
+                send(broker, 7)
+                broker_consumer(keep_consuming, broker, orders.add, "orders", stop, stop=stop.set)
+                send(broker, 8)
+                broker.settle()
+                assert orders == {7, 8}
+        """
+        explore(tests).assert_outcomes(passed=1)
+
+    def test_dead_letter_of_a_duplicate_is_hidden(self, explore):
+        tests = """
+            def test_it(broker, broker_clock):
+                channel = broker.connect().channel()
+                channel.declare_queue("dead", durable=True)
+                to_dead = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+                channel.declare_queue("orders", durable=True, arguments=to_dead)
+                send(broker, 7, declare=[], expiration=1)
+                broker_clock.advance("1s")
+                broker.assert_dead_lettered("orders", times=1)
+                broker.assert_queue("dead", bodies=[7])
+        """
+        explore(tests).assert_outcomes(passed=1)
+
+    def test_worker_with_retries_and_the_tests_own_rpc_client(self, explore):
+        tests = """
+            from minibroker_client import RpcClient, Worker
+
+            def test_it(broker, broker_clock):
+                worker = Worker(broker, transport_options={"interval_start": 0.01})
+                worker.handler("orders", retries=1, backoff=60)(lambda order: 1 / order)
+                with worker, RpcClient(broker) as client:
+                    client.send("orders", 0)
+                    broker_clock.advance("1m")
+                    broker.assert_queue("orders.dead", bodies=[0])
+        """
+        result = explore(tests)
+        result.assert_outcomes(passed=1)
+        result.stdout.fnmatch_lines(["*skipped: only a consumer that broker_consumer runs*"])
+
+
+@pytest.mark.integration
+class TestDiagnosis:
+    def test_retry_with_a_new_message_id(self, explore):
+        tests = """
+            import contextlib, uuid
+
+            def test_it(broker, broker_consumer):
+                seen = set()
+
+                def collect():
+                    channel = broker.connect().channel()
+                    channel.declare_queue("orders", durable=True)
+                    channel.consume("orders")
+                    while entry := channel.connection.drain():
+                        seen.add(entry.message.properties.message_id)
+                        channel.ack(entry.tag)
+
+                broker_consumer(collect)
+                while True:
+                    with contextlib.suppress(Exception):
+                        send(broker, 7, attempts=1, message_id=str(uuid.uuid4()))
+                        break
+                broker.settle()
+                assert len(seen) == 1
+        """
+        result = explore(tests, "--minibroker-case=lose-confirm:orders:1")
+        result.stdout.fnmatch_lines(["fault exploration found 1 problem: new message ID"])
+
+    def test_deduplication_that_skips_the_publish(self, explore):
+        tests = """
+            def test_it(broker, start, put):
+                seen = set()
+
+                def bill(order):
+                    if order not in seen:
+                        seen.add(order)
+                        send(broker, order, "invoices", attempts=1)
+
+                start(bill)
+                put(7)
+                broker.settle()
+                broker.assert_published(routing_key="invoices")
+        """
+        explore(tests).stdout.fnmatch_lines(["*found 1 problem: skipped redelivery"])
+
+
+@pytest.mark.integration
 class TestOptions:
+    @pytest.mark.parametrize("strict", [True, False])
+    def test_known_finding_can_be_marked_as_expected(self, explore, strict):
+        result = explore(f"\n    @pytest.mark.xfail(strict={strict})" + CHARGES)
+        result.assert_outcomes(xfailed=1)
+
+    def test_subtests_of_reruns_are_not_reported(self, explore):
+        tests = CHARGES.replace("put)", "put, subtests)").replace(
+            "assert", "with subtests.test(): assert"
+        )
+        result = explore(tests)
+        result.stdout.fnmatch_lines(["fault exploration found 1 problem: not idempotent"])
+        result.stdout.no_fnmatch_line("*SUBFAILED*")
+
+    def test_pattern_that_matches_nothing_is_reported(self, explore):
+        result = explore(marked("exclude_queues=['ordres', 'o*']", CHARGES))
+        warnings = [line for line in result.outlines if line.startswith("warning")]
+        assert warnings == ["warning: 'ordres' in exclude_queues matched nothing in any test"]
+
     @pytest.mark.parametrize(
         ("options", "summary"),
         [
             ("exclude_faults=['lose-ack', 'crash']", "1 point explored*3 skipped: no problem*"),
             ("exclude_queues=['ord*']", "nothing was explored"),
             ("exclude_connections=['connection *']", "nothing was explored"),
-            ("skip=True", "1 test not explored: its broker_explore marker has skip=True"),
+            ("skip=True", "not explored, because its broker_explore marker has skip=True:"),
         ],
     )
     def test_exclusions(self, explore, options, summary):
@@ -294,9 +405,7 @@ class TestUndecided:
                 assert handled.is_set()
             """
         )
-        result.stdout.fnmatch_lines(
-            ["*1 skipped: the test ended before a consumer had reconnected*"]
-        )
+        result.stdout.fnmatch_lines(["*1 skipped: the test failed before the application had*"])
 
     @requires("SIGALRM")
     def test_rerun_that_waits_forever_fails(self, explore, project):

@@ -84,15 +84,18 @@ def test_publishes_after_a_lost_one_are_lost_too(broker, channel):
     assert channel.connection.closed
 
 
-def test_transaction_with_a_lost_publish_fails_at_once(broker):
+def test_transaction_with_a_lost_publish_is_rolled_back(broker):
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
+    channel.publish("", "q", b"input")
     channel.tx_select()
-    broker.faults.after(publish=1).lose_publish()
-    channel.publish("", "q", b"1")
+    broker.faults.after(publish=2).lose_publish()
+    channel.ack(channel.get("q").entry.tag)
+    for body in (b"1", b"2", b"3"):
+        channel.publish("", "q", body)
     with pytest.raises(ConnectionForced):
         channel.tx_commit()
-    broker.assert_queue("q", ready=0)
+    broker.assert_queue("q", bodies=[b"input"], unacked=0)
 
 
 # -- crashes
