@@ -11,7 +11,8 @@ from ...model.naming import describe_exchange, describe_queues
 from ..consumers.errors import comes_from_client
 from ..formatting import truncated_repr
 from ..watching.messages import MessageView
-from .trial import Input, Trial
+from .deliveries import Input
+from .trial import Trial
 
 COUNTING = "If the test counts the handler's calls, or scripts a mock for each, use skip=True"
 MAX_STEPS = 14
@@ -68,7 +69,7 @@ class Evidence:
     def settled_input(self) -> Input | None:
         """The input of a consumer whose results are missing, if it is settled before them."""
         stored, expected = self.trial.publishes.counts(), self.baseline.publishes.counts()
-        inputs = self.baseline.settled_inputs
+        inputs = self.baseline.deliveries.settled_inputs
         return next((inputs[place] for place in inputs if stored[place] < expected[place]), None)
 
 
@@ -155,7 +156,8 @@ def _rejected(evidence: Evidence) -> Cause | None:
 
 
 def _ignored_nack(evidence: Evidence) -> Cause | None:
-    if not evidence.is_unpublished or evidence.trial.repeated:  # the latter is a form of retry
+    is_retried = evidence.trial.deliveries.repeated  # through the redelivery of its input
+    if not evidence.is_unpublished or is_retried:
         return None
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
@@ -183,7 +185,7 @@ def _auto_ack(evidence: Evidence) -> Cause | None:
 
 def _early_ack(evidence: Evidence) -> Cause | None:
     # A crash also redelivers the other messages that the consumer was working on.
-    may_be_duplicate = evidence.trial.repeated and DUPLICATE in evidence.known
+    may_be_duplicate = evidence.trial.deliveries.repeated and DUPLICATE in evidence.known
     if evidence.fault == "crash-after-ack" and not may_be_duplicate:
         name, place = evidence.name, evidence.place
     elif (source := evidence.settled_input) is not None:
@@ -210,7 +212,7 @@ def _temporary_queue(evidence: Evidence) -> Cause | None:
 
 def _new_message_id(evidence: Evidence) -> Cause | None:
     first = evidence.trial.target_message
-    for copy in evidence.trial.repeated if evidence.fault == "lose-confirm" else ():
+    for copy in evidence.trial.deliveries.repeated if evidence.fault == "lose-confirm" else ():
         is_copy = copy in evidence.trial.publishes.duplicates and copy.body == first.body
         if is_copy and copy.properties.message_id != first.properties.message_id:
             text = (
@@ -223,15 +225,15 @@ def _new_message_id(evidence: Evidence) -> Cause | None:
 
 def _skipped_redelivery(evidence: Evidence) -> Cause | None:
     trial = evidence.trial
-    if trial.redelivered_unseen and not trial.repeated:
+    if trial.deliveries.has_withheld_message and not trial.deliveries.repeated:
         text = (
             f"{evidence.name} arrived with the redelivered flag, although no handler had seen it: "
             "do not take that flag as proof of a duplicate"
         )
         return Cause("skipped redelivery", evidence.place, text)
-    if not (evidence.is_unpublished and trial.repeated):
+    if not (evidence.is_unpublished and trial.deliveries.repeated):
         return None
-    source, queue = next(iter(trial.repeated.items()))
+    source, queue = next(iter(trial.deliveries.repeated.items()))
     text = (
         f"{name_of(source)} was redelivered, but its handler did not repeat the failed publish: "
         f"publish the result again even for a known message, or use an outbox table. {COUNTING}"
@@ -241,15 +243,15 @@ def _skipped_redelivery(evidence: Evidence) -> Cause | None:
 
 def _duplicate(evidence: Evidence) -> Cause | None:
     trial = evidence.trial
-    if not trial.repeated:
+    if not trial.deliveries.repeated:
         return None
     own = trial.target_message
-    message = own if own in trial.repeated else next(iter(trial.repeated))
+    message = own if own in trial.deliveries.repeated else next(iter(trial.deliveries.repeated))
     text = (
         f"{name_of(message)} was handled twice: make the handler idempotent, for example by "
         f"storing the IDs of handled messages together with their effects. {COUNTING}"
     )
-    return Cause(DUPLICATE, trial.repeated[message], text, message)
+    return Cause(DUPLICATE, trial.deliveries.repeated[message], text, message)
 
 
 def _duplicate_publish(evidence: Evidence) -> Cause | None:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ..plugin_fixtures import REAL
-from ..plugin_state import CASE, EXPLORATION, EXPLORE
+from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN
 from .explorer import Exploration, Explorer, Run
 from .failures import Point
 from .options import Options
@@ -54,6 +54,10 @@ def _is_requested(config: pytest.Config) -> bool:
     return bool(config.getoption(EXPLORE) or config.getoption(CASE))
 
 
+def _is_dry_run(config: pytest.Config) -> bool:
+    return bool(config.getoption("collectonly") or config.getoption("setuponly", False))
+
+
 def _options_of(item: pytest.Item) -> Options:
     markers = list(item.iter_markers(MARKER))[::-1]  # the closest marker wins
     try:
@@ -84,9 +88,7 @@ class ExplorationPlugin:
         except pytest.fail.Exception:
             return None  # `pytest_runtest_setup` reports it
         is_marked = item.get_closest_marker(MARKER) is not None and options.always
-        if not (is_marked or _is_requested(self._config)) or self._config.getoption(
-            "setuponly", False
-        ):
+        if not (is_marked or _is_requested(self._config)) or _is_dry_run(self._config):
             return None
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         self._runner = runner = ItemRunner(item)
@@ -94,7 +96,7 @@ class ExplorationPlugin:
             reports = self._run_and_explore(runner, options, is_marked)
         finally:
             self._runner = None
-        if getattr(reports[1 % len(reports)], EXPLORATION, {}).get("reruns"):
+        if item.stash[IS_RERUN]:
             collect_garbage()
         if (failed := runner.finish(nextitem)) is not None and not reports[-1].failed:
             reports[-1] = failed
@@ -186,8 +188,7 @@ class ExplorationPlugin:
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """Fail a run that was asked to explore, but has explored nothing."""
         config = self._config
-        is_dry = config.getoption("collectonly") or config.getoption("setuponly", False)
-        is_empty = _is_requested(config) and not self._explored and not is_dry
+        is_empty = _is_requested(config) and not self._explored and not _is_dry_run(config)
         if is_empty and not hasattr(config, "workerinput") and not session.exitstatus:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 

@@ -6,7 +6,6 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from ...model.message import Message
 from ...model.queues import BaseQueue
@@ -18,9 +17,10 @@ from ..kit_broker import TestBroker
 from ..reports import has_pending_deadline
 from ..watching.messages import DeadMessage, MessageView, PublishedMessage, original_of
 from .application import Application, RestartLosses
-from .duplicates import Publishes
+from .deliveries import Deliveries
 from .failures import Event, Point, place_of, place_of_publish
 from .options import Options
+from .publishes import Publishes
 from .recovery import ConsumerRecovery
 
 POLL_INTERVAL = 0.005
@@ -39,13 +39,6 @@ class EndState:
     has_work_left: bool = False
     """Whether the application had not finished a message that it had received."""
     has_own_faults: bool = False
-
-
-class Input(NamedTuple):
-    """The queue from which a consumer last received a message."""
-
-    place: str
-    auto_ack: bool
 
 
 class _AtTarget(Trigger):
@@ -85,16 +78,7 @@ class Trial:
         """The number of publishes, deliveries and acks on the test's own connections."""
         self._counts: Counter[tuple[str, str]] = Counter()
         self.publishes = Publishes()
-        self._delivered: set[tuple[str, Message]] = set()
-        self._read: set[str] = set()
-        """The places from which the application has received a message."""
-        self._last_input: dict[object, Input] = {}
-        self.settled_inputs: dict[str, Input] = {}
-        """By place, the input that a consumer had already settled when it published there."""
-        self.redelivered_unseen = False
-        """Whether the message of a withheld delivery has reached the application afterward."""
-        self.repeated: dict[Message, str] = {}
-        """The messages that the application received again after the fault, with their queues."""
+        self.deliveries = Deliveries()
         self.target: Case | None = None
         """The event at which the failure was injected."""
         self.target_event: Event | None = None
@@ -172,7 +156,7 @@ class Trial:
             self.end.consumed = set(application.consumed())
             self.end.with_messages = application.with_ready_messages()
             held = any(application.owns(each.connection) for each in broker.settler.held())
-            self.end.has_work_left = held or bool(self.end.with_messages & self._read)
+            self.end.has_work_left = held or bool(self.end.with_messages & self.deliveries.places)
             deaths = [each for vhost in vhosts for each in broker.recorder.dead_letters(vhost.name)]
             self.end.rejected = [
                 each
@@ -216,7 +200,7 @@ class Trial:
         self._counts[case.kind, place] += case.count
         event = _describe(application, self.options, case, place, earlier + 1)
         if self.point is None:
-            self._note_order(application, case, event)
+            self.deliveries.note_order(application, case, event)
             event.stays_queued = not all(map(application.consumes, queues))
             self.events.append(event)
         elif (
@@ -225,15 +209,6 @@ class Trial:
             and self._is_target(case, place, self.point)
         ):
             self._on_target(application, case, event)
-
-    def _note_order(self, application: Application, case: Case, event: Event) -> None:
-        """Detect a consumer that publishes while it holds no unacked delivery."""
-        consumer = application.consumer_of(case.connection)
-        if case.kind in {"delivery", "get"} and not event.is_excluded:
-            self._last_input[consumer] = Input(event.place, event.auto_ack)
-        source = self._last_input.get(consumer) if case.kind == "publish" else None
-        if source is not None and not application.holds_deliveries(consumer):
-            self.settled_inputs[event.place] = source
 
     def _is_target(self, case: Case, place: str, point: Point) -> bool:
         is_similar = (case.kind, place) == (point.failure.kind, point.place)
@@ -249,25 +224,24 @@ class Trial:
             case.bypassed = frozenset(
                 queue.name
                 for queue in queues
-                if place_of(queue) not in baseline._read
+                if place_of(queue) not in baseline.deliveries.places
                 and queue.settings.dead_letter_exchange is None
             )
 
     def _on_delivery(self, case: Case, place: str) -> None:
         assert case.entry is not None
         message = original_of(case.entry)
-        self._read.add(place)
-        if self.target is not None and self.recovery is not None and self.baseline is not None:
-            is_withheld = self.target.kind == "delivery" and message is self.target_message
-            self.redelivered_unseen |= is_withheld
-            is_repeated = (place, message) in self._delivered and not is_withheld
-            if is_repeated or message in self.publishes.duplicates:
-                self.repeated[message] = case.queues[0]
-            self.recovery.expect_current_consumers()
-            has_returned = case.connection is not self.target.connection
-            if has_returned and place in self.baseline.end.with_messages:
-                self.recovery.forget_stopped([place])  # the test will stop it with work left
-        self._delivered.add((place, message))
+        is_known = self.deliveries.add(place, message)
+        if self.target is None or self.recovery is None or self.baseline is None:
+            return
+        if self.target.kind == "delivery" and message is self.target_message:
+            self.deliveries.has_withheld_message = True
+        elif is_known or message in self.publishes.duplicates:
+            self.deliveries.repeated[message] = case.queues[0]
+        self.recovery.expect_current_consumers()
+        has_returned = case.connection is not self.target.connection
+        if has_returned and place in self.baseline.end.with_messages:
+            self.recovery.forget_stopped([place])  # the test will stop it with work left
 
     def _on_target(self, application: Application, case: Case, event: Event) -> None:
         assert self.baseline is not None

@@ -1,4 +1,4 @@
-"""Hides the duplicates that a fault explains from the test's checks.
+"""Records the application's publishes, and recognizes the duplicates that a fault explains.
 
 A correct publisher sends a message again if its confirm is lost, and a correct consumer publishes
 its result again if its input is redelivered. A happy-path test does not expect those copies.
