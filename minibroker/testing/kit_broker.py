@@ -25,6 +25,7 @@ from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
 from ..storage.segments import FileSystem
 from .closing import close_all
+from .consumers.acks import restore_acks
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
 from .faults.faults import RefusingUsers
@@ -489,6 +490,7 @@ class TestBroker(Broker, VHostInspector):
         for server in self._hosted:
             server.close(CLOSE_TIMEOUT)
         self.faults.clients.unwatch()
+        restore_acks(self)
         close_loops(CLOSE_TIMEOUT)
         unused = self.faults._take_unused()
         super().close()

@@ -10,7 +10,9 @@ import sys
 import pika
 import pytest
 
+from minibroker.testing import TestBroker
 from minibroker.testing.waiting.unread_bytes import unread_by_clients
+from minibroker_client.message import Message
 
 from ..support.platforms import requires
 
@@ -32,6 +34,16 @@ def test_descriptors_stay_blocking_with_a_default_socket_timeout(broker):
         socket.setdefaulttimeout(None)
         for number in (database.detach(), peer.detach(), *pipe):
             os.close(number)
+
+
+def test_ack_methods_are_restored_when_the_last_broker_with_a_crash_closes():
+    original = Message.ack
+    with TestBroker() as first:
+        first.faults.after(ack=1).crash_consumer().optional()
+        with TestBroker() as second:
+            second.faults.after(ack=1).crash_consumer().optional()
+        assert Message.ack is not original
+    assert Message.ack is original
 
 
 @pytest.mark.integration

@@ -16,7 +16,7 @@ from functools import wraps
 from typing import Any
 
 from ..patches.origins import current_owner
-from ..patches.wrapping import Function, wrap_once
+from ..patches.wrapping import Function, unwrap, wrap_once
 from ..waiting.deadline import Deadline
 from ..waiting.threads import running_loop
 from .run import ConsumerRun
@@ -35,12 +35,31 @@ ACK_TIMEOUT = 2.0
 """Seconds to wait for an ack. A client may not send it before its handler returns."""
 POLL_INTERVAL = 0.0005
 
+_holders: set[object] = set()
+"""The brokers that require the wrappers."""
 
-def patch_acks() -> None:
-    """Wrap the ack methods of the clients that the program has imported."""
-    for module, name, method in ACK_METHODS:
-        if (kind := getattr(sys.modules.get(module), name, None)) is not None:
-            wrap_once(kind, method, _wrap_ack)
+
+def patch_acks(holder: object) -> None:
+    """Wrap the ack methods of the imported clients, until `holder` calls `restore_acks`."""
+    _holders.add(holder)
+    for kind, method in _imported_methods():
+        wrap_once(kind, method, _wrap_ack)
+
+
+def restore_acks(holder: object) -> None:
+    """Remove the wrappers, unless another holder still requires them."""
+    if holder in _holders:
+        _holders.remove(holder)
+        for kind, method in () if _holders else _imported_methods():
+            unwrap(kind, method, _wrap_ack)
+
+
+def _imported_methods() -> list[tuple[type, str]]:
+    found = [
+        (getattr(sys.modules.get(module), name, None), method)
+        for module, name, method in ACK_METHODS
+    ]
+    return [(kind, method) for kind, method in found if kind is not None]
 
 
 class _PendingAck:

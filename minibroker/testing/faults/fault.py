@@ -299,7 +299,7 @@ class Fault:
                 (each for each in connections if faults._owner_of(each) is owner), CRASHED
             )
 
-        patch_acks()
+        patch_acks(faults.broker)
         action = Action(
             "crash_consumer()",
             after=after_event,

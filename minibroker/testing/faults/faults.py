@@ -480,7 +480,7 @@ class Faults:
             if origin.is_crashed:
                 raise ConnectionForced(CRASHED)
             if self._has_action("ack", "crash_consumer"):
-                patch_acks()  # the client may have been imported after the fault was created
+                patch_acks(self.broker)  # the client may be imported later than the fault
         self._hit(Case("connect", connection)).finish()
 
     def _owner_of(self, connection: Connection) -> Owner | None:

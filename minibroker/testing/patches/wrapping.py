@@ -16,11 +16,23 @@ def wrap_once(owner: object, name: str, wrap: Callable[[Function], Function]) ->
     `wrap` must use `functools.wraps`, which also copies the record of the earlier wrappers.
     """
     real = getattr(owner, name)
-    applied = getattr(real, "__dict__", {}).get("minibroker_wrappers", ())
+    applied = _wrappers_of(real)
     if wrap not in applied:
         wrapper: Any = wrap(real)
         wrapper.minibroker_wrappers = (*applied, wrap)
         setattr(owner, name, wrapper)
+
+
+def unwrap(owner: object, name: str, wrap: Callable[[Function], Function]) -> None:
+    """Undo `wrap_once`, unless other code has replaced or wrapped the attribute since."""
+    wrapper = getattr(owner, name)
+    real = getattr(wrapper, "__wrapped__", None)
+    if _wrappers_of(wrapper)[-1:] == (wrap,) and wrap not in _wrappers_of(real):
+        setattr(owner, name, real)
+
+
+def _wrappers_of(function: object) -> tuple[object, ...]:
+    return tuple(getattr(function, "__dict__", {}).get("minibroker_wrappers", ()))
 
 
 def uvloop_class() -> type | None:
