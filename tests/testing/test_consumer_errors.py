@@ -183,11 +183,18 @@ def test_exception_that_is_retrieved_is_not_reraised(broker):
     fail_once(broker, consumer).close()
 
 
+@pytest.mark.parametrize("in_task", [True, False], ids=["task", "callback"])
 @pytest.mark.parametrize("is_injected", [True, False])
-def test_client_error_in_a_callback_is_expected_only_after_a_fault(broker, is_injected):
+def test_client_error_is_expected_only_after_a_fault(broker, is_injected, in_task):
+    async def publish(message):
+        await message.channel.basic_publish(b"", routing_key="full")
+
     async def handle(message):
         async with message.process():
-            await message.channel.basic_publish(b"", routing_key="full")
+            if in_task:
+                await asyncio.wait([asyncio.create_task(publish(message))])
+            else:
+                await publish(message)
 
     channel = broker.connect().channel()
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}

@@ -30,7 +30,8 @@ class ConsumerRun:
         """The acks of the client and of the broker, counted while a crash is expected."""
         self.waits_for_acks = True
         """Whether the client's ack call waits for the broker; see `acks`."""
-        self._failed_tasks: list[Any] = []
+        self._failed_tasks: list[tuple[Any, bool]] = []
+        """The futures that have failed, each with whether the consumer was disrupted by then."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[object] | None = None
         track_origins()
@@ -83,17 +84,17 @@ class ConsumerRun:
     # -- exceptions
 
     def on_error(self, error: BaseException) -> None:
-        """Record an exception that a callback or thread did not handle.
+        """Record an exception that a callback or thread did not handle."""
+        self._record(error, self.consumer._is_disrupted)
 
-        After a fault, a client's errors are expected: an ack on a lost connection fails.
-        """
-        consumer = self.consumer
+    def _record(self, error: BaseException, is_disrupted: bool) -> None:
+        """Record an exception. After a fault or a stop, a client's own errors are expected."""
         if self.crashed or isinstance(error, asyncio.CancelledError | SystemExit):
             return
         if is_connection_error(error) and is_internal(error):
             return
-        if not (consumer._is_disrupted and comes_from_client(error)):
-            consumer._add_unhandled(error)
+        if not (is_disrupted and comes_from_client(error)):
+            self.consumer._add_unhandled(error)
 
     def watch_future(self, future: Any) -> None:
         """Record the exception of a task or future, unless other code retrieves it."""
@@ -103,14 +104,15 @@ class ConsumerRun:
 
     def _on_done(self, future: Any) -> None:
         if _is_unretrieved(future) and not self.crashed:
-            self._failed_tasks.append(future)  # other code may still retrieve the exception
+            # Other code may still retrieve the exception.
+            self._failed_tasks.append((future, self.consumer._is_disrupted))
 
     def collect_task_errors(self) -> None:
         """Record the exceptions of the tasks that no code has awaited."""
         while self._failed_tasks:
-            task = self._failed_tasks.pop(0)
+            task, was_disrupted = self._failed_tasks.pop(0)
             if _is_unretrieved(task) and (error := task.exception()) is not None:
-                self.on_error(error)
+                self._record(error, was_disrupted)
 
     # -- crashes
 
