@@ -43,32 +43,45 @@ def check_installed(needed: list[Requirement]) -> None:
         missing(", ".join(absent))
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("name", PROJECTS)
-def test_example_project_tests_pass(name: str) -> None:
-    folder = EXAMPLES / name
+def run_tests(folder: Path, *options: str, timeout: float = TIMEOUT) -> str:
+    """Run a project's tests, check that they pass, and return pytest's output."""
     needed = requirements(folder)
     check_installed(needed)
     plugins = [f"-p{PLUGINS[each.name]}" for each in needed if each.name in PLUGINS]
     settings = {key: value for key, value in os.environ.items() if not key.startswith("PYTEST_")}
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-pno:cacheprovider", *plugins],
+        [sys.executable, "-m", "pytest", "-q", "-pno:cacheprovider", *plugins, *options],
         cwd=folder,
         env={**settings, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONDONTWRITEBYTECODE": "1"},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=TIMEOUT,
+        timeout=timeout,
         check=False,
     )
     assert done.returncode == 0, f"{done.stdout[-5000:]}\n{done.stderr[-3000:]}"
+    return done.stdout
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("name", PROJECTS)
+def test_example_project_tests_pass(name: str) -> None:
+    folder = EXAMPLES / name
+    output = run_tests(folder)
     written = sum(
         len(re.findall(r"^ *(?:async )?def test_", path.read_text(encoding="utf-8"), re.MULTILINE))
         for path in folder.rglob("test_*.py")
     )
-    passed = re.search(r"^(\d+) passed in", done.stdout, re.MULTILINE)
-    assert passed is not None, done.stdout
+    passed = re.search(r"^(\d+) passed in", output, re.MULTILINE)
+    assert passed is not None, output
     assert int(passed[1]) >= written >= 2
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("name", ["aio-pika-service", "faststream-service", "pika-worker"])
+def test_idempotent_example_passes_fault_exploration(name: str) -> None:
+    output = run_tests(EXAMPLES / name, "--minibroker-explore", timeout=3 * TIMEOUT)
+    assert "no problem found" in output
 
 
 def test_index_lists_exactly_the_existing_projects() -> None:

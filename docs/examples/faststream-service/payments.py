@@ -57,9 +57,11 @@ def rejection_count(message: RabbitMessage) -> int:
     return sum(death["count"] for death in deaths if death["queue"] == PAYMENTS.name)
 
 
-def make_broker(url: str, charge: Charge) -> RabbitBroker:
+def make_broker(url: str, charge: Charge, reconnect_interval: float = 5) -> RabbitBroker:
     """Create the service. Call `start` on the result to begin consuming."""
-    broker = RabbitBroker(url, graceful_timeout=SHUTDOWN_TIMEOUT)
+    broker = RabbitBroker(
+        url, graceful_timeout=SHUTDOWN_TIMEOUT, reconnect_interval=reconnect_interval
+    )
 
     # The message is rejected if the handler raises, and acked after the result is published.
     @broker.subscriber(PAYMENTS, SHOP, ack_policy=AckPolicy.REJECT_ON_ERROR)

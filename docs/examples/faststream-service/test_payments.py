@@ -1,25 +1,28 @@
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 import pytest
 import pytest_asyncio
-from faststream.rabbit import RabbitBroker
 from minibroker.testing import TestBroker
+from minibroker_client import Connection
 
-from payments import SHOP, Order, declare, make_broker
+from payments import Order, declare, make_broker
+
+ORDER = {"id": 7, "amount": 30}
+
+PlaceOrder = Callable[[], None]
 
 
 class Bank:
-    """A fake bank that is unreachable for the first `failures` calls."""
+    """A fake bank. Like the real one, it charges each order ID only once."""
 
     def __init__(self) -> None:
-        self.failures = 0
-        self.charged: list[int] = []
+        self.reachable = True
+        self.charged: set[int] = set()
 
     async def charge(self, order: Order) -> None:
-        if self.failures:
-            self.failures -= 1
+        if not self.reachable:
             raise ConnectionError("the bank is unreachable")
-        self.charged.append(order.id)
+        self.charged.add(order.id)
 
 
 @pytest.fixture
@@ -27,43 +30,50 @@ def bank() -> Bank:
     return Bank()
 
 
-@pytest_asyncio.fixture
-async def service(broker_url: str, bank: Bank) -> AsyncIterator[RabbitBroker]:
-    async with make_broker(broker_url, bank.charge) as service:
+@pytest_asyncio.fixture(autouse=True)
+async def service(broker_url: str, bank: Bank) -> AsyncIterator[None]:
+    async with make_broker(broker_url, bank.charge, reconnect_interval=0.01) as service:
         await declare(service)
         await service.start()
-        yield service
+        yield
+
+
+@pytest.fixture
+def place_order(broker_connection: Connection) -> PlaceOrder:
+    producer = broker_connection.Producer()
+    return lambda: producer.publish(ORDER, exchange="shop", routing_key="order.placed")
 
 
 async def test_order_is_charged_and_an_event_is_published(
-    broker: TestBroker, service: RabbitBroker, bank: Bank
+    broker: TestBroker, place_order: PlaceOrder, bank: Bank
 ) -> None:
-    await service.publish(Order(id=7, amount=30), "order.placed", SHOP)
+    place_order()
     await broker.settle_async()
-    assert bank.charged == [7]
+    assert bank.charged == {7}
     broker.assert_published("shop", "order.paid", {"order": 7}, times=1)
 
 
 async def test_payment_is_retried_after_ten_minutes(
-    broker: TestBroker, service: RabbitBroker, bank: Bank
+    broker: TestBroker, place_order: PlaceOrder, bank: Bank
 ) -> None:
-    bank.failures = 1
-    await service.publish(Order(id=7, amount=30), "order.placed", SHOP)
+    bank.reachable = False
+    place_order()
     await broker.settle_async()
     broker.assert_dead_lettered("payments", reason="rejected", to="payments.later")
+    bank.reachable = True
     broker.clock.advance("10m")
     await broker.settle_async()
-    assert bank.charged == [7]
+    assert bank.charged == {7}
 
 
 async def test_order_is_parked_after_three_attempts(
-    broker: TestBroker, service: RabbitBroker, bank: Bank
+    broker: TestBroker, place_order: PlaceOrder, bank: Bank
 ) -> None:
-    bank.failures = 3
-    await service.publish(Order(id=7, amount=30), "order.placed", SHOP)
+    bank.reachable = False
+    place_order()
     for _ in range(2):
         await broker.settle_async()
         broker.clock.advance("10m")
     await broker.settle_async()
-    broker.assert_queue("payments.failed", bodies=[{"id": 7, "amount": 30}])
-    assert bank.charged == []
+    broker.assert_queue("payments.failed", bodies=[ORDER])
+    assert not bank.charged

@@ -48,9 +48,12 @@ def make_invoice(order: Any) -> Any:
 class Worker:
     """A worker that runs until `stop` is set, and reconnects if its connection is lost."""
 
-    def __init__(self, url: str, work: Callable[[Any], Any] = make_invoice) -> None:
+    def __init__(
+        self, url: str, work: Callable[[Any], Any] = make_invoice, reconnect_delay: float = 1
+    ) -> None:
         self.url = url
         self.work = work
+        self.reconnect_delay = reconnect_delay
         self.stop = threading.Event()
         self.confirms: SimpleQueue[Any] = SimpleQueue()
 
@@ -61,8 +64,8 @@ class Worker:
                 with pika.Connection(pika.URLParameters(self.url)) as connection:
                     self.consume(connection.channel())
             except Exception:
-                log.exception("connection failed or was lost; retrying in one second")
-                self.stop.wait(1)
+                log.exception("connection failed or was lost; reconnecting")
+                self.stop.wait(self.reconnect_delay)
 
     def consume(self, channel: Any) -> None:
         """Process orders one at a time. Orders that are unacked on return are redelivered."""

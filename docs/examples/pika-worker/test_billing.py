@@ -14,20 +14,25 @@ INVOICE = {"order": 7, "total": 7}
 PlaceOrder = Callable[[], None]
 
 
-@pytest.fixture
-def failures() -> list[Exception]:
-    """Errors for the worker to raise, one per attempt."""
-    return []
+class Printer:
+    """A fake printer. It fails while it has no paper, however often an order is delivered."""
 
+    has_paper = True
 
-@pytest.fixture
-def worker(broker: TestBroker, broker_consumer: Consumers, failures: list[Exception]) -> Worker:
-    def work(order: Any) -> Any:
-        if failures:
-            raise failures.pop()
+    def print_invoice(self, order: Any) -> Any:
+        if not self.has_paper:
+            raise OSError("out of paper")
         return make_invoice(order)
 
-    worker = Worker(broker.url, work)
+
+@pytest.fixture
+def printer() -> Printer:
+    return Printer()
+
+
+@pytest.fixture
+def worker(broker: TestBroker, broker_consumer: Consumers, printer: Printer) -> Worker:
+    worker = Worker(broker.url, printer.print_invoice, reconnect_delay=0.01)
     broker_consumer(worker.run, stop=worker.stop.set)
     return worker
 
@@ -45,14 +50,12 @@ def test_an_order_gets_an_invoice(broker: TestBroker, place_order: PlaceOrder) -
 
 
 def test_failed_order_is_retried_after_30_minutes(
-    broker: TestBroker,
-    broker_clock: ManualClock,
-    place_order: PlaceOrder,
-    failures: list[Exception],
+    broker: TestBroker, broker_clock: ManualClock, place_order: PlaceOrder, printer: Printer
 ) -> None:
-    failures += [OSError("out of paper")]
+    printer.has_paper = False
     place_order()
     broker.settle()
+    printer.has_paper = True
     broker_clock.advance("29m")
     broker.settle()
     broker.assert_queue("invoices", ready=0)
@@ -62,12 +65,9 @@ def test_failed_order_is_retried_after_30_minutes(
 
 
 def test_an_order_that_fails_three_times_is_parked(
-    broker: TestBroker,
-    broker_clock: ManualClock,
-    place_order: PlaceOrder,
-    failures: list[Exception],
+    broker: TestBroker, broker_clock: ManualClock, place_order: PlaceOrder, printer: Printer
 ) -> None:
-    failures += [OSError("out of paper")] * 3
+    printer.has_paper = False
     place_order()
     for wait in ("30m", "4h"):
         broker.settle()
