@@ -137,5 +137,6 @@ def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
     """
     brokers = ("broker", "broker_vhost", "broker_server")
     name = next((each for each in brokers if each in request.fixturenames), "broker")
-    with request.getfixturevalue(name).consumers() as run:
-        yield run
+    consumers = request.getfixturevalue(name).consumers()
+    yield consumers
+    consumers._close_in_teardown()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -15,6 +16,7 @@ import pytest
 
 from ..support.waiting import wait_until
 
+pytest_plugins = ["pytester"]
 retained = set()
 
 
@@ -116,7 +118,32 @@ def unread_pool_future(url, fail):
         with_pika(url, lambda *_: pool.submit(fail))
 
 
+async def coroutine_from_another_thread(url, fail):
+    async def work():
+        fail()
+
+    async def handle(message):
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        future = await asyncio.to_thread(asyncio.run_coroutine_threadsafe, work(), loop)
+        future.add_done_callback(lambda _: done.set())
+        await done.wait()
+        await message.ack()
+
+    await with_aio_pika(url, handle)
+
+
+async def future_callback(url, fail):
+    async def handle(message):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(int).add_done_callback(lambda _: fail())
+        await message.ack()
+
+    await with_aio_pika(url, handle)
+
+
 CONSUMERS = [
+    coroutine_from_another_thread,
+    future_callback,
     unawaited_executor_call,
     unread_pool_future,
     aio_pika_callback,
@@ -206,3 +233,41 @@ def test_client_error_is_expected_only_after_a_fault(broker, is_injected, in_tas
         run(with_aio_pika, broker.url, handle)
         channel.publish("", "orders", b"{}")
         broker.settle()
+
+
+@pytest.mark.parametrize("status", [0, 1])
+def test_consumer_may_exit_when_the_test_closes_its_connection(broker, status):
+    def main():
+        with pika.BlockingConnection(pika.URLParameters(broker.url)) as connection:
+            channel = connection.channel()
+            channel.queue_declare("orders", durable=True)
+            channel.basic_consume("orders", print)
+            try:
+                channel.start_consuming()
+            except pika.exceptions.AMQPConnectionError:
+                sys.exit(status)
+
+    with broker.consumers() as run:
+        run(main)
+
+
+@pytest.mark.parametrize("error", ["SystemExit(1)", "CancelledError()", "KeyboardInterrupt()"])
+@pytest.mark.parametrize("count", [1, 2])
+def test_base_exception_in_a_consumer_does_not_reach_later_tests(project, error, count):
+    result = project.run(f"""
+        from asyncio import CancelledError
+
+        brokers = []
+
+        def fail():
+            raise {error}
+
+        def test_first(broker, broker_consumer):
+            brokers.append(broker)
+            for _ in range({count}):
+                broker_consumer(fail, consumes=False)._run.thread.join()
+
+        def test_second(broker):
+            assert brokers[0].closed and not broker.closed
+    """)
+    result.assert_outcomes(passed=2, errors=1)

@@ -162,6 +162,22 @@ class Consumers:
                 )
         started.claim_connections()
 
+    def _close_in_teardown(self) -> None:
+        """Stop the consumers, and raise only exceptions that pytest's teardown can handle.
+
+        After `SystemExit` and the like, pytest would skip the remaining finalizers, and pass the
+        same broker to later tests.
+        """
+        __tracebackhide__ = True
+        ended_with = [each.error for each in self._running]
+        try:
+            self.__exit__()
+        except (SystemExit, KeyboardInterrupt, asyncio.CancelledError, BaseExceptionGroup) as error:
+            is_ctrl_c = isinstance(error, KeyboardInterrupt) and error not in ended_with
+            if is_ctrl_c or isinstance(error, Exception):
+                raise
+            raise RuntimeError(f"a consumer ended with {error!r}") from error
+
     def __enter__(self) -> Self:
         return self
 
@@ -220,6 +236,9 @@ class ConsumerThread:
             self.error = error
 
     def _is_due_to_stop(self, error: BaseException) -> bool:
+        if isinstance(error, SystemExit):
+            cause = error.__context__
+            return not error.code or (cause is not None and self._is_due_to_stop(cause))
         is_cancelled = isinstance(error, asyncio.CancelledError)
         return is_cancelled or (self._stop is None and is_connection_error(error))
 

@@ -21,6 +21,7 @@ CLIENT_PACKAGES = frozenset({
 CALLBACK_LOGS = {
     "aiormq.channel": "Consumer callback failed",
     "asyncio": "Exception in callback",
+    "concurrent.futures": "exception calling callback for",
     "pika.adapters.thread_safe_connection": "Unhandled exception in",
 }
 """The loggers that report the exception of a callback, each with the start of that message."""

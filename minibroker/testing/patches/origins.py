@@ -151,6 +151,7 @@ def track_origins() -> None:
         wrap_once(loop, "create_task", _wrap_create_task)
         wrap_once(loop, "run_in_executor", _wrap_create_task)
     wrap_once(ThreadPoolExecutor, "submit", _wrap_submit)
+    wrap_once(asyncio, "run_coroutine_threadsafe", _wrap_submit)
 
 
 def _wrap_start(real: Function) -> Function:
@@ -202,8 +203,8 @@ def _wrap_create_task(real: Function) -> Function:
 
 def _wrap_submit(real: Function) -> Function:
     @wraps(real)
-    def submit(self: Any, /, *arguments: Any, **options: Any) -> Any:
-        future = real(self, *arguments, **options)
+    def submit(*arguments: Any, **options: Any) -> Any:
+        future = real(*arguments, **options)
         if (owner := current_owner()) is not None:
             owner.watch_future(future)
         return future
