@@ -135,9 +135,12 @@ class Assertions(ABC):
         Raises:
             TypeError: A property name is unknown, or `headers` is not a mapping.
         """
-        found = self._matching_published(
-            build_criteria(exchange, routing_key, body, headers, properties)
-        )
+        criteria = build_criteria(exchange, routing_key, body, headers, properties)
+        found = self._matching_published(criteria)
+        names = self._names() if isinstance(exchange, str) and not found else None
+        # Any other unknown exchange may be one that a polling test is waiting for.
+        if names and exchange in names.queues and exchange not in names.exchanges:
+            self._warn(next(publish_problems(criteria, names, ())))
         _warn_about_gap(self._history_gap())
         return found
 

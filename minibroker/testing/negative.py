@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -26,6 +27,8 @@ class Names(NamedTuple):
 def type_problems(criteria: Mapping[str, object], seen: Sequence[MessageView]) -> Iterator[str]:
     """Describe each criterion whose type differs from that of its field."""
     for name, value in criteria.items():
+        if isinstance(value, re.Pattern):
+            yield f"a regular expression is not applied to {name}: pass its `search` as a predicate"
         is_wrong = (name in TEXT_FIELDS and type(value) in {bytes, int, list, tuple, set}) or (
             name in NUMBER_FIELDS and type(value) in {bytes, str}
         )

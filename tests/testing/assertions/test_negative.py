@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import bz2
 import gzip
+import re
 import threading
 import zlib
 
@@ -33,6 +34,8 @@ NEVER_MATCHING = [
     (lambda it: it.assert_not_published("shop", "order.*"), "is compared literally"),
     (lambda it: it.assert_not_published(routing_key="refunds"), "with other routing keys"),
     (lambda it: it.assert_not_published(routing_key=b"order.refund"), "always a string"),
+    (lambda it: it.assert_not_published(routing_key=re.compile(r"order")), "as a predicate"),
+    (lambda it: it.assert_not_published(body=re.compile(b"7")), "as a predicate"),
     (lambda it: it.assert_not_published(correlation_id=7), "always a string"),
     (lambda it: it.assert_not_published(delivery_mode="2"), "always a number"),
     (lambda it: it.assert_not_published(body={"id": 7}), "'application/protobuf' cannot be"),
@@ -49,6 +52,13 @@ def test_criteria_that_can_never_match_warn_or_fail_in_strict_mode(broker, check
     broker.strict = True
     with pytest.raises(AssertionError, match=text):
         check(broker)
+
+
+def test_query_warns_about_a_queue_in_place_of_the_exchange(broker):
+    with pytest.warns(UsageWarning, match="'refunds' is a queue") as warned:
+        assert not broker.published("refunds")
+    assert [each.filename for each in warned] == [__file__]
+    assert not broker.published("an exchange that a polling test is waiting for")
 
 
 def test_criteria_that_could_have_matched_are_accepted(broker, channel):
