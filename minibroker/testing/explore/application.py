@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -78,6 +79,11 @@ class Application:
                 owner = self.broker.faults._owner_of(connection)
                 found.setdefault(place_of(queue), []).append(owner)
         return found
+
+    def consumer_counts(self) -> Counter[str]:
+        """Return the number of its consumers, by place."""
+        channels = (channel for each in self._connections() for channel in each.channels)
+        return Counter(place_of(each.queue) for one in channels for each in one.consumers.values())
 
     def consumes(self, queue: BaseQueue) -> bool:
         """Return whether the application consumes from a queue."""

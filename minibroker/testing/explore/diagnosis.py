@@ -15,6 +15,10 @@ from .deliveries import Input
 from .trial import Trial
 
 COUNTING = "If the test counts the handler's calls, or scripts a mock for each, use skip=True"
+REORDERED = (
+    "The fault has also changed the order of the messages for {!r}: if that is acceptable, do not "
+    "assert their order"
+)
 MAX_STEPS = 14
 """Maximum number of steps of a message in a report."""
 NO_RECONNECT, DUPLICATE, CALLER_ERROR = "no reconnect", "not idempotent", "error in the caller"
@@ -119,6 +123,28 @@ def _no_reconnect(evidence: Evidence) -> Cause | None:
     return Cause(NO_RECONNECT, recovery.missing[0], text)
 
 
+def _leaked_consumer(evidence: Evidence) -> Cause | None:
+    expected = evidence.baseline.end.consumer_counts
+    for place, count in evidence.trial.end.consumer_counts.items():
+        if count > expected[place] > 0:
+            text = (
+                f"queue {place!r} has {count} consumers instead of {expected[place]}: close the "
+                "old connection before reconnecting, and consume only once on the new one"
+            )
+            return Cause("leaked consumer", place, text)
+    return None
+
+
+def _stale_tag(evidence: Evidence) -> Cause | None:
+    if not evidence.trial.end.has_unknown_tag or evidence.baseline.end.has_unknown_tag:
+        return None
+    text = (
+        "the broker closed a channel because of an unknown delivery tag: a tag is valid only once, "
+        "and only on its own channel, so discard the pending deliveries when reconnecting"
+    )
+    return Cause("stale delivery tag", evidence.place, text)
+
+
 def _no_confirms(evidence: Evidence) -> Cause | None:
     event = evidence.trial.target_event
     if not evidence.is_unpublished or event is None or event.has_confirms or event.in_transaction:
@@ -147,6 +173,8 @@ def _rejected(evidence: Evidence) -> Cause | None:
     if len(rejected) <= len(evidence.baseline.end.rejected):
         return None
     death = rejected[-1]
+    if death.message in evidence.trial.deliveries.repeated:
+        return None  # the handler has failed on the duplicate, not because of the broker
     text = (
         f"{name_of(death.message)} was rejected after the fault, and was "
         f"{'dead-lettered' if death.to else 'dropped'}: requeue a message if its handler fails "
@@ -274,9 +302,11 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _rejected,
     _auto_ack,
     _early_ack,
+    _leaked_consumer,
     _ignored_nack,
     _temporary_queue,
     _new_message_id,
+    _stale_tag,
     _skipped_redelivery,
     _duplicate,
     _duplicate_publish,
@@ -288,7 +318,10 @@ def diagnose(evidence: Evidence) -> Cause:
     """Return the most likely cause of a failed run."""
     text = "no message was lost or repeated at the broker: check how the application reconnects"
     causes = filter(None, (check(evidence) for check in CHECKS))
-    return next(causes, Cause("unknown cause", evidence.place, text))
+    cause = next(causes, Cause("unknown cause", evidence.place, text))
+    for place in evidence.trial.publishes.reordered(evidence.baseline.publishes):
+        return cause._replace(text=f"{cause.text}. {REORDERED.format(place)}")
+    return cause
 
 
 def describe_fault(trial: Trial) -> str:

@@ -31,6 +31,9 @@ class EndState:
     """The state of the broker when the test function has returned."""
 
     consumed: set[str] = field(default_factory=set)
+    consumer_counts: Counter[str] = field(default_factory=Counter)
+    has_unknown_tag: bool = False
+    """Whether the broker has closed a channel because of an unknown delivery tag."""
     with_messages: set[str] = field(default_factory=set)
     rejected: list[DeadMessage] = field(default_factory=list)
     has_delayed_message: bool = False
@@ -154,6 +157,9 @@ class Trial:
             broker.faults._restarts_consumers = False
             vhosts = application.vhosts()
             self.end.consumed = set(application.consumed())
+            self.end.consumer_counts = application.consumer_counts()
+            sent = (each for one in vhosts for each in broker.recorder.errors.for_vhost(one.name))
+            self.end.has_unknown_tag = any("unknown delivery tag" in each.text for each in sent)
             self.end.with_messages = application.with_ready_messages()
             held = any(application.owns(each.connection) for each in broker.settler.held())
             self.end.has_work_left = held or bool(self.end.with_messages & self.deliveries.places)

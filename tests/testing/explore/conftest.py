@@ -40,8 +40,10 @@ def keep_consuming(target, handle, queue, stop):
 """
 PRELUDE = """
 import threading
+from contextlib import suppress
 import pytest
 from minibroker.testing import TestBroker
+from minibroker_client.exceptions import MiniBrokerClientError
 from service import consume, keep_consuming, send
 
 @pytest.fixture

@@ -210,6 +210,64 @@ class TestDiagnosis:
         result = explore(tests, "--minibroker-case=lose-confirm:orders:1")
         result.stdout.fnmatch_lines(["fault exploration found 1 problem: new message ID"])
 
+    @pytest.mark.parametrize(
+        ("cause", "subscribe", "handle"),
+        [
+            ("not idempotent", "pass", "channel.reject(entry.tag, False) if seen else ack()"),
+            ("leaked consumer", "connections[1:] and channel.consume('orders')", "ack()"),
+            ("stale delivery tag", "len(connections) == 2 and channel.ack(1)", "ack()"),
+        ],
+        ids=["rejects the duplicate", "subscribes twice", "acks an old tag"],
+    )
+    def test_bug_that_appears_after_a_reconnect(self, explore, cause, subscribe, handle):
+        tests = f"""
+            from minibroker.errors import AMQPError
+
+            def test_it(broker, broker_consumer, put):
+                seen, connections, stop = [], [], threading.Event()
+
+                def serve():
+                    channel = connections[-1].channel()
+                    channel.declare_queue("orders", durable=True)
+                    {subscribe}
+                    channel.consume("orders")
+                    while not stop.is_set():
+                        with suppress(TimeoutError):
+                            entry = channel.connection.drain(0.01)
+                            ack = lambda: channel.ack(entry.tag)
+                            try:
+                                {handle}
+                            finally:
+                                seen.append(entry)
+
+                def main():
+                    while not stop.is_set():
+                        with suppress(AMQPError), broker.connect() as connection:
+                            connections.append(connection)
+                            serve()
+
+                broker_consumer(main, stop=stop.set)
+                put(7)
+                broker.settle()
+                assert len(seen) == 1
+        """
+        result = explore(tests, "--minibroker-case=lose-ack:orders:1")
+        result.stdout.fnmatch_lines([f"fault exploration found 1 problem: {cause}"])
+
+    def test_changed_order_is_mentioned(self, explore):
+        tests = """
+            def test_it(broker):
+                waiting = [1, 2]
+                for number in waiting:
+                    try:
+                        send(broker, number, attempts=1)
+                    except MiniBrokerClientError:
+                        waiting.append(number)
+                broker.assert_queue("orders", bodies=[1, 2])
+        """
+        result = explore(tests, "--minibroker-case=nack:orders:1")
+        assert "changed the order of the messages for 'orders'" in words_of(result)
+
     def test_deduplication_that_skips_the_publish(self, explore):
         tests = """
             def test_it(broker, start, put):
@@ -278,6 +336,23 @@ class TestOptions:
             def test_it(broker):
                 send(broker, "ping"), send(broker, "ping")
                 broker.assert_queue("orders", bodies=["ping", "ping"])
+        """
+        explore(tests).assert_outcomes(passed=1)
+
+    @pytest.mark.parametrize(
+        "body", ["'done'", "time.perf_counter_ns()"], ids=["same body", "changing body"]
+    )
+    def test_copies_are_recognized_by_their_message_id(self, explore, body):
+        tests = f"""
+            import time
+
+            def test_it(broker):
+                for name in "ab":
+                    while True:
+                        with suppress(MiniBrokerClientError):
+                            send(broker, {body}, attempts=1, message_id=name)
+                            break
+                assert [m.properties.message_id for m in broker.messages("orders")] == ["a", "b"]
         """
         explore(tests).assert_outcomes(passed=1)
 
