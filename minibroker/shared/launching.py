@@ -76,7 +76,8 @@ class Launch:
         assert process.stdin is not None
         assert process.stdout is not None
         with suppress(OSError), process.stdin, process.stdout:
-            process.stdin.write(handshake.encode(job))
+            with suppress(OSError):  # it has already exited, and its output gives the reason
+                process.stdin.write(handshake.encode(job))
             for line in iter(process.stdout.readline, b""):
                 self._output += line
                 if line.startswith(b'{"'):

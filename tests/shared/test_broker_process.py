@@ -189,7 +189,16 @@ def test_an_invalid_option_is_reported(url, option):
     ("code", "cause"),
     [("import missing_module", "No module named"), ("raise SystemExit(3)", "exit status 3")],
 )
-def test_a_crash_during_the_start_is_reported(directory, monkeypatch, code, cause):
+@pytest.mark.parametrize("exits_first", [False, True], ids=["any time", "before its settings"])
+def test_a_crash_during_the_start_is_reported(directory, monkeypatch, code, cause, exits_first):
+    start_process = launching._start
+
+    def start_and_wait(command):
+        process = start_process(command)
+        process.wait(TIMEOUT)
+        return process
+
+    monkeypatch.setattr(launching, "_start", start_and_wait if exits_first else start_process)
     monkeypatch.setattr(launching, "_BOOTSTRAP", code)
     with pytest.raises(LogError, match=f"failed to start: .*{cause}"):
         connect(directory)
