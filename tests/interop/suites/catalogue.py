@@ -20,12 +20,13 @@ CHECKOUT = {"PYTHONPATH": f"{ROOT}{os.pathsep}{ROOT / 'client'}"}
 DEPENDENCIES = ("lz4", "msgpack", "regex", "sortedcontainers")
 """This checkout's runtime dependencies."""
 
-RERUN_ON_TIMEOUT = (
+RERUN_IF_FLAKY = (
     "--reruns=2",
     "--only-rerun=Timeout",
     "--only-rerun=not all publishes were completed",
+    "--only-rerun=AST constructor recursion depth mismatch",  # python/cpython#106905
 )
-"""Options that rerun tests whose timeouts are too short for a busy machine."""
+"""Options that rerun a test if its timeout is too short for a busy machine, or CPython fails."""
 
 Environment = Callable[[str, int], dict[str, str]]
 """Returns the environment variables for a broker's host and port."""
@@ -289,7 +290,7 @@ SUITES = (
             "not amqps and not ssl and not external",
             "-p",
             "no:asyncio",
-            *RERUN_ON_TIMEOUT,
+            *RERUN_IF_FLAKY,
         ),
         requirements=("aiomisc-pytest>=2,<3", "pytest>=8.4,<10", "pytest-rerunfailures"),
         files={"conftest.py": AIORMQ_CONFTEST},
@@ -320,7 +321,7 @@ SUITES = (
         ("tests/test_amqp.py", "tests/test_rpc.py", "tests/test_master.py"),
         312 - len(AIO_PIKA_TOO_BIG),
         _container,
-        options=("-p", "no:asyncio", "-k", "not kill", *RERUN_ON_TIMEOUT),
+        options=("-p", "no:asyncio", "-k", "not kill", *RERUN_IF_FLAKY),
         requirements=(
             *("aiomisc-pytest", "shortuuid", "timeout-decorator", "pytest-rst"),
             "pytest-rerunfailures",
