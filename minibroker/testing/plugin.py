@@ -17,7 +17,16 @@ import pytest
 
 from . import plugin_fixtures
 from .plugin_fixtures import REAL
-from .plugin_state import CASE, EXPLORATION, EXPLORE, HAS_PASSED, IS_RERUN, IS_SUPPORTED, SHARED
+from .plugin_state import (
+    CASE,
+    EXPLORATION,
+    EXPLORE,
+    HAS_PASSED,
+    IS_RERUN,
+    IS_SUPPORTED,
+    SHARED,
+    is_exploring,
+)
 
 FIXTURES = ("broker", "broker_vhost")
 """The fixtures whose activity is added to the report of a failed test."""
@@ -206,7 +215,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Check the real broker, or start the run-wide redirect, before any test module is imported."""
     config = session.config
-    if config.getoption(EXPLORE) or config.getoption(CASE):
+    if is_exploring(config):
         _start_exploring(config)
     if _redirects_localhost(config):
         from .fixtures import redirect_localhost  # noqa: PLC0415 -- lazy import

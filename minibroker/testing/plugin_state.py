@@ -24,3 +24,8 @@ IS_RERUN: pytest.StashKey[bool] = _new_key()
 """Stores whether fault exploration is running a test again."""
 SHARED: pytest.StashKey[SharedBroker] = _new_key()
 """Stores the session-wide broker, once a fixture or an option has required it."""
+
+
+def is_exploring(config: pytest.Config) -> bool:
+    """Return whether the command line asks for fault exploration."""
+    return bool(config.getoption(EXPLORE) or config.getoption(CASE))

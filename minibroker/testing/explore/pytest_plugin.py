@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ..plugin_fixtures import REAL
-from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN
+from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, is_exploring
 from .explorer import Exploration, Explorer, Run
 from .failures import Point
 from .options import Options
@@ -44,14 +44,10 @@ INTENDED = (OWN_FAULTS, SKIPPED, ON_REAL_BROKER)
 
 def register(config: pytest.Config) -> None:
     """Register the plugin, unless it is registered."""
-    if _is_requested(config) and config.getoption(REAL):
+    if is_exploring(config) and config.getoption(REAL):
         raise pytest.UsageError(f"{EXPLORE} cannot be combined with {REAL}: {ON_REAL_BROKER}")
     if not config.pluginmanager.has_plugin(EXPLORATION):
         config.pluginmanager.register(ExplorationPlugin(config), EXPLORATION)
-
-
-def _is_requested(config: pytest.Config) -> bool:
-    return bool(config.getoption(EXPLORE) or config.getoption(CASE))
 
 
 def _is_dry_run(config: pytest.Config) -> bool:
@@ -88,7 +84,7 @@ class ExplorationPlugin:
         except pytest.fail.Exception:
             return None  # `pytest_runtest_setup` reports it
         is_marked = item.get_closest_marker(MARKER) is not None and options.always
-        if not (is_marked or _is_requested(self._config)) or _is_dry_run(self._config):
+        if not (is_marked or is_exploring(self._config)) or _is_dry_run(self._config):
             return None
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         self._runner = runner = ItemRunner(item)
@@ -188,7 +184,7 @@ class ExplorationPlugin:
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
         """Fail a run that was asked to explore, but has explored nothing."""
         config = self._config
-        is_empty = _is_requested(config) and not self._explored and not _is_dry_run(config)
+        is_empty = is_exploring(config) and not self._explored and not _is_dry_run(config)
         if is_empty and not hasattr(config, "workerinput") and not session.exitstatus:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 

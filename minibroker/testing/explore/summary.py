@@ -8,7 +8,7 @@ from textwrap import fill, indent
 from typing import Any
 
 from ..formatting import pluralize
-from ..plugin_state import CASE, EXPLORATION, EXPLORE
+from ..plugin_state import EXPLORATION, is_exploring
 from .diagnosis import history_of, name_of
 from .explorer import Exploration, Finding
 from .failures import Point
@@ -77,8 +77,7 @@ def to_record(
 def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
     """Write the counts of explored and skipped points, and name the unexplored tests."""
     config = terminal.config
-    is_requested = config.getoption(EXPLORE) or config.getoption(CASE)
-    if config.getoption("collectonly") or not (reports or is_requested):
+    if config.getoption("collectonly") or not (reports or is_exploring(config)):
         return
     records = [getattr(each, EXPLORATION) for each in reports]
     explored, reruns, problems = (
