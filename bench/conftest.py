@@ -91,7 +91,7 @@ def report(
                 "median": finding.value.median,
                 "quartiles": [finding.value.low, finding.value.high],
                 "seconds": [finding.ours, finding.theirs],
-                "target": str(finding.target or ""),
+                "kind": finding.kind,
             }
 
     return add
@@ -154,5 +154,5 @@ def pytest_terminal_summary(
     for line in table(findings):
         terminalreporter.write_line(line)
     terminalreporter.write_line(
-        "value: speedup over the peer; with an `at most` target, relative cost or an absolute value"
+        "speedup: peer / ours; relative cost: ours / peer; absolute: the case names the unit"
     )

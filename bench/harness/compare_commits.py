@@ -65,10 +65,7 @@ def compare(revision: str, words: Iterable[str]) -> Iterator[Result]:
             race = Race(
                 case,
                 Contender("this checkout", lambda case=case: ours.run(case, MESSAGES), MESSAGES),
-                (
-                    Contender(revision, lambda case=case: theirs.run(case, MESSAGES), MESSAGES),
-                    None,
-                ),
+                Contender(revision, lambda case=case: theirs.run(case, MESSAGES), MESSAGES),
             )
             race.warm_up()
             for _ in range(ROUNDS):

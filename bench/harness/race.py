@@ -11,12 +11,12 @@ import gc
 import time
 from dataclasses import dataclass, field
 from statistics import median, quantiles
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
-__all__ = ["Contender", "Race", "Result", "Spread", "Target", "at_least", "at_most", "table"]
+__all__ = ["Contender", "Race", "Result", "Spread", "table"]
 
 
 def _nothing() -> None:
@@ -40,31 +40,6 @@ class Spread:
             return cls(values[0], values[0], values[0])
         low, _, high = quantiles(values, n=4, method="inclusive")
         return cls(low, median(values), high)
-
-
-@dataclass(frozen=True, slots=True)
-class Target:
-    """A lower or upper bound that a result should meet."""
-
-    kind: Literal["at least", "at most"]
-    limit: float
-
-    def met(self, value: float) -> bool:
-        """Return whether a value meets the target."""
-        return value >= self.limit if self.kind == "at least" else value <= self.limit
-
-    def __str__(self) -> str:
-        return f"{self.kind} {self.limit:g}"
-
-
-def at_least(limit: float) -> Target:
-    """Return a lower bound, usually for the speedup over the peer."""
-    return Target("at least", limit)
-
-
-def at_most(limit: float) -> Target:
-    """Return an upper bound, for the cost relative to the peer or for an absolute value."""
-    return Target("at most", limit)
 
 
 @dataclass(slots=True)
@@ -98,23 +73,38 @@ class Contender:
 
 @dataclass(slots=True)
 class Result:
-    """One row of the results table: a measured value and its target."""
+    """One row of the results table: a ratio against a peer, or an absolute figure."""
 
     case: str
     value: Spread
-    target: Target | None = None
     peer: str = ""
     """The name of the peer; empty if the value is not a ratio."""
     ours: float | None = None
     """Our median seconds per unit over all rounds. `theirs` is the peer's."""
     theirs: float | None = None
+    cost: bool = False
+    """Whether the ratio is ours divided by the peer's, so that lower is better."""
 
     @property
-    def verdict(self) -> str:
-        """`met` or `missed`, or an empty string if there is no target."""
-        if self.target is None:
-            return ""
-        return "met" if self.target.met(self.value.median) else "missed"
+    def kind(self) -> str:
+        """The meaning of the value, as the table prints it."""
+        if not self.peer:
+            return "absolute"
+        return "relative cost" if self.cost else "speedup"
+
+    @classmethod
+    def of_times(
+        cls,
+        case: str,
+        peer: str,
+        ours: Sequence[float],
+        theirs: Sequence[float],
+        *,
+        cost: bool = False,
+    ) -> Result:
+        """Compare two series of times in seconds, round by round."""
+        ratios = _ratios(ours, theirs) if cost else _ratios(theirs, ours)
+        return cls(case, Spread.of(ratios), peer, median(ours), median(theirs), cost)
 
 
 class Race:
@@ -125,14 +115,16 @@ class Race:
     BA AB.
     """
 
-    def __init__(self, case: str, ours: Contender, *peers: tuple[Contender, Target | None]) -> None:
+    def __init__(self, case: str, ours: Contender, *peers: Contender, cost: bool = False) -> None:
+        """Set up a race that reports speedups, or with `cost`, our time divided by the peer's."""
         self.case = case
         self.ours = ours
         self.peers = peers
+        self.cost = cost
 
     def warm_up(self) -> None:
         """Run every contender once without recording its time."""
-        for contender in (*(peer for peer, _ in self.peers), self.ours):
+        for contender in (*self.peers, self.ours):
             contender.warm_up()
 
     def get_ready(self) -> None:
@@ -144,19 +136,16 @@ class Race:
     def finish(self) -> list[Result]:
         """Run the peers' remaining turns, and return one result per peer."""
         self._run_peers(len(self.ours.seconds))
-        return [self._finding(peer, target) for peer, target in self.peers]
+        return [
+            Result.of_times(self.case, peer.name, self.ours.seconds, peer.seconds, cost=self.cost)
+            for peer in self.peers
+        ]
 
     def _run_peers(self, turns: int) -> None:
-        for peer, _ in self.peers:
+        for peer in self.peers:
             while len(peer.seconds) < turns:
                 peer.get_ready()
                 peer.turn()
-
-    def _finding(self, peer: Contender, target: Target | None) -> Result:
-        ours, theirs = self.ours.seconds, peer.seconds
-        is_cost = target is not None and target.kind == "at most"
-        ratios = _ratios(ours, theirs) if is_cost else _ratios(theirs, ours)
-        return Result(self.case, Spread.of(ratios), target, peer.name, median(ours), median(theirs))
 
 
 def _ratios(above: Iterable[float], below: Iterable[float]) -> list[float]:
@@ -164,7 +153,7 @@ def _ratios(above: Iterable[float], below: Iterable[float]) -> list[float]:
     return [one / other for one, other in zip(above, below, strict=True)]
 
 
-HEADINGS = ("case", "ours us", "peer us", "against", "value", "quartiles", "target", "verdict")
+HEADINGS = ("case", "ours us", "peer us", "against", "value", "quartiles", "kind")
 
 
 def table(findings: Iterable[Result]) -> list[str]:
@@ -184,8 +173,7 @@ def _row(finding: Result) -> tuple[str, ...]:
         finding.peer,
         f"{value.median:.3g}" if value.median < 100 else f"{value.median:.0f}",
         "" if value.low == value.high else f"{value.low:.3g} to {value.high:.3g}",
-        "" if finding.target is None else str(finding.target),
-        finding.verdict,
+        finding.kind,
     )
 
 

@@ -12,8 +12,6 @@ from bench.harness.race import (  # noqa: TID251 -- its arithmetic is tested lik
     Race,
     Result,
     Spread,
-    at_least,
-    at_most,
     table,
 )
 
@@ -45,11 +43,6 @@ def test_spread_of_no_values_raises() -> None:
         Spread.of([])
 
 
-def test_value_equal_to_the_limit_meets_the_target() -> None:
-    assert [at_least(6).met(value) for value in (5.9, 6, 6.1)] == [False, True, True]
-    assert [at_most(2).met(value) for value in (1.9, 2, 2.1)] == [True, True, False]
-
-
 def test_turn_is_recorded_in_seconds_per_unit() -> None:
     contender = Contender("a", nothing, 4)
     contender.turn(clock_of(10.0, 12.0))
@@ -78,7 +71,7 @@ def test_warming_up_records_nothing() -> None:
 def test_peers_run_before_ours_in_one_round_and_after_it_in_the_next() -> None:
     order: list[str] = []
     ours, one, two = (Contender(name, partial(order.append, name), 1) for name in "abc")
-    race = Race("case", ours, (one, None), (two, None))
+    race = Race("case", ours, one, two)
     for _ in range(4):
         race.get_ready()
         ours.turn()
@@ -89,32 +82,28 @@ def test_peers_run_before_ours_in_one_round_and_after_it_in_the_next() -> None:
 def test_a_ratio_is_taken_within_each_round() -> None:
     # The machine is twice as slow in the second round, and four times in the third.
     ours, peer = with_times("a", 1, 2, 4), with_times("b", 6, 12, 24)
-    (finding,) = Race("case", ours, (peer, at_least(6))).finish()
+    (finding,) = Race("case", ours, peer).finish()
     assert finding.value == Spread(6, 6, 6)
     assert (finding.ours, finding.theirs) == (2, 12)
-    assert finding.verdict == "met"
+    assert finding.kind == "speedup"
 
 
-def test_a_target_at_most_makes_it_a_ratio_of_costs() -> None:
+def test_cost_is_our_time_divided_by_the_peers() -> None:
     ours, peer = with_times("many", 3, 3), with_times("few", 1, 1)
-    (finding,) = Race("case", ours, (peer, at_most(2))).finish()
+    (finding,) = Race("case", ours, peer, cost=True).finish()
     assert finding.value.median == 3
-    assert finding.verdict == "missed"
-
-
-def test_without_a_target_there_is_no_verdict() -> None:
-    assert Result("case", Spread(1, 1, 1)).verdict == ""
+    assert finding.kind == "relative cost"
 
 
 def rows() -> Iterator[Result]:
-    yield Result("fast", Spread(9, 10.04, 11), at_least(6), "Kombu", 2e-6, 20e-6)
-    yield Result("bytes", Spread(188, 188, 188), at_most(400))
+    yield Result("fast", Spread(9, 10.04, 11), "Kombu", 2e-6, 20e-6)
+    yield Result("bytes", Spread(188, 188, 188))
 
 
 def test_table_has_a_line_for_each_result() -> None:
     lines = table(rows())
     assert [line.split() for line in lines[2:]] == [
-        ["fast", "2.00", "20.00", "Kombu", "10", "9", "to", "11", "at", "least", "6", "met"],
-        ["bytes", "188", "at", "most", "400", "met"],
+        ["fast", "2.00", "20.00", "Kombu", "10", "9", "to", "11", "speedup"],
+        ["bytes", "188", "absolute"],
     ]
     assert lines[0].index("ours us") == lines[2].index("2.00")

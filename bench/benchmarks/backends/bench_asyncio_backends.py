@@ -78,6 +78,6 @@ def bench_asyncio_backend(server: Any, run_race: RunRace, sized: Sized, work: st
         for end in (ours, theirs):
             runner.run(end.open(url))
         first, second = (contender(runner, end, work, number) for end in (ours, theirs))
-        run_race(Race(f"asyncio on {server.kind}: {work}", first, (second, None)), ROUNDS)
+        run_race(Race(f"asyncio on {server.kind}: {work}", first, second), ROUNDS)
         for end in (ours, theirs):
             runner.run(end.close())

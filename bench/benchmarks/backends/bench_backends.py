@@ -13,13 +13,12 @@ import tempfile
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from statistics import median
 from typing import TYPE_CHECKING
 
 import pytest
 
 from ...conftest import DISK
-from ...harness.race import Result, Spread, Target, at_least
+from ...harness.race import Result
 from ...peers.libraries.backend_clients import PREFETCH, WINDOW, numbered_bodies
 from ...peers.servers.backends import BACKENDS, Backend, ClientFactories, start_backend
 
@@ -100,28 +99,20 @@ class Sides:
 
     def findings(self) -> list[Result]:
         """Return one result per comparison."""
-        backend, ours, theirs = self._backend, self._ours, self._theirs
+        ours, theirs = self._ours, self._theirs
         windowed, their_window = self._windowed.publishing, self._their_window.publishing
         window = f"publish, {WINDOW} confirms outstanding"
         consume = f"consume and ack, prefetch {PREFETCH}"
         together = f"{consume}, acks in batches of {WINDOW}"
         return [
-            self._finding("publish", ours.publishing, theirs.publishing, backend.publish),
-            self._finding(window, windowed, their_window, backend.window),
-            self._finding(consume, ours.consuming, theirs.consuming, backend.consume),
-            self._finding(together, self._windowed.consuming, theirs.consuming, backend.ack_window),
+            self._finding("publish", ours.publishing, theirs.publishing),
+            self._finding(window, windowed, their_window),
+            self._finding(consume, ours.consuming, theirs.consuming),
+            self._finding(together, self._windowed.consuming, theirs.consuming),
         ]
 
-    def _finding(
-        self, case: str, ours: list[float], theirs: list[float], minimum: float | None
-    ) -> Result:
-        backend = self._backend
-        ratios = [their / our for our, their in zip(ours, theirs, strict=True)]
-        target: Target | None = None if minimum is None else at_least(minimum)
-        name = f"{backend.name}: {case}"
-        return Result(
-            name, Spread.of(ratios), target, backend.peer, median(ours), median(theirs)
-        )  # fmt: skip
+    def _finding(self, case: str, ours: list[float], theirs: list[float]) -> Result:
+        return Result.of_times(f"{self._backend.name}: {case}", self._backend.peer, ours, theirs)
 
 
 @pytest.fixture

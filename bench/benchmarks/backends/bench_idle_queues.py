@@ -18,7 +18,7 @@ import pytest
 import minibroker_client
 from minibroker_client import Connection, Worker, aio
 
-from ...harness.race import Contender, Race, at_least
+from ...harness.race import Contender, Race
 from ...peers.libraries.backend_clients import PREFETCH, RECEIVE_TIMEOUT
 from ...peers.servers.backends import Backend, start_server
 from ...peers.servers.launchers import url_of
@@ -154,7 +154,7 @@ def bench_beside_an_idle_queue(
         stack.enter_context(drain.running)
         return Contender(name, drain.run, number, drain.prepare)
 
-    alone = contender("the busy queue alone", 1), at_least(0.8)
+    alone = contender("the busy queue alone", 1)
     case = f"{backend.name}: {kind}, a busy and an idle queue"
     run_race(Race(case, contender(kind, 2), alone), ROUNDS)
 
@@ -171,5 +171,5 @@ def bench_one_of_three_queues(
             return Contender(name, workload.publish, number, workload.purge)
         return Contender(name, workload.consume, number, workload.publish)
 
-    peer = contender("Kombu", kombu), at_least(2 if step == "publish" else 4)
+    peer = contender("Kombu", kombu)
     run_race(Race(f"Redis, three queues: {step}", contender("ours", minibroker_client), peer))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from minibroker_client import Connection, Queue
 
 from ...conftest import repeat
-from ...harness.race import Result, Spread, at_most
+from ...harness.race import Result, Spread
 from ...peers.servers.other_servers import OtherServer
 
 if TYPE_CHECKING:
@@ -57,4 +57,4 @@ def bench_peak_of_large_bodies_on_redis(
         repeat(benchmark, consume, fill, rounds=1)
     peak = max(peaks)
     report([Result("peak MiB while consuming 500 x 1 MiB, Redis",
-                    Spread(peak, peak, peak), at_most(40))])  # fmt: skip
+                    Spread(peak, peak, peak))])  # fmt: skip

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 import pytest
 
-from ...harness.race import Contender, Race, Target, at_least
+from ...harness.race import Contender, Race
 from ...peers.libraries.in_memory_clients import KOMBU, OURS, Client
 from .bench_core import threads
 
@@ -29,16 +29,15 @@ TASK = {
     "kwargs": {"dry": False, "to": "a" * 9},
 }
 """A payload that is 100 bytes long as JSON."""
-TARGET = at_least(6)
 
 
-def _race(case: str, number: int, clients: list[Client], work: Work, target: Target | None) -> Race:
+def _race(case: str, number: int, clients: list[Client], work: Work) -> Race:
     """Return a race that runs the same work on both clients. `clients` lists ours first."""
     ours, kombu = clients
     return Race(
         f"client, {case}",
         Contender("minibroker", lambda: work(ours), number),
-        (Contender("Kombu", lambda: work(kombu), number), target),
+        Contender("Kombu", lambda: work(kombu), number),
     )
 
 
@@ -53,7 +52,7 @@ def _one_by_one(number: int, body: Any = BODY, **arguments: Any) -> Work:
 def bench_bytes(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Publish bytes without a content type, so that the library has to detect it."""
     number = sized(MESSAGES)
-    run_race(_race("bytes", number, _consuming(open_client), _one_by_one(number), TARGET))
+    run_race(_race("bytes", number, _consuming(open_client), _one_by_one(number)))
 
 
 def bench_bytes_with_content_type(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -61,7 +60,7 @@ def bench_bytes_with_content_type(run_race: RunRace, open_client: OpenClient, si
     number = sized(MESSAGES)
     content = {"content_type": "application/data", "content_encoding": "binary"}
     work = _one_by_one(number, **content)
-    run_race(_race("bytes, explicit content type", number, _consuming(open_client), work, TARGET))
+    run_race(_race("bytes, explicit content type", number, _consuming(open_client), work))
 
 
 def bench_bytes_to_an_exchange(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -71,7 +70,7 @@ def bench_bytes_to_an_exchange(run_race: RunRace, open_client: OpenClient, sized
     def work(client: Client) -> None:
         client.one_by_one(number, BODY, exchange=client.name, routing_key="key")
 
-    run_race(_race("bytes, explicit exchange", number, _consuming(open_client), work, TARGET))
+    run_race(_race("bytes, explicit exchange", number, _consuming(open_client), work))
 
 
 def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -81,7 +80,7 @@ def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Size
     def work(client: Client) -> None:
         client.in_batches(number, 100, BODY)
 
-    run_race(_race("bytes, batches of 100", number, _consuming(open_client), work, TARGET))
+    run_race(_race("bytes, batches of 100", number, _consuming(open_client), work))
 
 
 def bench_json(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -91,7 +90,7 @@ def bench_json(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None
     """
     number = sized(MESSAGES)
     work = _one_by_one(number, TASK, serializer="json")
-    run_race(_race("json", number, _consuming(open_client), work, TARGET))
+    run_race(_race("json", number, _consuming(open_client), work))
 
 
 def bench_text(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -99,7 +98,7 @@ def bench_text(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None
     number = sized(MESSAGES)
     content = {"content_type": "application/text", "content_encoding": "utf-8"}
     work = _one_by_one(number, **content)
-    run_race(_race("text", number, _consuming(open_client), work, None))
+    run_race(_race("text", number, _consuming(open_client), work))
 
 
 def bench_headers(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -107,7 +106,7 @@ def bench_headers(run_race: RunRace, open_client: OpenClient, sized: Sized) -> N
     number = sized(MESSAGES)
     headers = {"id": "0b4c", "task": "orders.send", "retries": 0}
     work = _one_by_one(number, headers=headers, correlation_id="0b4c", reply_to="answers")
-    run_race(_race("bytes, headers", number, _consuming(open_client), work, None))
+    run_race(_race("bytes, headers", number, _consuming(open_client), work))
 
 
 def bench_retry_and_declare(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -118,7 +117,7 @@ def bench_retry_and_declare(run_race: RunRace, open_client: OpenClient, sized: S
         options = {"retry_policy": {"max_retries": 3}, "declare": [client.exchange]}
         client.one_by_one(number, TASK, retry=True, **options)
 
-    run_race(_race("json, retry and declare", number, _consuming(open_client), work, None))
+    run_race(_race("json, retry and declare", number, _consuming(open_client), work))
 
 
 def bench_simple_queue(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -129,7 +128,7 @@ def bench_simple_queue(run_race: RunRace, open_client: OpenClient, sized: Sized)
     def work(client: Client) -> None:
         client.put_and_get(number, TASK)
 
-    run_race(_race("SimpleQueue, json", number, clients, work, None))
+    run_race(_race("SimpleQueue, json", number, clients, work))
 
 
 def bench_prefetch_1(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
@@ -140,28 +139,28 @@ def bench_prefetch_1(run_race: RunRace, open_client: OpenClient, sized: Sized) -
     def work(client: Client) -> None:
         client.in_batches(number, 100, BODY)
 
-    run_race(_race("prefetch 1, batches of 100", number, clients, work, None))
+    run_race(_race("prefetch 1, batches of 100", number, clients, work))
 
 
 def bench_priorities(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Publish messages with a priority to a queue that has no priorities."""
     number = sized(MESSAGES)
     work = _one_by_one(number, priority=5)
-    run_race(_race("bytes, with priority", number, _consuming(open_client), work, None))
+    run_race(_race("bytes, with priority", number, _consuming(open_client), work))
 
 
 def bench_get(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Publish, `queue.get()` and ack, without a consumer."""
     number = sized(MESSAGES)
     clients = [open_client(library) for library in (OURS, KOMBU)]
-    run_race(_race("get", number, clients, lambda client: client.fetch(number, BODY), None))
+    run_race(_race("get", number, clients, lambda client: client.fetch(number, BODY)))
 
 
 def bench_fan_out_to_10(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Route each message to ten queues and consume all ten deliveries."""
     number = sized(MESSAGES // 5)
     clients = [open_client(library, "fanout", queues=10).consume() for library in (OURS, KOMBU)]
-    run_race(_race("fan-out to 10", number, clients, _one_by_one(number), None), rounds=11)
+    run_race(_race("fan-out to 10", number, clients, _one_by_one(number)), rounds=11)
 
 
 @pytest.mark.parametrize("shared", [True, False], ids=["one broker", "eight brokers"])
@@ -201,4 +200,4 @@ def bench_publishing_from_8_threads(run_race: RunRace, sized: Sized, shared: boo
         eight = Contender("8 threads", by_eight, number, empty)
         one = Contender("one thread", by_one, number, empty)
         case = "client, 8 threads, " + ("one broker" if shared else "one broker per thread")
-        run_race(Race(case, eight, (one, at_least(1) if shared else None)))
+        run_race(Race(case, eight, one))

@@ -12,7 +12,7 @@ from minibroker import Broker, Properties
 from minibroker.events import Confirmed
 from minibroker.wire.properties import PLAIN
 
-from ...harness.race import Contender, Race, at_least
+from ...harness.race import Contender, Race
 from ...peers.libraries.in_memory_clients import KOMBU
 
 if TYPE_CHECKING:
@@ -107,11 +107,8 @@ def bench_publish_drain_ack(run_race: RunRace, open_client: OpenClient, sized: S
         race = Race(
             "core",
             Contender("minibroker", lambda: core.one_by_one(number), number),
-            (Contender("Kombu", lambda: client.one_by_one(fewer, BODY), fewer), at_least(12)),
-            (
-                Contender("queue.Queue", lambda: put_and_get(standard, number), number),
-                at_least(0.3),
-            ),
+            Contender("Kombu", lambda: client.one_by_one(fewer, BODY), fewer),
+            Contender("queue.Queue", lambda: put_and_get(standard, number), number),
         )
         run_race(race)
 
@@ -123,16 +120,14 @@ def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Size
         core = Core(broker).consume()
         ours = Contender("minibroker", lambda: core.in_batches(number, 100), number)
         kombu = Contender("Kombu", lambda: client.in_batches(fewer, 100, BODY), fewer)
-        run_race(Race("core, batches of 100", ours, (kombu, at_least(12))))
+        run_race(Race("core, batches of 100", ours, kombu))
 
 
 def _against_plain_queue(case: str, broker: Broker, contender: Contender) -> Race:
     """Return a race against a plain queue on the same broker, which shows a feature's cost."""
     plain = Core(broker).consume()
     number = contender.units
-    return Race(
-        case, contender, (Contender("core, plain", lambda: plain.one_by_one(number), number), None)
-    )
+    return Race(case, contender, Contender("core, plain", lambda: plain.one_by_one(number), number))
 
 
 def bench_confirms(run_race: RunRace, sized: Sized) -> None:
@@ -223,4 +218,4 @@ def bench_8_threads(run_race: RunRace, sized: Sized) -> None:
 
         race = _against_plain_queue("core, 8 threads", broker, Contender("ours", ours, number * 8))
         peer = Contender("queue.Queue, 8 threads", theirs, number * 8)
-        run_race(Race(race.case, race.ours, *race.peers, (peer, None)), rounds=11)
+        run_race(Race(race.case, race.ours, *race.peers, peer), rounds=11)

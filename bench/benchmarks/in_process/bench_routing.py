@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from minibroker import Broker
 
-from ...harness.race import Contender, Race, at_most
+from ...harness.race import Contender, Race
 
 if TYPE_CHECKING:
     from minibroker.model.channel import Channel
@@ -59,10 +59,8 @@ def bench_topic_keys_that_repeat(run_race: RunRace, sized: Sized) -> None:
         race = Race(
             "topic, 1,000 bindings, repeated keys",
             Contender("1,000 bindings", lambda: many.publish(number), number, many.empty),
-            (
-                Contender("10 bindings", lambda: few.publish(number), number, few.empty),
-                at_most(2),
-            ),
+            Contender("10 bindings", lambda: few.publish(number), number, few.empty),
+            cost=True,
         )
         run_race(race)
 
@@ -74,10 +72,8 @@ def bench_topic_keys_that_are_new(run_race: RunRace, sized: Sized) -> None:
         race = Race(
             "topic, 1,000 bindings, new keys",
             Contender("1,000 bindings", lambda: many.publish_new_keys(number), number, many.empty),
-            (
-                Contender("10 bindings", lambda: few.publish_new_keys(number), number, few.empty),
-                at_most(2),
-            ),
+            Contender("10 bindings", lambda: few.publish_new_keys(number), number, few.empty),
+            cost=True,
         )
         run_race(race)
 
@@ -120,7 +116,8 @@ def bench_declaring_10000_queues(run_race: RunRace, sized: Sized) -> None:
     race = Race(
         "declare and bind, last 1,000 of 10,000",
         Contender("the last 1,000", last.declare, step, last.prepare),
-        (Contender("the first 1,000", first.declare, step, first.prepare), at_most(2)),
+        Contender("the first 1,000", first.declare, step, first.prepare),
+        cost=True,
     )
     run_race(race, rounds=11)
     first.close()

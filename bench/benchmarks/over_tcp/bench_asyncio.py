@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
+from ...harness.race import Contender, Race, Result, Spread
 from ...peers.libraries.asyncio_clients import AioPika, Ours
 from ...peers.servers.amqp_brokers import Brokers
 
@@ -91,7 +91,7 @@ def bench_asyncio_same_broker(
         for end in ends:
             runner.run(end.open(url))
         ours, theirs = (contender(runner, end, work, number, pauses[end.name]) for end in ends)
-        run_race(Race(f"asyncio on one broker, {case}", ours, (theirs, at_least(1))), ROUNDS)
+        run_race(Race(f"asyncio on one broker, {case}", ours, theirs), ROUNDS)
         for end in ends:
             runner.run(end.close())
     report([
@@ -118,6 +118,6 @@ def bench_asyncio_long_backlog(
         runner.run(end.close())
     report([
         Result(f"{work} {number:,} messages, longest event-loop pause in CPU ms",
-                Spread.of([longest * 1000]), at_most(20))
+                Spread.of([longest * 1000]))
         for work, longest in zip(("publish", "consume"), pauses, strict=True)
     ])  # fmt: skip

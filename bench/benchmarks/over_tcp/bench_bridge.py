@@ -16,7 +16,7 @@ import minibroker_client
 from minibroker_client.bridge import Bridge, BridgeLink
 
 from ...conftest import DISK
-from ...harness.race import Contender, Race, at_least
+from ...harness.race import Contender, Race
 from ...peers.servers.amqp_brokers import Brokers
 
 if TYPE_CHECKING:
@@ -96,7 +96,7 @@ def bench_bridge_to_rabbitmq(target: str, directory: Path, run_race: RunRace, si
     theirs: Any = Contender(
         "amqp:// publisher", lambda: sink.fill(number), number, prepare=sink.queue.purge
     )
-    race = Race("file:// to RabbitMQ, confirmed", ours, (theirs, at_least(0.5)))
+    race = Race("file:// to RabbitMQ, confirmed", ours, theirs)
     try:
         run_race(race, ROUNDS)
     finally:

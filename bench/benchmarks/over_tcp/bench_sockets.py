@@ -16,7 +16,7 @@ import pytest
 
 import minibroker_client
 
-from ...harness.race import Contender, Race, Result, Spread, Target, at_least, at_most
+from ...harness.race import Contender, Race, Result, Spread
 from ...peers.libraries.amqp_clients import Ours, Pika, WindowedPika
 from ...peers.libraries.process_pair import ProcessPair
 from ...peers.libraries.round_trip import RoundTrips
@@ -72,34 +72,21 @@ class EndToEndCase:
     """The library name in `process_pair_child`."""
     name: str
     theirs: str
-    target: Target | None
 
 
 END_TO_END_CASES = [
-    EndToEndCase("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika", at_least(10)),
+    EndToEndCase("minibroker://", "minibroker", "ours", "pika on RabbitMQ", "pika"),
     EndToEndCase(
-        "minibroker://, confirm window",
-        "minibroker",
-        "window",
-        "pika on RabbitMQ",
-        "pika",
-        at_least(10),
+        "minibroker://, confirm window", "minibroker", "window", "pika on RabbitMQ", "pika"
     ),
-    EndToEndCase("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika", at_least(3)),
+    EndToEndCase("amqp://", "amqp", "ours", "pika on RabbitMQ", "pika"),
     EndToEndCase(
-        "minibroker://, requests",
-        "minibroker",
-        "requests",
-        "pika on RabbitMQ",
-        "pika-requests",
-        None,
+        "minibroker://, requests", "minibroker", "requests", "pika on RabbitMQ", "pika-requests"
     ),
-    EndToEndCase(
-        "amqp://, requests", "amqp", "requests", "pika on RabbitMQ", "pika-requests", None
-    ),
-    EndToEndCase("minibroker://", "minibroker", "ours", "Kombu on RabbitMQ", "kombu", at_least(10)),
-    EndToEndCase("minibroker://", "minibroker", "ours", "redis-py streams", "redis", at_least(1.5)),
-    EndToEndCase("minibroker://", "minibroker", "ours", "nats-py JetStream", "nats", at_least(3)),
+    EndToEndCase("amqp://, requests", "amqp", "requests", "pika on RabbitMQ", "pika-requests"),
+    EndToEndCase("minibroker://", "minibroker", "ours", "Kombu on RabbitMQ", "kombu"),
+    EndToEndCase("minibroker://", "minibroker", "ours", "redis-py streams", "redis"),
+    EndToEndCase("minibroker://", "minibroker", "ours", "nats-py JetStream", "nats"),
 ]
 
 
@@ -122,7 +109,7 @@ def bench_end_to_end(
     own = native(brokers) if way.scheme == "minibroker" else brokers.minibroker().url
     ours = pipeline_contender(closing, way.case, way.ours, own, sized(OURS))
     theirs = pipeline_contender(closing, way.name, way.theirs, url, number)
-    run_race(Race(f"{way.case}, end to end, acks", ours, (theirs, way.target)), ROUNDS)
+    run_race(Race(f"{way.case}, end to end, acks", ours, theirs), ROUNDS)
 
 
 def bench_whose_time(
@@ -151,7 +138,7 @@ def bench_end_to_end_asyncio(
     theirs = pipeline_contender(
         closing, "aio-pika", "aio-pika", brokers.rabbitmq_url(), sized(THEIRS // 3)
     )
-    run_race(Race("asyncio native, confirms and acks", ours, (theirs, at_least(5))), ROUNDS)
+    run_race(Race("asyncio native, confirms and acks", ours, theirs), ROUNDS)
 
 
 def bench_large_bodies(
@@ -164,7 +151,7 @@ def bench_large_bodies(
     closing.callback(pump.close)
     ours = Contender("native", lambda: made.transfer(number, MIB), number)
     theirs = Contender("socket relay", lambda: pump.transfer(number, MIB), number)
-    run_race(Race("1 MiB bodies, end to end", ours, (theirs, at_least(0.7))), ROUNDS)
+    run_race(Race("1 MiB bodies, end to end", ours, theirs), ROUNDS)
 
 
 # -- amqp:// in one process, on RabbitMQ
@@ -172,27 +159,26 @@ def bench_large_bodies(
 
 def bench_publish(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
     number, url = sized(10_000), brokers.rabbitmq_url()
-    _race_filling(closing, run_race, number, Ours(url), Pika(url), "publish", at_least(1.5))
+    _race_filling(closing, run_race, number, Ours(url), Pika(url), "publish")
 
 
 def bench_confirms(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized: Sized) -> None:
     number, url = sized(10_000), brokers.rabbitmq_url()
     ours, theirs = Ours(url, window=100), WindowedPika(url)
     case = "confirms, 100 outstanding"
-    _race_filling(closing, run_race, number, ours, theirs, case, at_least(1.2))
+    _race_filling(closing, run_race, number, ours, theirs, case)
 
 
-def _race_filling(  # noqa: PLR0913 -- shared by several races
-    closing: ExitStack, run_race: RunRace, number: int, ours: Any, theirs: Any, case: str,
-    target: Target,
-) -> None:  # fmt: skip
+def _race_filling(
+    closing: ExitStack, run_race: RunRace, number: int, ours: Any, theirs: Any, case: str
+) -> None:
     for each in (ours, theirs):
         closing.callback(each.close)
     contenders = [
         Contender(name, lambda each=each: each.fill(number), number, prepare=each.purge)  # type: ignore[misc]  # a lambda's default
         for name, each in (("amqp://", ours), ("pika", theirs))
     ]
-    race = Race(f"amqp:// on RabbitMQ, {case}", contenders[0], (contenders[1], target))
+    race = Race(f"amqp:// on RabbitMQ, {case}", contenders[0], contenders[1])
     run_race(race, ROUNDS)
 
 
@@ -210,7 +196,7 @@ def bench_consume(brokers: Brokers, closing: ExitStack, run_race: RunRace, sized
             Contender(name, lambda each=each: each.empty(number), number, prepare=prepare)  # type: ignore[misc]  # a lambda's default
         )
     case = "amqp:// on RabbitMQ, consume and ack, prefetch 100"
-    run_race(Race(case, contenders[0], (contenders[1], at_least(1.5))), ROUNDS)
+    run_race(Race(case, contenders[0], contenders[1]), ROUNDS)
 
 
 # -- Latency and memory
@@ -237,16 +223,10 @@ def bench_round_trip(
                 medians[name].append(median(side.times(number)))
 
     benchmark.pedantic(rounds, rounds=1)  # type: ignore[no-untyped-call]  # untyped
-    findings = []
-    for name in ("native", "amqp:// on RabbitMQ"):
-        ratios = [a / b for a, b in zip(medians[name], medians["pika"], strict=True)]
-        findings.append(
-            Result(
-                f"round trip, {name}, median", Spread.of(ratios), at_most(1), "pika on RabbitMQ",
-                median(medians[name]), median(medians["pika"]),
-            )
-        )  # fmt: skip
-    report(findings)
+    theirs = medians.pop("pika")
+    for name, ours in medians.items():
+        case = f"round trip, {name}, median"
+        report([Result.of_times(case, "pika on RabbitMQ", ours, theirs, cost=True)])
 
 
 def bench_idle_connections(
@@ -270,4 +250,4 @@ def bench_idle_connections(
     before = resident_bytes(server.pid)
     benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     each = (resident_bytes(server.pid) - before) / number
-    report([Result("bytes per idle native connection", Spread.of([each]), at_most(30 << 10))])
+    report([Result("bytes per idle native connection", Spread.of([each]))])

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from ...harness.race import Contender, Race, at_least
+from ...harness.race import Contender, Race
 from ...peers.libraries.worker_process import WorkerProcess
 
 if TYPE_CHECKING:
@@ -31,5 +31,5 @@ def bench_trivial_handler(kind: str, brokers: Brokers, run_race: RunRace, sized:
             worker = stack.enter_context(closing(WorkerProcess(library, url, number)))
             return Contender(library, worker.drain, number, prepare=worker.start)
 
-        peers = [(contender(library), at_least(3)) for library in ("Dramatiq", "Celery")]
+        peers = [contender(library) for library in ("Dramatiq", "Celery")]
         run_race(Race(f"{kind} worker", contender(kind), *peers), ROUNDS)

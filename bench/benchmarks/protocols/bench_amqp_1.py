@@ -33,7 +33,7 @@ from minibroker.wire.amqp1.records import (
 )
 from minibroker.wire.amqp1.sections import DATA, section
 
-from ...harness.race import Contender, Race, at_most
+from ...harness.race import Contender, Race
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -140,4 +140,4 @@ def bench_amqp_1(run_race: RunRace, sized: Sized, named: bool) -> None:
         ours = Contender("AMQP 1.0", amqp_1(broker, ids), number)
         theirs = Contender("AMQP 0-9-1", amqp_0_9_1(broker, ids), number)
         case = "messages with unique ids" if named else "identical messages"
-        run_race(Race(f"server without sockets, {case}", ours, (theirs, at_most(4))), ROUNDS)
+        run_race(Race(f"server without sockets, {case}", ours, theirs, cost=True), ROUNDS)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from ...harness.mqtt_load import MqttLoad, connected
-from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
+from ...harness.race import Contender, Race, Result, Spread
 from ...peers.servers import launchers
 from ...peers.servers.amqp_brokers import require_rabbitmq, resident_bytes
 from ...peers.servers.launchers import MosquittoServer
@@ -90,7 +90,7 @@ def bench_mqtt(
         closing.callback(line.close)
         contenders.append(Contender(name, lambda line=line: line.transfer(number), number))  # type: ignore[misc]  # a lambda's default
     ours, mosquitto, rabbitmq = contenders
-    run_race(Race(f"MQTT, QoS {qos}", ours, (mosquitto, None), (rabbitmq, at_least(1))), ROUNDS)
+    run_race(Race(f"MQTT, QoS {qos}", ours, mosquitto, rabbitmq), ROUNDS)
 
 
 def bench_idle_devices(
@@ -108,4 +108,4 @@ def bench_idle_devices(
     before = resident_bytes(server.pid)
     benchmark.pedantic(connect, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     each = (resident_bytes(server.pid) - before) / number
-    report([Result("bytes per idle MQTT client", Spread.of([each]), at_most(40 << 10))])
+    report([Result("bytes per idle MQTT client", Spread.of([each]))])

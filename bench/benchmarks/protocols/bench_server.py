@@ -20,7 +20,7 @@ import pytest
 from minibroker.wire.amqp import spec
 
 from ...harness.amqp_load import AmqpLoad, LoadConnection, cycle, latencies
-from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
+from ...harness.race import Contender, Race, Result, Spread
 from ...peers.servers.amqp_brokers import Brokers, resident_bytes
 from .bench_management import LOGIN
 
@@ -85,7 +85,7 @@ def bench_transient(
     ours = contender("MiniBroker", brokers.minibroker(loop).port)
     theirs = contender("RabbitMQ", brokers.rabbitmq().port)
     plain = contender("MiniBroker, --history 0", brokers.minibroker(loop, history=False).port)
-    peers = (theirs, at_least(2.5)), (plain, at_least(0.85))
+    peers = theirs, plain
     run_race(Race(f"transient, {how}, {loop}", ours, *peers), ROUNDS)
 
 
@@ -105,7 +105,7 @@ def bench_transient_to_two_queues(
 
     ours = contender("MiniBroker", history=True)
     plain = contender("MiniBroker, --history 0", history=False)
-    run_race(Race(f"transient, auto-ack, two queues, {loop}", ours, (plain, None)), ROUNDS)
+    run_race(Race(f"transient, auto-ack, two queues, {loop}", ours, plain), ROUNDS)
 
 
 def bench_history_search(
@@ -129,10 +129,7 @@ def bench_history_search(
 
     benchmark.pedantic(turn, rounds=ROUNDS)  # type: ignore[no-untyped-call]  # untyped
     report(
-        [
-            Result(f"history search, {case}, ms", Spread.of(times), at_most(200))
-            for case, times in found.items()
-        ]
+        [Result(f"history search, {case}, ms", Spread.of(times)) for case, times in found.items()]
     )
 
 
@@ -149,7 +146,7 @@ def bench_persistent_with_confirms(
 
     ours = contender("MiniBroker", brokers.minibroker(loop, durable=True).port)
     theirs = contender("RabbitMQ", brokers.rabbitmq().port)
-    run_race(Race(f"persistent, confirms, {loop}", ours, (theirs, at_least(3))), ROUNDS)
+    run_race(Race(f"persistent, confirms, {loop}", ours, theirs), ROUNDS)
 
 
 @pytest.mark.parametrize("loop", LOOPS)
@@ -170,7 +167,7 @@ def bench_backlog_first(
 
     ours = contender("MiniBroker", brokers.minibroker(loop).port)
     theirs = contender("RabbitMQ", brokers.rabbitmq().port)
-    run_race(Race(f"publish a backlog, then drain it, {loop}", ours, (theirs, at_least(5))), ROUNDS)
+    run_race(Race(f"publish a backlog, then drain it, {loop}", ours, theirs), ROUNDS)
 
 
 @pytest.mark.parametrize("loop", LOOPS)
@@ -201,11 +198,8 @@ def bench_latency(
     for index, what in enumerate(("median", "p99")):
         ours = [each[index] for each in found["ours"]]
         theirs = [each[index] for each in found["theirs"]]
-        ratios = [one / other for one, other in zip(ours, theirs, strict=True)]
         case = f"latency at {RATE}/s, {what}, {loop}"
-        report(
-            [Result(case, Spread.of(ratios), at_most(1), "RabbitMQ", median(ours), median(theirs))]
-        )
+        report([Result.of_times(case, "RabbitMQ", ours, theirs, cost=True)])
 
 
 # -- With real clients
@@ -272,7 +266,7 @@ def bench_clients(
         theirs = client(brokers.rabbitmq().port, number, stack)
         case = f"{client.__name__.replace('_', ' ')}, publish, consume, ack"
         peer = Contender("RabbitMQ", theirs, number)
-        race = Race(case, Contender("MiniBroker", ours, number), (peer, at_least(1)))
+        race = Race(case, Contender("MiniBroker", ours, number), peer)
         run_race(race, ROUNDS)
 
 
@@ -288,7 +282,7 @@ def bench_connections_that_come_and_go(brokers: Brokers, run_race: RunRace, size
 
     ours = contender("MiniBroker", brokers.minibroker().port)
     theirs = contender("RabbitMQ", brokers.rabbitmq().port)
-    run_race(Race("connect, declare, publish, close", ours, (theirs, at_least(1))), ROUNDS)
+    run_race(Race("connect, declare, publish, close", ours, theirs), ROUNDS)
 
 
 # -- Resource use
@@ -314,8 +308,8 @@ def bench_start(benchmark: BenchmarkFixture, report: Report) -> None:
     benchmark.pedantic(turn, rounds=9)  # type: ignore[no-untyped-call]  # untyped
     report(
         [
-            Result("seconds from exec to ready", Spread.of(seconds), at_most(0.5)),
-            Result("MiB resident, idle", Spread.of(memory), at_most(45)),
+            Result("seconds from exec to ready", Spread.of(seconds)),
+            Result("MiB resident, idle", Spread.of(memory)),
         ]
     )
 
@@ -337,6 +331,4 @@ def bench_idle_connections(
             link.close()
 
     benchmark.pedantic(turn, rounds=1)  # type: ignore[no-untyped-call]  # untyped
-    report(
-        [Result(f"KiB per idle connection, {number} connections", Spread.of(found), at_most(40))]
-    )
+    report([Result(f"KiB per idle connection, {number} connections", Spread.of(found))])

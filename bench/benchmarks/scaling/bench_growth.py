@@ -15,7 +15,7 @@ import pytest
 
 from minibroker import Broker, ManualClock, Properties
 
-from ...harness.race import Result, Spread, at_most
+from ...harness.race import Result, Spread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 NUMBER = 5_000
 ROUNDS = 3
 """The number of rounds for the small size, where noise matters more."""
-LINEAR = at_most(20)
-"""Ten, plus an allowance for CPU caches and the garbage collector."""
 PERSISTENT = Properties(delivery_mode=2)
 
 
@@ -339,6 +337,5 @@ def bench_growth(
     where = ", on disk" if on_disk else ""
     case = f"growth, {prepare.__name__.replace('_', ' ')}{where}"
     growth = Spread.of([large / small])
-    report(
-        [Result(case, growth, LINEAR, "a tenth of the size", large / number / 10, small / number)]
-    )
+    per_message = large / number / 10, small / number
+    report([Result(case, growth, "a tenth of the size", *per_message, cost=True)])

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from minibroker import Broker
 
 from ...conftest import repeat
-from ...harness.race import Result, Spread, at_most
+from ...harness.race import Result, Spread
 from ...peers.libraries.in_memory_clients import KOMBU, OURS
 
 if TYPE_CHECKING:
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from pytest_benchmark.fixture import BenchmarkFixture
 
     from ...conftest import OpenClient, Sized
-    from ...harness.race import Target
     from ...peers.libraries.in_memory_clients import Library
 
     Report = Callable[[list[Result]], None]
@@ -48,8 +47,8 @@ def _overhead_per_message(fill: Callable[[], object], number: int) -> float:
     return used / number - SIZE
 
 
-def _finding(case: str, size: float, target: Target | None) -> Result:
-    return Result(case, Spread(size, size, size), target)
+def _finding(case: str, size: float) -> Result:
+    return Result(case, Spread(size, size, size))
 
 
 def bench_a_ready_message_of_the_core(
@@ -67,7 +66,7 @@ def bench_a_ready_message_of_the_core(
         repeat(benchmark, fill, lambda: channel.purge_queue("q"), rounds=3)
         channel.purge_queue("q")
         size = _overhead_per_message(fill, number)
-        report([_finding("bytes per ready message, core", size, at_most(400))])
+        report([_finding("bytes per ready message, core", size)])
 
 
 def _client(
@@ -83,11 +82,11 @@ def bench_a_ready_message_of_the_client(
     benchmark: BenchmarkFixture, report: Report, open_client: OpenClient, sized: Sized
 ) -> None:
     size = _client(OURS, open_client, benchmark, sized(MESSAGES))
-    report([_finding("bytes per ready message, client", size, at_most(400))])
+    report([_finding("bytes per ready message, client", size)])
 
 
 def bench_a_ready_message_of_kombu(
     benchmark: BenchmarkFixture, report: Report, open_client: OpenClient, sized: Sized
 ) -> None:
     size = _client(KOMBU, open_client, benchmark, sized(MESSAGES))
-    report([_finding("bytes per ready message, Kombu", size, None)])
+    report([_finding("bytes per ready message, Kombu", size)])

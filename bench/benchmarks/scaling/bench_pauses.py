@@ -16,7 +16,7 @@ import pytest
 
 from minibroker import Broker, Properties
 
-from ...harness.race import Result, Spread, at_most
+from ...harness.race import Result, Spread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
 
 NUMBER = 100_000
 PERSISTENT = Properties(delivery_mode=2)
-SHORT = at_most(0.05)
 
 
 class Lock:
@@ -243,6 +242,7 @@ def bench_pauses(
                 gc.callbacks.remove(lock.on_gc)
             return found
 
-    whole, collecting = benchmark.pedantic(longest, rounds=1)
+    held, collecting = benchmark.pedantic(longest, rounds=1)
     case = f"longest lock hold in seconds, {prepare.__name__.replace('_', ' ')}"
-    report([Result(case, Spread.of([whole]), SHORT, "garbage collection", whole, collecting)])
+    extra = Result(f"{case}, additional garbage collection", Spread.of([collecting]))
+    report([Result(case, Spread.of([held])), extra])

@@ -16,7 +16,7 @@ import pytest
 
 from minibroker_client import Connection, Consumer, Producer, Queue
 
-from ...harness.race import Result, Spread, at_most
+from ...harness.race import Result, Spread
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -141,4 +141,4 @@ def bench_waits(
     benchmark.pedantic(once, rounds=ROUNDS)
     where = ", on disk" if durable else ""
     case = f"longest wait in seconds, {prepare.__name__.replace('_', ' ')}{where}"
-    report([Result(case, Spread.of(waits), at_most(0.05))])
+    report([Result(case, Spread.of(waits))])

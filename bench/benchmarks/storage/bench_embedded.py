@@ -20,7 +20,7 @@ from huey.storage import SqliteStorage
 from minibroker.storage.segments import frame
 from minibroker_client import Connection
 
-from ...harness.race import Contender, Race, at_least
+from ...harness.race import Contender, Race
 from ...peers.libraries.sqlite_queues import BODY, Peer
 
 if TYPE_CHECKING:
@@ -152,8 +152,8 @@ def bench_embedded_one_process(
             Race(
                 f"file://, put, get, ack, {'fsync' if fsync else 'no fsync, CPU'}",
                 timed("minibroker", run, number),
-                (contender(Huey), at_least(3) if fsync else None),
-                (contender(BareSQLite), None if fsync else at_least(1)),
-                (contender(FramedWrite), None),
+                contender(Huey),
+                contender(BareSQLite),
+                contender(FramedWrite),
             )
         )

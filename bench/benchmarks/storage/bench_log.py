@@ -15,7 +15,7 @@ from minibroker import Broker, Properties
 from minibroker.events import Confirmed
 from minibroker_client import Connection, Producer, Queue
 
-from ...harness.race import Contender, Race, at_least
+from ...harness.race import Contender, Race
 from ...peers.libraries.sqlite_queues import BODY, BareFile, DiskCache, LiteQueue, PersistQueue
 
 if TYPE_CHECKING:
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from ...conftest import RunRace, Sized
-    from ...harness.race import Target
     from ...peers.libraries.sqlite_queues import Peer
 
 MESSAGES = 20_000
@@ -38,11 +37,7 @@ sending half of it, because each fsync covers more messages.
 PREFETCH = 500
 ROUNDS = 11
 PERSISTENT = Properties(delivery_mode=2)
-TARGETS: tuple[tuple[type[Peer], Target], ...] = (
-    (DiskCache, at_least(20)),
-    (PersistQueue, at_least(40)),
-    (LiteQueue, at_least(20)),
-)
+PEERS = (DiskCache, PersistQueue, LiteQueue)
 
 
 class Publisher:
@@ -123,11 +118,11 @@ class Publisher:
 
 
 @pytest.fixture
-def peers(directory: Path) -> Iterator[list[tuple[Peer, Target]]]:
-    """Yield each peer queue, not yet opened, with our performance target against it."""
+def peers(directory: Path) -> Iterator[list[Peer]]:
+    """Yield each peer queue, not yet opened."""
     with ExitStack() as stack:
-        opened = [(peer(directory), target) for peer, target in TARGETS]
-        for each, _ in opened:
+        opened = [peer(directory) for peer in PEERS]
+        for each in opened:
             stack.callback(each.close)
         yield opened
 
@@ -142,19 +137,19 @@ def _peer_contender(peer: Peer, puts: int, settled: bool) -> Contender:
 
 
 def bench_many_outstanding(
-    run_race: RunRace, sized: Sized, directory: Path, peers: list[tuple[Peer, Target]]
+    run_race: RunRace, sized: Sized, directory: Path, peers: list[Peer]
 ) -> None:
     """Compare windowed confirms with peers, which can only batch puts in explicit transactions."""
     number, puts = sized(MESSAGES), sized(PUTS)
     with Broker(data=directory / "log") as broker:
         publisher = Publisher(broker)
         ours = Contender("minibroker", lambda: publisher.publish(number), number, publisher.empty)
-        others = [(_peer_contender(peer, puts, settled=False), target) for peer, target in peers]
+        others = [_peer_contender(peer, puts, settled=False) for peer in peers]
         run_race(Race("log, 1,000 outstanding", ours, *others), ROUNDS)
 
 
 def bench_publish_consume_ack(
-    run_race: RunRace, sized: Sized, directory: Path, peers: list[tuple[Peer, Target]]
+    run_race: RunRace, sized: Sized, directory: Path, peers: list[Peer]
 ) -> None:
     """Publish, consume and ack in one thread. Peers get each item right away, their best case."""
     number, puts = sized(MESSAGES), sized(PUTS_WITH_ACK)
@@ -163,17 +158,17 @@ def bench_publish_consume_ack(
         ours = Contender(
             "minibroker", lambda: publisher.through_a_consumer(number), number, publisher.empty
         )
-        others = [(_peer_contender(peer, puts, settled=True), target) for peer, target in peers]
+        others = [_peer_contender(peer, puts, settled=True) for peer in peers]
         run_race(Race("log, publish, consume, ack", ours, *others), ROUNDS)
 
 
 def _against_the_disk(
-    ours: Contender, case: str, size: int, directory: Path, target: Target | None
+    ours: Contender, case: str, size: int, directory: Path
 ) -> tuple[Race, BareFile]:
     bare = BareFile(directory, size)
     number = ours.units
     return Race(
-        case, ours, (Contender(bare.name, lambda: bare.put(number), number, bare.renew), target)
+        case, ours, Contender(bare.name, lambda: bare.put(number), number, bare.renew)
     ), bare
 
 
@@ -186,7 +181,7 @@ def bench_one_at_a_time(run_race: RunRace, sized: Sized, directory: Path) -> Non
             "minibroker", lambda: publisher.one_by_one(number), number, publisher.empty
         )
         size = publisher.bytes_written()
-        race, bare = _against_the_disk(ours, "log, one at a time", size, directory, at_least(0.7))
+        race, bare = _against_the_disk(ours, "log, one at a time", size, directory)
         run_race(race, 21)
         bare.close()
 
@@ -210,7 +205,7 @@ def bench_one_at_a_time_through_the_client(
                 producer.publish(BODY)
 
         ours = Contender("minibroker", publish, number, queue.purge)
-        race, bare = _against_the_disk(ours, "log, client, one at a time", size, directory, None)
+        race, bare = _against_the_disk(ours, "log, client, one at a time", size, directory)
         run_race(race, 21)
         bare.close()
 
@@ -230,6 +225,6 @@ def bench_without_waiting_for_the_disk(
         race = Race(
             f"log, 1,000 outstanding, {fsync}",
             ours,
-            (_peer_contender(peer, puts, settled=False), None),
+            _peer_contender(peer, puts, settled=False),
         )
         run_race(race, ROUNDS)

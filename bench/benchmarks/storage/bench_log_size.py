@@ -22,7 +22,7 @@ from minibroker import Broker, Properties
 from minibroker.events import Confirmed
 
 from ...conftest import repeat
-from ...harness.race import Result, Spread, at_least, at_most
+from ...harness.race import Result, Spread
 
 if TYPE_CHECKING:
     from pytest_benchmark.fixture import BenchmarkFixture
@@ -58,10 +58,6 @@ def _rounds(
     return found
 
 
-def _one(case: str, value: float, limit: float) -> Result:
-    return Result(case, Spread(value, value, value), at_most(limit))
-
-
 def size_of(directory: Path) -> int:
     """Return the total size of a directory's files, tolerating concurrent deletions."""
     size = 0
@@ -85,10 +81,12 @@ def bench_a_backlog(
     opened = _rounds(benchmark, lambda: _in_a_child("reopen", directory, messages), rounds=5)
     seconds = Spread.of([each["seconds"] for each in opened])
     case = f"seconds to first delivery, backlog of {number:,}"
-    findings = [Result(case, seconds, at_most(0.5))]
+    findings = [Result(case, seconds)]
     if number == 1_000_000:
         growth = filled["growth"] / MEBIBYTE
-        findings.append(_one("MiB of memory for 1,000,000 messages of 1 KiB", growth, 64))
+        findings.append(
+            Result("MiB of memory for 1,000,000 messages of 1 KiB", Spread.of([growth]))
+        )
     report(findings)
 
 
@@ -107,12 +105,10 @@ def bench_after_a_kill(
             Result(
                 "thousand records per second, after a kill",
                 Spread.of([0.001 / each for each in opening]),
-                at_least(250),
             ),
             Result(
                 "opening after a kill",
                 Spread.of(ratios),
-                None,
                 "read and zlib.crc32",
                 median(opening),
                 median(reading),
@@ -140,7 +136,7 @@ def bench_fan_out_on_the_disk(
 
     sizes: list[float] = []
     repeat(benchmark, lambda: sizes.append(published(10) / published(1)), lambda: None, rounds=1)
-    report([_one("disk usage, 10 queues relative to one", sizes[0], 1.5)])
+    report([Result("disk usage, 10 queues", Spread.of(sizes), "one queue", cost=True)])
 
 
 class Churn:
@@ -205,8 +201,8 @@ def bench_room_after_churn(
     after, peak = sizes[-1], max(sizes[:-1])
     report(
         [
-            _one("disk usage after churn, relative to the limit", after, 1),
-            Result("peak disk usage during churn, relative to the limit", Spread.of([peak]), None),
+            Result("disk usage after churn", Spread.of([after]), "the limit", cost=True),
+            Result("peak disk usage during churn", Spread.of([peak]), "the limit", cost=True),
         ]
     )
 

@@ -16,7 +16,7 @@ from minibroker import shared
 from minibroker_client import Connection
 
 from ...conftest import repeat
-from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
+from ...harness.race import Contender, Race, Result, Spread
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -63,7 +63,7 @@ def bench_producers_and_consumers(
         return Contender(library.lower(), run, number * processes)
 
     api = "SimpleQueue" if ours == "MiniBroker" else "Consumer"
-    peers = [(contender(library), at_least(2)) for library in ("Huey", "LiteQueue")]
+    peers = [contender(library) for library in ("Huey", "LiteQueue")]
     run_race(Race(f"4 producers, 4 consumers, fsync, {api}", contender(ours), *peers), rounds=9)
 
 
@@ -85,7 +85,7 @@ def bench_latency(
         print(rounds + 1, file=child.stdin)
         put()  # waits for the child to start
         repeat(benchmark, put, lambda: time.sleep(IDLE_TIME), rounds)
-    report([Result("put to callback in another process, ms", Spread.of(delays[1:]), at_most(2))])
+    report([Result("put to callback in another process, ms", Spread.of(delays[1:]))])
 
 
 def bench_first_connection(
@@ -101,4 +101,4 @@ def bench_first_connection(
         shared.stop_if_idle(path)
 
     repeat(benchmark, connect, lambda: None, 9)
-    report([Result("first connection, starting the broker, s", Spread.of(seconds), at_most(0.5))])
+    report([Result("first connection, starting the broker, s", Spread.of(seconds))])

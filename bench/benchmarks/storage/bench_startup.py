@@ -65,5 +65,5 @@ def _program(name: str, source: str, directory: Path) -> _Program:
 def bench_import_open_and_put(run_race: RunRace, directory: Path) -> None:
     """Start Python, import the library, open a new queue on disk and put one message."""
     ours = _program("minibroker", OURS, directory)
-    peers = [(_program(name, source, directory), None) for name, source in PEERS.items()]
+    peers = [_program(name, source, directory) for name, source in PEERS.items()]
     run_race(Race("start, open and put, CPU", ours, *peers), rounds=11)

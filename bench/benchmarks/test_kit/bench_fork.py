@@ -8,7 +8,7 @@ from minibroker import Broker, ManualClock
 from minibroker.testing import TestBroker
 from minibroker.testing.snapshots import take
 
-from ...harness.race import Contender, Race, Result, Spread, Target, at_most
+from ...harness.race import Contender, Race, Result, Spread
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -66,36 +66,36 @@ class _Case:
         snapshot = self.snapshot
         ours = Contender("fork", lambda: _forked(snapshot), 1)
         peer = Contender("redeclaring", self.redeclare, 1)
-        return Race(f"fork, {self.name}", ours, (peer, None))
+        return Race(f"fork, {self.name}", ours, peer)
 
 
-def _run(case: _Case, run_race: RunRace, report: Report, target: Target | None) -> None:
+def _run(case: _Case, run_race: RunRace, report: Report) -> None:
     race = case.race()
     run_race(race, rounds=ROUNDS)
     if race.ours.seconds:
         spread = Spread.of([seconds * 1000 for seconds in race.ours.seconds])
-        report([Result(f"ms per fork, {case.name}", spread, target)])
+        report([Result(f"ms per fork, {case.name}", spread)])
 
 
 def bench_a_fork_of_100_empty_queues(run_race: RunRace, report: Report) -> None:
-    _run(_Case("100 empty queues", 100, 0, None), run_race, report, at_most(1))
+    _run(_Case("100 empty queues", 100, 0, None), run_race, report)
 
 
 def bench_a_fork_of_100_queues(run_race: RunRace, report: Report) -> None:
     case = _Case("100 queues with 3 messages each", 100, 3, None)
-    _run(case, run_race, report, at_most(1))
+    _run(case, run_race, report)
 
 
 def bench_a_fork_of_100_queues_with_deadlines(run_race: RunRace, report: Report) -> None:
     case = _Case("100 queues with 3 expiring messages each", 100, 3, EXPIRING_ARGUMENTS)
-    _run(case, run_race, report, None)
+    _run(case, run_race, report)
 
 
 def bench_a_fork_of_1000_queues(run_race: RunRace, report: Report) -> None:
     case = _Case("1,000 queues with 3 messages each", 1000, 3, None)
-    _run(case, run_race, report, None)
+    _run(case, run_race, report)
 
 
 def bench_a_fork_of_100_queues_with_10000_messages(run_race: RunRace, report: Report) -> None:
     case = _Case("100 queues with 10,000 messages", 100, 100, None)
-    _run(case, run_race, report, None)
+    _run(case, run_race, report)

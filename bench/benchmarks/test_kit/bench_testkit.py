@@ -9,7 +9,6 @@ import sys
 import tempfile
 import time
 from pathlib import Path
-from statistics import median
 from typing import TYPE_CHECKING, Any, Protocol
 
 import pytest
@@ -17,7 +16,7 @@ import pytest
 from minibroker.testing import TestBroker
 
 from ...conftest import DISK, repeat
-from ...harness.race import Contender, Race, Result, Spread, at_least, at_most
+from ...harness.race import Contender, Race, Result, Spread
 from ...peers.servers import launchers
 from ...peers.servers.amqp_brokers import require_rabbitmq
 from ...peers.servers.managed_rabbitmq import ManagedRabbitMQ
@@ -74,9 +73,9 @@ class _SelfTimed(Contender):
         self.seconds.append(took / self.units)
 
 
-def _in_milliseconds(case: str, seconds: list[float], limit: float) -> Result:
+def _in_milliseconds(case: str, seconds: list[float]) -> Result:
     spread = Spread.of([each * 1000 for each in seconds])
-    return Result(f"ms for {case}", spread, at_most(limit))
+    return Result(f"ms for {case}", spread)
 
 
 # -- Absolute times
@@ -86,7 +85,7 @@ class Timed(Protocol):
     """A function that reports the milliseconds per call of `work`, with `units` calls per turn."""
 
     def __call__(
-        self, case: str, work: Callable[[], object], units: int, limit: float, clock: Clock = ...
+        self, case: str, work: Callable[[], object], units: int, clock: Clock = ...
     ) -> None: ...
 
 
@@ -96,14 +95,13 @@ def timed(benchmark: BenchmarkFixture, report: Report, sized: Sized) -> Timed:
         case: str,
         work: Callable[[], object],
         units: int,
-        limit: float,
         clock: Clock = time.perf_counter,
     ) -> None:
         number = sized(units)
         ours = Contender(case, lambda: [work() for _ in range(number)], number)
         ours.warm_up()
         repeat(benchmark, lambda: ours.turn(clock), ours.get_ready, ROUNDS)
-        report([_in_milliseconds(case, ours.seconds, limit)])
+        report([_in_milliseconds(case, ours.seconds)])
 
     return run
 
@@ -113,7 +111,7 @@ def timed(benchmark: BenchmarkFixture, report: Report, sized: Sized) -> Timed:
 
 def bench_a_fresh_broker(timed: Timed) -> None:
     case = "creating and closing a broker"
-    timed(case, lambda: TestBroker().close(), 200, 0.2, time.process_time)
+    timed(case, lambda: TestBroker().close(), 200, time.process_time)
 
 
 def bench_a_fresh_broker_with_a_connection(timed: Timed) -> None:
@@ -121,7 +119,7 @@ def bench_a_fresh_broker_with_a_connection(timed: Timed) -> None:
         with TestBroker() as broker:
             connect(broker.url)
 
-    timed("a new broker and a pika connection", work, 20, 15)
+    timed("a new broker and a pika connection", work, 20)
 
 
 def bench_a_fresh_virtual_host(timed: Timed) -> None:
@@ -131,7 +129,7 @@ def bench_a_fresh_virtual_host(timed: Timed) -> None:
             with broker.fresh_vhost():
                 pass
 
-        timed("creating and deleting a virtual host", work, 200, 5, time.process_time)
+        timed("creating and deleting a virtual host", work, 200, time.process_time)
 
 
 def bench_a_fresh_virtual_host_with_a_connection(timed: Timed) -> None:
@@ -141,7 +139,7 @@ def bench_a_fresh_virtual_host_with_a_connection(timed: Timed) -> None:
             with broker.fresh_vhost() as vhost:
                 connect(vhost.url)
 
-        timed("a new virtual host and a pika connection", work, 20, 5)
+        timed("a new virtual host and a pika connection", work, 20)
 
 
 def bench_the_plugin_where_it_is_not_used(
@@ -161,9 +159,9 @@ def bench_the_plugin_where_it_is_not_used(
 
     ours = _SelfTimed("the plugin", lambda: collect("minibroker.testing.plugin"), 1)
     peer = _SelfTimed("an empty plugin", lambda: collect("empty"), 1)
-    run_race(Race("pytest --collect-only", ours, (peer, None)), ROUNDS)
+    run_race(Race("pytest --collect-only", ours, peer), ROUNDS)
     costs = [one - other for one, other in zip(ours.seconds, peer.seconds, strict=True)]
-    report([_in_milliseconds("loading the plugin in a run that does not use it", costs, 20)])
+    report([_in_milliseconds("loading the plugin in a run that does not use it", costs)])
 
 
 # -- Compared with RabbitMQ
@@ -211,9 +209,8 @@ def bench_isolated_tests(
     )
     ctl_fixture = rabbitmqctl_fixture(rabbitmq.command, rabbitmq.environment, rabbitmq.amqp)
     slow = contender("RabbitMQ, rabbitmqctl", ctl_fixture, sized(RABBITMQCTL_TESTS))
-    target = at_least(20)
     case = f"one of {OUR_TESTS:,} isolated tests, {client}"
-    peers = [(peer, target), (slow, target)]
+    peers = [peer, slow]
     if smoke and client != next(iter(TESTS)):
         peers.pop()  # the slow fixture is the same for every client
     run_race(Race(case, ours, *peers), rounds=3)
@@ -245,7 +242,7 @@ def bench_setting_up_and_tearing_down(
         "RabbitMQ, new virtual host", with_a_virtual_host, hosts, prepare=rabbitmq.vhosts.close
     )
     cleared = Contender("RabbitMQ, listing with rabbitmqctl", with_the_command, 1)
-    race = Race("test setup and teardown", ours, (fresh, None), (cleared, None))
+    race = Race("test setup and teardown", ours, fresh, cleared)
     run_race(race, rounds=5)
 
 
@@ -277,9 +274,5 @@ def bench_start(benchmark: BenchmarkFixture, report: Report, disk: Path) -> None
     benchmark.pedantic(turn, rounds=3)  # type: ignore[no-untyped-call]  # untyped
     theirs = seconds.pop("RabbitMQ", [])
     if theirs:
-        report([_start(name, ours, theirs) for name, ours in seconds.items()])
-
-
-def _start(name: str, ours: list[float], theirs: list[float]) -> Result:
-    spread = Spread.of([their / our for their, our in zip(theirs, ours, strict=True)])
-    return Result(f"startup of {name}", spread, None, "RabbitMQ", median(ours), median(theirs))
+        for name, ours in seconds.items():
+            report([Result.of_times(f"startup of {name}", "RabbitMQ", ours, theirs)])

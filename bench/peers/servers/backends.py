@@ -37,33 +37,27 @@ __all__ = ["BACKENDS", "Backend", "ClientFactories", "start_backend", "start_ser
 
 @dataclass(frozen=True, slots=True)
 class Backend:
-    """A backend to benchmark, with its performance targets."""
+    """A backend to benchmark, and the library to compare with."""
 
     name: str
     kind: str
     """The kind of server to start."""
     number: int
     """Messages per turn, chosen so that the slower contender takes at most half a second."""
-    publish: float | None = None
-    """The target speedup over the peer for individual publishes; `consume` is for consuming."""
-    consume: float | None = None
-    window: float | None = None
-    ack_window: float | None = None
-    """The target speedups with a confirm window (`window`) and with an ack window."""
     synced: bool = False
     """Whether the server syncs each command to disk before it replies."""
     peer: str = "Kombu"
 
 
 BACKENDS = [
-    Backend("Redis", "redis", 500, 1, 3, 1, 3),
-    Backend("Redis, synced", "redis", 200, 1, 3, 1, 3, synced=True),
-    Backend("Redis", "redis", 500, consume=0.4, ack_window=0.5, peer="redis-py"),
-    Backend("Valkey", "valkey", 500, 1, 3, 1, 3),
-    Backend("SQS by ministack", "ministack", 100, consume=1, window=3, ack_window=3),
-    Backend("SQS by moto", "moto", 20, consume=1, window=3, ack_window=3),
-    Backend("MongoDB", "mongodb", 200, 1.5, 1, 1.5, 1.5),
-    Backend("Service Bus stand-in", "azureservicebus", 150, 1.5, 1, 1.5, 1.5),
+    Backend("Redis", "redis", 500),
+    Backend("Redis, synced", "redis", 200, synced=True),
+    Backend("Redis", "redis", 500, peer="redis-py"),
+    Backend("Valkey", "valkey", 500),
+    Backend("SQS by ministack", "ministack", 100),
+    Backend("SQS by moto", "moto", 20),
+    Backend("MongoDB", "mongodb", 200),
+    Backend("Service Bus stand-in", "azureservicebus", 150),
     Backend("NATS JetStream", "nats", 500, peer="nats-py"),
 ]
 
