@@ -50,21 +50,23 @@ class Brokers:
 
     def minibroker(
         self,
-        loop: str = "asyncio",
+        loop: str | None = None,
         *,
         durable: bool = False,
         history: bool = True,
         api: bool = False,
     ) -> Any:
-        """Return a MiniBroker server on this event loop, with a data directory if `durable`.
+        """Return a MiniBroker server, with a data directory if `durable`.
 
-        The message history is on, as it is by default, unless `history` is false. With `api`, the
-        server announces its `management_url`.
+        The server chooses its event loop unless `loop` is given. The message history is on unless
+        `history` is false. With `api`, the server announces its `management_url`.
         """
         if loop == "uvloop" and find_spec("uvloop") is None:
             _missing("uvloop is not installed: pip install 'minibroker[speed]'")
         name = f"minibroker-{loop}-{durable}-{history}-{api}"
-        options = ["--loop", loop, "--log-level", "error"]
+        options = ["--log-level", "error"]
+        if loop:
+            options += ["--loop", loop]
         if api:
             options += ["--management", "0"]
         if not history:
@@ -74,7 +76,7 @@ class Brokers:
         return self._started(name, launchers.MiniBrokerServer, *options)
 
     def rabbitmq(self) -> Any:
-        """Return a server of the RabbitMQ version that the tests use."""
+        """Return a node of the tests' RabbitMQ version, with default settings and no plugins."""
         require_rabbitmq()
         if self._smoke:
             return launchers.shared_server("rabbitmq")
