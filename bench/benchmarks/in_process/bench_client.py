@@ -1,16 +1,19 @@
 """Compares the client with Kombu, both on `memory://`: publish, consumer callback, ack.
 
-Both libraries run the same benchmark code, in `in_memory_clients.py`.
+Both libraries run the same benchmark code, in `in_memory_clients.py`, on the messages of
+`harness/messages.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from itertools import repeat
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import pytest
 
+from ...harness.messages import Batch, Message, as_bytes, as_dicts
 from ...harness.race import Contender, Race
 from ...peers.libraries.in_memory_clients import KOMBU, OURS, Client
 from .bench_core import threads
@@ -18,149 +21,103 @@ from .bench_core import threads
 if TYPE_CHECKING:
     from ...conftest import OpenClient, RunRace, Sized
 
-Work: TypeAlias = Callable[[Client], object]
+Work: TypeAlias = Callable[[Client, list[Message]], object]
+Source: TypeAlias = Callable[[Client], Iterator[Message]]
 
 MESSAGES = 2000
 BODY = bytes(100)
-TASK = {
-    "id": 12345,
-    "task": "orders.send",
-    "args": [1, 2, 3],
-    "kwargs": {"dry": False, "to": "a" * 9},
-}
-"""A payload that is 100 bytes long as JSON."""
 
 
-def _race(case: str, number: int, clients: list[Client], work: Work) -> Race:
+def _race(
+    case: str,
+    number: int,
+    clients: list[Client],
+    work: Work = Client.one_by_one,
+    source: Source = lambda _: as_bytes(),
+) -> Race:
     """Return a race that runs the same work on both clients. `clients` lists ours first."""
+
+    def contender(name: str, client: Client) -> Contender:
+        batch = Batch(source(client), number)
+        return Contender(name, lambda: work(client, batch.messages), number, batch.renew)
+
     ours, kombu = clients
-    return Race(
-        f"client, {case}",
-        Contender("minibroker", lambda: work(ours), number),
-        Contender("Kombu", lambda: work(kombu), number),
-    )
+    return Race(f"client, {case}", contender("minibroker", ours), contender("Kombu", kombu))
 
 
 def _consuming(open_client: OpenClient) -> list[Client]:
     return [open_client(library).consume() for library in (OURS, KOMBU)]
 
 
-def _one_by_one(number: int, body: Any = BODY, **arguments: Any) -> Work:
-    return lambda client: client.one_by_one(number, body, **arguments)
+def _with_options(messages: Iterator[Message], **options: Any) -> Iterator[Message]:
+    return ((body, properties | options) for body, properties in messages)
 
 
 def bench_bytes(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish bytes without a content type, so that the library has to detect it."""
-    number = sized(MESSAGES)
-    run_race(_race("bytes", number, _consuming(open_client), _one_by_one(number)))
+    """Publish bytes with a message ID, a correlation ID and three headers."""
+    run_race(_race("bytes", sized(MESSAGES), _consuming(open_client)))
 
 
-def bench_bytes_with_content_type(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish bytes with a content type, as applications do that encode bodies themselves."""
-    number = sized(MESSAGES)
-    content = {"content_type": "application/data", "content_encoding": "binary"}
-    work = _one_by_one(number, **content)
-    run_race(_race("bytes, explicit content type", number, _consuming(open_client), work))
-
-
-def bench_bytes_to_an_exchange(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish with an explicit exchange name and routing key."""
-    number = sized(MESSAGES)
-
-    def work(client: Client) -> None:
-        client.one_by_one(number, BODY, exchange=client.name, routing_key="key")
-
-    run_race(_race("bytes, explicit exchange", number, _consuming(open_client), work))
-
-
-def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish 100 messages, then drain them."""
-    number = sized(MESSAGES)
-
-    def work(client: Client) -> None:
-        client.in_batches(number, 100, BODY)
-
-    run_race(_race("bytes, batches of 100", number, _consuming(open_client), work))
+def bench_identical_bytes(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
+    """Publish the same 100 bytes without properties, which is the best case."""
+    case, clients = "identical bytes (best case)", _consuming(open_client)
+    run_race(_race(case, sized(MESSAGES), clients, source=lambda _: repeat((BODY, {}))))
 
 
 def bench_json(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish a dict that each library encodes to 100 bytes of JSON and decodes again.
-
-    The standard library's `json`, which both use, accounts for 4 us per message.
-    """
-    number = sized(MESSAGES)
-    work = _one_by_one(number, TASK, serializer="json")
-    run_race(_race("json", number, _consuming(open_client), work))
-
-
-def bench_text(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish text that the sender has already encoded; it is decoded for the consumer."""
-    number = sized(MESSAGES)
-    content = {"content_type": "application/text", "content_encoding": "utf-8"}
-    work = _one_by_one(number, **content)
-    run_race(_race("text", number, _consuming(open_client), work))
+    """Publish dicts, which each library encodes as JSON and decodes again."""
+    run_race(_race("json", sized(MESSAGES), _consuming(open_client), source=lambda _: as_dicts()))
 
 
 def bench_headers(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish an RPC request: three headers, a correlation id and a reply-to."""
-    number = sized(MESSAGES)
-    headers = {"id": "0b4c", "task": "orders.send", "retries": 0}
-    work = _one_by_one(number, headers=headers, correlation_id="0b4c", reply_to="answers")
-    run_race(_race("bytes, headers", number, _consuming(open_client), work))
+    """Publish RPC requests to a consumer that reads a header and the properties for its reply."""
+
+    def read(_body: bytes, message: Any) -> tuple[str, str, str]:
+        properties = message.properties
+        return message.headers["tenant"], properties["correlation_id"], properties["reply_to"]
+
+    def source(_client: Client) -> Iterator[Message]:
+        return _with_options(as_bytes(), reply_to="answers")
+
+    clients = _consuming(open_client)
+    for client in clients:
+        client.consumer.register_callback(read)
+    run_race(_race("bytes, consumer reads headers", sized(MESSAGES), clients, source=source))
 
 
 def bench_retry_and_declare(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish a dict as Kombu's guide recommends, with `retry=True` and `declare`."""
-    number = sized(MESSAGES)
+    """Publish dicts as Kombu's guide recommends, with `retry=True` and `declare`."""
 
-    def work(client: Client) -> None:
-        options = {"retry_policy": {"max_retries": 3}, "declare": [client.exchange]}
-        client.one_by_one(number, TASK, retry=True, **options)
+    def source(client: Client) -> Iterator[Message]:
+        policy = {"max_retries": 3}
+        return _with_options(as_dicts(), retry=True, retry_policy=policy, declare=[client.exchange])
 
-    run_race(_race("json, retry and declare", number, _consuming(open_client), work))
+    clients = _consuming(open_client)
+    run_race(_race("json, retry and declare", sized(MESSAGES), clients, source=source))
 
 
 def bench_simple_queue(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Put, get and ack a dict with `SimpleQueue`."""
-    number = sized(MESSAGES)
-    clients = [open_client(library) for library in (OURS, KOMBU)]
-
-    def work(client: Client) -> None:
-        client.put_and_get(number, TASK)
-
-    run_race(_race("SimpleQueue, json", number, clients, work))
+    """Put, get and ack dicts with `SimpleQueue`."""
+    number, clients = sized(MESSAGES), [open_client(library) for library in (OURS, KOMBU)]
+    run_race(_race("SimpleQueue, json", number, clients, Client.put_and_get, lambda _: as_dicts()))
 
 
 def bench_prefetch_1(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Publish batches to a consumer with a prefetch of 1."""
-    number = sized(MESSAGES)
     clients = [open_client(library).consume(prefetch=1) for library in (OURS, KOMBU)]
-
-    def work(client: Client) -> None:
-        client.in_batches(number, 100, BODY)
-
-    run_race(_race("prefetch 1, batches of 100", number, clients, work))
-
-
-def bench_priorities(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
-    """Publish messages with a priority to a queue that has no priorities."""
-    number = sized(MESSAGES)
-    work = _one_by_one(number, priority=5)
-    run_race(_race("bytes, with priority", number, _consuming(open_client), work))
+    run_race(_race("prefetch 1, batches of 100", sized(MESSAGES), clients, Client.in_batches))
 
 
 def bench_get(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Publish, `queue.get()` and ack, without a consumer."""
-    number = sized(MESSAGES)
     clients = [open_client(library) for library in (OURS, KOMBU)]
-    run_race(_race("get", number, clients, lambda client: client.fetch(number, BODY)))
+    run_race(_race("get", sized(MESSAGES), clients, Client.fetch))
 
 
 def bench_fan_out_to_10(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Route each message to ten queues and consume all ten deliveries."""
-    number = sized(MESSAGES // 5)
     clients = [open_client(library, "fanout", queues=10).consume() for library in (OURS, KOMBU)]
-    run_race(_race("fan-out to 10", number, clients, _one_by_one(number)), rounds=11)
+    run_race(_race("fan-out to 10", sized(MESSAGES // 5), clients), rounds=11)
 
 
 @pytest.mark.parametrize("shared", [True, False], ids=["one broker", "eight brokers"])

@@ -107,7 +107,7 @@ def bench_publish_drain_ack(run_race: RunRace, open_client: OpenClient, sized: S
         race = Race(
             "core",
             Contender("minibroker", lambda: core.one_by_one(number), number),
-            Contender("Kombu", lambda: client.one_by_one(fewer, BODY), fewer),
+            Contender("Kombu", lambda: client.one_by_one([(BODY, {})] * fewer), fewer),
             Contender("queue.Queue", lambda: put_and_get(standard, number), number),
         )
         run_race(race)
@@ -119,7 +119,7 @@ def bench_batches_of_100(run_race: RunRace, open_client: OpenClient, sized: Size
     with Broker() as broker:
         core = Core(broker).consume()
         ours = Contender("minibroker", lambda: core.in_batches(number, 100), number)
-        kombu = Contender("Kombu", lambda: client.in_batches(fewer, 100, BODY), fewer)
+        kombu = Contender("Kombu", lambda: client.in_batches([(BODY, {})] * fewer), fewer)
         run_race(Race("core, batches of 100", ours, kombu))
 
 

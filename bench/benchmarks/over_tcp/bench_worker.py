@@ -2,6 +2,7 @@
 
 Each worker is one process with a concurrency of 8, late acks and otherwise default settings. It
 drains a pre-filled durable queue over `amqp://` with a trivial handler. Its start-up is not timed.
+The messages are those of `harness/messages.py`.
 """
 
 from __future__ import annotations

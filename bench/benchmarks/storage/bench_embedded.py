@@ -1,9 +1,12 @@
 """Compares `SimpleQueue` on `file://` with SQLite queues and with raw writes, in one process.
 
-Each contender puts, gets and acks a body of 100 bytes, one message at a time. Without fsync, the
-benchmark measures the CPU time of the process, including MiniBroker's commit thread. With fsync, it
-measures wall time, and a put returns once the message is on disk. The SQLite queues then also sync
-the ack, which MiniBroker passes to the operating system and syncs with the next put.
+Each contender puts, gets and acks the messages of `harness/messages.py`, one at a time. The peers
+have no properties, so they store them with the body, in one value that is encoded before timing.
+
+Without fsync, the benchmark measures the CPU time of the process, including MiniBroker's commit
+thread. With fsync, it measures wall time, and a put returns once the message is on disk. The SQLite
+queues then also sync the ack, which MiniBroker passes to the operating system and syncs with the
+next put.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ from __future__ import annotations
 import os
 import sqlite3
 import time
+from abc import abstractmethod
 from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any
 
@@ -20,8 +24,9 @@ from huey.storage import SqliteStorage
 from minibroker.storage.segments import frame
 from minibroker_client import Connection
 
+from ...harness.messages import Batch, as_blobs, as_bytes
 from ...harness.race import Contender, Race
-from ...peers.libraries.sqlite_queues import BODY, Peer
+from ...peers.libraries.sqlite_queues import DiskQueue
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -31,7 +36,7 @@ if TYPE_CHECKING:
 
 MESSAGES = 3000
 SYNCED_MESSAGES = 200
-PREALLOCATED = 1 << 20
+PREALLOCATED = 4 << 20
 
 
 class CpuContender(Contender):
@@ -42,12 +47,16 @@ class CpuContender(Contender):
         super().turn(clock)
 
 
-class SyncingPeer(Peer):
+class SyncingPeer(DiskQueue):
     """A peer that either syncs each change or never syncs."""
 
     def __init__(self, below: Path, fsync: bool) -> None:
         super().__init__(below)
         self.fsync = fsync
+
+    @abstractmethod
+    def put_take_settle(self, blobs: list[bytes]) -> None:
+        """Put, get and ack each message."""
 
 
 class Huey(SyncingPeer):
@@ -59,16 +68,11 @@ class Huey(SyncingPeer):
     def _open(self, directory: str) -> Any:
         return SqliteStorage("q", filename=f"{directory}/huey.db", fsync=self.fsync)
 
-    def put(self, number: int) -> None:
-        """Put `number` messages."""
-        for _ in range(number):
-            self._queue.enqueue(BODY)
-
-    def put_take_settle(self, number: int) -> None:
-        """Enqueue and dequeue a message, `number` times."""
+    def put_take_settle(self, blobs: list[bytes]) -> None:
+        """Enqueue and dequeue each message."""
         put, take = self._queue.enqueue, self._queue.dequeue
-        for _ in range(number):
-            put(BODY)
+        for blob in blobs:
+            put(blob)
             take()
 
 
@@ -85,16 +89,11 @@ class BareSQLite(SyncingPeer):
         database.execute("CREATE TABLE queue (id INTEGER PRIMARY KEY, body BLOB)")
         return database
 
-    def put(self, number: int) -> None:
-        """Put `number` messages."""
-        for _ in range(number):
-            self._queue.execute("INSERT INTO queue (body) VALUES (?)", (BODY,))
-
-    def put_take_settle(self, number: int) -> None:
-        """Insert, select and delete a row, `number` times."""
+    def put_take_settle(self, blobs: list[bytes]) -> None:
+        """Insert, select and delete a row for each message."""
         execute = self._queue.execute
-        for _ in range(number):
-            execute("INSERT INTO queue (body) VALUES (?)", (BODY,))
+        for blob in blobs:
+            execute("INSERT INTO queue (body) VALUES (?)", (blob,))
             row = execute("SELECT id, body FROM queue ORDER BY id LIMIT 1").fetchone()
             execute("DELETE FROM queue WHERE id = ?", (row[0],))
 
@@ -113,17 +112,13 @@ class FramedWrite(SyncingPeer):
     def _close(self) -> None:
         os.close(self._queue)
 
-    def put(self, number: int) -> None:
-        """Write `number` frames."""
+    def put_take_settle(self, blobs: list[bytes]) -> None:
+        """Write a frame for each message. There is nothing to get or ack."""
         descriptor, position = self._queue, 0
-        for _ in range(number):
-            position += os.pwrite(descriptor, frame.encode(position, 0, BODY), position)
+        for blob in blobs:
+            position += os.pwrite(descriptor, frame.encode(position, 0, blob), position)
             if self.fsync:
                 os.fdatasync(descriptor)
-
-    def put_take_settle(self, number: int) -> None:
-        """Write `number` frames. There is nothing to get or ack."""
-        self.put(number)
 
 
 @pytest.mark.parametrize("fsync", [False, True], ids=["no fsync", "fsync"])
@@ -136,22 +131,29 @@ def bench_embedded_one_process(
     with ExitStack() as stack:
         connection = Connection(f"file://{directory}/log", transport_options=options)
         queue = stack.enter_context(connection).SimpleQueue("q")
+        batch = Batch(as_bytes(), number)
 
         def run() -> None:
             put, get = queue.put, queue.get
-            for _ in range(number):
-                put(BODY)
+            for body, properties in batch.messages:
+                put(body, **properties)
                 get().ack()
 
         def contender(kind: type[SyncingPeer]) -> Contender:
             peer = stack.enter_context(closing(kind(directory, fsync)))
+            blobs = Batch(as_blobs(), number)
+
+            def prepare() -> None:
+                peer.renew()
+                blobs.renew()
+
             name = f"{peer.name}, {peer.takes}"
-            return timed(name, lambda: peer.put_take_settle(number), number, peer.renew)
+            return timed(name, lambda: peer.put_take_settle(blobs.messages), number, prepare)
 
         run_race(
             Race(
                 f"file://, put, get, ack, {'fsync' if fsync else 'no fsync, CPU'}",
-                timed("minibroker", run, number),
+                timed("minibroker", run, number, batch.renew),
                 contender(Huey),
                 contender(BareSQLite),
                 contender(FramedWrite),

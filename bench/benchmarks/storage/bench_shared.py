@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,6 +16,8 @@ from minibroker_client import Connection
 
 from ...conftest import repeat
 from ...harness.race import Contender, Race, Result, Spread
+from ...peers.libraries.child_process import ChildProcess
+from . import shared_child
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -25,7 +26,8 @@ if TYPE_CHECKING:
 
     from ...conftest import RunRace, Sized
 
-CHILD = Path(__file__).with_name("shared_child.py")
+    Start = Callable[[str, str, int], ChildProcess]
+
 PROCESSES = 4
 MESSAGES_PER_PROCESS = 300
 IDLE_TIME = 0.005
@@ -33,34 +35,31 @@ IDLE_TIME = 0.005
 
 
 @pytest.fixture
-def start(directory: Path) -> Iterator[Callable[[str, str], subprocess.Popen[str]]]:
-    """Yield a function that starts a child process, which exits after the benchmark."""
+def start(directory: Path) -> Iterator[Start]:
+    """Yield a function that starts a child process, given its library, role and seed."""
     with ExitStack() as stack:
         stack.callback(lambda: shared.take_over(directory).release())
-        yield lambda library, role: stack.enter_context(
-            subprocess.Popen(
-                [sys.executable, CHILD, library, role, directory],
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1,
-            )
-        )  # fmt: skip
+        yield lambda library, role, seed: stack.enter_context(
+            closing(ChildProcess(shared_child, library, role, directory, seed))
+        )
 
 
 @pytest.mark.parametrize("ours", ["MiniBroker", "MiniBrokerConsumer"])
-def bench_producers_and_consumers(
-    run_race: RunRace, sized: Sized, start: Callable[[str, str], subprocess.Popen[str]], ours: str
-) -> None:
+def bench_producers_and_consumers(run_race: RunRace, sized: Sized, start: Start, ours: str) -> None:
     number, processes = sized(MESSAGES_PER_PROCESS), sized(PROCESSES)
 
     def contender(library: str) -> Contender:
-        children = [start(library, role) for role in ["produce", "consume"] * processes]
+        roles = ["produce", "consume"] * processes
+        children = [start(library, role, seed) for seed, role in enumerate(roles)]
 
-        def run() -> None:
+        def step(line: object, reply: str) -> None:
             for child in children:
-                print(number, file=child.stdin)
+                child.send(line)
             for child in children:
-                assert child.stdout.readline() == "done\n"
+                child.expect(reply)
 
-        return Contender(library.lower(), run, number * processes)
+        prepare, run = partial(step, number, "ready"), partial(step, "start", "done")
+        return Contender(library.lower(), run, number * processes, prepare)
 
     api = "SimpleQueue" if ours == "MiniBroker" else "Consumer"
     peers = [contender(library) for library in ("Huey", "LiteQueue")]
@@ -70,20 +69,22 @@ def bench_producers_and_consumers(
 def bench_latency(
     benchmark: BenchmarkFixture,
     report: Callable[[list[Result]], None],
-    start: Callable[[str, str], subprocess.Popen[str]],
+    start: Start,
     directory: Path,
 ) -> None:
     rounds, delays = 500 if benchmark.enabled else 1, []
-    child = start("MiniBroker", "measure_latency")
+    child = start("MiniBroker", "measure_latency", 0)
     with Connection(f"file://{directory}?shared=true", connect_timeout=60) as connection:
         queue = connection.SimpleQueue("q")
 
         def put() -> None:
             queue.put(time.monotonic())
-            delays.append(float(child.stdout.readline()) * 1000)
+            delays.append(float(child.read()) * 1000)
 
-        print(rounds + 1, file=child.stdin)
-        put()  # waits for the child to start
+        child.send(rounds + 1)
+        child.expect("ready")
+        child.send()
+        put()  # waits for the child to start consuming
         repeat(benchmark, put, lambda: time.sleep(IDLE_TIME), rounds)
     report([Result("put to callback in another process, ms", Spread.of(delays[1:]))])
 

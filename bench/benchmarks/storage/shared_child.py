@@ -1,7 +1,8 @@
 """One producer or consumer process of `bench_shared`.
 
-Usage: shared_child.py LIBRARY ROLE DIRECTORY. For each number on standard input, it puts or takes
-that many messages, then prints a line. A put returns once its message is on disk.
+Arguments: LIBRARY ROLE DIRECTORY SEED. For each number on standard input, it prepares that many
+messages and prints "ready". After another input line, it puts or takes them and prints "done". A
+put returns once its message is on disk.
 """
 
 from __future__ import annotations
@@ -9,16 +10,21 @@ from __future__ import annotations
 import sqlite3
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
+from itertools import islice
 from typing import Any
 
-BODY = b"x" * 100
+from ...harness.messages import Message, as_blobs, as_bytes
+
 POLL_INTERVAL = 0.001
 """Seconds that a peer's consumer sleeps on an empty queue. huey's own consumer sleeps 0.1."""
 
 
 class MiniBroker:
     """`SimpleQueue` on a shared data directory."""
+
+    messages = staticmethod(as_bytes)
 
     def __init__(self, directory: str) -> None:
         from minibroker_client import Connection  # noqa: PLC0415 -- each process needs one library
@@ -27,10 +33,10 @@ class MiniBroker:
         self.connection = Connection(url, transport_options={"confirm_publish": True})
         self.queue = self.connection.SimpleQueue("q")
 
-    def produce(self, number: int) -> None:
+    def produce(self, messages: list[Message]) -> None:
         """Put messages."""
-        for _ in range(number):
-            self.queue.put(BODY)
+        for body, properties in messages:
+            self.queue.put(body, **properties)
 
     def consume(self, number: int) -> None:
         """Get and ack messages."""
@@ -67,15 +73,17 @@ class MiniBrokerConsumer(MiniBroker):
 class Huey:
     """huey's `SqliteStorage`, which has no acks: a killed worker loses its message."""
 
+    messages = staticmethod(as_blobs)
+
     def __init__(self, directory: str) -> None:
         from huey.storage import SqliteStorage  # noqa: PLC0415 -- as above
 
         self.queue = retried(lambda: SqliteStorage("q", f"{directory}/huey.db", fsync=True))
 
-    def produce(self, number: int) -> None:
+    def produce(self, messages: list[bytes]) -> None:
         """Enqueue messages."""
-        for _ in range(number):
-            retried(lambda: self.queue.enqueue(BODY))
+        for message in messages:
+            retried(partial(self.queue.enqueue, message))
 
     def consume(self, number: int) -> None:
         """Dequeue messages."""
@@ -93,10 +101,15 @@ class LiteQueue:
         self.queue = retried(lambda: litequeue.LiteQueue(f"{directory}/lite.db"))
         self.queue.conn.execute("PRAGMA synchronous = FULL")
 
-    def produce(self, number: int) -> None:
+    @staticmethod
+    def messages(seed: int) -> Iterator[str]:
+        """Return the messages as text, which litequeue requires."""
+        return map(bytes.decode, as_blobs(seed))
+
+    def produce(self, messages: list[str]) -> None:
         """Put messages."""
-        for _ in range(number):
-            retried(lambda: self.queue.put(BODY.decode()))
+        for message in messages:
+            retried(partial(self.queue.put, message))
 
     def consume(self, number: int) -> None:
         """Pop messages and mark them as done."""
@@ -116,9 +129,17 @@ def retried(call: Callable[[], Any]) -> Any:
                 raise
 
 
-if __name__ == "__main__":
-    library, role, folder = sys.argv[1:]
-    work = getattr(globals()[library](folder), role)
-    for line in sys.stdin:
-        work(int(line))
+def main() -> None:
+    library, role, directory, seed = sys.argv[1:]
+    queue = globals()[library](directory)
+    work, source = getattr(queue, role), queue.messages(int(seed))
+    for number in map(int, sys.stdin):
+        argument = list(islice(source, number)) if role == "produce" else number
+        print("ready", flush=True)
+        input()
+        work(argument)
         print("done", flush=True)
+
+
+if __name__ == "__main__":
+    main()

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from itertools import count
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import kombu
 
 import minibroker_client
+
+if TYPE_CHECKING:
+    from ...harness.messages import Message
 
 __all__ = ["KOMBU", "OURS", "Client", "Library"]
 
@@ -56,41 +59,41 @@ class Client:
         self.consumer.consume()
         return self
 
-    def one_by_one(self, number: int, body: Any, **arguments: Any) -> None:
-        """Publish a message and drain its delivery from every queue, `number` times."""
+    def one_by_one(self, messages: list[Message]) -> None:
+        """Publish each message and drain its delivery from every queue."""
         publish, drain = self.producer.publish, self.connection.drain_events
         copies = len(self.queues)
-        expected = self.received + number * copies
-        for _ in range(number):
-            publish(body, **arguments)
+        expected = self.received + len(messages) * copies
+        for body, properties in messages:
+            publish(body, **properties)
             for _ in range(copies):
                 drain(timeout=1)
         assert self.received == expected
 
-    def in_batches(self, number: int, size: int, body: Any) -> None:
-        """Publish `number` messages in batches of `size`, draining after each batch."""
+    def in_batches(self, messages: list[Message], size: int = 100) -> None:
+        """Publish the messages in batches of `size`, draining after each batch."""
         publish, drain = self.producer.publish, self.connection.drain_events
-        expected = self.received + number
-        for start in range(0, number, size):
-            batch = range(min(size, number - start))
-            for _ in batch:
-                publish(body)
+        expected = self.received + len(messages)
+        for start in range(0, len(messages), size):
+            batch = messages[start : start + size]
+            for body, properties in batch:
+                publish(body, **properties)
             for _ in batch:
                 drain(timeout=1)
         assert self.received == expected
 
-    def fetch(self, number: int, body: Any) -> None:
-        """Publish a message, get it and ack it, `number` times."""
+    def fetch(self, messages: list[Message]) -> None:
+        """Publish, get and ack each message."""
         publish, get = self.producer.publish, self.queues[0].get
-        for _ in range(number):
-            publish(body)
+        for body, properties in messages:
+            publish(body, **properties)
             get().ack()
 
-    def put_and_get(self, number: int, body: Any) -> None:
-        """Put a message into a `SimpleQueue`, get it and ack it, `number` times."""
+    def put_and_get(self, messages: list[Message]) -> None:
+        """Put each message into a `SimpleQueue`, get it and ack it."""
         with self.connection.SimpleQueue(f"{self.name}-simple") as queue:
-            for _ in range(number):
-                queue.put(body)
+            for body, properties in messages:
+                queue.put(body, **properties)
                 message = queue.get(timeout=1)
                 assert message.payload == body
                 message.ack()

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from itertools import count
-from pathlib import Path
+
+from . import process_pair_child
+from .child_process import ChildProcess
 
 __all__ = ["ProcessPair"]
 
-CHILD = Path(__file__).parent / "process_pair_child.py"
 _numbers = count(1)
 
 
@@ -26,32 +25,27 @@ class ProcessPair:
         """The process ids by role."""
         return {"publisher": self._publisher.pid, "consumer": self._consumer.pid}
 
-    def transfer(self, number: int, size: int = 100) -> None:
-        """Publish `number` messages of `size` bytes, and wait until the last one is acked."""
-        for child in (self._consumer, self._publisher):
-            assert child.stdin is not None
-            child.stdin.write(f"{number} {size}\n")
-            child.stdin.flush()
-        for child in (self._publisher, self._consumer):
-            assert child.stdout is not None
-            assert child.stdout.readline(), "a child process exited unexpectedly"
+    def prepare(self, number: int, size: int = 0) -> None:
+        """Prepare `number` messages that differ, or with `size`, plain bodies of that size."""
+        self._step(f"{number} {size}", "ready")
+
+    def transfer(self) -> None:
+        """Publish the prepared messages, and wait until the last one is acked."""
+        self._step("start", "done")
 
     def close(self) -> None:
         """Stop both processes."""
+        self._publisher.close()
+        self._consumer.close()
+
+    def _step(self, line: str, reply: str) -> None:
+        for child in (self._consumer, self._publisher):
+            child.send(line)
         for child in (self._publisher, self._consumer):
-            assert child.stdin is not None
-            child.stdin.close()
-            child.terminate()
-            child.wait()
-            assert child.stdout is not None
-            child.stdout.close()
+            child.expect(reply)
 
 
-def _child(library: str, role: str, url: str, queue: str) -> subprocess.Popen[str]:
-    child = subprocess.Popen(
-        [sys.executable, str(CHILD), library, role, url, queue],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-    )  # fmt: skip
-    assert child.stdout is not None
-    assert child.stdout.readline() == "ready\n", f"{library} {role} did not start"
+def _child(library: str, role: str, url: str, queue: str) -> ChildProcess:
+    child = ChildProcess(process_pair_child, library, role, url, queue)
+    child.expect("connected")
     return child

@@ -1,26 +1,25 @@
 """The publisher or consumer process of a client benchmark.
 
-    python process_pair_child.py LIBRARY ROLE URL QUEUE
-
-It prints "ready". Then, for each input line "N SIZE", it publishes or consumes and acks N messages
-of SIZE bytes, and prints its own CPU time per message in microseconds.
+Arguments: LIBRARY ROLE URL QUEUE. It prints "connected". For each input line "N SIZE", it prepares
+N messages and prints "ready". After another input line, it publishes them, or consumes and acks
+them, and prints "done". A SIZE of 0 selects the messages of `harness/messages.py`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import sys
-import time
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Iterator
 from importlib import import_module
+from itertools import islice, repeat
 from typing import Any, TypeAlias
 
-Side: TypeAlias = Callable[[int, int], None]
-"""A function that publishes or consumes messages, given their number and size in bytes."""
+from ...harness.messages import Message, as_bytes
+
+Side: TypeAlias = Callable[[Any], None]
+"""A function that publishes a list of messages, or consumes a number of messages."""
 PREFETCH = 1000
 PIPELINE = 100
-HEADERS = {"id": "0b4c", "task": "orders.send", "retries": 0}
 
 
 def ours(role: str, url: str, queue: str) -> Side:
@@ -38,27 +37,6 @@ def window(role: str, url: str, queue: str) -> Side:
     return _kombu_like(minibroker_client, role, url, queue, transport_options=options)
 
 
-def ours_requests(role: str, url: str, queue: str) -> Side:
-    """Set up `minibroker_client` to publish with three headers, a reply-to and a correlation id.
-
-    The correlation id differs for each message.
-    """
-    import minibroker_client  # noqa: PLC0415 -- as above
-
-    if role != "publish":
-        return ours(role, url, queue)
-    channel = minibroker_client.Connection(url).channel()
-    publish = channel.Producer().publish
-
-    def send(number: int, size: int) -> None:
-        body = b"x" * size
-        for each in range(number):
-            publish(body, queue, 1, headers=HEADERS, correlation_id=str(each), reply_to="answers")
-        channel.declare_queue(queue, passive=True)
-
-    return send
-
-
 def kombu(role: str, url: str, queue: str) -> Side:
     """Set up Kombu."""
     import kombu as library  # noqa: PLC0415 -- as above
@@ -74,10 +52,9 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
     if role == "publish":
         publish = connection.Producer(channel).publish
 
-        def send(number: int, size: int) -> None:
-            body = b"x" * size
-            for _ in range(number):
-                publish(body, routing_key=queue, delivery_mode=1)
+        def send(messages: list[Message]) -> None:
+            for body, properties in messages:
+                publish(body, routing_key=queue, delivery_mode=1, **properties)
             if options:
                 connection.wait_for_confirms()
             declared.queue_declare(passive=True)  # a round trip, so all publishes have arrived
@@ -95,7 +72,7 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
     consumer.consume()
     drain = connection.drain_events
 
-    def receive(number: int, _: int) -> None:
+    def receive(number: int) -> None:
         nonlocal got
         got = 0
         while got < number:
@@ -105,8 +82,8 @@ def _kombu_like(library: Any, role: str, url: str, queue: str, **options: Any) -
     return receive
 
 
-def pika(role: str, url: str, queue: str, requests: bool = False) -> Side:
-    """Set up pika's `BlockingConnection`. With `requests`, publish as `ours_requests` does."""
+def pika(role: str, url: str, queue: str) -> Side:
+    """Set up pika's `BlockingConnection`."""
     library: Any = import_module("pika")  # has no type hints
 
     connection = library.BlockingConnection(library.URLParameters(url))
@@ -114,14 +91,9 @@ def pika(role: str, url: str, queue: str, requests: bool = False) -> Side:
     channel.queue_declare(queue)
     if role == "publish":
 
-        def request(number: int) -> Any:
-            own = {"correlation_id": str(number), "reply_to": "answers"}
-            return library.BasicProperties(headers=HEADERS, **own)
-
-        def send(number: int, size: int) -> None:
-            body = b"x" * size
-            for each in range(number):
-                channel.basic_publish("", queue, body, request(each) if requests else None)
+        def send(messages: list[Message]) -> None:
+            for body, properties in messages:
+                channel.basic_publish("", queue, body, library.BasicProperties(**properties))
             channel.queue_declare(queue, passive=True)
 
         return send
@@ -135,7 +107,7 @@ def pika(role: str, url: str, queue: str, requests: bool = False) -> Side:
 
     channel.basic_consume(queue, take)
 
-    def receive(number: int, _: int) -> None:
+    def receive(number: int) -> None:
         nonlocal got
         got = 0
         while got < number:
@@ -152,19 +124,18 @@ def redis(role: str, url: str, queue: str) -> Side:
     client: Any = library.Redis.from_url(url)
     if role == "publish":
 
-        def send(number: int, size: int) -> None:
-            body = b"x" * size
-            for first in range(0, number, PIPELINE):
+        def send(messages: list[Message]) -> None:
+            for batch in _batches(messages):
                 pipe = client.pipeline(transaction=False)
-                for _ in range(min(PIPELINE, number - first)):
-                    pipe.xadd(queue, {b"b": body})
+                for body, fields in batch:
+                    pipe.xadd(queue, {"body": body, **fields})
                 pipe.execute()
 
         return send
     client.delete(queue)
     client.xgroup_create(queue, "g", mkstream=True)
 
-    def receive(number: int, _: int) -> None:
+    def receive(number: int) -> None:
         got = 0
         while got < number:
             found = client.xreadgroup("g", "c", {queue: ">"}, count=PIPELINE, block=60_000)
@@ -194,11 +165,11 @@ def nats(role: str, url: str, queue: str) -> Side:
 
     side: Any = loop.run_until_complete(start())
 
-    async def send(number: int, size: int) -> None:
-        body = b"x" * size
-        for first in range(0, number, PIPELINE):
-            count = min(PIPELINE, number - first)
-            await asyncio.gather(*(side.publish(queue, body) for _ in range(count)))
+    async def send(messages: list[Message]) -> None:
+        for batch in _batches(messages):
+            await asyncio.gather(
+                *(side.publish(queue, body, headers=fields) for body, fields in batch)
+            )
 
     async def receive(number: int) -> None:
         got = 0
@@ -209,8 +180,8 @@ def nats(role: str, url: str, queue: str) -> Side:
             got += len(messages)
 
     if role == "publish":
-        return lambda number, size: loop.run_until_complete(send(number, size))
-    return lambda number, _: loop.run_until_complete(receive(number))
+        return lambda messages: loop.run_until_complete(send(messages))
+    return lambda number: loop.run_until_complete(receive(number))
 
 
 def aio(role: str, url: str, queue: str) -> Side:
@@ -227,14 +198,12 @@ def aio(role: str, url: str, queue: str) -> Side:
 
     channel, declared = loop.run_until_complete(start())
 
-    async def send(number: int, size: int) -> None:
-        body = b"x" * size
-        for first in range(0, number, PIPELINE):
-            count = min(PIPELINE, number - first)
-            await asyncio.gather(*(channel.publish("", queue, body) for _ in range(count)))
+    async def send(messages: list[Message]) -> None:
+        for batch in _batches(messages):
+            await asyncio.gather(*(channel.publish("", queue, *message) for message in batch))
 
     if role == "publish":
-        return lambda number, size: loop.run_until_complete(send(number, size))
+        return lambda messages: loop.run_until_complete(send(messages))
     messages = declared.iterator()
     loop.run_until_complete(messages.__aenter__())
 
@@ -242,7 +211,7 @@ def aio(role: str, url: str, queue: str) -> Side:
         for _ in range(number):
             (await anext(messages)).ack()
 
-    return lambda number, _: loop.run_until_complete(receive(number))
+    return lambda number: loop.run_until_complete(receive(number))
 
 
 def aio_pika(role: str, url: str, queue: str) -> Side:
@@ -260,16 +229,14 @@ def aio_pika(role: str, url: str, queue: str) -> Side:
     channel, declared = loop.run_until_complete(start())
     publish = channel.default_exchange.publish
 
-    async def send(number: int, size: int) -> None:
-        body = b"x" * size
-        for first in range(0, number, PIPELINE):
-            count = min(PIPELINE, number - first)
+    async def send(messages: list[Message]) -> None:
+        for batch in _batches(messages):
             await asyncio.gather(
-                *(publish(library.Message(body), routing_key=queue) for _ in range(count))
+                *(publish(library.Message(body, **properties), queue) for body, properties in batch)
             )
 
     if role == "publish":
-        return lambda number, size: loop.run_until_complete(send(number, size))
+        return lambda messages: loop.run_until_complete(send(messages))
 
     async def consume() -> Any:
         iterator = declared.iterator()
@@ -282,13 +249,23 @@ def aio_pika(role: str, url: str, queue: str) -> Side:
         for _ in range(number):
             await (await anext(messages)).ack()
 
-    return lambda number, _: loop.run_until_complete(receive(number))
+    return lambda number: loop.run_until_complete(receive(number))
+
+
+def _batches(messages: list[Message]) -> Iterator[list[Message]]:
+    return (messages[first : first + PIPELINE] for first in range(0, len(messages), PIPELINE))
+
+
+def _with_flat_properties() -> Iterator[Message]:
+    """Yield messages whose IDs and headers are one dict of strings, for Redis and NATS."""
+    for body, properties in as_bytes():
+        fields = properties.pop("headers") | properties
+        yield body, {name: str(value) for name, value in fields.items()}
 
 
 LIBRARIES = {
     "aio": aio, "aio-pika": aio_pika, "kombu": kombu, "nats": nats, "ours": ours, "pika": pika,
-    "redis": redis, "window": window, "requests": ours_requests,
-    "pika-requests": partial(pika, requests=True),
+    "redis": redis, "window": window,
 }  # fmt: skip
 
 
@@ -296,12 +273,16 @@ def main() -> None:
     """Run the commands from standard input; see the module docstring."""
     library, role, url, queue = sys.argv[1:]
     side = LIBRARIES[library](role, url, queue)
-    print("ready", flush=True)
+    differing = _with_flat_properties() if library in {"redis", "nats"} else as_bytes()
+    print("connected", flush=True)
     for line in sys.stdin:
         number, size = map(int, line.split())
-        before = time.process_time()
-        side(number, size)
-        print((time.process_time() - before) / number * 1e6, flush=True)
+        source: Iterator[Message] = repeat((b"x" * size, {})) if size else differing
+        argument = list(islice(source, number)) if role == "publish" else number
+        print("ready", flush=True)
+        input()
+        side(argument)
+        print("done", flush=True)
 
 
 if __name__ == "__main__":

@@ -19,13 +19,13 @@ import persistqueue
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["BODY", "BareFile", "DiskCache", "LiteQueue", "Peer", "PersistQueue"]
+__all__ = ["BODY", "BareFile", "DiskCache", "DiskQueue", "LiteQueue", "Peer", "PersistQueue"]
 
 BODY = bytes(range(100))
 TEXT = "x" * len(BODY)
 
 
-class Peer(ABC):
+class DiskQueue(ABC):
     """A third-party queue in its own subdirectory."""
 
     name: ClassVar[str]
@@ -57,6 +57,10 @@ class Peer(ABC):
 
     @abstractmethod
     def _open(self, directory: str) -> Any: ...
+
+
+class Peer(DiskQueue):
+    """A queue that is measured with a fixed body."""
 
     @abstractmethod
     def put(self, number: int) -> None:

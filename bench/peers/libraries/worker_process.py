@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from contextlib import ExitStack
 from itertools import count
-from pathlib import Path
+
+from . import worker_process_child
+from .child_process import ChildProcess
 
 __all__ = ["WorkerProcess"]
 
-CHILD = Path(__file__).with_name("worker_process_child.py")
 _numbers = count(1)
 
 
@@ -27,24 +26,16 @@ class WorkerProcess:
         """Fill a new queue, start the worker, and wait until it pauses in its first handler."""
         self.close()
         queue = f"jobs-{next(_numbers)}"
-        command = [sys.executable, CHILD, self._library, self._url, queue, str(self._number)]
-        self._child = self._cleanup.enter_context(
-            subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
-        )
-        self._cleanup.callback(self._child.kill)
-        self._expect(b"ready\n")
+        arguments = self._library, self._url, queue, self._number
+        self._child = ChildProcess(worker_process_child, *arguments)
+        self._cleanup.callback(self._child.close)
+        self._child.expect("ready")
 
     def drain(self) -> None:
         """Resume the worker, and wait until it has handled the last message."""
-        assert self._child.stdin is not None
-        self._child.stdin.write(b"\n")
-        self._expect(b"done\n")
+        self._child.send()
+        self._child.expect("done")
 
     def close(self) -> None:
         """Kill the process, if it is running."""
         self._cleanup.close()
-
-    def _expect(self, expected: bytes) -> None:
-        assert self._child.stdout is not None
-        line = self._child.stdout.readline()
-        assert line == expected, f"the {self._library} worker printed {line!r}, not {expected!r}"

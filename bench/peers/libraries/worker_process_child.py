@@ -1,4 +1,4 @@
-"""A worker with a trivial handler: `python worker_process_child.py LIBRARY URL QUEUE NUMBER`.
+"""A worker with a trivial handler. Arguments: LIBRARY URL QUEUE NUMBER.
 
 The process fills a durable queue with persistent JSON messages in its library's own format, and
 then runs the worker until it is killed. Every worker acks a message after the handler returns.
@@ -11,9 +11,11 @@ import os
 import sys
 import threading
 from importlib import import_module
+from itertools import islice
+
+from ...harness.messages import as_dicts
 
 CONCURRENCY = 8
-BODY = {"order": 1234, "item": "book", "quantity": 2}
 
 
 class Workload:
@@ -23,6 +25,7 @@ class Workload:
         self.url = url
         self.queue = queue
         self.size = timed + 1  # the first message only shows that the worker has started
+        self.messages = islice(as_dicts(), self.size)
         self._handled = 0
         self._lock = threading.Lock()
 
@@ -43,8 +46,8 @@ def fill_with_our_client(workload: Workload) -> None:
         channel = connection.channel()
         client.Queue(workload.queue, durable=True)(channel).declare()
         producer = connection.Producer(channel)
-        for _ in range(workload.size):
-            producer.publish(BODY, routing_key=workload.queue, delivery_mode=2)
+        for body, properties in workload.messages:
+            producer.publish(body, routing_key=workload.queue, delivery_mode=2, **properties)
 
 
 def run_blocking(workload: Workload) -> None:
@@ -77,8 +80,9 @@ def run_dramatiq(workload: Workload) -> None:
     def handle(_body: object) -> None:
         workload.count()
 
-    for _ in range(workload.size):
-        handle.send(BODY)
+    for body, properties in workload.messages:
+        del properties["message_id"]  # Dramatiq assigns its own
+        handle.send_with_options(args=(body,), **properties)
     broker.emit_after("process_boot")  # as the dramatiq command does in each worker process
     dramatiq.Worker(broker, worker_threads=CONCURRENCY).start()
     threading.Event().wait()
@@ -92,8 +96,9 @@ def run_celery(workload: Workload) -> None:
     def handle(_body: object) -> None:
         workload.count()
 
-    for _ in range(workload.size):
-        handle.delay(BODY)
+    for body, properties in workload.messages:
+        # Celery also uses the task ID as the correlation ID.
+        handle.apply_async((body,), task_id=properties["message_id"], headers=properties["headers"])
     # Mingle only delays the start, by waiting one second for other workers.
     options = ["--pool=threads", f"--concurrency={CONCURRENCY}", "--without-mingle"]
     app.worker_main(["--quiet", "worker", *options])

@@ -6,6 +6,7 @@ _rabbitmq = import_module("tests.support.servers.rabbitmq")
 RabbitMQServer, rabbitmq_command = _rabbitmq.RabbitMQServer, _rabbitmq.rabbitmq_command
 FAST_CTL_ENVIRONMENT = _rabbitmq.FAST_CTL_ENVIRONMENT
 MiniBrokerServer = import_module("tests.support.servers.serve").MiniBrokerServer
+ServerProcess = import_module("tests.support.servers.process").ServerProcess
 _backends = import_module("tests.support.servers.backends")
 BackendServer, MosquittoServer = _backends.BackendServer, _backends.MosquittoServer
 THIRD_PARTY = import_module("tests.support.servers.kinds").THIRD_PARTY
