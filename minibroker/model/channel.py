@@ -20,6 +20,7 @@ from ..errors import (
     PreconditionFailed,
 )
 from ..wire.amqp import encode_properties, encode_properties_cached, encode_table
+from ..wire.amqp.encoded_properties import EncodedProperties
 from ..wire.fields import Table, copy_table
 from ..wire.properties import PLAIN, PSEUDO_QUEUE, USUAL_MODES, Properties
 from . import credit
@@ -542,7 +543,9 @@ class Channel:
         try:
             if self.closed:
                 self._ensure_open()
-            if properties.headers or not properties.checked:
+            if type(properties) is EncodedProperties and properties.checked:
+                properties.checked = False  # consumers can now modify the headers
+            elif properties.headers or not properties.checked:
                 properties = _private_properties(self, properties)
             if (
                 not self._fast_path

@@ -29,6 +29,7 @@ from ...model.queues.browsing import (
     find,
 )
 from ...model.vhost import VHost
+from ...wire.amqp.encoded_properties import for_reading
 from ...wire.properties import Properties
 
 BATCH_SIZE = 64
@@ -179,8 +180,8 @@ def _message_fields(
     message: Message, truncate: int | None
 ) -> tuple[str, str, Properties, bytes, int]:
     """Return the fields of `PeekedMessage` from `exchange` to `size`."""
-    body = message.body
-    return message.exchange, message.routing_key, message.properties, body[:truncate], len(body)
+    body, properties = message.body, for_reading(message.properties)
+    return message.exchange, message.routing_key, properties, body[:truncate], len(body)
 
 
 def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Cursor:

@@ -17,8 +17,9 @@ from ...model.channel import Channel
 from ...model.flow_control import ADMITTED
 from ...model.limits import check_size
 from ...model.statistics import SIZE_BUCKETS, count_size
-from ...wire.amqp import decode_method, decode_properties
+from ...wire.amqp import decode_properties
 from ...wire.amqp.constants import FRAME_END, HEADER
+from ...wire.amqp.encoded_properties import scan_properties
 from ...wire.amqp.frames import BASIC
 from ...wire.amqp.property_list import check_header_count
 from ...wire.amqp.spec import BasicPublish, MethodRecord
@@ -33,16 +34,12 @@ PUBLISH = BASIC << 16 | 40
 CLASS_AND_WEIGHT = BASIC << 16
 HEADER_SIZE = 12
 """Size in bytes of a content header, excluding the properties."""
-MIN_PUBLISH_SIZE = 39
-"""Size in bytes of the smallest possible publish."""
-LOOKAHEAD_AFTER_METHOD = 24
-"""Number of bytes that the fast path reads after the end of the method payload."""
 SMALL_PART = 1024
 """Body frames are joined until they have this many bytes, because each part has an overhead."""
-_read_method = struct.Struct(">II").unpack_from
 _read_header = struct.Struct(">HHQ").unpack_from
-_read_header_frame = struct.Struct(">IIQ").unpack_from
-_read_size = struct.Struct(">I").unpack_from
+_read_method_frame = struct.Struct(">3sII").unpack_from
+_read_header_frame = struct.Struct(">4sIIQ").unpack_from
+_read_body_frame = struct.Struct(">4sI").unpack_from
 
 
 @dataclass(slots=True)
@@ -114,7 +111,8 @@ class FramedChannel(ServerChannel):
                 raise FrameInvalid(
                     f"body size of {size} bytes exceeds the maximum of {MAX_BODY_SIZE}"
                 )
-            content.properties = self.connection.properties.get(payload[HEADER_SIZE:])
+            encoded = payload[HEADER_SIZE:]
+            content.properties = scan_properties(encoded) or self.connection.properties.get(encoded)
             content.size = content.remaining = size
             stored = size if size <= self.model.max_message_size else 0
             if size:
@@ -158,151 +156,74 @@ def decode_header_properties(payload: bytes) -> Properties:
     return properties
 
 
-class _PublishTemplate:
-    """The constant bytes of publishes on one channel that differ only in their bodies.
-
-    A matching publish is recognized by comparing bytes, without decoding it.
-    """
-
-    __slots__ = ("begin", "middle", "properties", "read", "size", "target")
-
-    def __init__(
-        self, target: tuple[str, str, bool], properties: Properties, begin: bytes, middle: bytes
-    ) -> None:
-        """Build the template.
-
-        `begin` is the bytes before the body size in the content header. `middle` is the bytes
-        between that size and the size of the body frame.
-        """
-        self.target = target
-        self.properties = properties
-        self.begin = begin
-        self.middle = middle
-        layout = struct.Struct(f">{len(begin)}sQ{len(middle)}sI")
-        self.read = layout.unpack_from
-        self.size = layout.size
-
-
 class PublishReader:
-    """The publish fast path of one connection. Caches repeated parts. Not thread-safe."""
+    """The publish fast path of one connection. Not thread-safe."""
 
-    __slots__ = ("_last", "_methods", "_properties", "_template", "at")
+    __slots__ = ("_methods", "_properties", "at")
 
     def __init__(self, properties: PropertiesCache) -> None:
         self._methods: dict[bytes, tuple[str, str, bool]] = {}
         self._properties = properties
-        self._last = b"", b""
-        """The encoded method and properties of the previous message."""
-        self._template: _PublishTemplate | None = None
-        """The template of the last two messages, if they differed only in their bodies."""
         self.at = 0
         """The offset just past the message currently being published."""
 
-    def _decode_target(self, payload: bytes) -> tuple[str, str, bool] | None:
+    def _decode_target(self, fields: bytes) -> tuple[str, str, bool] | None:
         """Decode and cache the exchange, routing key and `mandatory` flag of a `basic.publish`.
 
-        Returns `None` if `immediate` is set, which only the general path handles.
+        Returns `None` if the method is malformed or has `immediate` set. The general path reports
+        both.
         """
-        method = decode_method(b"\x00\x3c\x00\x28" + payload)
-        assert isinstance(method, BasicPublish)
-        if method.immediate:
+        try:
+            key_at = 3 + fields[2]
+            if key_at + fields[key_at] + 2 != len(fields) or fields[-1] > 1:
+                return None
+            target = fields[3:key_at].decode(), fields[key_at + 1 : -1].decode(), fields[-1] == 1
+        except (IndexError, UnicodeDecodeError):
             return None
         if len(self._methods) >= CACHE_SIZE:
             self._methods.clear()
-        known = self._methods[payload] = (method.exchange, method.routing_key, method.mandatory)
-        return known
+        self._methods[fields] = target
+        return target
 
     def run(self, channel: FramedChannel, data: bytes, at: int, max_body: int) -> int:
         """Publish consecutive messages starting at offset `at`, and return the offset after them.
 
-        `max_body` is the maximum body size per frame. Raises `AMQPError` if the broker rejects a
-        message; `self.at` is then the offset after that message.
+        Stops before a message that is incomplete or unusual. `max_body` is the maximum body size
+        per frame. Raises `AMQPError` if the broker rejects a message; `self.at` is then the offset
+        after that message.
         """
-        flow_control = channel.connection.flow_control
-        while not flow_control.blocked:
-            if self._template is not None:
-                at = self._publish_matching(self._template, channel, data, at, max_body)
-                if flow_control.blocked:
-                    break
-            after = self._publish_one(channel, data, at, max_body)
-            if after == at:
-                break
-            at = after
-        return at
-
-    def _publish_matching(
-        self,
-        template: _PublishTemplate,
-        channel: FramedChannel,
-        data: bytes,
-        at: int,
-        max_body: int,
-    ) -> int:
-        """Publish messages for as long as they match the template; return the offset after them."""
-        flow_control, publish = channel.connection.flow_control, channel.model.publish
-        sizes = channel.model.vhost.broker.size_histogram
-        exchange, routing_key, mandatory = template.target
-        properties, read, size = template.properties, template.read, template.size
+        flow_control, model = channel.connection.flow_control, channel.model
+        sizes = model.vhost.broker.size_histogram
+        method_mark, header_mark, body_mark = channel.frame_prefixes
         end = len(data)
-        while end - at > size and not flow_control.blocked:
-            begin, length, middle, frame_size = read(data, at)
+        while at + 11 < end and not flow_control.blocked:
+            mark, size, code = _read_method_frame(data, at)
+            method_end = at + 7 + size
+            if mark != method_mark or code != PUBLISH or method_end + 20 > end:
+                break
+            mark, size, code, length = _read_header_frame(data, method_end)
+            header_end = method_end + 8 + size
+            last = header_end + 8 + length if length else header_end
             if (
-                begin != template.begin
-                or middle != template.middle
-                or not 0 < length == frame_size <= max_body
+                mark != header_mark
+                or code != CLASS_AND_WEIGHT
+                or size < 14
+                or size - 8 > max_body
+                or length > max_body
+                or last >= end
+                or data[last] != FRAME_END
+                or (length and _read_body_frame(data, header_end) != (body_mark, length))
             ):
-                self._template = None
                 break
-            start = at + size
-            last = start + length
-            if last >= end or data[last] != FRAME_END:
+            fields = data[at + 11 : method_end]
+            target = self._methods.get(fields) or self._decode_target(fields)
+            if target is None:
                 break
-            self.at = at = last + 1  # set first, in case the publish raises
+            self.at = at = last + 1  # set first, in case decoding or publishing raises
+            encoded = data[method_end + 20 : header_end]
+            properties = scan_properties(encoded) or self._properties.get(encoded)
             sizes[bisect_left(SIZE_BUCKETS, length)] += 1  # count_size, inlined
             sizes[-1] += length
-            publish(exchange, routing_key, data[start:last], properties, mandatory)
+            exchange, routing_key, mandatory = target
+            model.publish(exchange, routing_key, data[last - length : last], properties, mandatory)
         return at
-
-    def _publish_one(self, channel: FramedChannel, data: bytes, at: int, max_body: int) -> int:
-        """Publish one message; return the offset after it, or `at` if incomplete or unusual."""
-        end = len(data)
-        method_mark, header_mark, body_mark = channel.frame_prefixes
-        if end - at < MIN_PUBLISH_SIZE or data[at : at + 3] != method_mark:
-            return at
-        size, code = _read_method(data, at + 3)
-        stop = at + 7 + size
-        if (
-            code != PUBLISH
-            or end - stop < LOOKAHEAD_AFTER_METHOD
-            or data[stop : stop + 4] != header_mark
-        ):
-            return at
-        size, code, length = _read_header_frame(data, stop + 4)
-        header_stop: int = stop + 8 + size
-        last = header_stop
-        if length:
-            last += 8 + length
-        if last >= end or data[last] != FRAME_END or code != CLASS_AND_WEIGHT:
-            return at
-        if size < 14 or size - 8 > max_body or length > max_body:
-            return at
-        if length and (
-            data[header_stop : header_stop + 4] != body_mark
-            or _read_size(data, header_stop + 4)[0] != length
-        ):
-            return at
-        self.at = last + 1  # set first, in case decoding raises
-        key = data[at + 11 : stop]
-        target = self._methods.get(key) or self._decode_target(key)
-        if target is None:
-            return at
-        encoded = data[stop + 20 : header_stop]
-        properties = self._properties.get(encoded)
-        if length and (key, encoded) == self._last:
-            begin, middle = data[at : stop + 12], data[stop + 20 : header_stop + 4]
-            self._template = _PublishTemplate(target, properties, begin, middle)
-        self._last = key, encoded
-        body = data[header_stop + 8 : last] if length else b""
-        count_size(channel.model.vhost.broker.size_histogram, length)
-        channel.model.publish(target[0], target[1], body, properties, target[2])
-        return last + 1
