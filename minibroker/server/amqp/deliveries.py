@@ -1,7 +1,7 @@
 """Encodes a connection's outgoing messages as AMQP 0-9-1 frames.
 
 A delivery takes two `struct.pack` calls, one of which uses a template cached per consumer, exchange
-and routing key. The generic encoder takes four times as long.
+and length of the routing key. The generic encoder takes four times as long.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ DELIVER = b"\x00\x3c\x00\x3c"
 _pack_frame = struct.Struct(">BHI").pack
 _pack_body = struct.Struct(">BBHI").pack
 _END = b"\xce"
+_NEXT_IS_HEADER = _END + bytes((HEADER,))
 
 
 class DeliveryEncoder:
@@ -37,7 +38,7 @@ class DeliveryEncoder:
         self._max_header = self.max_body_per_frame - 12
         self._shorten = shorten
         self._templates: dict[
-            tuple[Consumer, str, str], tuple[Callable[..., bytes], bytes, bytes]
+            tuple[Consumer, str, int], tuple[Callable[..., bytes], bytes, bytes]
         ] = {}
 
     def clear_cache(self) -> None:
@@ -53,7 +54,8 @@ class DeliveryEncoder:
         consumer = entry.consumer
         assert consumer is not None
         number = consumer.channel.number
-        key = (consumer, message.exchange, message.routing_key)
+        routing_key = message.routing_key.encode()
+        key = (consumer, message.exchange, len(routing_key))
         pack, head, route = self._templates.get(key) or self._build_template(key, number)
         header = message.properties.encoded
         if header is None:
@@ -62,29 +64,31 @@ class DeliveryEncoder:
             header = self._shorten(message.properties, encode_properties_cached, self._max_header)
         body = message.body
         size = len(body)
-        begin = pack(head, entry.tag, entry.redelivered, route, 12 + len(header), BASIC, 0, size)
+        begin = pack(
+            head, entry.tag, entry.redelivered, route, routing_key,
+            _NEXT_IS_HEADER, number, 12 + len(header), BASIC, size,
+        )  # fmt: skip
         if 0 < size <= self.max_body_per_frame:
             out += (begin, header, _pack_body(0xCE, BODY, number, size), body, _END)
         else:
             out += (begin, header, _END, *body_frames(number, body, self.frame_max))
 
     def _build_template(
-        self, key: tuple[Consumer, str, str], number: int
+        self, key: tuple[Consumer, str, int], number: int
     ) -> tuple[Callable[..., bytes], bytes, bytes]:
-        """Build and cache the template for one consumer, exchange and routing key.
+        """Build and cache the template for one consumer, exchange and routing key length.
 
         Returns a function that packs the method frame and the start of the header frame, followed
         by the two constant byte strings that the function takes.
         """
-        consumer, exchange, routing_key = key
+        consumer, exchange, key_length = key
         tag = encode_short_string(consumer.tag)
-        route = encode_short_string(exchange) + encode_short_string(routing_key)
-        size = len(DELIVER) + len(tag) + 9 + len(route)
+        route = encode_short_string(exchange) + bytes((key_length,))
+        size = len(DELIVER) + len(tag) + 9 + len(route) + key_length
         head = _pack_frame(METHOD, number, size) + DELIVER + tag
-        route += _END + bytes((HEADER, number >> 8, number & 0xFF))
         if len(self._templates) >= CACHE_SIZE:
             self._templates.clear()
-        pack = struct.Struct(f">{len(head)}sQ?{len(route)}sIHHQ").pack
+        pack = struct.Struct(f">{len(head)}sQ?{len(route)}s{key_length}s2sHIH2xQ").pack
         template = self._templates[key] = pack, head, route
         return template
 
