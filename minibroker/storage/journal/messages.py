@@ -22,6 +22,7 @@ from ...errors import SyntaxInvalid
 from ...model.message import Death, ExtendedMessage, Message, spilled_copy
 from ...model.queues.quorum import QuorumEntry
 from ...wire.amqp import decode_properties, encode_properties, encode_properties_cached
+from ...wire.amqp.encoded_properties import scan_properties
 from ...wire.properties import Properties
 from ..segments import record
 from .journal_records import pack_values
@@ -59,10 +60,8 @@ MAX_CACHED_PREFIX = 1024
 repeat less.
 """
 PREFIX_CACHE_SIZE = 1024
-"""Maximum number of cached record prefixes. Most messages have the same prefix as an
-earlier one.
-"""
-_pack_ref, _pack_header = STORE_REF.pack, record.HEADER.pack
+"""Maximum number of decoded record prefixes that are cached."""
+_pack_fixed, _pack_ref, _pack_header = FIXED_HEADER.pack, STORE_REF.pack, record.HEADER.pack
 
 
 class StoredMessage(NamedTuple):
@@ -122,13 +121,10 @@ class Encoder:
     Bodies of at least `threshold` bytes are compressed; `None` disables compression.
     """
 
-    __slots__ = ("_last_prefix", "_prefix_cache", "_threshold")
+    __slots__ = ("_threshold",)
 
     def __init__(self, threshold: int | None = None) -> None:
         self._threshold = (1 << 62) if threshold is None else threshold
-        self._prefix_cache: dict[tuple[str, str, bytes], tuple[bytes, int]] = {}
-        self._last_prefix: tuple[Any, ...] = None, None, None, None, b"", 0, 0
-        """The latest prefix's four inputs, the prefix, its CRC and the size before the body."""
 
     def enable_compression(self, threshold: int) -> None:
         """Compress later bodies of at least `threshold` bytes. Each record has its own flag."""
@@ -137,8 +133,8 @@ class Encoder:
     def encode(self, items: list[Item], position: int) -> tuple[list[bytes], int, int]:
         """Encode items as consecutive records, starting at log position `position`.
 
-        Also sets each message's `position`, and its `share`: the record size divided by the number
-        of stores.
+        Also sets each message's `position`, and its `stored_size`: the record size divided by the
+        number of stores.
 
         Returns:
             The byte strings to concatenate, the number of store entries, and the total size of the
@@ -147,7 +143,6 @@ class Encoder:
         parts: list[bytes] = []
         entries = total_size = 0
         threshold = self._threshold
-        exchange, key, header, sections, prefix, crc, fixed = self._last_prefix
         for item in items:
             kind = type(item)
             if kind is tuple:
@@ -157,63 +152,33 @@ class Encoder:
             # A delivery may have replaced the message in a quorum queue's entry.
             message = item.published if kind is QuorumEntry else item.message
             message.position = position
-            body = message.body
-            if kind is SharedMessage or type(message) is not Message or len(body) >= threshold:
-                shared = item.entries if kind is SharedMessage else [item]
-                size = self._encode_general(message, shared, parts)
-                message.stored_size = share = size // len(shared)
-                entries += len(shared)
-                total_size += share * len(shared)
-                position += size
-                continue
+            if kind is SharedMessage:
+                count, refs = len(item.entries), _pack_refs(item.entries)
+            else:
+                count, refs = 1, _pack_ref(item.queue.store.store_id, item.seq, item.expires or 0)
+            flags, marks, body = 0, b"", message.body
+            if type(message) is not Message or len(body) >= threshold:
+                flags, marks, body = self._optional_parts(message)
             properties = message.properties
-            if (
-                message.exchange is not exchange
-                or message.routing_key is not key
-                or properties.encoded is not header
-                or properties.sections is not sections
-            ):
-                prefix, crc = self._prefix_of(message)  # This may set `properties.encoded`.
-                exchange, key = message.exchange, message.routing_key
-                header, sections = properties.encoded, properties.sections
-                fixed = len(prefix) + STORE_REF.size
-                self._last_prefix = exchange, key, header, sections, prefix, crc, fixed
-            ref = _pack_ref(item.queue.store.store_id, item.seq, item.expires or 0)
-            length = fixed + len(body)
-            head = _pack_header(length, crc32(body, crc32(ref, crc)), MESSAGE)
-            parts += (head, prefix, ref, body)
-            message.stored_size = size = record.HEADER_SIZE + length
-            entries += 1
-            total_size += size
+            header = (properties.encoded or _encoded_properties(properties)) + properties.sections
+            priority = properties.priority
+            if priority is None or priority not in PRIORITIES:
+                priority = NO_PRIORITY
+            exchange, key = message.exchange.encode(), message.routing_key.encode()
+            fixed = _pack_fixed(flags, priority, len(exchange), len(key), count, len(header))
+            start = b"".join((fixed, exchange, key, header, marks, refs))
+            size = len(start) + len(body)
+            parts += (_pack_header(size, crc32(body, crc32(start, MESSAGE)), MESSAGE), start, body)
+            size += record.HEADER_SIZE
+            message.stored_size = share = size // count
+            entries += count
+            total_size += share * count
             position += size
         return parts, entries, total_size
 
-    def _prefix_of(self, message: Message) -> tuple[bytes, int]:
-        """Return the record prefix for a message with one store reference, and the prefix's
-        checksum.
-        """
-        properties = message.properties
-        header = _encoded_properties(properties) + properties.sections
-        key = message.exchange, message.routing_key, header
-        found = self._prefix_cache.get(key)
-        if found is None:
-            if len(self._prefix_cache) >= PREFIX_CACHE_SIZE:
-                self._prefix_cache.clear()
-            prefix = _prefix(message, 0, 1)
-            found = prefix, crc32(prefix, MESSAGE)
-            if len(prefix) <= MAX_CACHED_PREFIX:
-                self._prefix_cache[key] = found
-        return found
-
-    def _encode_general(self, message: Message, entries: list[Item], parts: list[bytes]) -> int:
-        """Append the record for any message and any number of stores to `parts`, and return its
-        size.
-        """
-        refs = [
-            STORE_REF.pack(each.queue.store.store_id, each.seq, each.expires or 0)
-            for each in entries
-        ]
-        body, flags, marks = message.body, 0, b""
+    def _optional_parts(self, message: Message) -> tuple[int, bytes, bytes]:
+        """Return a record's flags, its marks, and its body, which may be compressed."""
+        flags, marks, body = 0, b"", message.body
         if len(body) >= self._threshold:
             smaller = lz4.block.compress(body, store_size=True)
             if len(smaller) < len(body):
@@ -224,24 +189,13 @@ class Encoder:
             flags |= MARKED
             marks = _pack_marks(message)
             marks = MARKS_LENGTH.pack(len(marks)) + marks
-        payload = b"".join((_prefix(message, flags, len(refs)), marks, *refs, body))
-        parts += (record.HEADER.pack(len(payload), crc32(payload, MESSAGE), MESSAGE), payload)
-        return record.HEADER_SIZE + len(payload)
+        return flags, marks, body
 
 
-def _prefix(message: Message, flags: int, ref_count: int) -> bytes:
-    exchange, key = message.exchange.encode(), message.routing_key.encode()
-    header = _encoded_properties(message.properties) + message.properties.sections
-    priority = message.properties.priority
-    numbers = (
-        flags,
-        priority if priority in PRIORITIES else NO_PRIORITY,
-        len(exchange),
-        len(key),
-        ref_count,
-        len(header),
+def _pack_refs(entries: list[Item]) -> bytes:
+    return b"".join(
+        [_pack_ref(each.queue.store.store_id, each.seq, each.expires or 0) for each in entries]
     )
-    return b"".join((FIXED_HEADER.pack(*numbers), exchange, key, header))
 
 
 def _pack_marks(message: ExtendedMessage) -> bytes:
@@ -253,7 +207,7 @@ def _pack_marks(message: ExtendedMessage) -> bytes:
 
 
 _decoded_prefixes: dict[bytes, tuple[str, str, Properties]] = {}
-"""A cache of decoded record prefixes, which repeat often."""
+"""A cache of decoded record prefixes. Each queue of a fan-out loads the same records."""
 
 
 def _decode_prefix(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str, Properties]:
@@ -265,16 +219,22 @@ def _decode_prefix(data: bytes, lengths: tuple[int, int, int]) -> tuple[str, str
         start = FIXED_HEADER.size
         names = data[start : start + exchange], data[start + exchange : start + exchange + key]
         encoded_header = data[start + exchange + key : start + exchange + key + header]
-        properties, end = decode_properties(encoded_header)
-        if end < header:
-            from ...wire.amqp1.sections import AMQP1Properties  # noqa: PLC0415 -- slow to import
-
-            properties = AMQP1Properties.of(properties, encoded_header[end:])
-        properties.encoded = encoded_header[:end]
+        properties = scan_properties(encoded_header) or _decode_header(encoded_header)
         found = names[0].decode(), names[1].decode(), properties
         if len(data) <= MAX_CACHED_PREFIX:
             _decoded_prefixes[data] = found
     return found
+
+
+def _decode_header(header: bytes) -> Properties:
+    """Decode a record's properties, and attach any AMQP 1.0 sections that follow them."""
+    properties, end = decode_properties(header)
+    if end < len(header):
+        from ...wire.amqp1.sections import AMQP1Properties  # noqa: PLC0415 -- slow to import
+
+        properties = AMQP1Properties.of(properties, header[end:])
+    properties.encoded = header[:end]
+    return properties
 
 
 def find_store_ref(payload: bytes, at: int, ref_count: int, store_id: int) -> tuple[int, int]:
