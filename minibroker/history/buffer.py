@@ -3,6 +3,9 @@
 Building a trail takes several times as long as delivering its message. On a busy broker most trails
 would be evicted before anyone reads them. So events are only appended here, and a whole chunk of
 them is discarded once the newer chunks fill the history by themselves.
+
+A chunk is one flat list of the events' values. A tuple per event would take twice the memory, and
+would have to be scanned by the garbage collector and freed after it has left the CPU cache.
 """
 
 from __future__ import annotations
@@ -15,14 +18,14 @@ from .builder import TrailBuilder
 from .store import TRAIL_BYTES, TrailStore
 
 Event: TypeAlias = tuple[Any, ...]
-"""A method of `TrailBuilder`, followed by its arguments."""
-CHUNK_EVENTS = 512
-"""The number of events at which a chunk is closed. Applying a chunk takes about a millisecond."""
+"""A method of `TrailBuilder`, followed by one value for each of its parameters."""
+CHUNK_VALUES = 2560
+"""The length at which a chunk is closed. Applying its 500 or so events takes a millisecond."""
 CHUNKS_PER_HISTORY = 32
 """A chunk is also closed when its messages use this fraction of the history's size limit."""
-EVENTS_PER_MESSAGE = 12
-"""The number of events that may wait per message of the history's limit. Beyond that, as in a
-requeue loop or a wide fan-out, the oldest are applied without waiting for a reader.
+VALUES_PER_MESSAGE = 128
+"""The number of values that may wait per message of the history's limit. Beyond that, as in a
+requeue loop or a wide fan-out, the oldest events are applied without waiting for a reader.
 """
 
 
@@ -30,9 +33,8 @@ requeue loop or a wide fan-out, the oldest are applied without waiting for a rea
 class Chunk:
     """Consecutive events, and the totals of the messages that they add to the history."""
 
-    events: list[Event]
-    steps: int
-    """The number of events, with each bulk event counted by its contents."""
+    events: list[Any]
+    values: int
     messages: int
     size: int
     """A lower bound of the size that the messages' trails would have, in bytes."""
@@ -44,7 +46,6 @@ class EventBuffer:
 
     __slots__ = (
         "_builder",
-        "_bulk_steps",
         "_chunks",
         "_store",
         "_total",
@@ -59,8 +60,8 @@ class EventBuffer:
     def __init__(self, store: TrailStore, builder: TrailBuilder) -> None:
         self._store = store
         self._builder = builder
-        self.events: list[Event] = []
-        """The open chunk. Observers append to it, and call `close_chunk` when it is full."""
+        self.events: list[Any] = []
+        """The open chunk. Observers extend it, and call `close_chunk` when it is full."""
         self.messages = 0
         """The number of messages that the open chunk adds to the history."""
         self.room = self.room_at_start = store.max_bytes // CHUNKS_PER_HISTORY
@@ -72,18 +73,11 @@ class EventBuffer:
         self._chunks: deque[Chunk] = deque()
         self._total = Chunk([], 0, 0, 0, 0)
         """The sums over `_chunks`."""
-        self._bulk_steps = 0
 
     @property
     def max_body(self) -> int:
         """The largest body that is stored whole, in bytes."""
         return self._store.max_bytes // 4
-
-    def count_bulk(self, steps: int) -> None:
-        """Account for a bulk event that was just appended, and close the chunk if it is full."""
-        self._bulk_steps += steps
-        if self.room < 0 or len(self.events) + self._bulk_steps > CHUNK_EVENTS:
-            self.close_chunk()
 
     def close_chunk(self) -> None:
         """Close the open chunk, then evict, discard or apply older events to meet the limits."""
@@ -99,8 +93,8 @@ class EventBuffer:
         ):
             store.skip(self._pop_oldest().messages)
             self._builder.reset()
-        max_events = EVENTS_PER_MESSAGE * store.limit + 2 * CHUNK_EVENTS
-        while total.steps > max_events or total.borrowed > self.max_body:
+        max_values = VALUES_PER_MESSAGE * store.limit + 2 * CHUNK_VALUES
+        while total.values > max_values or total.borrowed > self.max_body:
             self._apply_oldest()
 
     def apply_next(self) -> bool:
@@ -113,10 +107,9 @@ class EventBuffer:
 
     def _push_open_chunk(self) -> None:
         size = self.room_at_start - self.room - self.borrowed + TRAIL_BYTES * self.messages
-        steps = len(self.events) + self._bulk_steps
-        chunk = Chunk(self.events.copy(), steps, self.messages, size, self.borrowed)
-        self.events.clear()  # observers hold its `append` method
-        self.messages = self.borrowed = self._bulk_steps = 0
+        chunk = Chunk(self.events.copy(), len(self.events), self.messages, size, self.borrowed)
+        self.events.clear()  # observers hold its `extend` method
+        self.messages = self.borrowed = 0
         self.room = self.room_at_start = self._store.max_bytes // CHUNKS_PER_HISTORY
         self._chunks.append(chunk)
         self._count(chunk, 1)
@@ -127,12 +120,15 @@ class EventBuffer:
         return chunk
 
     def _count(self, chunk: Chunk, sign: int) -> None:
-        self._total.steps += sign * chunk.steps
+        self._total.values += sign * chunk.values
         self._total.messages += sign * chunk.messages
         self._total.size += sign * chunk.size
         self._total.borrowed += sign * chunk.borrowed
 
     def _apply_oldest(self) -> None:
-        builder = self._builder
-        for event in self._pop_oldest().events if self._chunks else ():
-            event[0](builder, *event[1:])
+        events = self._pop_oldest().events if self._chunks else []
+        builder, at = self._builder, 0
+        while at < len(events):
+            method = events[at]
+            start, at = at + 1, at + method.__code__.co_argcount
+            method(builder, *events[start:at])

@@ -5,16 +5,13 @@ Events about a message that has no trail, because it is older than the history, 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import count
 from typing import TypeAlias
 
 from ..errors import NoRoute
 from ..model.dead_letter import is_cycle
 from ..model.exchanges import delayed
 from ..model.message import Death, Message
-from ..model.message_size import estimate_properties
 from ..model.naming import Receiver, describe_exchange, describe_queues
 from .records import DeathRecord, Publisher, PublishRecord
 from .store import TrailStore
@@ -116,22 +113,6 @@ class TrailBuilder:
         trail.steps.insert(0, trail.steps.pop())
         step.number = trail.steps[1].number
 
-    def published_many(
-        self,
-        seconds: float,
-        source: Source,
-        where: tuple[QueueTrails, int],
-        messages: Iterable[Message],
-        lengths: list[int],
-    ) -> None:
-        """Record messages that entered one queue. `where` has the first one's sequence number."""
-        queue, first = where
-        route = (queue.name,)
-        for seq, message, length in zip(count(first), messages, lengths):
-            size = len(message.body) + estimate_properties(message.properties)
-            self.published(seconds, message, size, length, source, route, False)
-            self.entered(queue, seq)
-
     def returned(self, seconds: float) -> None:
         """Record that the incoming message was returned to its publisher."""
         text = f"returned to its publisher: {NoRoute.reply_code} {NoRoute.reply_name}"
@@ -198,19 +179,6 @@ class TrailBuilder:
         """Record a delivery to a consumer."""
         if seq in queue.entries:
             self._deliver(seconds, queue, seq, to.delivery_text, to.no_ack, redelivered)
-
-    def delivered_many(
-        self,
-        seconds: float,
-        queue: QueueTrails,
-        numbers: Sequence[int],
-        receivers: list[Receiver],
-        redelivered: set[int],
-    ) -> None:
-        """Record consecutive deliveries from one queue."""
-        for seq, to in zip(numbers, receivers, strict=True):
-            if seq in queue.entries:
-                self._deliver(seconds, queue, seq, to.delivery_text, to.no_ack, seq in redelivered)
 
     def fetched(
         self, seconds: float, queue: QueueTrails, seq: int, by: str, no_ack: bool, again: bool

@@ -52,7 +52,7 @@ class MessageHistory(TrailStore):
 
     def new_observer(self, seconds: Callable[[], float]) -> HistoryObserver:
         """Create the observer. The test kit substitutes its own."""
-        return HistoryObserver(self.buffer, self.buffer.events.append, seconds)
+        return HistoryObserver(self.buffer, self.buffer.events.extend, seconds)
 
     def fit_into(self, memory_limit: int | None) -> None:
         """Lower the size limit so that the history cannot keep publishers blocked."""

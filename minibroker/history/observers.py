@@ -2,28 +2,26 @@
 
 An event may be applied much later, so it contains only values that do not change, and no entry,
 queue or channel. That also keeps messages outside the history from staying in memory. Publish,
-enqueue, deliver and ack are on the broker's hot path: each is one call that appends one tuple, and
-`runs` avoids even that for consecutive messages.
+enqueue, deliver and ack are on the broker's hot path: each is one call that extends one list.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import cast
 
 from ..model.channel import Channel
 from ..model.message import Message
-from ..model.message_size import estimate_properties
+from ..model.message_size import DECODED_FACTOR, estimate_properties
 from ..model.naming import describe_channel, describe_channel_briefly
 from ..model.observers import Observer, PublishObserver, QueueObserver
 from ..model.queues import BaseQueue, Entry
 from ..model.routing import HELD
 from ..model.settlement import Settlement
+from ..wire.amqp.encoded_properties import EncodedProperties
 from ..wire.properties import PLAIN
-from .buffer import CHUNK_EVENTS, Event, EventBuffer
+from .buffer import CHUNK_VALUES, Event, EventBuffer
 from .builder import Route, Source, TrailBuilder
 from .records import Publisher
-from .runs import MIN_STREAK, Run
 from .trail import QueueTrails
 
 TRUNCATED_BODY = 64 << 10
@@ -55,24 +53,11 @@ class HistoryObserver(Observer):
         self.buffer = buffer
         self.record = record
         self.seconds = seconds
-        self.run: Run | None = None
-        """The open run, which must end before another event is recorded."""
-        self.min_streak = MIN_STREAK
-
-    def may_start_run(self, queue: BaseQueue) -> bool:
-        """Return whether a run can start now. Only a publish batch guarantees that it ends soon."""
-        return queue.stores_messages and bool(queue.vhost.broker.publish_batch.current)
-
-    def end_run(self) -> None:
-        """End the open run, if any. It may close a chunk, so do this before any accounting."""
-        if self.run is not None:
-            self.run.end()
 
     def emit(self, method: Callable[..., None], *arguments: object) -> None:
         """Record an event with the current time. For events outside the hot path."""
-        self.end_run()
         self.record((method, self.seconds(), *arguments))
-        if self.buffer.room < 0 or len(self.buffer.events) > CHUNK_EVENTS:
+        if self.buffer.room < 0 or len(self.buffer.events) > CHUNK_VALUES:
             self.buffer.close_chunk()
 
     def storable(self, message: Message) -> Message:
@@ -84,7 +69,6 @@ class HistoryObserver(Observer):
 
     def borrow(self, message: Message) -> Message:
         """Account for a message that an event refers to without adding it to the history."""
-        self.end_run()
         size = len(message.body) + estimate_properties(message.properties)
         self.buffer.borrowed += size
         self.buffer.room -= size
@@ -99,23 +83,24 @@ class HistoryObserver(Observer):
         buffer, record, seconds = self.buffer, self.record, self.seconds
         events, max_body, source = buffer.events, buffer.max_body, _source_of(channel)
         last_queues: tuple[BaseQueue, ...] = ()
-        route: Route = ()
-        last_properties, properties_bytes, streak = PLAIN, 0, 0
+        last_route: Route = ()
+        last_properties, last_estimate = PLAIN, 0
 
         def on_publish(message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> None:
-            nonlocal last_queues, route, last_properties, properties_bytes, streak
-            if self.run is not None:
-                self.run.end()
-            streak += 1
-            if queues is not last_queues:
-                last_queues, route, streak = queues, route_of(queues), 0
-            elif streak >= self.min_streak:
-                streak = 0
-                if not message.properties.inspect and self._start_run(channel, source, queues):
-                    return
-            if message.properties is not last_properties:
-                last_properties = message.properties
-                properties_bytes = estimate_properties(last_properties)
+            nonlocal last_queues, last_route, last_properties, last_estimate
+            if len(queues) == 1:
+                route = queues[0].observer.route  # type: ignore[union-attr]  # from `for_queue`
+            else:
+                if queues is not last_queues:
+                    last_queues, last_route = queues, route_of(queues)
+                route = last_route
+            properties = message.properties
+            if type(properties) is EncodedProperties:  # `estimate_properties`, inlined
+                properties_bytes = DECODED_FACTOR * len(properties.encoded or b"")
+            else:
+                if properties is not last_properties:
+                    last_properties, last_estimate = properties, estimate_properties(properties)
+                properties_bytes = last_estimate
             length = len(message.body)
             if length > max_body:
                 message = self.storable(message)
@@ -125,20 +110,10 @@ class HistoryObserver(Observer):
             record((_published, seconds(), message, size, length, source, route, mandatory))
             buffer.messages += 1
             buffer.room = room = buffer.room - size
-            if room < 0 or len(events) > CHUNK_EVENTS:
+            if room < 0 or len(events) > CHUNK_VALUES:
                 buffer.close_chunk()
 
         return on_publish
-
-    def _start_run(self, channel: Channel, source: Source, queues: tuple[BaseQueue, ...]) -> bool:
-        """Start a run if every publish to `queues` is certain to create exactly one entry."""
-        if len(queues) != 1 or queues[0].settings.overflow != "drop-head":
-            return False
-        if not (channel._fast_path and self.may_start_run(queues[0])):
-            return False
-        Run(cast("HistoryQueueObserver", queues[0].observer), (channel, source))
-        channel._unreported_route = queues
-        return True
 
     def on_return(self, message: Message) -> None:
         """Record that the unroutable message that was just published is returned."""
@@ -182,10 +157,11 @@ class HistoryQueueObserver(QueueObserver):
         self.parent = parent
         self.queue = queue
         self.trails = QueueTrails(queue.vhost.name, queue.name, queue.kind == "stream")
+        self.route = (queue.name,)
+        """The route of every message that is routed to this queue alone."""
         self._record = parent.record
         self._seconds = parent.seconds
         self._events = parent.buffer.events
-        self._streak = 0
 
     def on_enqueue(self, entry: Entry) -> None:
         """Record that a message entered the queue."""
@@ -200,25 +176,12 @@ class HistoryQueueObserver(QueueObserver):
 
     def on_deliver(self, entry: Entry) -> None:
         """Record a delivery to a consumer."""
-        if self.parent.run is not None:
-            self.parent.run.end()
         receiver = entry.consumer.receiver  # type: ignore[union-attr]  # set by the delivery
         self._record(
             (_delivered, self._seconds(), self.trails, entry.seq, receiver, entry.redelivered)
         )
-        self._streak += 1
-        if len(self._events) > CHUNK_EVENTS:
+        if len(self._events) > CHUNK_VALUES:
             self.parent.buffer.close_chunk()
-        elif self._streak >= self.parent.min_streak:
-            self._start_delivery_run()
-
-    def _start_delivery_run(self) -> None:
-        """Start a run if the queue is delivering a backlog, rather than each new message."""
-        self._streak = 0
-        last = self._events[-2:]
-        is_backlog = len(last) == 2 and last[0][0] is _delivered and last[0][2] is self.trails
-        if is_backlog and self.parent.may_start_run(self.queue):
-            Run(self, None)
 
     def on_get(self, entry: Entry, channel: Channel, no_ack: bool) -> None:
         """Record a delivery by `basic.get`."""
@@ -230,16 +193,16 @@ class HistoryQueueObserver(QueueObserver):
         if self.trails.is_stream:
             self.on_settle([entry], channel, Settlement([entry], "ack"))
             return
-        if self.parent.run is not None:
-            self.parent.run.end()
         self._record((_acked, self._seconds(), self.trails, entry.seq))
-        if len(self._events) > CHUNK_EVENTS:
+        if len(self._events) > CHUNK_VALUES:
             self.parent.buffer.close_chunk()
 
     def on_settle(self, entries: list[Entry], channel: Channel, settlement: Settlement) -> None:
         """Record that entries were acked, rejected or requeued together."""
         how = settlement.cause, settlement.requeue, self.queue.deleted
-        numbers, by = [entry.seq for entry in entries], describe_channel_briefly(channel)
+        is_plain_ack = settlement.cause == "ack" and not self.trails.is_stream
+        by = "" if is_plain_ack else describe_channel_briefly(channel)  # not part of an ack's step
+        numbers = [entry.seq for entry in entries]
         self.parent.emit(TrailBuilder.settled, self.trails, numbers, by, how)
 
     def on_replace(self, entry: Entry, new: Entry) -> None:
@@ -273,7 +236,6 @@ class HistoryQueueObserver(QueueObserver):
         parent, stored = self.parent, self.parent.storable(letter)
         # Encoded properties are not available yet, and measuring the headers would be too slow.
         size = len(stored.body) + estimate_properties(message.properties)
-        parent.end_run()
         parent.buffer.messages += 1
         parent.buffer.room -= size
         content = stored, size, len(letter.body)

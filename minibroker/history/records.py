@@ -37,9 +37,7 @@ class PublishRecord:
     held: bool
     """Whether a delayed-message exchange is holding the message."""
     mandatory: bool
-    """Whether the message was published with the `mandatory` flag. Outside the test kit, this is
-    reliable only for an unroutable message.
-    """
+    """Whether the message was published with the `mandatory` flag."""
     expects_confirm: bool
     """Whether the publisher learns the outcome, from a confirm or a transaction commit."""
     by: str

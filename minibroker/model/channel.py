@@ -120,7 +120,6 @@ class Channel:
         "_tracks_deliveries",
         "_transaction",
         "_unacked",
-        "_unreported_route",
         "acquire",
         "closed",
         "connection",
@@ -202,8 +201,6 @@ class Channel:
         """Whether the channel's server handles `PublishDeferred`."""
         self._on_publish: PublishObserver | None = None
         """Reports publishes to the message history, once the channel has published."""
-        self._unreported_route: tuple[BaseQueue, ...] | None = None
-        """Queues to which publishes need no report, because the history collects their entries."""
 
     def _update_fast_path(self) -> None:
         """Recompute `_fast_path` and `_on_publish` after a change to the state they depend on."""
@@ -570,9 +567,7 @@ class Channel:
                 to.published += 1
             except KeyError:
                 queues = self._route(message)
-            if (
-                on_publish := self._on_publish
-            ) is not None and queues is not self._unreported_route:
+            if (on_publish := self._on_publish) is not None:
                 on_publish(message, queues, mandatory)
             if self._confirm_mode:
                 return self._publish_confirmed(message, queues, mandatory)

@@ -135,9 +135,8 @@ class Connection:
         if self._congested and not self._closing:
             self._congested = False
             self._release_unsent_replies()
-            with self.vhost.broker.publish_batch:  # the history records the deliveries together
-                for channel in list(self.channels):
-                    channel._resume()
+            for channel in list(self.channels):
+                channel._resume()
 
     def _stop_deliveries(self) -> None:
         """Pause the consumers permanently; see `BrokerModel.stop_deliveries`. Requires the lock."""

@@ -149,10 +149,9 @@ class SettlementBacklog:
             entries.reverse()
             if not rest.entries:
                 self._pending.popleft()
-            with self._vhost.broker.publish_batch:  # the history records the deliveries together
-                channel._apply_settlement(Settlement(entries, rest.cause, rest.requeue))
-                if not self._pending or self._pending[0][0] is not channel:
-                    channel._resume()
+            channel._apply_settlement(Settlement(entries, rest.cause, rest.requeue))
+            if not self._pending or self._pending[0][0] is not channel:
+                channel._resume()
         return bool(self._pending)
 
     def entries(self) -> Iterator[Entry]:

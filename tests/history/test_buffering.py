@@ -140,8 +140,8 @@ def test_buffered_history_equals_that_of_a_test_broker(seed):
 @pytest.mark.integration
 @pytest.mark.parametrize("seed", range(12))
 def test_discarding_events_keeps_the_same_messages_as_evicting_trails(seed, monkeypatch):
-    monkeypatch.setattr(observers, "CHUNK_EVENTS", 7)
-    monkeypatch.setattr(buffer, "EVENTS_PER_MESSAGE", 1000)
+    monkeypatch.setattr(observers, "CHUNK_VALUES", 35)
+    monkeypatch.setattr(buffer, "VALUES_PER_MESSAGE", 5000)
     with (
         Broker(clock=ManualClock(), history=20) as unread,
         Broker(clock=ManualClock(), history=20) as read,

@@ -419,8 +419,7 @@ class Queue(BaseQueue):
         deferred.clear()
         self._update_fast_path()
         self._apply_limits()
-        with self.vhost.broker.publish_batch:  # the history records the deliveries together
-            self.dispatch_batch()
+        self.dispatch_batch()
         if deferred.is_scheduled:
             return deferred.error is None
         self._clear_deferred()

@@ -7,7 +7,7 @@ the oldest entries. Source: RabbitMQ documentation, "Streams and Super Streams".
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, ClassVar
@@ -36,15 +36,10 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class PublishBatch:
-    """A reentrant context manager that groups messages which are handled together.
-
-    Published messages form one stream chunk, and the message history records a batch in bulk.
-    """
+    """A reentrant context manager. The messages published within it form one stream chunk."""
 
     _count: int = 0
     _depth: int = 0
-    on_end: Callable[[], None] | None = None
-    """Called when a batch ends."""
 
     @property
     def current(self) -> int:
@@ -58,8 +53,6 @@ class PublishBatch:
 
     def __exit__(self, *_: object) -> None:
         self._depth -= 1
-        if self.on_end is not None:
-            self.on_end()
 
 
 @dataclass(slots=True, eq=False)

@@ -37,10 +37,6 @@ class RecordingObserver(HistoryObserver):
         super().__init__(recorder.buffer, recorder.apply, seconds)
         self.recorder = recorder
 
-    def may_start_run(self, queue: BaseQueue) -> bool:
-        """Return False, because each step must be visible immediately."""
-        return False
-
     def storable(self, message: Message) -> Message:
         """Return the message. A test broker stores every body whole."""
         return message
