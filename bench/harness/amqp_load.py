@@ -1,4 +1,4 @@
-"""A load generator for AMQP brokers that sends pre-encoded frames over plain sockets.
+"""A load generator for AMQP brokers that repeats one pre-encoded message over plain sockets.
 
 The aim is to measure the broker, not a client. The publisher writes blocks of complete publishes.
 The consumer only counts bytes, because all deliveries have the same length.
@@ -81,16 +81,16 @@ class LoadConnection:
 
 
 class AmqpLoad:
-    """A queue with a publisher and usually a consumer, each on its own connection."""
+    """A queue with a publisher and a consumer, each on its own connection."""
 
-    def __init__(self, port: int, *, durable: bool = False, no_ack: bool = False) -> None:
+    def __init__(self, port: int, *, no_ack: bool = False) -> None:
         self.queue = f"load{next(_names)}-{time.time_ns()}"
         self.publisher, self.consumer = LoadConnection(port), LoadConnection(port)
         self.no_ack = no_ack
         self.tag = 0
-        """The number of publishes confirmed, or of deliveries acked, so far."""
-        self.publisher.call(spec.QueueDeclare(self.queue, durable=durable))
-        header = encode_properties(Properties(delivery_mode=2 if durable else 1))
+        """The number of deliveries acked so far."""
+        self.publisher.call(spec.QueueDeclare(self.queue))
+        header = encode_properties(Properties(delivery_mode=1))
         self._one = b"".join(map(bytes, self._content(header)))
         deliver = spec.BasicDeliver(TAG, 1, False, "", self.queue)
         frames = content_frames(1, deliver, header, BODY, FRAME_MAX)
@@ -99,16 +99,11 @@ class AmqpLoad:
     def _content(self, header: bytes) -> list[bytes | memoryview]:
         return content_frames(1, spec.BasicPublish("", self.queue), header, BODY, FRAME_MAX)
 
-    def confirm(self) -> None:
-        """Enable publisher confirms."""
-        self.publisher.call(spec.ConfirmSelect())
-
     def consume(self) -> None:
         """Start the consumer, with a prefetch of 1,000 unless it uses auto-ack."""
         if not self.no_ack:
             self.consumer.call(spec.BasicQos(0, 1000))
         self.consumer.call(spec.BasicConsume(self.queue, TAG, no_ack=self.no_ack))
-        self.tag = 0
 
     def publish(self, number: int) -> None:
         """Publish `number` messages without waiting for the broker."""
@@ -116,27 +111,6 @@ class AmqpLoad:
         for _ in range(number // BLOCK):
             self.publisher.socket.sendall(block)
         self.publisher.socket.sendall(self._one * (number % BLOCK))
-
-    def wait_until_published(self) -> None:
-        """Block until the broker has processed all publishes."""
-        self.publisher.call(spec.QueueDeclare(self.queue, passive=True))
-
-    def publish_confirmed(self, number: int, outstanding: int = 1000) -> None:
-        """Publish `number` messages with a window of `outstanding`, and wait for all confirms."""
-        link, sent, confirmed, rest = self.publisher, 0, 0, b""
-        first = self.tag
-        while confirmed < number:
-            while sent < number and sent - confirmed < outstanding:
-                batch = min(BLOCK, number - sent)
-                link.socket.sendall(self._one * batch)
-                sent += batch
-            rest += link.socket.recv(65536)
-            while len(rest) >= 21:
-                tag, multiple = struct.unpack_from(">QB", rest, 11)
-                assert rest[7:11] == b"\x00\x3c\x00\x50", rest[:21]
-                confirmed = tag - first if multiple & 1 else confirmed + 1
-                rest = rest[21:]
-        self.tag += number
 
     def receive(self, number: int) -> None:
         """Receive `number` deliveries, sending one `multiple` ack per hundred."""
@@ -161,16 +135,6 @@ class AmqpLoad:
         thread.start()
         self.receive(number)
         thread.join()
-
-    def transfer_alternating(self, other: AmqpLoad, number: int) -> None:
-        """Transfer `number` messages per queue, publishing to this queue and `other`'s in turn."""
-        frames = (self._one + other._one) * number
-        threads = [threading.Thread(target=load.receive, args=(number,)) for load in (self, other)]
-        for thread in threads:
-            thread.start()
-        self.publisher.socket.sendall(frames)
-        for thread in threads:
-            thread.join()
 
     def close(self) -> None:
         """Delete the queue, and close both connections."""

@@ -1,14 +1,13 @@
 """Compares the AMQP server with RabbitMQ over loopback, both with default settings.
 
 MiniBroker is one process with one busy thread and a storage thread; RabbitMQ uses both cores. The
-load generator uses the remaining CPU time and sends pre-encoded frames.
+load generator uses the remaining CPU time and sends pre-encoded frames. `bench_traffic.py` measures
+throughput with messages as applications send them.
 """
 
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
 from contextlib import ExitStack
 from statistics import median, quantiles
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
     Report = Callable[[list[Result]], None]
 
 MESSAGES = 50_000
-CONFIRMED = 20_000
 BY_CLIENTS = 2000
 CYCLES = 200
 IDLE = 2000
@@ -51,8 +49,8 @@ class LoadFactory:
     def __init__(self) -> None:
         self._made: list[AmqpLoad] = []
 
-    def __call__(self, port: int, *, durable: bool = False, no_ack: bool = False) -> AmqpLoad:
-        made = AmqpLoad(port, durable=durable, no_ack=no_ack)
+    def __call__(self, port: int, *, no_ack: bool = False) -> AmqpLoad:
+        made = AmqpLoad(port, no_ack=no_ack)
         self._made.append(made)
         return made
 
@@ -69,43 +67,20 @@ def lines() -> Iterator[LoadFactory]:
     made.close()
 
 
-@pytest.mark.parametrize("loop", LOOPS)
-@pytest.mark.parametrize("no_ack", [False, True], ids=["acks", "auto-ack"])
-def bench_transient(
-    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str, no_ack: bool
+def bench_identical_messages(
+    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized
 ) -> None:
+    """Send one transient message repeatedly to one queue with auto-ack, which is the best case."""
     number = sized(MESSAGES)
 
     def contender(name: str, port: int) -> Contender:
-        line = lines(port, no_ack=no_ack)
+        line = lines(port, no_ack=True)
         line.consume()
         return Contender(name, lambda: line.transfer(number), number)
 
-    how = "auto-ack" if no_ack else "prefetch 1,000, acks every 100"
-    ours = contender("MiniBroker", brokers.minibroker(loop).port)
+    ours = contender("MiniBroker", brokers.minibroker().port)
     theirs = contender("RabbitMQ", brokers.rabbitmq().port)
-    plain = contender("MiniBroker, --history 0", brokers.minibroker(loop, history=False).port)
-    peers = theirs, plain
-    run_race(Race(f"transient, {how}, {loop}", ours, *peers), ROUNDS)
-
-
-@pytest.mark.parametrize("loop", LOOPS)
-def bench_transient_to_two_queues(
-    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str
-) -> None:
-    """Measure the history's cost when it cannot record consecutive messages in bulk."""
-    number = sized(MESSAGES // 2)
-
-    def contender(name: str, *, history: bool) -> Contender:
-        port = brokers.minibroker(loop, history=history).port
-        first, second = lines(port, no_ack=True), lines(port, no_ack=True)
-        first.consume()
-        second.consume()
-        return Contender(name, lambda: first.transfer_alternating(second, number), 2 * number)
-
-    ours = contender("MiniBroker", history=True)
-    plain = contender("MiniBroker, --history 0", history=False)
-    run_race(Race(f"transient, auto-ack, two queues, {loop}", ours, plain), ROUNDS)
+    run_race(Race("identical messages, auto-ack, one queue (best case)", ours, theirs), ROUNDS)
 
 
 def bench_history_search(
@@ -131,43 +106,6 @@ def bench_history_search(
     report(
         [Result(f"history search, {case}, ms", Spread.of(times)) for case, times in found.items()]
     )
-
-
-@pytest.mark.parametrize("loop", LOOPS)
-def bench_persistent_with_confirms(
-    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str
-) -> None:
-    number = sized(CONFIRMED)
-
-    def contender(name: str, port: int) -> Contender:
-        line = lines(port, durable=True)
-        line.confirm()
-        return Contender(name, lambda: line.publish_confirmed(number), number)
-
-    ours = contender("MiniBroker", brokers.minibroker(loop, durable=True).port)
-    theirs = contender("RabbitMQ", brokers.rabbitmq().port)
-    run_race(Race(f"persistent, confirms, {loop}", ours, theirs), ROUNDS)
-
-
-@pytest.mark.parametrize("loop", LOOPS)
-def bench_backlog_first(
-    brokers: Brokers, lines: LoadFactory, run_race: RunRace, sized: Sized, loop: str
-) -> None:
-    number = sized(MESSAGES)
-
-    def contender(name: str, port: int) -> Contender:
-        def run() -> None:
-            line = lines(port, no_ack=True)
-            line.publish(number)
-            line.wait_until_published()
-            line.consume()
-            line.receive(number)
-
-        return Contender(name, run, number)
-
-    ours = contender("MiniBroker", brokers.minibroker(loop).port)
-    theirs = contender("RabbitMQ", brokers.rabbitmq().port)
-    run_race(Race(f"publish a backlog, then drain it, {loop}", ours, theirs), ROUNDS)
 
 
 @pytest.mark.parametrize("loop", LOOPS)
@@ -286,32 +224,6 @@ def bench_connections_that_come_and_go(brokers: Brokers, run_race: RunRace, size
 
 
 # -- Resource use
-
-
-def bench_start(benchmark: BenchmarkFixture, report: Report) -> None:
-    """Measure the time from process start to the `ready` line, and the memory at that point."""
-    seconds: list[float] = []
-    memory: list[float] = []
-    command = [sys.executable, "-m", "minibroker", "serve", "--port", "0", "--log-level", "error"]
-
-    def turn() -> None:
-        begun = time.perf_counter()
-        process = subprocess.Popen(command, stdout=subprocess.PIPE)
-        assert process.stdout is not None
-        assert process.stdout.readline().startswith(b"ready")
-        seconds.append(time.perf_counter() - begun)
-        memory.append(resident_bytes(process.pid) / (1 << 20))
-        process.terminate()
-        process.wait()
-        process.stdout.close()
-
-    benchmark.pedantic(turn, rounds=9)  # type: ignore[no-untyped-call]  # untyped
-    report(
-        [
-            Result("seconds from exec to ready", Spread.of(seconds)),
-            Result("MiB resident, idle", Spread.of(memory)),
-        ]
-    )
 
 
 def bench_idle_connections(
