@@ -31,7 +31,8 @@ _NOT_SCANNED = 0x0113
 """The flags of `expiration` and `user_id`, which the broker reads, and the two undefined flags."""
 _DIRECT_REPLY_TO = PSEUDO_QUEUE.encode()
 _ROUTING_HEADERS = b"CC", b"BCC"
-_STRING, _BYTES, _TABLE, _ARRAY = b"SxFA"
+_STRINGS = frozenset(b"Sx")
+_TABLE, _ARRAY = b"FA"
 _SIZES = {b"V": 1, b"tbB": 2, b"su": 3, b"iIf": 5, b"D": 6, b"lLdT": 9}
 _FIXED_SIZES = {letter: size for letters, size in _SIZES.items() for letter in letters}
 """The size of each fixed-size field value, including its type letter."""
@@ -163,7 +164,7 @@ def _skip_container(data: bytes, at: int, has_names: bool, depth: int) -> int:
                 if name in _ROUTING_HEADERS or not name.isascii():
                     raise ValueError
         kind = data[at]
-        if kind == _STRING or kind == _BYTES:  # noqa: PLR1714 -- faster than building a tuple
+        if kind in _STRINGS:
             at += 5 + _read_u32(data, at + 1)[0]
         elif kind in _FIXED_SIZES:
             at += _FIXED_SIZES[kind]
