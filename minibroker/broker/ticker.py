@@ -9,6 +9,7 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Callable
+from math import inf
 
 from ..clock import Clock, Driver
 
@@ -35,6 +36,8 @@ class Ticker:
         self._report_failure = report_failure
         self._thread: threading.Thread | None = None
         self._stopped = False
+        self._wakes_at = inf
+        """The time by which the sleeping thread checks the timers again, in milliseconds."""
 
     @property
     def running(self) -> bool:
@@ -49,7 +52,8 @@ class Ticker:
         Returns:
             False if the thread could not be started, in which case this must be called again.
         """
-        self._wakeup.set()
+        if deadline < self._wakes_at:  # A busy queue with a TTL sets its timer constantly.
+            self._wakeup.set()
         if self._thread is None and not self._stopped:
             thread = threading.Thread(target=self._run, name="minibroker-ticker", daemon=True)
             try:
@@ -81,17 +85,20 @@ class Ticker:
                 self._report_failure("running timers", error)
                 wait = RETRY_DELAY
             if wait is None or wait > 0:
-                # Cap the wait, because it is paused during system suspend but deadlines are not.
-                self._wakeup.wait(None if wait is None else min(wait, MAX_SLEEP))
+                self._wakeup.wait(wait)
+            self._wakes_at = inf
             self._wakeup.clear()  # Before the loop's checks, or a wakeup from `stop` could be lost.
 
     def _run_due(self) -> float | None:
-        """Run the due timers, and return the seconds until the next deadline, or `None` without
-        one.
-        """
+        """Run the due timers, and return the seconds to sleep, or `None` if no timer is set."""
         driver = self._driver()
         if driver is None:
             return None
         driver._run_due(self._clock.now())
         deadline = driver._next_deadline()
-        return None if deadline is None else (deadline - self._clock.now()) / 1000
+        if deadline is None:
+            return None
+        # Cap the wait, because it is paused during system suspend but deadlines are not.
+        now = self._clock.now()
+        self._wakes_at = min(deadline, now + 1000 * MAX_SLEEP)
+        return (self._wakes_at - now) / 1000
