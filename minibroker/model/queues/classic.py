@@ -41,6 +41,7 @@ class Queue(BaseQueue):
         "has_global_prefetch",
         "head_timer",
         "is_awaited",
+        "is_plain",
         "ready",
         "ready_bytes",
         "tracks_bytes",
@@ -73,7 +74,9 @@ class Queue(BaseQueue):
         self.tracks_bytes = False
         """Whether `ready_bytes` is maintained."""
         self.fast_path = False
-        """Whether `push` may use the fast path, because no limit, TTL or deferred work applies."""
+        """Whether `push` may use the fast path, because no limit or deferred work applies."""
+        self.is_plain = False
+        """Whether a message without its own TTL gets a plain `Entry`."""
         self.has_global_prefetch = False
         """Whether any consumer is under a global prefetch limit, to be checked before delivery."""
         self.is_awaited = False
@@ -98,12 +101,8 @@ class Queue(BaseQueue):
         settings = self.settings
         tracks_bytes = settings.max_length_bytes is not None
         limited = settings.max_length is not None or tracks_bytes
-        self.fast_path = not (
-            limited
-            or settings.message_ttl is not None
-            or self.deferred is not None
-            or self.has_global_prefetch
-        )
+        self.fast_path = not (limited or self.deferred is not None or self.has_global_prefetch)
+        self.is_plain = settings.message_ttl is None and self.kind == "classic"
         self.dispatches_in_batches = self.has_global_prefetch or self.is_awaited
         if tracks_bytes and not self.tracks_bytes:
             try:
@@ -145,13 +144,18 @@ class Queue(BaseQueue):
 
     def push(self, message: Message) -> bool:
         """Add a message. Returns False if the queue rejects it, so the publisher gets a nack."""
-        if not self.fast_path or message.ttl is not None:
+        if not self.fast_path:
             return self._push_slow_path(message)
-        self.seq = seq = self.seq + 1
-        entry = new(Entry)
-        entry.queue = self
-        entry.message = message
-        entry.seq = seq
+        if self.is_plain and message.ttl is None:
+            self.seq = seq = self.seq + 1
+            entry = new(Entry)
+            entry.queue = self
+            entry.message = message
+            entry.seq = seq
+        elif self.is_awaited or (self.waiting and self.ready):
+            return self._push_slow_path(message)
+        else:
+            entry = self._new_entry(message)
         if self.listener is not None:
             self.listener.on_enqueue(entry)
         if self.observer is not None:
@@ -160,6 +164,8 @@ class Queue(BaseQueue):
             self.deliver(entry)
         else:
             self.ready.append(entry)
+            if self.expiring and (self.checks_expiry_eagerly or len(self.ready) == 1):
+                self._expire(self.vhost.now(), self.vhost.work_batch_size)
         return True
 
     def push_admitted(self, message: Message) -> None:
@@ -217,9 +223,9 @@ class Queue(BaseQueue):
         if message.ttl is not None:
             ttl = message.ttl if ttl is None else min(ttl, message.ttl)
         if ttl is None:
-            return Entry(self, message, seq)
+            return self.restore_entry(message, seq, None)
         self.expiring = True
-        return ExtendedEntry(self, message, seq, self.vhost.now() + ttl)
+        return self.restore_entry(message, seq, self.vhost.now() + ttl)
 
     def requeue(self, entries: list[Entry], cause: str) -> None:
         """Requeue delivered entries at their original positions, marked as redelivered."""
@@ -286,9 +292,12 @@ class Queue(BaseQueue):
         budget = self.vhost.work_batch_size
         expired: list[Entry] = []
         try:
-            while self.waiting and budget and self.ready and not self._next_consumer_blocked():
-                entry = self._take()
-                assert entry is not None
+            while self.waiting and budget:
+                is_blocked = (
+                    self.has_global_prefetch and self.ready and self._next_consumer_blocked()
+                )
+                if is_blocked or (entry := self._take()) is None:
+                    break
                 budget -= 1
                 if check_expiry and entry.expires is not None and entry.expires <= now:
                     expired.append(entry)
@@ -554,7 +563,7 @@ class Queue(BaseQueue):
         self._schedule_head_timer()
 
     def restore_entry(self, message: Message, seq: int, expires: int | None) -> Entry:
-        """Rebuild an entry that was paged out or stored before a restart."""
+        """Build an entry, for a new message or one loaded from the log."""
         if expires is None:
             return Entry(self, message, seq)
         return ExtendedEntry(self, message, seq, expires)

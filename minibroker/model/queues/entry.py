@@ -65,7 +65,9 @@ class ExtendedEntry(Entry):
         redelivered: bool = False,
         deliveries: int = 0,
     ) -> None:
-        super().__init__(queue, message, seq)
+        self.queue = queue
+        self.message = message
+        self.seq = seq
         self.expires = expires
         self.redelivered = redelivered
         self.deliveries = deliveries

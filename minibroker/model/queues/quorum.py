@@ -103,17 +103,11 @@ class QuorumQueue(Queue):
         """The number of auto-ack deliveries. Delayed and held entries are not among them."""
         return super().delivered_auto_ack - len(self.delayed) - len(self.held)
 
-    def _update_fast_path(self) -> None:
-        super()._update_fast_path()
-        self.fast_path = False
-
-    def _new_entry(self, message: Message) -> QuorumEntry:
-        plain, ready = super()._new_entry(message), self.ready
-        if (
-            self.waiting and type(ready) is TwoPriorityLevels and not ready.size
-        ):  # delivered immediately
-            ready.turn = (ready.turn + 1) % CYCLE_LENGTH
-        return self.restore_entry(message, plain.seq, plain.expires)
+    def _new_entry(self, message: Message) -> Entry:
+        ready = self.ready
+        if self.waiting and type(ready) is TwoPriorityLevels and not ready.size:
+            ready.turn = (ready.turn + 1) % CYCLE_LENGTH  # it is delivered immediately
+        return Queue._new_entry(self, message)
 
     def restore_entry(
         self,
@@ -148,8 +142,10 @@ class QuorumQueue(Queue):
 
     def deliver(self, entry: Entry) -> None:
         """Deliver an entry to the next consumer, adding count headers to a redelivery."""
-        self._add_count_headers(entry, include_zero=False)
-        super().deliver(entry)
+        assert isinstance(entry, QuorumEntry)
+        if entry.acquired or entry.deliveries or entry.published.deaths:
+            self._add_count_headers(entry, include_zero=False)
+        Queue.deliver(self, entry)
 
     def get(self) -> Entry | None:
         """Remove and return the head for `basic.get`, with its delivery count headers."""

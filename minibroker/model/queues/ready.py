@@ -1,7 +1,7 @@
 """Containers for a queue's ready entries, in delivery order.
 
 Most queues use `Fifo`, priority queues use `PriorityLevels`, and quorum queues with two priorities
-use `TwoPriorityLevels`. Appending and taking are O(1) for `Fifo` and O(log levels) for
+use `TwoPriorityLevels`. Appending and taking are O(1) for `Fifo` and O(levels in use) for
 `PriorityLevels`. Requeueing is O(log requeued entries).
 """
 
@@ -13,8 +13,6 @@ from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias, cast
-
-from sortedcontainers import SortedDict
 
 from .entry import Entry
 
@@ -182,15 +180,13 @@ class PriorityLevels:
         self.default = default
         self.new_fifo = new_fifo
         self.size = 0
-        self.levels: SortedDict[int, Fifo] = SortedDict()
+        self.levels: dict[int, Fifo] = {}
+        """The levels that have entries, by negated priority."""
         self.requeued = Fifo() if requeued_first else None
 
     def level_of(self, priority: int | None) -> int:
         """Return the level for a message priority."""
         return self.default if priority is None else min(priority, self.max_priority)
-
-    def _level_for_entry(self, entry: Entry) -> Fifo:
-        return self._get_or_create_level(self.level_of(entry.message.properties.priority))
 
     def _get_or_create_level(self, priority: int) -> Fifo:
         level: Fifo | None = self.levels.get(-priority)
@@ -200,25 +196,28 @@ class PriorityLevels:
 
     def _next_key(self) -> int:
         """Return the key of the level to serve next, ignoring the separate requeued entries."""
-        key: int = self.levels.peekitem(0)[0]
-        return key
+        return min(self.levels)
+
+    def _on_level_served(self) -> None:
+        """Handle the removal of a level's head. Does nothing by default."""
 
     def append(self, entry: Entry) -> None:
         """Append a new entry to its priority level."""
-        self._level_for_entry(entry).append(entry)
+        self._get_or_create_level(self.level_of(entry.message.properties.priority)).append(entry)
         self.size += 1
 
     def take(self) -> Entry | None:
         """Remove and return the head, or return None if there is none."""
         if not self.size:
             return None
-        if self.requeued:
-            entry = self.requeued.take()
-        else:
+        entry = None if self.requeued is None else self.requeued.take()
+        if entry is None:
             key = self._next_key()
-            entry = self.levels[key].take()
-            if not self.levels[key]:
+            level = self.levels[key]
+            entry = level.take()
+            if not level.fresh and not level:  # the first test usually saves a call
                 del self.levels[key]
+            self._on_level_served()
         self.size -= 1
         return entry
 
@@ -231,14 +230,17 @@ class PriorityLevels:
 
     def requeue(self, entry: Entry) -> None:
         """Put a delivered entry back at its original position, or ahead of all levels."""
-        (self._level_for_entry(entry) if self.requeued is None else self.requeued).requeue(entry)
+        level = self.requeued
+        if level is None:
+            level = self._get_or_create_level(self.level_of(entry.message.properties.priority))
+        level.requeue(entry)
         self.size += 1
 
     def _all_levels(self) -> list[tuple[int, Fifo]]:
         """Return (priority, FIFO) pairs in delivery order, with any separate requeued
         FIFO first.
         """
-        levels = [(-key, level) for key, level in self.levels.items()]
+        levels = [(-key, level) for key, level in sorted(self.levels.items())]
         return [(0, self.requeued), *levels] if self.requeued else levels
 
     @property
@@ -267,7 +269,7 @@ class PriorityLevels:
         """Yield the runs of all levels, in delivery order."""
         if self.requeued is not None:
             yield Run(REQUEUED_FIRST_RANK, next(self.requeued.runs()).pieces_from)
-        for key, level in self.levels.items():
+        for key, level in sorted(self.levels.items()):
             for rank, pieces_from in level.runs():
                 yield Run(2 * key + rank, pieces_from)
 
@@ -332,17 +334,12 @@ class TwoPriorityLevels(PriorityLevels):
 
     def _next_key(self) -> int:
         if len(self.levels) == 1 or self.turn != CYCLE_LENGTH - 1:
-            return super()._next_key()
+            return min(self.levels)
         high, normal = self.levels[-HIGH_PRIORITY].head(), self.levels[0].head()
         return -HIGH_PRIORITY if high and normal and high.seq < normal.seq else 0
 
-    def take(self) -> Entry | None:
-        """Remove and return the head, or return None if there is none."""
-        is_requeued = bool(self.requeued)
-        entry = super().take()  # may raise, so advance the cycle only afterwards
-        if entry is not None and not is_requeued:
-            self.turn = (self.turn + 1) % CYCLE_LENGTH
-        return entry
+    def _on_level_served(self) -> None:
+        self.turn = (self.turn + 1) % CYCLE_LENGTH
 
     def clear(self) -> list[Entry]:
         """Remove and return all entries, and reset the cycle."""

@@ -279,7 +279,7 @@ class QuorumQueueStore(QueueStore[QuorumQueue]):
     def on_enqueue(self, entry: Entry) -> None:
         """Record a new entry, and keep a reference to its message as it was published."""
         assert isinstance(entry, QuorumEntry)
-        super().on_enqueue(entry)
+        BaseStore.on_enqueue(self, entry)
         entry.published = entry.message
 
     def on_deliver(self, entry: Entry) -> None:
@@ -290,7 +290,8 @@ class QuorumQueueStore(QueueStore[QuorumQueue]):
 
     def on_remove(self, entry: Entry) -> None:
         """Record that an entry has left the queue, because it was settled or dropped."""
-        self.settle(entry.seq, self.queue.original_message(entry))
+        assert isinstance(entry, QuorumEntry)
+        self.settle(entry.seq, entry.published)
 
     def on_requeued(self, entry: Entry, new: Entry, due: int | None, to_the_tail: bool) -> None:
         """Record that `entry` was requeued as the entry `new`."""
