@@ -561,11 +561,10 @@ class Channel:
             message.properties = properties
             message.body = body
             message.position = 0
-            try:
-                to = self.exchanges[exchange]
-                queues = to.route_cache[routing_key]
+            to = self.exchanges.get(exchange)
+            if to is not None and (queues := to.route_cache.get(routing_key)) is not None:
                 to.published += 1
-            except KeyError:
+            else:
                 queues = self._route(message)
             if (on_publish := self._on_publish) is not None:
                 on_publish(message, queues, mandatory)

@@ -7,7 +7,7 @@ lock. Source: RabbitMQ's `rabbit_exchange:route`; semantics.md 50 and 52.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from .exchanges.exchange import Exchange
@@ -63,12 +63,20 @@ class Router:
     before any queue does.
     """
 
-    __slots__ = ("_cached_exchanges", "_cached_size", "_exchanges", "_immediate_replies")
+    __slots__ = (
+        "_by_pattern",
+        "_cached_exchanges",
+        "_cached_size",
+        "_exchanges",
+        "_immediate_replies",
+    )
 
     def __init__(self, exchanges: Mapping[str, Exchange], immediate_replies: bool = False) -> None:
         self._exchanges = exchanges
         self._immediate_replies = immediate_replies
         self._cached_exchanges: list[Exchange] = []
+        self._by_pattern: dict[tuple[Exchange, Hashable], tuple[BaseQueue, ...]] = {}
+        """Routes through a single exchange, by `key_pattern`, for keys that contain an ID."""
         self._cached_size = 0
 
     def route(self, exchange: Exchange, message: Message) -> tuple[BaseQueue, ...]:
@@ -84,9 +92,18 @@ class Router:
         queues = exchange.route_cache.get(key)
         if queues is not None:
             return queues
+        pattern = exchange.key_pattern(key)
+        queues = self._by_pattern.get((exchange, pattern))
+        if queues is not None:
+            self._cache_route(exchange, key, queues)
+            return queues
         route = self._walk(exchange, message, (key,))
         if route.cacheable:
             self._cache_route(exchange, key, route.queues)
+            if pattern is not None and len(route.exchanges) == 1:
+                if len(self._by_pattern) >= ROUTE_CACHE_SIZE:
+                    self._by_pattern.clear()
+                self._by_pattern[exchange, pattern] = route.queues
         return take_route(route, message)
 
     def walk(
@@ -104,6 +121,7 @@ class Router:
         for exchange in self._cached_exchanges:
             exchange.route_cache.clear()
         self._cached_exchanges.clear()
+        self._by_pattern.clear()
         self._cached_size = 0
 
     def _cache_route(self, exchange: Exchange, key: str, queues: tuple[BaseQueue, ...]) -> None:

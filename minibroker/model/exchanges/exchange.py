@@ -209,6 +209,10 @@ class Exchange(ABC):
         """Whether the exchange is the source of any binding."""
         return bool(self._loaded_bindings)
 
+    def key_pattern(self, key: str) -> Hashable:
+        """Return a value that only routing keys with the same matches share, or None if unknown."""
+        return None
+
     @abstractmethod
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """Return the destinations that match a message, without side effects.

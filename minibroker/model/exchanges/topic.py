@@ -5,7 +5,8 @@ Source: AMQP 0-9-1 section 3.1.3.3; semantics.md 45 and 48.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, ClassVar
@@ -36,6 +37,14 @@ class Node:
     bindings: dict[BindingIdentity, Binding] = field(default_factory=dict)
 
 
+@dataclass(slots=True, eq=False)
+class Word:
+    """A word of binding keys, compared by identity."""
+
+    nodes: int = 0
+    """The number of trie nodes that the word leads to."""
+
+
 class TopicExchange(Exchange):
     """An exchange that matches routing keys against binding key patterns.
 
@@ -44,7 +53,7 @@ class TopicExchange(Exchange):
     once, regardless of the number of `#` wildcards and of keys.
     """
 
-    __slots__ = ("_max_hashes", "_root")
+    __slots__ = ("_max_hashes", "_root", "_words")
 
     type: ClassVar[str] = "topic"
 
@@ -52,6 +61,14 @@ class TopicExchange(Exchange):
         super().__init__(declaration, vhost)
         self._max_hashes = vhost.profile.max_topic_hashes
         self._root = Node()
+        self._words: dict[str, Word] = {}
+        """The words that occur in the trie."""
+
+    def key_pattern(self, key: str) -> Hashable:
+        """Return the key's words, with None for each word that only wildcards can match."""
+        if self._lazy_bindings:
+            self._load_lazy_bindings()
+        return (*map(self._words.get, key.split(".")),) if key else ()
 
     def match(self, message: Message, keys: tuple[str, ...]) -> Sequence[Destination]:
         """Return the destinations whose binding key matches one of the keys.
@@ -135,6 +152,7 @@ class TopicExchange(Exchange):
         for word in split_key(binding.routing_key):
             if word not in node.children:
                 node.children[word] = Node()
+                self._words.setdefault(word, Word()).nodes += 1
             node = node.children[word]
         node.bindings[binding.identity] = binding
 
@@ -148,6 +166,9 @@ class TopicExchange(Exchange):
         while path and not node.bindings and not node.children:
             node, word = path.pop()
             del node.children[word]
+            self._words[word].nodes -= 1
+            if not self._words[word].nodes:
+                del self._words[word]
 
     def _check(self) -> None:
         super()._check()
@@ -158,6 +179,8 @@ class TopicExchange(Exchange):
             assert node.bindings or node.children or node is self._root
             assert all(split_key(b.routing_key) == words for b in node.bindings.values())
             found.extend(node.bindings.values())
+        used = Counter(words[-1] for _, words in nodes if words)
+        assert used == {text: word.nodes for text, word in self._words.items()}
         assert sorted(binding.order for binding in found) == [b.order for b in self.bindings]
 
 
