@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import chain, takewhile
-from operator import attrgetter
+from operator import attrgetter, countOf, ge
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.advice import warn_user
@@ -56,6 +56,7 @@ SERVER_NAMED_PREFIX = "amq.gen-"
 """The prefix of server-named queues."""
 
 _channel_turn = attrgetter("channel_turn")
+_consumer = attrgetter("consumer")
 _queue = attrgetter("queue")
 
 
@@ -1169,7 +1170,7 @@ class Channel:
             return list(self._unacked)
         if tag not in self._unacked:  # an error even if lower tags are unacked
             raise self._unknown_tag_error(tag)
-        tags = list(takewhile(lambda outstanding: outstanding <= tag, self._unacked))
+        tags = list(takewhile(partial(ge, tag), self._unacked))
         self._compact_unacked(tags[0])
         return tags
 
@@ -1223,7 +1224,7 @@ class Channel:
         resumable: Consumer | None = None
         if consumer is not None:
             # Some entries may belong to a cancelled consumer that had the same tag.
-            own_count = sum(entry.consumer is consumer for entry in entries)
+            own_count = countOf(map(_consumer, entries), consumer)
             resumable = consumer if self._restore_credit(consumer, own_count) else None
         if settlement.requeue and not queue.deleted:
             queue.requeued += len(entries)
@@ -1234,11 +1235,7 @@ class Channel:
         if resumable is not None and queue.consumers.has_kept_turn(resumable):
             queue.consumers.resume((resumable,))
             resumable = None
-        for entry in entries:
-            if settlement.cause == "ack" or queue.deleted:
-                queue.settle(entry)
-            else:
-                queue.drop(entry, "rejected")
+        _remove_settled(queue, entries, settlement.cause)
         if resumable is not None:
             queue.dispatch(resumable)
 
@@ -1479,9 +1476,25 @@ class Channel:
         assert self._fast_path <= (not self.closed), "a closed channel on the fast path"
 
 
+def _remove_settled(queue: BaseQueue, entries: list[Entry], cause: str) -> None:
+    """Remove entries that were acked, or rejected without being requeued."""
+    if cause != "ack":
+        for entry in entries:
+            if queue.deleted:
+                queue.settle(entry)
+            else:
+                queue.drop(entry, "rejected")
+    elif (listener := queue.listener) is not None:
+        for entry in entries:
+            listener.on_remove(entry)
+
+
 def _any_stores_transient(queues: tuple[BaseQueue, ...]) -> bool:
     """Return whether any of the queues also writes transient messages to disk."""
-    return any(queue.store is not None and queue.store.stores_transient for queue in queues)
+    for queue in queues:  # noqa: SIM110 -- a generator takes five times as long
+        if queue.store is not None and queue.store.stores_transient:
+            return True
+    return False
 
 
 # -- Publish validation, in the order of RabbitMQ's `rabbit_channel`

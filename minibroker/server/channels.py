@@ -302,6 +302,10 @@ class MethodConnection(ServerConnection):
         self.reply_bytes += len(frame)
         self.out.append(frame)
 
+    def send_confirm(self, number: int, confirm: spec.BasicAck | spec.BasicNack) -> None:
+        """Queue a publisher confirm for sending."""
+        self.send(number, confirm)
+
     def send_channel_close_ok(self, number: int) -> None:
         """Queue `channel.close-ok`, which a `connection.close` in the same input withdraws."""
         self.send(number, spec.ChannelCloseOk())
@@ -348,7 +352,7 @@ class MethodConnection(ServerConnection):
                 confirmed[channel] = None
         for channel in confirmed:
             for answer in channel.confirms.take():
-                self.send(channel.number, answer)
+                self.send_confirm(channel.number, answer)
 
     def undeliverable(self, entry: Entry, error: Exception) -> None:
         """Log and drop a message that cannot be encoded.
@@ -477,6 +481,9 @@ class ServerChannel:
         Raises `AMQPError` at the first unknown tag.
         """
         model = self.model
+        if first == last:
+            model.ack(first)
+            return
         while first <= last:
             # beyond one batch, queues are updated later
             number = min(last - first + 1, model.vhost.work_batch_size)

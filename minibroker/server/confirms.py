@@ -50,8 +50,9 @@ class Confirms:
 
     def _reach(self, tag: int) -> None:
         self.up_to = max(self.up_to, tag)
-        self.out_of_order = {early for early in self.out_of_order if early > tag}
-        self._advance()
+        if self.out_of_order:
+            self.out_of_order = {early for early in self.out_of_order if early > tag}
+            self._advance()
 
     def _advance(self) -> None:
         if self.up_to + 1 in self.out_of_order:
@@ -62,7 +63,7 @@ class Confirms:
 
     def _end_run(self) -> None:
         if self.unsent_acks:
-            self._answers.append(BasicAck(self.up_to, multiple=self.unsent_acks > 1))
+            self._answers.append(BasicAck(self.up_to, self.unsent_acks > 1))
             self.unsent_acks = 0
 
     def take(self) -> list[BasicAck | BasicNack]:

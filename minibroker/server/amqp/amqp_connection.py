@@ -13,7 +13,7 @@ from ...model.channel import Channel
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, describe_frame
-from ...wire.amqp.spec import MethodRecord
+from ...wire.amqp.spec import BasicAck, BasicNack, MethodRecord
 from ..channels import MethodConnection, PropertiesCache
 from ..protocol import CLOSED, CLOSING, GREETING, PROTOCOL_HEADER_SIZE
 from .deliveries import DeliveryEncoder
@@ -25,9 +25,8 @@ ACK_SIZE = 13
 PUBLISH_IDS = b"\x00\x3c\x00\x28"
 _read_ids = struct.Struct(">HH").unpack_from
 _read_head = struct.Struct(">II").unpack_from
-_read_ack = struct.Struct(">QB").unpack_from
-_pack_ack = struct.Struct(">QBB").pack
-MAX_DELIVERY_TAG = (1 << 64) - 1
+_read_ack = struct.Struct(">11sQBB").unpack_from
+_pack_ack = struct.Struct(">BHIIQ?B").pack
 
 
 class AMQPConnection(MethodConnection):
@@ -94,15 +93,13 @@ class AMQPConnection(MethodConnection):
 
         Returns the offset after the last ack handled.
         """
-        first, bits = _read_ack(data, at + 11)
-        begin, last, at = data[at : at + 11], first, at + 21
+        begin, first, bits, _ = _read_ack(data, at)
+        last, at, end = first, at + 21, len(data) - 21
         try:
             if bits & 1:
                 channel.model.ack(first, multiple=True)
                 return at
-            while last < MAX_DELIVERY_TAG and data.startswith(
-                begin + _pack_ack(last + 1, 0, FRAME_END), at
-            ):
+            while at <= end and _read_ack(data, at) == (begin, last + 1, 0, FRAME_END):
                 last, at = last + 1, at + 21
             channel.ack_range(first, last)
         except AMQPError as error:
@@ -153,6 +150,14 @@ class AMQPConnection(MethodConnection):
             channel.handle_content(kind, payload)
         except AMQPError as error:
             self.handle_error(channel, error, *ids)
+
+    def send_confirm(self, number: int, confirm: BasicAck | BasicNack) -> None:
+        """Queue a publisher confirm for sending. An ack bypasses the generic encoder."""
+        if type(confirm) is BasicAck:
+            tag, multiple = confirm.delivery_tag, confirm.multiple
+            self.write(_pack_ack(METHOD, number, ACK_SIZE, ACK, tag, multiple, FRAME_END))
+        else:
+            self.send(number, confirm)
 
     def new_channel(self, number: int, model: Channel) -> FramedChannel:
         """Create a channel that assembles content from header and body frames."""
