@@ -152,8 +152,6 @@ class Queue(BaseQueue):
             entry.queue = self
             entry.message = message
             entry.seq = seq
-        elif self.is_awaited or (self.waiting and self.ready):
-            return self._push_slow_path(message)
         else:
             entry = self._new_entry(message)
         if self.listener is not None:
