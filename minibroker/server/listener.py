@@ -1,7 +1,7 @@
 """The asyncio layer, which connects sockets to the I/O-free protocol implementations.
 
-Work is batched per event-loop iteration: the server handles all input, then starts a commit for the
-pending confirms, then writes once to each connection.
+Work is batched per event-loop iteration: the server handles all input, and then writes once to
+each connection and starts one commit for the pending confirms.
 """
 
 from __future__ import annotations
@@ -148,6 +148,9 @@ class Server:
         self._reserved_ports = PortReservations()
         self._listeners: list[Listener] = []
         self._dirty: list[_Socket] = []
+        self._woken: deque[_Socket] = deque()
+        """Connections that other threads have woken. A commit wakes many with one system call."""
+        self._wakeup_scheduled = False
         self._closing = False
         self.empty = asyncio.Event()
         self._closer: asyncio.Task[None] | None = None
@@ -289,9 +292,28 @@ class Server:
         """Schedule a flush of a connection that has output. Callable from any thread."""
         if threading.get_ident() == self._thread:
             self._mark_dirty(connection)
-        else:
-            with suppress(RuntimeError):  # the loop is closed, so the connection is too
-                self.loop.call_soon_threadsafe(self._mark_dirty, connection)
+            return
+        self._woken.append(connection)
+        if not self._wakeup_scheduled:
+            try:
+                self._wakeup_scheduled = True
+                self.loop.call_soon_threadsafe(self._flush_woken)
+            except RuntimeError:  # the loop is closed, so the connection is too
+                pass
+            except BaseException:  # a KeyboardInterrupt must not suppress all later wake-ups
+                self._wakeup_scheduled = False
+                raise
+
+    def _flush_woken(self) -> None:
+        self._wakeup_scheduled = False
+        is_scheduled = bool(self._dirty)
+        while self._woken:
+            connection = self._woken.popleft()
+            if not connection.dirty:
+                connection.dirty = True
+                self._dirty.append(connection)
+        if not is_scheduled:
+            self._flush_dirty()
 
     def _mark_dirty(self, connection: _Socket) -> None:
         """Schedule a flush of the connection at the end of this event-loop iteration."""
@@ -303,12 +325,8 @@ class Server:
 
     def _flush_dirty(self) -> None:
         dirty, self._dirty = self._dirty, []
-        model = self.broker._model
-        if model.journal is not None and model.journal.confirms:
-            try:
-                model.journal.committer.request_commit()
-            except Exception as error:  # noqa: BLE001 -- logged; serving continues
-                model.on_error("requesting a commit of the append-only log", error)
+        if self._pacer is None:
+            self._request_commit()
         for connection in dirty:
             connection.dirty = False
         for connection in dirty:
@@ -316,10 +334,20 @@ class Server:
                 connection.flush()
             except Exception as error:  # noqa: BLE001 -- logged below
                 activity = f"internal error: writing to {connection.name}"
-                model.on_error(activity, error)
+                self.broker._model.on_error(activity, error)
                 connection.transport.abort()
         if self._pacer is not None:
+            # If it were woken earlier, the commit thread would take the GIL at every write.
+            self._request_commit()
             self._pacer.end_iteration()
+
+    def _request_commit(self) -> None:
+        model = self.broker._model
+        if model.journal is not None and model.journal.confirms:
+            try:
+                model.journal.committer.request_commit()
+            except Exception as error:  # noqa: BLE001 -- logged; serving continues
+                model.on_error("requesting a commit of the append-only log", error)
 
     # -- Closing
 
@@ -611,7 +639,8 @@ class _Socket(asyncio.BufferedProtocol):
         if protocol.aborted:
             self.transport.abort()
             return
-        self._write()
+        if self._unwritten:
+            self._write()
         if (self._writing_paused or self._unwritten) and not (
             protocol.ending or protocol.discarding
         ):
@@ -625,7 +654,8 @@ class _Socket(asyncio.BufferedProtocol):
                 self._unwritten += pieces
             elif pieces:
                 self._unwritten.append(b"".join(pieces))
-            self._write()
+            if self._unwritten:
+                self._write()
             if protocol.ending:
                 self._close()
                 return

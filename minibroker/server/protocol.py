@@ -193,7 +193,7 @@ class ServerConnection(AbstractServerConnection):
     @property
     def reading(self) -> bool:
         """Whether the owner should keep reading from the socket."""
-        return self.held is None and not self.full
+        return self.held is None and self.reply_bytes < MAX_REPLY_BACKLOG
 
     def receive(self, data: bytes) -> None:
         """Handle bytes received from the client."""
@@ -307,7 +307,7 @@ class ServerConnection(AbstractServerConnection):
                 if room > 0:
                     model._refill_send_budget(room)
             out, self.out = self.out, []
-            if self.full:
+            if self.reply_bytes >= MAX_REPLY_BACKLOG:
                 self.owner.wake()  # reading can resume
             self.reply_bytes = self._bytes_since_drain = 0
             # A heartbeat that counted as traffic would suppress the next one.
@@ -433,6 +433,8 @@ class ServerConnection(AbstractServerConnection):
 
     def poll_broker(self) -> None:
         """Check whether the broker has closed this connection or lifted flow control, and react."""
+        if not self._blocked and (self.model is None or not self.model.closed):
+            return
         with self.lock:
             if self.state is OPEN and self.model is not None and self.model.closed:
                 self.fail(self.model._close_reason())

@@ -109,9 +109,11 @@ class CommitWorker:
             return CONFIRM_DELAY
         if writer.failed:
             return self._time_left(RETRY_DELAY, AWAKE)
+        if self._commit_requested:
+            return 0
         later = writer.sync_due_in, self.compactor.due_in, writer.space.due_in
         due = min([each for each in later if each is not None], default=None)
-        if self._commit_requested or (due is not None and due <= 0):
+        if due is not None and due <= 0:
             return 0
         if journal.has_work or writer.commit_deferred:
             return (
