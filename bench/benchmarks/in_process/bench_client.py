@@ -108,7 +108,7 @@ def bench_prefetch_1(run_race: RunRace, open_client: OpenClient, sized: Sized) -
     run_race(_race("prefetch 1, batches of 100", sized(MESSAGES), clients, Client.in_batches))
 
 
-def bench_get(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
+def bench_queue_get(run_race: RunRace, open_client: OpenClient, sized: Sized) -> None:
     """Publish, `queue.get()` and ack, without a consumer."""
     clients = [open_client(library) for library in (OURS, KOMBU)]
     run_race(_race("get", sized(MESSAGES), clients, Client.fetch))
