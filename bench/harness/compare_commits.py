@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tempfile
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -64,8 +65,8 @@ def compare(revision: str, words: Iterable[str]) -> Iterator[Result]:
         for case in wanted:
             race = Race(
                 case,
-                Contender("this checkout", lambda case=case: ours.run(case, MESSAGES), MESSAGES),
-                Contender(revision, lambda case=case: theirs.run(case, MESSAGES), MESSAGES),
+                Contender("this checkout", partial(ours.run, case, MESSAGES), MESSAGES),
+                Contender(revision, partial(theirs.run, case, MESSAGES), MESSAGES),
             )
             race.warm_up()
             for _ in range(ROUNDS):

@@ -35,6 +35,7 @@ def bench_cpu_bound_handler(brokers: Brokers, run_race: RunRace, sized: Sized) -
             queue = f"squares-{processes}"
             command = [sys.executable, cpu_bound_worker.__file__, url, queue, str(processes)]
             worker = stack.enter_context(Popen(command, stdin=PIPE, stdout=PIPE, text=True))
+            assert worker.stdout is not None
             assert worker.stdout.readline() == "ready\n"
             call = partial(rpc.call, queue)
             return Contender(name, lambda: list(callers.map(call, [SQUARES] * number)), number)

@@ -120,7 +120,7 @@ def bench_whose_time(
     made.prepare(number)
     processes = {**made.processes, "broker": brokers.minibroker().pid}
     before = {name: cpu_time(pid) for name, pid in processes.items()}
-    benchmark.pedantic(made.transfer, rounds=1)
+    benchmark.pedantic(made.transfer, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     report([
         Result(f"CPU us per message, {name}, {part}",
                 Spread.of([(seconds - before[name][part]) / number * 1e6]))

@@ -72,7 +72,12 @@ def multiple_acks(env: Environment, number: int) -> Work:
     """Ack each of `number` deliveries with `multiple`."""
     channel = env.fill(number)
     channel.consume("q")
-    return lambda: [channel.ack(tag, multiple=True) for tag in range(1, number + 1)]
+
+    def work() -> None:
+        for tag in range(1, number + 1):
+            channel.ack(tag, multiple=True)
+
+    return work
 
 
 def requeuing_all(env: Environment, number: int) -> Work:
@@ -216,10 +221,15 @@ def dead_letter_chain(env: Environment, number: int) -> Work:
     channel, queues = env.channel, number // 50
     for each in range(queues):
         dead_lettering = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": str(each + 1)}
-        arguments = {"x-max-length": 0, **dead_lettering}
+        arguments: dict[str, int | str] = {"x-max-length": 0, **dead_lettering}
         channel.declare_queue(str(each), durable=True, arguments=arguments)
     channel.declare_queue(str(queues), durable=True)
-    return lambda: (channel.publish("", "0", b"", PERSISTENT), env.broker.sync())
+
+    def work() -> None:
+        channel.publish("", "0", b"", PERSISTENT)
+        env.broker.sync()
+
+    return work
 
 
 def unrelated_policy(env: Environment, number: int) -> Work:
@@ -333,7 +343,7 @@ def bench_growth(
         small = seconds(prepare, number, on_disk, ROUNDS if benchmark.enabled else 1)
         return small, seconds(prepare, 10 * number, on_disk)
 
-    small, large = benchmark.pedantic(grow, rounds=1)
+    small, large = benchmark.pedantic(grow, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     where = ", on disk" if on_disk else ""
     case = f"growth, {prepare.__name__.replace('_', ' ')}{where}"
     growth = Spread.of([large / small])

@@ -77,7 +77,7 @@ class Lock:
         self.longest = max(self.longest, (took, collected))
 
     def _is_owned(self) -> bool:
-        return self._lock._is_owned()  # type: ignore[attr-defined]  # used by Condition
+        return bool(self._lock._is_owned())  # type: ignore[attr-defined]  # used by Condition
 
     def _release_save(self) -> tuple[int, Any]:
         self._end()
@@ -242,7 +242,7 @@ def bench_pauses(
                 gc.callbacks.remove(lock.on_gc)
             return found
 
-    held, collecting = benchmark.pedantic(longest, rounds=1)
+    held, collecting = benchmark.pedantic(longest, rounds=1)  # type: ignore[no-untyped-call]  # untyped
     case = f"longest lock hold in seconds, {prepare.__name__.replace('_', ' ')}"
     extra = Result(f"{case}, additional garbage collection", Spread.of([collecting]))
     report([Result(case, Spread.of([held])), extra])

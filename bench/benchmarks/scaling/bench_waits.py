@@ -87,7 +87,12 @@ def expiry(queue: Queue, dead: Queue, number: int) -> Work:
     """Dead-letter expired messages all at once, by fetching the unexpired one in front of them."""
     fill(queue, 1)
     fill(queue, number, expiration=0.001)
-    return lambda: (queue.get(no_ack=True), until_full(dead, number))
+
+    def work() -> None:
+        queue.get(no_ack=True)
+        until_full(dead, number)
+
+    return work
 
 
 def delivering(queue: Queue, _: Queue, number: int) -> Work:
@@ -99,13 +104,23 @@ def delivering(queue: Queue, _: Queue, number: int) -> Work:
 def requeuing(queue: Queue, _: Queue, number: int) -> Work:
     fill(queue, number)
     consume(queue, number)
-    return lambda: (queue.channel.nack(0, True, True), until_full(queue, number))
+
+    def work() -> None:
+        queue.channel.nack(0, True, True)
+        until_full(queue, number)
+
+    return work
 
 
 def rejecting(queue: Queue, dead: Queue, number: int) -> Work:
     fill(queue, number)
     consume(queue, number)
-    return lambda: (queue.channel.nack(0, True, False), until_full(dead, number))
+
+    def work() -> None:
+        queue.channel.nack(0, True, False)
+        until_full(dead, number)
+
+    return work
 
 
 def commit(queue: Queue, _: Queue, number: int) -> Work:
@@ -132,13 +147,13 @@ def bench_waits(
             ]
             for queue in queues:
                 queue.declare()
-            work = prepare(*queues, number)
+            work = prepare(queues[0], queues[1], number)
             with other_client(url, waits):
                 work()
             for queue in queues:
                 queue.delete()
 
-    benchmark.pedantic(once, rounds=ROUNDS)
+    benchmark.pedantic(once, rounds=ROUNDS)  # type: ignore[no-untyped-call]  # untyped
     where = ", on disk" if durable else ""
     case = f"longest wait in seconds, {prepare.__name__.replace('_', ' ')}{where}"
     report([Result(case, Spread.of(waits))])

@@ -19,7 +19,7 @@ from contextlib import ExitStack, closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from huey.storage import SqliteStorage
+from huey.storage import SqliteStorage  # type: ignore[import-untyped]  # no type hints
 
 from minibroker.storage.segments import frame
 from minibroker_client import Connection

@@ -37,7 +37,7 @@ sending half of it, because each fsync covers more messages.
 PREFETCH = 500
 ROUNDS = 11
 PERSISTENT = Properties(delivery_mode=2)
-PEERS = (DiskCache, PersistQueue, LiteQueue)
+PEERS: tuple[type[Peer], ...] = (DiskCache, PersistQueue, LiteQueue)
 
 
 class Publisher:

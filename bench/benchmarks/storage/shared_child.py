@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
+from importlib import import_module
 from itertools import islice
 from typing import Any
 
@@ -76,9 +77,8 @@ class Huey:
     messages = staticmethod(as_blobs)
 
     def __init__(self, directory: str) -> None:
-        from huey.storage import SqliteStorage  # noqa: PLC0415 -- as above
-
-        self.queue = retried(lambda: SqliteStorage("q", f"{directory}/huey.db", fsync=True))
+        storage = import_module("huey.storage").SqliteStorage
+        self.queue = retried(lambda: storage("q", f"{directory}/huey.db", fsync=True))
 
     def produce(self, messages: list[bytes]) -> None:
         """Enqueue messages."""
@@ -96,8 +96,7 @@ class LiteQueue:
     """litequeue, with an fsync for each commit."""
 
     def __init__(self, directory: str) -> None:
-        import litequeue  # noqa: PLC0415 -- as above
-
+        litequeue = import_module("litequeue")
         self.queue = retried(lambda: litequeue.LiteQueue(f"{directory}/lite.db"))
         self.queue.conn.execute("PRAGMA synchronous = FULL")
 

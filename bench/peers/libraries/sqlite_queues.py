@@ -12,8 +12,8 @@ from abc import ABC, abstractmethod
 from itertools import count
 from typing import TYPE_CHECKING, Any, ClassVar
 
-import diskcache
-import litequeue
+import diskcache  # type: ignore[import-untyped]  # no type hints
+import litequeue  # type: ignore[import-untyped]  # no type hints
 import persistqueue
 
 if TYPE_CHECKING:

@@ -53,7 +53,7 @@ def fill_with_our_client(workload: Workload) -> None:
 def run_blocking(workload: Workload) -> None:
     worker = import_module("minibroker_client").Worker(workload.url, concurrency=CONCURRENCY)
 
-    @worker.handler(workload.queue)
+    @worker.handler(workload.queue)  # type: ignore[untyped-decorator]  # imported dynamically
     def handle(_body: object) -> None:
         workload.count()
 
@@ -64,7 +64,7 @@ def run_blocking(workload: Workload) -> None:
 def run_asyncio(workload: Workload) -> None:
     worker = import_module("minibroker_client.aio").Worker(workload.url, concurrency=CONCURRENCY)
 
-    @worker.handler(workload.queue)
+    @worker.handler(workload.queue)  # type: ignore[untyped-decorator]  # imported dynamically
     async def handle(_body: object) -> None:
         workload.count()
 
@@ -76,7 +76,7 @@ def run_dramatiq(workload: Workload) -> None:
     dramatiq = import_module("dramatiq")
     broker = import_module("dramatiq.brokers.rabbitmq").RabbitmqBroker(url=workload.url)
 
-    @dramatiq.actor(broker=broker, queue_name=workload.queue)
+    @dramatiq.actor(broker=broker, queue_name=workload.queue)  # type: ignore[untyped-decorator]  # imported dynamically
     def handle(_body: object) -> None:
         workload.count()
 
@@ -92,7 +92,7 @@ def run_celery(workload: Workload) -> None:
     app = import_module("celery").Celery(broker=workload.url)
     app.conf.update(task_default_queue=workload.queue, task_acks_late=True)
 
-    @app.task
+    @app.task  # type: ignore[untyped-decorator]  # imported dynamically
     def handle(_body: object) -> None:
         workload.count()
 

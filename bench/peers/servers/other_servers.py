@@ -19,7 +19,7 @@ from .launchers import THIRD_PARTY, BackendServer
 __all__ = ["OtherServer", "SocketRelay"]
 
 
-class OtherServer(BackendServer):
+class OtherServer(BackendServer):  # type: ignore[misc]  # imported dynamically
     """A local `redis-server` without persistence, or a local `nats-server` with JetStream."""
 
     def __init__(self, kind: str, directory: Path) -> None:
