@@ -18,7 +18,7 @@ from minibroker.wire.amqp import encode_properties, spec
 from minibroker.wire.amqp.frames import content_frames, method_frame
 
 from .amqp_load import FRAME_MAX, SOCKET_TIMEOUT, LoadConnection
-from .traffic_workloads import BODY_END, random_body
+from .traffic_workloads import BODY_END
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -41,7 +41,7 @@ def encode_publishes(workload: Workload, exchange: str, number: int, seed: int) 
     for _ in range(number):
         method = spec.BasicPublish(exchange, workload.routing_key(random))
         header = encode_properties(workload.properties(random, workload.delivery_mode))
-        frames = content_frames(1, method, header, random_body(random), FRAME_MAX)
+        frames = content_frames(1, method, header, workload.body(random), FRAME_MAX)
         publishes.append(b"".join(frames))
     return publishes
 
@@ -136,7 +136,8 @@ class Traffic:
         call(spec.ExchangeDeclare(self._exchange, workload.exchange_type, durable=True))
         for index, queue in enumerate(self._queues):
             call(spec.QueueDeclare(queue, durable=True, arguments=workload.arguments))
-            call(spec.QueueBind(queue, self._exchange, workload.binding_key(index)))
+            key, arguments = workload.binding_key(index), workload.binding_arguments(index)
+            call(spec.QueueBind(queue, self._exchange, key, arguments=arguments))
 
     def _watch(self, client: LoadConnection, receive: Callable[[bytes], int]) -> None:
         client.socket.settimeout(None)  # a timeout would add a system call to each read and write

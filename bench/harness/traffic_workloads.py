@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from random import Random
 
-__all__ = ["BODY_END", "WORKLOADS", "Workload", "random_body"]
+__all__ = ["BODY_END", "HARD_CASES", "WORKLOADS", "Workload"]
 
 BODY_END = b'","end":true}'
 """The last bytes of every body, by which a consumer counts its deliveries."""
@@ -27,21 +27,24 @@ def _uuid(random: Random) -> str:
     return str(UUID(int=random.getrandbits(128), version=4))
 
 
-def random_body(random: Random) -> bytes:
-    """Return a JSON document of 80 to 900 bytes."""
-    return b'{"data":"' + random.randbytes(random.randint(29, 439)).hex().encode() + BODY_END
-
-
 def _event(random: Random, delivery_mode: int) -> Properties:
     trace = f"00-{random.randbytes(16).hex()}-{random.randbytes(8).hex()}-01"
     return Properties(
         content_type="application/json",
-        headers={"traceparent": trace, "tenant": f"tenant-{random.randrange(300)}", "version": 2},
+        headers={
+            "traceparent": trace,
+            "tenant": f"tenant-{random.randrange(300)}",
+            "version": random.randrange(4),
+        },
         delivery_mode=delivery_mode,
         correlation_id=_uuid(random),
         message_id=_uuid(random),
         type=f"order.{random.choice(ACTIONS)}",
     )
+
+
+def _expiring_event(random: Random, delivery_mode: int) -> Properties:
+    return _event(random, delivery_mode).replace(expiration="600000")
 
 
 def _celery_task(random: Random, delivery_mode: int) -> Properties:
@@ -91,11 +94,22 @@ class Workload:
     arguments: dict[str, Any] = field(default_factory=dict)
     delivery_mode: int = 2
     properties: Callable[[Random, int], Properties] = _event
+    body_sizes: tuple[int, int] = (80, 900)
     publishers: int = 4
     window: int = 50
     """Maximum number of unconfirmed messages per publisher."""
     lockstep: bool = False
     """Whether a publisher also waits until its previous message has been delivered."""
+
+    def body(self, random: Random) -> bytes:
+        """Return a JSON document with a size in the range `body_sizes`."""
+        start = b'{"data":"'
+        filling = random.randint(*self.body_sizes) - len(start) - len(BODY_END)
+        return start + random.randbytes(filling // 2).hex().encode() + BODY_END
+
+    def binding_arguments(self, queue: int) -> dict[str, Any]:
+        """Return the arguments with which the queue at this index is bound."""
+        return {"x-match": "all", "version": queue} if self.exchange_type == "headers" else {}
 
     def binding_key(self, queue: int) -> str:
         """Return the key with which the queue at this index is bound."""
@@ -153,3 +167,11 @@ WORKLOADS = {
         window=1,
     ),
 }
+HARD_CASES = {
+    "expiration": Workload("persistent, a TTL in each message", 8000, properties=_expiring_event),
+    "matching": Workload("persistent, headers exchange", 8000, exchange_type="headers"),
+    "documents": Workload(
+        "persistent, bodies of 50 to 300 kB", 400, body_sizes=(50_000, 300_000), window=4
+    ),
+}
+"""Less common traffic that cannot use the server's fast path."""

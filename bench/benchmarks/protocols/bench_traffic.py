@@ -15,7 +15,7 @@ import pytest
 from ...conftest import repeat
 from ...harness.race import Contender, Race, Result, Spread
 from ...harness.traffic import Traffic
-from ...harness.traffic_workloads import WORKLOADS
+from ...harness.traffic_workloads import HARD_CASES, WORKLOADS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -34,7 +34,7 @@ def medians() -> dict[str, list[float]]:
     return {}
 
 
-@pytest.mark.parametrize("name", WORKLOADS)
+@pytest.mark.parametrize("name", WORKLOADS | HARD_CASES)
 def bench_traffic(
     benchmark: BenchmarkFixture,
     brokers: Brokers,
@@ -43,7 +43,7 @@ def bench_traffic(
     medians: dict[str, list[float]],
     name: str,
 ) -> None:
-    workload = WORKLOADS[name]
+    workload = (WORKLOADS | HARD_CASES)[name]
     servers = {
         "MiniBroker": brokers.minibroker("asyncio", durable=True),
         "RabbitMQ": brokers.rabbitmq(),
@@ -61,8 +61,16 @@ def bench_traffic(
         repeat(benchmark, race.ours.turn, race.get_ready, ROUNDS)
         results = race.finish()
     report(results)
-    for result in results:
+    for result in results if name in WORKLOADS else ():
         ratios = medians.setdefault(result.peer, [])
         ratios.append(result.value.median)
         if len(ratios) == len(WORKLOADS):
-            report([Result("geometric mean", Spread.of([geometric_mean(ratios)]), result.peer)])
+            report(
+                [
+                    Result(
+                        "geometric mean of the above",
+                        Spread.of([geometric_mean(ratios)]),
+                        result.peer,
+                    )
+                ]
+            )
