@@ -150,7 +150,7 @@ class Access:
     """The access checks of one connection, for one user in one virtual host. Not thread-safe.
 
     When permissions change, the connection gets a new instance. Successful checks are cached, so a
-    repeated check costs one lookup. On a broker without users, publishing only reads `restricted`.
+    repeated check costs one lookup.
     """
 
     def __init__(
@@ -175,6 +175,12 @@ class Access:
             self._variables["client_id"] = client_id
         self._allowed: set[tuple[str, ...]] = set()
         self._topic_matchers: dict[tuple[Verb, str], Matcher] = {}
+
+    @property
+    def may_publish_anywhere(self) -> bool:
+        """Whether no publish can be denied, as with the usual permission `.*`."""
+        writes_all = self.permissions is not None and self.permissions.write == ".*"
+        return not self.restricted or (writes_all and not self.topics)
 
     def check(self, verb: Verb, kind: ResourceKind, name: str) -> None:
         """Raise `AccessRefused` unless the user has the permission `verb` on a queue or exchange.

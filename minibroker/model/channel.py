@@ -205,7 +205,7 @@ class Channel:
 
     def _update_fast_path(self) -> None:
         """Recompute `_fast_path` and `_on_publish` after a change to the state they depend on."""
-        usual = self._transaction is None and not self.connection.access.restricted
+        usual = self._transaction is None and self.connection.access.may_publish_anywhere
         self._fast_path = usual and self._has_published and not self.closed
         self.max_fast_size = self.max_message_size
         if self.journal is not None:
@@ -616,7 +616,7 @@ class Channel:
         immediate: bool,
     ) -> int:
         self._ensure_open()
-        if not isinstance(body, bytes | bytearray | memoryview):
+        if not isinstance(body, (bytes, bytearray, memoryview)):
             raise TypeError(f"body must be bytes, not {type(body).__name__}")
         if self.flow_control.blocked or (
             self.journal is not None and (self._transaction or len(body) > self.max_fast_size)
@@ -1557,7 +1557,7 @@ def validate_publish(
     profile = channel.vhost.profile
     if profile.sender_checked_first:
         _check_topic(channel, exchange, routing_key)
-    if properties.reply_to == PSEUDO_QUEUE:
+    if type(properties) is not EncodedProperties and properties.reply_to == PSEUDO_QUEUE:
         if channel._reply_queue is None:
             raise PreconditionFailed("fast reply consumer does not exist")
         properties = properties.replace(reply_to=channel._reply_queue.name)
@@ -1585,7 +1585,7 @@ def _check_topic(channel: Channel, exchange: str, key: str, copies: tuple[str, .
 
 def _check_user(channel: Channel, properties: Properties) -> None:
     connection, user = channel.connection, properties.user_id
-    if user not in {None, connection.user} and not connection._may_impersonate:
+    if user is not None and user != connection.user and not connection._may_impersonate:
         raise PreconditionFailed(
             f"user_id property set to '{user}' but authenticated user was '{connection.user}'"
         )

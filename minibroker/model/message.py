@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
 from ..errors import PreconditionFailed
+from ..wire.amqp.encoded_properties import EncodedProperties
 from ..wire.fields import Table, sorted_table, type_name
 from ..wire.properties import PERSISTENT, Properties
 from .arguments import MAX_EXPIRY
@@ -202,7 +204,7 @@ def build_message(exchange: str, routing_key: str, properties: Properties, body:
     if not properties.inspect:
         return Message(exchange, routing_key, properties, body)
     ttl = None if properties.expiration is None else parse_expiration(properties.expiration)
-    headers = properties.headers or {}
+    headers = {} if type(properties) is EncodedProperties else properties.headers or {}
     cc, bcc = parse_cc_bcc(headers)
     if "BCC" in headers:
         properties = properties.with_headers({n: v for n, v in headers.items() if n != "BCC"})
@@ -211,6 +213,7 @@ def build_message(exchange: str, routing_key: str, properties: Properties, body:
     return ExtendedMessage(exchange, routing_key, properties, body, ttl, (*cc, *bcc))
 
 
+@lru_cache(64)
 def parse_expiration(text: str) -> int:
     """Parse the `expiration` property into milliseconds (semantics.md 58).
 

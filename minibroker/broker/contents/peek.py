@@ -17,7 +17,7 @@ from ...common.time_slices import PAUSE
 from ...model.contents import Peek, PeekedMessage
 from ...model.dead_letter import origin_of
 from ...model.exchanges import DelayedExchange
-from ...model.message import Message
+from ...model.message import Message, copy_message
 from ...model.queues import BaseQueue, Stream
 from ...model.queues.browsing import (
     BEGINNING,
@@ -142,7 +142,7 @@ def find_message(vhost: VHost, queue: BaseQueue, number: int) -> PeekedMessage |
 
 def _peeked(queue: BaseQueue, seen: BrowsedEntry, truncate: int | None, now: int) -> PeekedMessage:
     entry, in_stream = seen.entry, isinstance(queue, Stream)
-    message = queue.original_message(entry)
+    message = _browsed_copy(queue.original_message(entry))
     consumer = getattr(entry, "consumer", None)
     left = None if entry.expires is None else entry.expires - now
     return PeekedMessage(
@@ -164,7 +164,8 @@ def delayed_messages(
     vhost: VHost, held: DelayedExchange, truncate: int | None, since: Cursor
 ) -> Messages:
     """Yield the messages that a delayed exchange holds, starting at `since`, earliest due first."""
-    for due, arrival, message in held.held_from(*since):
+    for due, arrival, original in held.held_from(*since):
+        message = _browsed_copy(original)
         peeked = PeekedMessage(
             arrival,
             "held",
@@ -176,12 +177,17 @@ def delayed_messages(
         yield Cursor(due, arrival), peeked
 
 
+def _browsed_copy(message: Message) -> Message:
+    """Copy a message, so that searching a backlog does not leave all its headers decoded."""
+    return copy_message(message, for_reading(message.properties))
+
+
 def _message_fields(
     message: Message, truncate: int | None
 ) -> tuple[str, str, Properties, bytes, int]:
     """Return the fields of `PeekedMessage` from `exchange` to `size`."""
-    body, properties = message.body, for_reading(message.properties)
-    return message.exchange, message.routing_key, properties, body[:truncate], len(body)
+    body = message.body
+    return message.exchange, message.routing_key, message.properties, body[:truncate], len(body)
 
 
 def parse_mark(after: str | int | None, queue: BaseQueue | None = None) -> Cursor:

@@ -1,7 +1,7 @@
 """Validates a property list without decoding it, and decodes it when a property is first read.
 
-The broker needs only the delivery mode and the priority of most messages. It passes the other
-properties to consumers and to the append-only log as the bytes that it received.
+The broker reads only the `BROKER_FIELDS` of most messages. It passes the other properties
+to consumers and to the append-only log as the bytes that it received.
 
 `scan_properties` accepts a subset of the input that `decode_properties` accepts. It reports no
 errors: the caller decodes all other input, so the decoder alone defines what is malformed.
@@ -14,7 +14,9 @@ from typing import Any, SupportsIndex
 
 from ..properties import FIELDS, PSEUDO_QUEUE, USUAL_MODES, Properties
 from .property_list import decode_properties
+from .table import decode_short_string
 
+BROKER_FIELDS = "delivery_mode", "priority", "expiration", "user_id"
 MAX_SCANNED_SIZE = 4096
 """Larger properties are decoded on arrival, where the limits on values and memory apply."""
 MAX_SCANNED_DEPTH = 8
@@ -23,12 +25,12 @@ MAX_CONSTANT_SIZE = 64
 
 _HEADERS, _DELIVERY_MODE, _PRIORITY, _TIMESTAMP = 0x2000, 0x1000, 0x0800, 0x0040
 _CONTENT_TYPE, _CONTENT_ENCODING = 0x8000, 0x4000
-_CORRELATION_ID, _REPLY_TO, _MESSAGE_ID = 0x0400, 0x0200, 0x0080
+_CORRELATION_ID, _REPLY_TO, _EXPIRATION, _MESSAGE_ID = 0x0400, 0x0200, 0x0100, 0x0080
 _PER_MESSAGE = _CORRELATION_ID | _MESSAGE_ID | _TIMESTAMP
 _LAST_STRINGS = 0x002C
 """The flags of `type`, `app_id` and `cluster_id`."""
-_NOT_SCANNED = 0x0113
-"""The flags of `expiration` and `user_id`, which the broker reads, and the two undefined flags."""
+_NOT_SCANNED = 0x0013
+"""The flag of `user_id`, which is rare, and the two undefined flags."""
 _DIRECT_REPLY_TO = PSEUDO_QUEUE.encode()
 _ROUTING_HEADERS = b"CC", b"BCC"
 _STRINGS = frozenset(b"Sx")
@@ -42,7 +44,9 @@ _new = object.__new__
 
 
 class EncodedProperties(Properties):
-    """Valid properties of which only `delivery_mode` and `priority` have been decoded.
+    """Valid properties of which only the `BROKER_FIELDS` have been decoded.
+
+    They have no `CC` or `BCC` header, and do not request direct reply-to.
 
     Any access to another property decodes all of them, and turns the instance into a plain
     `Properties`. That is safe in any thread, because the class changes last.
@@ -55,9 +59,7 @@ class EncodedProperties(Properties):
 
 
 _LAZY_SLOTS = [
-    (name, vars(Properties)[name].__set__)
-    for name in FIELDS
-    if name not in {"delivery_mode", "priority"}
+    (name, vars(Properties)[name].__set__) for name in FIELDS if name not in BROKER_FIELDS
 ]
 
 
@@ -92,11 +94,11 @@ def for_reading(properties: Properties) -> Properties:
 def scan_properties(data: bytes) -> Properties | None:  # noqa: C901, PLR0912 -- one branch per flag
     """Validate a complete property list, and return it as `EncodedProperties`.
 
-    Returns `None` if the caller must decode it instead: because it is malformed or unusual,
-    triggers a broker rule (see `Properties.inspect`), or is likely to repeat and so worth caching.
+    Returns `None` if the caller must decode it instead: because it is malformed or unusual, or
+    is likely to repeat and so worth caching.
     """
     size = len(data)
-    delivery_mode = priority = None
+    delivery_mode = priority = expiration = None
     try:
         flags = data[0] << 8 | data[1]
         is_constant = size <= MAX_CONSTANT_SIZE and not flags & _PER_MESSAGE
@@ -123,6 +125,8 @@ def scan_properties(data: bytes) -> Properties | None:  # noqa: C901, PLR0912 --
             if data.startswith(_DIRECT_REPLY_TO, at + 1):
                 return None
             at += 1 + data[at]
+        if flags & _EXPIRATION:
+            expiration, at = decode_short_string(data, at)
         if flags & _MESSAGE_ID:
             at += 1 + data[at]
         if flags & _TIMESTAMP:
@@ -140,9 +144,11 @@ def scan_properties(data: bytes) -> Properties | None:  # noqa: C901, PLR0912 --
     properties.encoded = data
     properties.delivery_mode = delivery_mode
     properties.priority = priority
-    properties.packed = None
+    properties.expiration = expiration
+    properties.user_id = properties.packed = None
     properties.checked = True
-    properties.reused = properties.inspect = False
+    properties.reused = False
+    properties.inspect = expiration is not None
     return properties
 
 

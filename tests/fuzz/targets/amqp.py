@@ -17,6 +17,7 @@ from minibroker.wire.amqp import (
     spec,
 )
 from minibroker.wire.amqp.constants import METHOD, PROTOCOL_HEADER
+from minibroker.wire.amqp.encoded_properties import scan_properties
 from minibroker.wire.amqp.frames import method_frame
 from minibroker.wire.amqp.reading import FrameReader
 from minibroker.wire.native import pack_properties, unpack_properties
@@ -38,6 +39,7 @@ TABLE = {
 }
 PROPERTIES = [
     Properties(delivery_mode=2),
+    Properties(headers=TABLE, message_id="m"),
     Properties("text/plain", "utf-8", TABLE, 1, 5, "c", "r", "10", "m", TABLE["time"], "t", "u"),
 ]
 VALUE_TOKENS = [
@@ -65,7 +67,7 @@ def read_table(data):
 
 
 def read_properties(data):
-    properties, _ = decode_properties(data)
+    properties = scan_properties(data) or decode_properties(data)[0]
     try:
         decode_properties(encode_properties(properties))
         unpack_properties(pack_properties(properties))

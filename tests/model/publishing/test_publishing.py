@@ -295,13 +295,28 @@ def path(request: pytest.FixtureRequest, broker: Broker) -> Channel:
     """Declare `q` on a channel that publishes on the fast path, or on the general path."""
     if request.param == "long":
         broker.add_user("guest")
-        broker.set_permissions("guest")
+        broker.set_permissions("guest", write=".+")
     channel = broker.connect().channel()
     channel.declare_queue("q")
     channel.publish("", "q", b"the first one always goes the long way")
     channel.purge_queue("q")
     assert channel._fast_path is (request.param == "short")
     return channel
+
+
+@pytest.mark.parametrize(
+    "restriction", [{"write": "^q$"}, {"topics": [TopicPermissions("amq.topic", "^a$", ".*")]}]
+)
+def test_a_user_has_the_fast_path_only_while_every_publish_is_permitted(broker, restriction):
+    broker.add_user("bob")
+    broker.set_permissions("bob")
+    channel = broker.connect(user="bob").channel()
+    channel.publish("amq.topic", "cached", b"")
+    assert channel._fast_path
+    broker.set_permissions("bob", **restriction)
+    broker._refresh_access(channel.connection)
+    with pytest.raises(AccessRefused):
+        channel.publish("amq.topic", "cached", b"")
 
 
 def test_a_message_is_published_as_it_is(path: Channel) -> None:
