@@ -122,6 +122,16 @@ def test_stopping_from_its_own_thread_does_not_wait_for_itself() -> None:
     assert not ticker.running
 
 
+@pytest.mark.parametrize(("deadline", "wakes"), [(5999, True), (6000, False), (50_000, False)])
+def test_only_a_deadline_before_the_next_check_wakes_the_thread(deadline, wakes) -> None:
+    driver = FakeDriver(60_000)
+    ticker = ticker_of(driver)
+    ticker._thread = threading.current_thread()
+    assert ticker._run_due() == ticker_module.MAX_SLEEP
+    ticker.on_earlier_deadline(deadline)
+    assert ticker._wakeup.is_set() is wakes
+
+
 def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     class Failing(FakeDriver):
         failures = 2

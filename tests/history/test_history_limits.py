@@ -101,7 +101,7 @@ def test_requeue_loop_is_bounded_and_does_not_displace_other_messages(broker, ch
     channel.publish("", "q", b"poison")
     for _ in range(5000):
         channel.reject(channel.get("q").entry.tag)
-    assert references(broker._message_history)["tuple"] < 6000
+    assert references(broker._message_history)["float"] < 4000  # one time per buffered event
     other, poison = trails(broker)
     assert other.message.body == b"other"
     assert poison.count("requeued") == 5000
@@ -153,18 +153,28 @@ def test_test_broker_stores_large_bodies_whole():
 
 
 @pytest.mark.parametrize("size", [10, 2000, 300_000])
-def test_messages_published_in_one_batch_are_stored_like_any_others(size):
+def test_each_trail_has_its_own_body_and_steps(size):
     with Broker(history=100, memory_limit=16 * MIB) as broker:
         channel = broker.connect().channel()
         channel.declare_queue("q")
         channel.consume("q", no_ack=True)
         bodies = [bytes([number]) * (size + number) for number in range(14)]
-        with broker._model.publish_batch:
-            for body in bodies:
-                channel.publish("", "q", body)
-            assert broker._message_history.observer.run is not None
-        assert broker._message_history.observer.run is None
+        for body in bodies:
+            channel.publish("", "q", body)
         for trail, body in zip(trails(broker)[-6:], bodies[-6:], strict=True):
             assert trail.payload_bytes == len(body)
             assert trail.message.body == (body if size < 300_000 else body[: 64 << 10])
             assert [step.what for step in trail.steps] == ["published", "entered", "delivered"]
+
+
+def test_publisher_builds_no_trails_for_an_ordinary_fan_out(broker, channel):
+    for name in "abcdefgh":
+        channel.declare_queue(name)
+        channel.bind_queue(name, "amq.fanout")
+        channel.consume(name)
+    for _ in range(400):
+        channel.publish("amq.fanout", "", b"")
+        for tag in list(channel._unacked):
+            channel.ack(tag)
+    assert not broker._message_history.trails
+    assert [trail.count("acked") for trail in trails(broker)] == [8] * 100

@@ -383,10 +383,10 @@ def queue_of(broker: Broker, name: str = "q") -> Queue:
         ({"x-dead-letter-exchange": "d"}, True),
         ({"x-max-length": 5}, False),
         ({"x-max-length-bytes": 5}, False),
-        ({"x-message-ttl": 5}, False),
+        ({"x-message-ttl": 5}, True),
     ],
 )
-def test_only_limits_and_ttls_disable_the_fast_path(
+def test_only_limits_disable_the_fast_path(
     broker: Broker, channel: Channel, arguments: Table, plain: bool
 ) -> None:
     channel.declare_queue("q", arguments=arguments)

@@ -52,6 +52,9 @@ PUBLISHES: dict[str, bytes] = {
     "a name that is not UTF-8": raw_method(1, 60, 40, b"\0\0\0\x01\xff\0")
     + header_frame(1, 1, PLAIN)
     + frame(BODY, 1, b"b"),
+    "a field too few": raw_method(1, 60, 40, b"\0\0\0\x01q")
+    + header_frame(1, 1, PLAIN)
+    + frame(BODY, 1, b"b"),
     "a field too much": raw_method(1, 60, 40, b"\0\0\0\x01q\0\0")
     + header_frame(1, 1, PLAIN)
     + frame(BODY, 1, b"b"),
@@ -83,7 +86,6 @@ def test_a_publish_in_one_read_equals_one_sent_byte_by_byte(broker: Broker, name
         client.ask(1, spec.ConfirmSelect(), spec.ConfirmSelectOk)
         client.declare(1, "q")
         client.ask(1, spec.QueueBind("q", "amq.fanout"), spec.QueueBindOk)
-        # After two similar publishes, the fast path compares the next one with them.
         received = way(client, PUBLISHES["plain"] * 3 + PUBLISHES[name] + PUBLISHES["plain"])
         other = Client(broker).open(1)
         got = [each for _ in range(6) for each in other.send(1, GET)]
@@ -104,7 +106,7 @@ def normalize(received: list[Received]) -> list[object]:
     return [*rest, tags]
 
 
-def test_messages_that_match_the_template_keep_their_own_bodies(client: Client) -> None:
+def test_messages_in_one_read_keep_their_own_bodies(client: Client) -> None:
     client.declare(1, "q")
     bodies = [b"one", b"two", b"three", b"", b"\xce" * 30, b"x", b"y", bytes(5000)]
     client.feed(b"".join(publish_frames(1, body, key="q") for body in bodies))
@@ -180,7 +182,7 @@ def test_names_may_contain_any_utf_8_byte(client: Client) -> None:
 def test_the_caches_are_bounded(client: Client) -> None:
     client.declare(1, "q")
     for number in range(2 * CACHE_SIZE + 10):
-        properties = Properties(message_id=str(number))
+        properties = Properties(type=str(number))
         client.server.receive(publish_frames(1, b"", key=f"k{number}", properties=properties))
     publisher = client.server.publisher
     assert len(publisher._methods) <= CACHE_SIZE

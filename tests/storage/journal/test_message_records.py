@@ -174,7 +174,6 @@ def test_prefix_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         parts, _, _ = encoder.encode([item(1, number, message=message)], 0)
         (_, _, payload) = next(record.scan(b"".join(parts)))
         assert decode(payload, 0, 1).message.routing_key == f"k{number}"
-        assert len(encoder._prefix_cache) <= 3
         assert len(messages._decoded_prefixes) <= 3
 
 
@@ -185,7 +184,6 @@ def test_long_prefix_is_not_cached() -> None:
     parts, _, _ = encoder.encode([item(1, 1, message=Message("", "q", large, b"m"))], 100)
     payload = b"".join(parts)[record.HEADER_SIZE :]
     assert decode(payload, 100, 1).message.properties == large
-    assert not encoder._prefix_cache
     assert not messages._decoded_prefixes
 
 
