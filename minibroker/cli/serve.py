@@ -98,7 +98,7 @@ def _run(options: argparse.Namespace) -> int:
     try:
         values = collect(vars(options), os.environ)
         try:
-            loop = new_event_loop(LOOPS[values["loop"]])
+            loop = new_event_loop(LOOPS[values["loop"]], durable=bool(values["data"]))
         except ImportError as error:
             raise OptionError(f"--loop: {error}") from None
         logging_setup.set_up(values["log-level"], values["log-format"])

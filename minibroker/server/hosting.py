@@ -29,13 +29,16 @@ CLOSE_TIMEOUT = 5.0
 logger = logging.getLogger("minibroker.server")
 
 
-def new_event_loop(uvloop: bool | None = None) -> asyncio.AbstractEventLoop:
-    """Create an event loop: uvloop for `True`, asyncio for `False`, uvloop if installed for `None`.
+def new_event_loop(
+    uvloop: bool | None = None, *, durable: bool = False
+) -> asyncio.AbstractEventLoop:
+    """Create an event loop: uvloop for `True`, asyncio for `False`, and the faster one for `None`.
 
-    Raises `ImportError`, with installation instructions, if uvloop is required but missing.
+    For a `durable` broker, asyncio is faster; see docs/design/server.md. Raises `ImportError`, with
+    installation instructions, if uvloop is required but missing.
     """
     # uvloop would block all greenlets.
-    if uvloop is False or (uvloop is None and green.patches_threads()):
+    if uvloop is False or (uvloop is None and (durable or green.patches_threads())):
         return real_time.new_event_loop()
     try:
         import uvloop as installed  # noqa: PLC0415 -- an optional dependency
@@ -153,7 +156,7 @@ class HostedServer:
         address: The host and port, or Unix socket, to listen on.
         settings: Protocol limits and timeouts. `None` uses the defaults.
         uvloop: `True` requires uvloop, `False` uses asyncio's loop, and `None` uses uvloop if it is
-            installed.
+            installed and the broker has no data directory.
 
     Raises:
         OSError: The address cannot be bound.
@@ -168,7 +171,7 @@ class HostedServer:
         uvloop: bool | None = None,
     ) -> None:
         """Start the server thread and wait until it is listening."""
-        self._loop = new_event_loop(uvloop)
+        self._loop = new_event_loop(uvloop, durable=broker._model.journal is not None)
         self._stop = asyncio.Event()
         self._started: Future[Server] = Future()
         self._close_timeout = CLOSE_TIMEOUT

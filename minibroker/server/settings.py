@@ -403,7 +403,7 @@ OPTIONS = (
     Option("max-queues", _number(1, 1 << 31), "N", "maximum number of queues across all virtual "
            "hosts"),
     Option("loop", _one_of("auto", "asyncio", "uvloop"), "LOOP", "event loop: asyncio, uvloop, or "
-           "auto to use uvloop if it is installed", "auto"),
+           "auto to use uvloop if it is installed and there is no data directory", "auto"),
     Option("log-level", _one_of("debug", "info", "warning", "error"), "LEVEL", "minimum level to "
            "log: debug, info, warning or error", "info"),
     Option("log-format", _one_of("text", "json"), "FORMAT", "log format: text, or json for one "

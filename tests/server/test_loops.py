@@ -33,6 +33,14 @@ def test_uvloop_is_used_if_it_is_installed(asked: bool | None) -> None:
     assert loop_package(uvloop=asked) == "uvloop"
 
 
+@pytest.mark.parametrize(("asked", "package"), [(None, "asyncio"), (True, "uvloop")])
+def test_a_broker_with_a_data_directory_uses_uvloop_only_on_request(tmp_path, asked, package):
+    pytest.importorskip("uvloop")
+    address = Address("127.0.0.1", 0, None, None)
+    with Broker(data=tmp_path) as broker, HostedServer(broker, address, uvloop=asked) as hosted:
+        assert type(hosted._loop).__module__.startswith(package)
+
+
 def test_without_uvloop_the_asyncio_loop_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
     assert loop_package(uvloop=None) == "asyncio"

@@ -1,7 +1,7 @@
 """Compares `minibroker serve --data` with RabbitMQ on the traffic that applications send.
 
-Both brokers have their default settings. MiniBroker runs on asyncio's event loop, as it does
-without the `speed` extra. The same rounds measure the effects of uvloop and of the message history.
+Both brokers have their default settings. The same rounds measure the effects of uvloop and of the
+message history.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def bench_traffic(
 ) -> None:
     workload = (WORKLOADS | HARD_CASES)[name]
     servers = {
-        "MiniBroker": brokers.minibroker("asyncio", durable=True),
+        "MiniBroker": brokers.minibroker(durable=True),
         "RabbitMQ": brokers.rabbitmq(),
-        "--history 0": brokers.minibroker("asyncio", durable=True, history=False),
+        "--history 0": brokers.minibroker(durable=True, history=False),
         "--loop uvloop": brokers.minibroker("uvloop", durable=True),
     }
     with ExitStack() as stack:
