@@ -63,7 +63,9 @@ def test_wait_checks_once_more_after_the_deadline(
 def test_settle_times_out_and_the_broker_closes_with_frozen_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("minibroker.server.hosting.new_event_loop", lambda _: new_event_loop())
+    monkeypatch.setattr(
+        "minibroker.server.hosting.new_event_loop", lambda *_, **__: new_event_loop()
+    )
     monkeypatch.setattr(time, "monotonic", lambda: 7.0)  # as freezegun does
     with TestBroker() as broker:
         connection = pika.BlockingConnection(pika.URLParameters(broker.url))
