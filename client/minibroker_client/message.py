@@ -11,11 +11,11 @@ import sys
 from collections.abc import Callable, Collection
 from datetime import datetime
 from logging import Logger
-from operator import attrgetter
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
-from minibroker.wire.properties import FIELDS
+from minibroker.wire.fields import IMMUTABLE_TYPES
+from minibroker.wire.property_dicts import add_metadata
 
 from .compression import compress, decompress
 from .exceptions import MessageReturned, MessageStateError, SerializationError
@@ -32,11 +32,6 @@ T = TypeVar("T")
 
 RECEIVED = "RECEIVED"
 SETTLED = frozenset({"ACK", "REJECTED", "REQUEUED"})
-PROPERTIES = tuple(
-    name for name in FIELDS if name not in {"content_type", "content_encoding", "headers"}
-)
-"""The keys of `Message.properties`. Content type, encoding and headers are separate attributes."""
-_values = attrgetter(*PROPERTIES)
 
 
 class MessageProperties(dict[str, Any]):
@@ -56,12 +51,11 @@ class MessageProperties(dict[str, Any]):
     @classmethod
     def of(cls, published: PublishedMessage) -> MessageProperties:
         """Build the dict from a transport message, omitting properties that are not set."""
-        found, properties = cls(), published.properties
-        for name, value in zip(PROPERTIES, _values(properties), strict=True):
-            if value is not None:
-                found[name] = value
-        if isinstance(properties.timestamp, datetime):
-            found["timestamp"] = Timestamp.of(properties.timestamp)
+        values: dict[str, Any] = {}  # setting items on this subclass is several times slower
+        add_metadata(published.properties, values)
+        if "timestamp" in values and isinstance(values["timestamp"], datetime):
+            values["timestamp"] = Timestamp.of(values["timestamp"])
+        found = cls(values)
         found._published = published
         found._unlisted = None
         return found
@@ -478,10 +472,10 @@ class SettledMessage(ReceivedMessage):
 def copied(value: Any) -> Any:
     """Return a deep copy of a field table or array. Immutable values are shared."""
     if isinstance(value, dict):
-        return {
-            name: copied(inner) if isinstance(inner, dict | list) else inner
-            for name, inner in value.items()
-        }
+        for inner in value.values():
+            if type(inner) not in IMMUTABLE_TYPES:
+                return {name: copied(each) for name, each in value.items()}
+        return {**value}
     if isinstance(value, list):
         return [copied(inner) for inner in value]
     return value

@@ -5,9 +5,8 @@ from __future__ import annotations
 import gc
 from _thread import start_new_thread
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from functools import partial
 from queue import Empty
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 from weakref import ref
@@ -213,12 +212,10 @@ class SimpleBase:
             routing_key: The routing key. Defaults to the key that routes to this queue.
             **kwargs: Further arguments for `Producer.publish`.
         """
-        publish: Callable[..., None] = self.producer.publish
-        if kwargs:  # A call with `**` would add 5% to the cost of an in-process message.
-            publish = partial(publish, **kwargs)
-        publish(
-            message, routing_key, serializer=serializer, headers=headers, compression=compression
-        )
+        self.producer.publish(
+            message, routing_key, serializer=serializer, headers=headers, compression=compression,
+            **kwargs,
+        )  # fmt: skip
 
     def clear(self) -> int:
         """Remove all ready messages from the queue and return the number removed."""
