@@ -22,6 +22,10 @@ A = TypeVar("A")
 R = TypeVar("R")
 READ_SIZE = 256 << 10
 """The maximum number of bytes per read."""
+SMALL_READ_SIZE = 64 << 10
+"""The size of a read that follows a small one. `recv` allocates its whole size first, and from 128
+KiB on, glibc needs three system calls to map, shrink and unmap that memory.
+"""
 MAX_WAIT = 1.0
 """The longest single wait, in seconds. A Ctrl-C that arrives just before a system call does not
 interrupt it, and Python raises KeyboardInterrupt only when the call returns. That happened to 1 in
@@ -149,7 +153,8 @@ class NonBlockingSocket:
     """A connected socket with non-blocking reads and writes, and explicit waits."""
 
     __slots__ = (
-        "_closing", "_ended", "_read_waiter", "_recv", "_recv_into", "_socket", "_waiting", "write",
+        "_closing", "_ended", "_read_size", "_read_waiter", "_recv", "_recv_into", "_socket",
+        "_sole_waiter", "_waiting", "write",
     )  # fmt: skip
 
     def __init__(self, connected: socket.socket) -> None:
@@ -157,12 +162,15 @@ class NonBlockingSocket:
         self._socket = connected
         direct = _TLSCalls(connected) if isinstance(connected, ssl.SSLSocket) else connected
         self._recv = direct.recv
+        self._read_size = SMALL_READ_SIZE
         self._recv_into = direct.recv_into
         self.write: Callable[[bytes | memoryview], int] = direct.send
         """Send without blocking, and return the number of bytes sent. Raises `WOULD_BLOCK` or
         another `OSError`.
         """
         self._read_waiter = _waiter(connected)
+        self._sole_waiter = _waiter(connected)
+        """The waiter that `wait` reuses while there is no other caller."""
         self._waiting: list[None] = []
         """One item for each waiting thread."""
         self._closing = False
@@ -174,8 +182,11 @@ class NonBlockingSocket:
 
         Data that was read is in the list even if a signal handler raises. Raises `OSError`.
         """
-        with suppress(*WOULD_BLOCK):
-            into.extend(map(self._recv, (READ_SIZE,)))  # a single call: see `Sender`
+        try:
+            into.extend(map(self._recv, (self._read_size,)))  # a single call: see `Sender`
+        except WOULD_BLOCK:
+            return
+        self._read_size = SMALL_READ_SIZE if len(into[-1]) < SMALL_READ_SIZE else READ_SIZE
 
     def read_into(self, buffer: memoryview, sizes: list[int]) -> None:
         """Read available data into `buffer`, and append the number of bytes read to `sizes`."""
@@ -200,9 +211,10 @@ class NonBlockingSocket:
         try:
             if self._closing or self._ended:
                 return True
-            ready = _waiter(self._socket, writing=writing)
             timeout = MAX_WAIT if seconds is None or seconds > MAX_WAIT else seconds
-            return ready.wait(timeout) or self._ended
+            if writing or len(self._waiting) > 1:  # a waiter serves one caller at a time
+                return _waiter(self._socket, writing=writing).wait(timeout) or self._ended
+            return self._sole_waiter.wait(timeout) or self._ended
         finally:
             self._waiting.pop()
             if self._closing and not self._waiting:

@@ -22,7 +22,7 @@ class ReaderLock:
 
     def try_acquire(self) -> bool:
         """Try to become the reader, without blocking. On success, the caller must `release`."""
-        return self._lock.acquire(blocking=False)
+        return self._lock.acquire(False)
 
     def release(self) -> None:
         """Release the lock and wake all waiters, so that they can check for new data."""

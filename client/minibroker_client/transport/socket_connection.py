@@ -169,8 +169,10 @@ class SocketConnection:
             if self._urgent:
                 self._dispatch_urgent()
                 return None
-            with suppress(IndexError):
+            try:
                 return self._popleft()
+            except IndexError:
+                pass
             if self.protocol.cancelled != cancelled:
                 return None
             if monotonic() >= end and not self.protocol.closed:

@@ -9,7 +9,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from minibroker_client.transport.nonblocking import WOULD_BLOCK, NonBlockingSocket, _Poll, _Select
+from minibroker_client.transport.nonblocking import (
+    READ_SIZE,
+    SMALL_READ_SIZE,
+    WOULD_BLOCK,
+    NonBlockingSocket,
+    _Poll,
+    _Select,
+)
 
 from ...support.platforms import requires
 from ...support.waiting import wait_until
@@ -143,3 +150,12 @@ def test_a_closed_socket_counts_as_readable_without_poll(by_descriptor: bool) ->
     with socket.socket() as sock:
         waiter = _Select(2**30 if by_descriptor else sock)  # a descriptor that is not open
     assert waiter.is_readable()
+
+
+def test_only_a_large_read_is_followed_by_a_large_buffer(socket_pair) -> None:
+    wire, sizes = socket_pair[0], []
+    available = iter([10, SMALL_READ_SIZE, READ_SIZE, 10, 10])
+    wire._recv = lambda size: sizes.append(size) or bytes(next(available))
+    for _ in range(5):
+        read(wire)
+    assert sizes == [SMALL_READ_SIZE, SMALL_READ_SIZE, READ_SIZE, READ_SIZE, SMALL_READ_SIZE]
