@@ -12,7 +12,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence, Sized
 from datetime import datetime
 from decimal import Decimal
-from functools import cache
+from functools import cache, lru_cache
 from io import BytesIO
 from typing import Any
 
@@ -20,10 +20,11 @@ import msgpack
 
 from ..errors import AMQPError, CommandInvalid, FrameInvalid, SyntaxInvalid
 from .amqp.property_list import check_encodable
-from .amqp.spec import BY_ID, LAYOUTS, MethodRecord
+from .amqp.spec import BY_ID, LAYOUTS, BasicGet, ChannelFlow, ChannelFlowOk, MethodRecord
 from .amqp.table import decode_table, encode_table
 from .fields import FarTimestamp, short
 from .properties import FIELDS, PLAIN, Properties
+from .property_dicts import all_properties
 from .typed_values import TYPES_BY_LETTER
 
 MAGIC = b"MiniBrk\x01"
@@ -40,6 +41,8 @@ RETURN = 8
 GOT = 9
 PART = 10
 CREDIT = 11
+BASIC_ACK, CHANNEL_FLOW_OK = 60 << 16 | 80, 20 << 16 | 21
+"""The method numbers of a confirm and a receipt, which the server may send once per message."""
 BRIDGE_SOURCE = "bridge_source"
 """The client property with which a bridge requests entry information with its deliveries."""
 FRAME_MAX = 1 << 20
@@ -67,6 +70,10 @@ NAME = b"\x01v"
 """The encoded field name "v", used to wrap a single value in a table."""
 _TABLE_OR_NONE = dict, type(None)
 _FIELDS = (datetime, Decimal, FarTimestamp, *TYPES_BY_LETTER.values())
+_idle_packers: list[Any] = []
+"""Packers for reuse, because each allocates a large buffer. A packer is removed while it is in use,
+so that another thread or a signal handler takes a different one.
+"""
 
 
 def _to_packable(value: object) -> object:
@@ -101,11 +108,16 @@ def _from_extension(code: int, data: bytes) -> object:
 
 def pack(value: object) -> bytes:
     """Encode a value as msgpack. Raises `TypeError` or `ValueError` if that is not possible."""
-    packer = msgpack.Packer(default=_to_packable, strict_types=True)
+    try:
+        packer = _idle_packers.pop()
+    except IndexError:
+        packer = msgpack.Packer(default=_to_packable, strict_types=True)
     try:
         data: bytes = packer.pack(value)
     except OverflowError:
         raise ValueError(f"{short.repr(value)} has a number that does not fit 64 bits") from None
+    if len(data) < LARGE_BODY_SIZE:  # a packer's buffer never shrinks
+        _idle_packers.append(packer)
     return data
 
 
@@ -183,7 +195,7 @@ def pack_properties(properties: Properties) -> bytes:
     if data is None:
         if not properties.checked:
             _check(properties)
-        values = properties.as_dict()
+        values = all_properties(properties)
         data = properties.packed = pack(values) if values else b""
     return data
 
@@ -364,7 +376,8 @@ class Reader:
         payloads: list[list[Any]] = []
         if self.part[1]:
             data = self._continue_part(data, payloads)
-        data = self.joined(data)
+        if self._parts:
+            data = self.joined(data)
         if not data:
             return payloads
         try:
@@ -438,6 +451,12 @@ def method_frame(channel: int, method: MethodRecord) -> bytes:
     fields = list(method)
     layout.check(fields)
     return frame([METHOD, channel, class_id << 16 | method_id, *fields])
+
+
+@lru_cache(maxsize=256, typed=True)
+def cached_method_frame(channel: int, method: BasicGet | ChannelFlow | ChannelFlowOk) -> bytes:
+    """Encode a METHOD frame that is sent repeatedly with the same fields."""
+    return method_frame(channel, method)
 
 
 def method_of(number: object, fields: Sequence[Any]) -> MethodRecord:

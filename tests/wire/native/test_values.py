@@ -159,3 +159,17 @@ def test_values_that_amqp_cannot_encode_are_rejected_here_too(properties: Proper
 def test_a_timestamp_keeps_its_type() -> None:
     when = datetime(2020, 1, 1, tzinfo=UTC)
     assert unpack_properties(pack_properties(Properties(timestamp=when))).timestamp == when
+
+
+def test_packing_may_be_interrupted_by_more_packing() -> None:
+    class Interrupting(int):
+        def __int__(self) -> int:
+            return unpack(pack(2))
+
+    assert unpack(pack([1, Interrupting(), 3])) == [1, 2, 3]
+
+
+def test_a_failure_does_not_affect_the_next_value() -> None:
+    with pytest.raises(TypeError):
+        pack([1, object()])
+    assert pack(2) == b"\x02"
