@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import struct
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from ...errors import AMQPError, FrameInvalid, SyntaxInvalid, UnexpectedFrame
+from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.admission import PublishDeferred
 from ...model.flow_control import ADMITTED
 from ...model.limits import check_size
 from ...wire.fields import short
-from ...wire.native import ACK, PUBLISH, SIZE, LargeBody, frame, pack
+from ...wire.native import LargeBody
 from ...wire.properties import Properties
 from ..channels import MAX_BODY_SIZE, ServerChannel
-from ..protocol import OPEN
 
 if TYPE_CHECKING:
     from .native_connection import NativeConnection
@@ -24,13 +22,6 @@ WORK_PER_STEP = 256 << 10
 `MESSAGE_WORK` plus the size of its properties, which a batch sends only once for many messages.
 """
 MESSAGE_WORK = 16
-MAX_DELIVERY_TAG = (1 << 64) - 1
-_read_size = struct.Struct(">I").unpack_from
-UINT64 = 0xCF
-WIDTHS = {b"\xc4": 1, b"\xc5": 2}
-"""The size in bytes of a msgpack `bin` length field, by type marker."""
-TAGS = struct.Struct(">BQBQ")
-"""The first and last tag of an ack, each a msgpack `uint 64`."""
 Route = tuple[str, str, Properties, bool]
 
 
@@ -53,11 +44,6 @@ class NativeChannel(ServerChannel):
 
     connection: NativeConnection
     content: LargePublish | None
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether the channel is open and not in the middle of a multi-part body."""
-        return not (self.closing or self.model.closed or self.content is not None)
 
     # -- Publishing
 
@@ -93,7 +79,6 @@ class NativeChannel(ServerChannel):
                 last = first + left // work
                 if len(items) == 2:
                     connection.publishes += 1
-                    connection.repeated.published(self, item, route)
             else:
                 self._begin_large_body(items, index, route)
         connection.work_left = left - (index + 1 - first) * work
@@ -188,109 +173,3 @@ class NativeChannel(ServerChannel):
             self.ack_range(first, last)
         if len(ranges) == 2:
             self.connection.repeated.acked(self)
-
-
-class RepeatedFrames:
-    """The fast path for repeated single publishes and acks, which compares bytes without decoding.
-
-    A client that publishes one message at a time sends frames that differ only in the body. Each
-    connection has one instance. Not thread-safe.
-    """
-
-    def __init__(self, connection: NativeConnection) -> None:
-        self._connection = connection
-        self._publishing: NativeChannel | None = None
-        """The channel whose publishes currently repeat."""
-        self._item: list[Any] = []
-        self._route: Route | None = None
-        """The decoded form of the repeated route; `_item` is its raw form."""
-        self._publish_prefix = b""
-        """The bytes that such a publish starts with, after the frame size."""
-        self._head = b""
-        """The bytes of the last such publish from the frame size through the body size."""
-        self._acking: NativeChannel | None = None
-        """The channel that sent the last single ack."""
-        self._ack_prefix = b""
-        """The bytes that an ACK frame on that channel starts with."""
-
-    def published(self, channel: NativeChannel, item: list[Any], route: Route) -> None:
-        """Record a decoded single publish. Two with the same route enable the fast path."""
-        if item != self._item:
-            self._publishing, self._item = None, item
-        elif channel is not self._publishing:
-            self._publishing, self._route = channel, route
-            self._publish_prefix = pack([PUBLISH, channel.number, [item, b""]])[:-2]
-            self._head = b""
-
-    def acked(self, channel: NativeChannel) -> None:
-        """Record a decoded single ack, which enables the fast path for its channel."""
-        if channel is not self._acking:
-            self._acking = channel
-            self._ack_prefix = frame([ACK, channel.number, [MAX_DELIVERY_TAG, MAX_DELIVERY_TAG]])[
-                : -TAGS.size
-            ]
-
-    def run(self, data: bytes) -> int:
-        """Handle repeated frames at the start of `data`, and return the offset after them."""
-        connection = self._connection
-        at, before = 0, -1
-        while before < at < len(data) and connection.state is OPEN and not connection.full:
-            before = at
-            if self._publishing is not None and self._publishing.is_idle:
-                at = self._publish(self._publishing, data, at)
-            if self._acking is not None and self._acking.is_idle and connection.deferred is None:
-                at = self._handle_acks(self._acking, data, at)
-        return at
-
-    def _publish(self, channel: NativeChannel, data: bytes, at: int) -> int:
-        """Publish while frames differ only in the body, and return the offset after them."""
-        assert self._route is not None
-        exchange, routing_key, properties, mandatory = self._route
-        connection, publish, head = self._connection, channel.model.publish, self._head
-        flow_control = connection.flow_control
-        try:
-            while not flow_control.blocked:
-                if not (head and data.startswith(head, at)):
-                    head = self._head = self._head_at(data, at)
-                    if not head:
-                        break
-                stop = at + SIZE + _read_size(head)[0]
-                if stop > len(data):
-                    break
-                body, at = data[at + len(head) : stop], stop
-                connection.publishes += 1
-                publish(exchange, routing_key, body, properties, mandatory)
-        except AMQPError as error:
-            connection.handle_error(channel, error, 60, 40)
-        except (TypeError, ValueError) as error:
-            connection.handle_error(channel, SyntaxInvalid(str(error)), 60, 40)
-        return at
-
-    def _head_at(self, data: bytes, at: int) -> bytes:
-        """Return the bytes before a matching publish's body; `b""` if truncated or different."""
-        kind = at + SIZE + len(self._publish_prefix)
-        body = kind + 1 + WIDTHS.get(data[kind : kind + 1], len(data))
-        if body > len(data) or not data.startswith(self._publish_prefix, at + SIZE):
-            return b""
-        size = int.from_bytes(data[kind + 1 : body], "big")
-        return data[at:body] if body + size == at + SIZE + _read_size(data, at)[0] else b""
-
-    def _handle_acks(self, channel: NativeChannel, data: bytes, at: int) -> int:
-        """Handle a run of acks of consecutive tags, and return the offset after it."""
-        begin, size = self._ack_prefix, len(self._ack_prefix) + TAGS.size
-        if at + size > len(data) or not data.startswith(begin, at):
-            return at
-        mark, first, again, last = TAGS.unpack_from(data, at + len(begin))
-        if not (mark == again == UINT64 and 0 < first == last):
-            return at
-        at += size
-        while last < MAX_DELIVERY_TAG:
-            tag = last + 1
-            if not data.startswith(begin + TAGS.pack(UINT64, tag, UINT64, tag), at):
-                break
-            last, at = tag, at + size
-        try:
-            channel.ack_range(first, last)
-        except AMQPError as error:
-            self._connection.handle_error(channel, error, 60, 80)
-        return at

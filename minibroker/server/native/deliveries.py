@@ -140,7 +140,9 @@ class NativeDeliveryEncoder:
     def finish(self, out: list[Piece]) -> None:
         """Append the current DELIVER frame, if any, to `out`."""
         consumer = self._consumer
-        if consumer is not None and self._items:
+        if consumer is None:
+            return
+        if self._items:
             out.append(
                 frame([DELIVER, consumer.channel.number, consumer.tag, self._first, self._items])
             )

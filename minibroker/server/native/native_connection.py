@@ -18,6 +18,7 @@ from ...wire.amqp.spec import MethodRecord
 from ...wire.fields import MAX_VALUES, short
 from ...wire.native import (
     ACK,
+    BASIC_ACK,
     CREDIT,
     FRAME_MIN,
     HEARTBEAT,
@@ -27,16 +28,19 @@ from ...wire.native import (
     PART,
     PUBLISH,
     Reader,
+    cached_method_frame,
     coalesce,
+    frame,
     method_frame,
     method_of,
     unpack_properties,
 )
 from ..channels import MethodConnection, PropertiesCache
 from ..protocol import CLOSED, CLOSING, DELIVERY_WINDOW, GREETING, OPEN, PROTOCOL_HEADER_SIZE
-from .batches import WORK_PER_STEP, NativeChannel, RepeatedFrames
+from .batches import WORK_PER_STEP, NativeChannel
 from .deliveries import NativeDeliveryEncoder
 from .handshake import CAPABILITIES, handle_protocol_header, login
+from .repeated import RepeatedFrames
 
 DIRECT_READ_SIZE = 64 << 10
 """A PART with at least this many bytes outstanding is read directly into the body's buffer."""
@@ -78,8 +82,9 @@ class NativeConnection(MethodConnection):
                 return
         try:
             if self.state is OPEN and self.reader.is_between_parts and not self.payloads:
-                data = self.reader.joined(data)
-                data = data[self.repeated.run(data) :]
+                data = self.repeated.run(self.reader.joined(data))
+                if not data:
+                    return
             self.payloads += self.reader.feed(data)
             self._handle()
         except AMQPError as error:
@@ -171,14 +176,21 @@ class NativeConnection(MethodConnection):
     def send(self, number: int, method: MethodRecord) -> None:
         """Queue a method for sending, after the deliveries batched so far."""
         self.deliveries.finish(self.out)
-        frame = method_frame(number, method)
-        self.reply_bytes += len(frame)
-        self.out.append(frame)
+        if type(method) is spec.BasicAck:  # the server's own confirms need no validation
+            data = frame([METHOD, number, BASIC_ACK, *method])
+        elif type(method) is spec.ChannelFlowOk:
+            data = cached_method_frame(number, method)
+        else:
+            data = method_frame(number, method)
+        self.reply_bytes += len(data)
+        self.out.append(data)
 
     def drain(self) -> None:
         """Encode deliveries that were waiting for credit, then the model's delivery queue."""
         if self.deliveries.held:
             self.deliveries.release(self.out, self.undeliverable)
+        elif self.model is None or not self.model.delivery_queue:
+            return
         super().drain()
         self.deliveries.finish(self.out)
 
@@ -204,6 +216,8 @@ def _method(connection: NativeConnection, number: int, payload: list[Any]) -> No
         method = method_of(code, payload[3:])
         if isinstance(method, REPLACED_METHODS):
             raise CommandInvalid("unimplemented method")
+        if isinstance(method, (spec.BasicGet, spec.ChannelFlow)):
+            connection.repeated.requested(number, method)
         return method
 
     connection.dispatch(number, ids, decode)
