@@ -23,6 +23,7 @@ from minibroker.wire.amqp.constants import (
     PROTOCOL_HEADER,
 )
 from minibroker.wire.amqp.frames import BASIC, body_frames, method_frame
+from minibroker.wire.amqp.layout import encode_short_string
 from minibroker.wire.amqp.reading import STOP, CommandAssembler, FrameReader, MalformedFrame
 from minibroker.wire.amqp.spec import MethodRecord
 from minibroker.wire.native import LARGE_BODY_SIZE
@@ -46,9 +47,11 @@ MAX_CACHED_PROPERTIES = 128
 """Maximum size in bytes of encoded properties that are cached."""
 ACK = 60 << 16 | 80
 """The class and method IDs of `basic.ack`, whose frame has a fixed size."""
+PUBLISH = 60 << 16 | 40
 DELIVER = 60 << 16 | 60
 _pack_header = struct.Struct(">IHHQ").pack
-_pack_kind = struct.Struct(">BH").pack
+_pack_publish_start = struct.Struct(">BHII2x").pack
+_pack_publish_end = struct.Struct(">?BBH").pack
 _pack_body = struct.Struct(">BBHI").pack
 _pack_ack = struct.Struct(">BHIIQBB").pack
 _read_frame = struct.Struct(">BHI").unpack_from
@@ -143,8 +146,10 @@ class AMQPChannel(ProtocolChannel):
     def _build_publish_prefix(self, exchange: str, routing_key: str, mandatory: bool) -> bytes:
         """Encode and cache the method frame and the constant start of the header frame."""
         check_names(exchange, routing_key)
-        method = spec.BasicPublish(exchange, routing_key, mandatory)
-        prefix = method_frame(self.number, method) + _pack_kind(HEADER, self.number)
+        # Not `method_frame`, which is too slow for routing keys that differ for each message.
+        names = encode_short_string(exchange) + encode_short_string(routing_key)
+        start = _pack_publish_start(METHOD, self.number, 7 + len(names), PUBLISH)
+        prefix = start + names + _pack_publish_end(mandatory, FRAME_END, HEADER, self.number)
         cache_put(self._publish_prefixes, (exchange, routing_key, mandatory), prefix)
         return prefix
 
@@ -181,33 +186,6 @@ def decode_header_properties(payload: bytes) -> Properties:
     return decode_properties(payload)[0] if payload else PLAIN
 
 
-class _DeliveryTemplate:
-    """The constant bytes of deliveries that differ only in their delivery tags and bodies.
-
-    A matching delivery is recognized by comparing bytes, without decoding it.
-    """
-
-    __slots__ = ("begin", "consumer", "last", "middle", "read", "route", "size")
-
-    def __init__(
-        self, consumer: Subscription, route: Route, begin: bytes, middle: bytes, last: bytes
-    ) -> None:
-        """Build the template.
-
-        `begin` is the bytes before the delivery tag. `middle` is the bytes between the
-        `redelivered` flag and the body size in the content header. `last` is the bytes between that
-        size and the size of the body frame.
-        """
-        self.consumer = consumer
-        self.route = route
-        self.begin = begin
-        self.middle = middle
-        self.last = last
-        layout = struct.Struct(f">{len(begin)}sQB{len(middle)}sQ{len(last)}sI")
-        self.read = layout.unpack_from
-        self.size = layout.size
-
-
 class AMQPConnection(ProtocolConnection):
     """The client side of an AMQP 0-9-1 connection."""
 
@@ -227,10 +205,6 @@ class AMQPConnection(ProtocolConnection):
         self._frames = FrameReader(self._handle_frame, self._fast_path, FRAME_MAX)
         self._contents = CommandAssembler()
         self._routes: dict[tuple[bytes, bytes], Route] = {}
-        self._last: tuple[Subscription, Route] | None = None
-        """The consumer and route of the previous delivery."""
-        self._template: _DeliveryTemplate | None = None
-        """The template of the last two deliveries, if they had the same consumer and route."""
         self.put(PROTOCOL_HEADER)
 
     def receive(self, data: bytes) -> None:
@@ -252,7 +226,7 @@ class AMQPConnection(ProtocolConnection):
             self.end(exceptions.error_for_code(code, text))
 
     def _fast_path(self, number: int, data: bytes, at: int) -> int:
-        """Handle the deliveries or the confirm at offset `at`, if any.
+        """Handle the delivery or the confirm at offset `at`, if any.
 
         Returns the offset after the handled frames, or `at` if the fast path does not apply.
         """
@@ -261,51 +235,11 @@ class AMQPConnection(ProtocolConnection):
             return at
         size, code = _read_method(data, at + 3)
         if code == DELIVER:
-            kind = self._template
-            if kind is not None:
-                after = self._deliver_matching(kind, channel, data, at)
-                if after > at:
-                    return after
             return self._deliver(channel, data, at, at + 7 + size)
         if code == ACK and size == 13 and data[at + 20] == FRAME_END:
             tag, bits = _read_tag(data, at + 11)
             channel.confirms.record_confirm(tag, bool(bits & 1), True)
             return at + 21
-        return at
-
-    def _deliver_matching(
-        self, template: _DeliveryTemplate, channel: AMQPChannel, data: bytes, at: int
-    ) -> int:
-        """Read deliveries for as long as they match the template; return the offset after them."""
-        read, size, route, consumer = (
-            template.read,
-            template.size,
-            template.route,
-            template.consumer,
-        )
-        append, base, end = self.inbox.append, channel.tag_offset, len(data)
-        if channel.consumers.get(consumer.tag) is not consumer:
-            self._template = None
-            return at
-        while end - at > size:
-            begin, tag, redelivered, middle, length, last, frame_size = read(data, at)
-            if (
-                begin != template.begin
-                or middle != template.middle
-                or last != template.last
-                or not 0 < length == frame_size
-            ):
-                self._template = None
-                break
-            start = at + size
-            stop = start + length
-            if stop >= end:
-                break
-            channel.last_tag = tag
-            append(
-                SocketDelivery(tag + base, bool(redelivered & 1), route, data[start:stop], consumer)
-            )
-            at = stop + 1
         return at
 
     def _deliver(self, channel: AMQPChannel, data: bytes, at: int, stop: int) -> int:
@@ -338,11 +272,6 @@ class AMQPConnection(ProtocolConnection):
         consumer = channel.by_key.get(data[begin_tag:end_tag])
         if consumer is None:
             return after
-        if body and (consumer, route) == self._last:
-            begin, middle = data[at:end_tag], data[end_tag + 9 : header + 11]
-            last = data[header + 19 : header_end + 4]
-            self._template = _DeliveryTemplate(consumer, route, begin, middle, last)
-        self._last = consumer, route
         channel.last_tag = tag
         self.inbox.append(
             SocketDelivery(tag + channel.tag_offset, bool(redelivered & 1), route, body, consumer)

@@ -87,3 +87,12 @@ def test_nan_and_infinity_are_rejected_only_for_rabbitmq(broker: Broker, value: 
     channel.properties({"headers": {"a": [-1, 1.7e308, b"d\x7f\xf8"]}})
     with pytest.raises(ValueError, match="header 'a'"):
         channel.properties({"headers": {"fine": 1.0, "a": value}})
+
+
+@pytest.mark.parametrize("fields", [("", "", False), ("é", "k" * 255, True)])
+def test_a_publish_starts_with_the_generic_method_frame(broker: Broker, fields) -> None:
+    pair = Pair(broker).open()
+    method = spec.BasicPublish(*fields)
+    channel = pair.channel()
+    channel.publish(*fields[:2], b"", channel.properties({}), method.mandatory)
+    assert pair.take().startswith(method_frame(1, method))
