@@ -150,7 +150,7 @@ def test_get_times_out_and_loses_no_message(server, url, stall, kind):
 
 
 @pytest.mark.parametrize("kind", ["default", "transactional"])
-@pytest.mark.parametrize("step", ["call", "consume", "cancel"])
+@pytest.mark.parametrize("step", ["call", "consume", "consume_with_prefetch", "cancel"])
 def test_get_times_out_at_each_step_of_waiting(server, monkeypatch, kind, step):
     def stop_first(*args, **options):
         monkeypatch.undo()
@@ -160,6 +160,8 @@ def test_get_times_out_at_each_step_of_waiting(server, monkeypatch, kind, step):
 
     with Connection(server.directory) as connection:
         queue, received = QUEUES[kind](connection, name := uuid4().hex), []
+        if step in {"call", "consume"}:
+            queue.channel.qos(0)  # a channel with its own limit sends these requests one by one
         monkeypatch.setattr(queue.channel._transport, step, stop_first)
         with stoppable(server):
             while getattr(queue.channel._transport, step) is stop_first:

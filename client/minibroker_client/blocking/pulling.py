@@ -18,9 +18,9 @@ from minibroker.wire.properties import PSEUDO_QUEUE
 
 from ..channel import Channel
 from ..consumer import Consumer
-from ..lifecycle.consumers import change_prefetch, has_delivery_limit
+from ..lifecycle.consumers import StartedConsumer, change_prefetch, has_delivery_limit
 from ..lifecycle.deliveries import DeliveryBuffer
-from ..lifecycle.steps import TRANSPORT_ERRORS, run
+from ..lifecycle.steps import TRANSPORT_ERRORS, as_socket_channel, run
 from ..message import ReceivedMessage, SettledMessage
 from ..protocol.deadlines import ReplyDeadline, ReplyTimeout, current_deadline, time_until
 from ..queue import Queue
@@ -31,6 +31,7 @@ PULLING_SCHEMES = frozenset({"file", "memory"})
 """The URL schemes on which `get` does not prefetch by default. Over a network, a round trip per
 message would be too slow, so the others prefetch as in Kombu.
 """
+ONE_AT_A_TIME = (spec.BasicQos(0, 1, False),)
 
 
 def can_pull(queue: Queue, scheme: str) -> bool:
@@ -187,22 +188,31 @@ class Puller:
 
     def _consume(self, tag: str, callback: Callable[[Delivery], None]) -> None:
         """Start a consumer with a prefetch limit of 1, and keep the channel's own limits."""
-        channel, queue, limit = self._channel, self._queue, (spec.BasicQos(0, 1, False),)
+        channel, queue = self._channel, self._queue
         lifecycle, raw = channel._lifecycle, channel._usable_transport
         consumer = lifecycle.new_consumer(
-            queue.name, callback, self._auto_ack, False, queue.consumer_arguments, limit
+            queue.name, callback, self._auto_ack, False, queue.consumer_arguments, ONE_AT_A_TIME
         )
         lifecycle.consumers.add(tag, consumer, None)  # First, so that a reconnect starts it too.
         try:
-            try:
-                run(change_prefetch(raw, lifecycle.prefetch, limit))
-                consumer.start(raw, tag)
-            finally:
-                if not raw.closed:
-                    run(change_prefetch(raw, limit, lifecycle.prefetch))
+            self._start(raw, consumer, tag)
         except channel._client.recoverable_connection_errors:
             if not self._is_handled_by_draining():
                 raise
+
+    def _start(self, raw: TransportChannel, consumer: StartedConsumer, tag: str) -> None:
+        prefetch, socket = self._channel._lifecycle.prefetch, as_socket_channel(raw)
+        is_shared = self._channel._client.parameters.is_shared_directory
+        if socket is not None and is_shared and not (prefetch or consumer.arguments):
+            method = spec.BasicConsume(consumer.queue, tag, no_ack=consumer.no_ack)
+            socket.consume_with_prefetch(method, consumer.callback, 1)
+            return
+        try:
+            run(change_prefetch(raw, prefetch, ONE_AT_A_TIME))
+            consumer.start(raw, tag)
+        finally:
+            if not raw.closed:
+                run(change_prefetch(raw, ONE_AT_A_TIME, self._channel._lifecycle.prefetch))
 
     def _abandon(self, tag: str, arrived: list[tuple[Delivery, TransportChannel]]) -> None:
         """End an interrupted wait. Its messages are requeued, or buffered in auto-ack mode."""

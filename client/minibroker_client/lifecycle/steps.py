@@ -177,6 +177,16 @@ class SocketChannel(Protocol):
         """
         ...
 
+    def consume_with_prefetch(
+        self, method: spec.BasicConsume, callback: Callable[[Any], None], prefetch_count: int
+    ) -> MaybeAwaitable[str]:
+        """Start a consumer with a prefetch limit, on a channel that otherwise has none.
+
+        The requests that set and remove the limit are sent together with `basic.consume`. AMQP does
+        not require a broker to accept that, so use it only with MiniBroker.
+        """
+        ...
+
     def may_be_clustered(self) -> bool:
         """Return whether a queue may be on another node than the connection, as in RabbitMQ."""
         ...

@@ -31,7 +31,7 @@ from ..transport.property_records import make_record, to_field_table
 from ..transport.released import ReleasedMethods
 from . import deadlines
 from .deadlines import ReplyTimeout
-from .deliveries import Route, SocketDelivery, Subscription
+from .deliveries import Route, SocketDelivery, Subscription, cache_put
 from .method_fields import validate_fields
 from .replies import close_error, pop_pending
 from .shell import PendingAnswer, answered, stall_error
@@ -75,6 +75,8 @@ class ProtocolChannel(ReleasedMethods):
         """Pending replies, in request order."""
         self._late_gets: dict[tuple[str, bool], PendingAnswer] = {}
         """The abandoned `basic.get` that the next one continues, by queue and `no_ack`."""
+        self._get_frames: dict[tuple[str, bool], bytes] = {}
+        """Encoded `basic.get` requests, by queue and `no_ack`."""
         self.consumers: dict[str, Subscription] = {}
         self.confirms = PublishTracker()
         self.confirming = False
@@ -142,9 +144,12 @@ class ProtocolChannel(ReleasedMethods):
         """Queue a method that expects a reply, and return the pending reply."""
         method = validate_fields(method)
         pending = PendingAnswer(name_of(method), convert, getattr(method, "consumer_tag", ""))
-        data = self.connection.encode(self.number, method)
+        return self._put_request(self.connection.encode(self.number, method), pending)
+
+    def _put_request(self, data: bytes, pending: PendingAnswer) -> PendingAnswer:
         with self.connection.guard:
-            self.ensure_open()
+            if self.closed:
+                raise self._closed_error()
             self.connection.put(data, pending, self.waiting)
         return pending
 
@@ -289,16 +294,34 @@ class ProtocolChannel(ReleasedMethods):
         arguments: Arguments = None,
     ) -> Any:
         """Start a consumer with `basic.consume`, and return its consumer tag."""
+        table = to_field_table(arguments)
+        method = spec.BasicConsume(queue, tag, False, no_ack, exclusive, False, table)
+        return self._wait_for_consumer(self._request_consumer(method, callback), tag)
 
+    def consume_with_prefetch(
+        self, method: spec.BasicConsume, callback: Callable[[Any], None], prefetch_count: int
+    ) -> Any:
+        """Start a consumer with its own prefetch limit, in one round trip. See `SocketChannel`."""
+        with self.connection.guard:
+            try:
+                self.request(spec.BasicQos(0, prefetch_count, False)).abandoned = True
+                pending = self._request_consumer(method, callback)
+            finally:
+                if not self.closed:
+                    self.request(spec.BasicQos(0, 0, False)).abandoned = True
+        return self._wait_for_consumer(pending, method.consumer_tag)
+
+    def _request_consumer(
+        self, method: spec.BasicConsume, callback: Callable[[Any], None]
+    ) -> PendingAnswer:
         def started(answer: spec.BasicConsumeOk) -> str:
             has_offset = STREAM_OFFSET in method.arguments
-            self.subscribed(Subscription(answer.consumer_tag, callback, no_ack, has_offset))
+            self.subscribed(Subscription(answer.consumer_tag, callback, method.no_ack, has_offset))
             return answer.consumer_tag
 
-        method = spec.BasicConsume(
-            queue, tag, False, no_ack, exclusive, False, to_field_table(arguments)
-        )
-        pending = self.request(method, started)
+        return self.request(method, started)
+
+    def _wait_for_consumer(self, pending: PendingAnswer, tag: str) -> Any:
         try:
             return self.connection.shell.perform(pending)
         except BaseException as error:
@@ -424,7 +447,7 @@ class ProtocolChannel(ReleasedMethods):
     def get(self, queue: str, no_ack: bool = False) -> Any:
         """Fetch one message with `basic.get`; the result is `None` if the queue is empty."""
         late = self._resume_get(queue, no_ack) if self._late_gets or self.waiting else None
-        pending = late or self.request(spec.BasicGet(queue, no_ack))
+        pending = late or self._request_get(queue, bool(no_ack))
         try:
             return self.connection.shell.perform(pending)
         except BaseException as error:
@@ -434,6 +457,14 @@ class ProtocolChannel(ReleasedMethods):
                 if isinstance(error, ReplyTimeout):
                     self._late_gets[queue, no_ack] = pending
             raise
+
+    def _request_get(self, queue: str, no_ack: bool) -> PendingAnswer:
+        data = self._get_frames.get((queue, no_ack)) if type(queue) is str else None
+        if data is None:
+            method = validate_fields(spec.BasicGet(queue, no_ack))
+            data = self.connection.encode(self.number, method)
+            cache_put(self._get_frames, (queue, no_ack), data)
+        return self._put_request(data, PendingAnswer("basic.get"))
 
     def _requeue_fetched(self, fetched: Fetched | None) -> None:
         if fetched is not None:

@@ -20,7 +20,7 @@ from ..exceptions import SyntaxInvalid
 K = TypeVar("K")
 V = TypeVar("V")
 CACHE_SIZE = 1000
-"""Maximum number of entries in a cache of delivery routes or publish prefixes."""
+"""Maximum number of entries in a cache of delivery routes or encoded methods."""
 
 
 def cache_put(cache: dict[K, V], key: K, value: V) -> None:
@@ -90,7 +90,8 @@ class SocketDelivery:
     @property
     def properties(self) -> Properties:
         """The message properties."""
-        return self.route.properties
+        route = self.route
+        return route._properties or route.properties
 
 
 Item: TypeAlias = "SocketDelivery | Callable[[], None]"

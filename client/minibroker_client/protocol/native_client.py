@@ -11,12 +11,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from math import ceil
-from typing import Any, TypeAlias
+from typing import Any
 
 from minibroker.errors import AMQPError as WireError
-from minibroker.wire.amqp.spec import BasicAck
+from minibroker.wire.amqp.spec import BasicAck, ChannelFlowOk
 from minibroker.wire.native import (
     ACK,
+    BASIC_ACK,
+    CHANNEL_FLOW_OK,
     CREDIT,
     DELIVER,
     FRAME_MAX,
@@ -36,7 +38,6 @@ from minibroker.wire.native import (
     frame,
     method_frame,
     method_of,
-    pack,
     pack_properties,
     part_frames,
     unpack_properties,
@@ -51,12 +52,9 @@ from .deliveries import Route, SocketDelivery, cache_put
 from .login import check_offered, client_properties, sasl_response
 from .method_fields import body_bytes, check_names
 from .output import BATCH
+from .replies import pop_pending
 from .shell import Shell
 
-PublishRoute: TypeAlias = "tuple[str, str, Properties | None, bool, list[Any], bytes]"
-"""A cached publish route: exchange, routing key, properties, `mandatory`, the route as it is sent,
-and the encoded payload of a single publish up to its body.
-"""
 LONG = 1 << 63
 """An integer that msgpack encodes at its full 64-bit width."""
 MAX_SHORT = 255
@@ -79,9 +77,7 @@ MALFORMED_FRAME_ERRORS = (
 DIRECT_READ_SIZE = 64 << 10
 """A PART with at least this many bytes outstanding is read directly into the body's buffer."""
 _pack_tags = struct.Struct(">BQBQ").pack
-_pack_size = struct.Struct(">I").pack
-_pack_short = struct.Struct(">BB").pack
-_pack_long = struct.Struct(">BH").pack
+_RECEIPT = ChannelFlowOk(active=True)
 
 
 class NativeChannel(ProtocolChannel):
@@ -93,8 +89,6 @@ class NativeChannel(ProtocolChannel):
         super().__init__(connection, number, listener)
         self.large: tuple[LargeBody, Callable[[bytes], None]] | None = None
         """The multi-part body being received, and the callback for its completion."""
-        self._last_route: PublishRoute = ("", "", None, False, [], b"")
-        """The route of the last publish by any thread. One tuple, so that access is atomic."""
         self._ack_prefix = frame([ACK, number, [LONG, LONG]])[:-18]
         """The encoded ACK frame, up to its two tags."""
 
@@ -126,46 +120,30 @@ class NativeChannel(ProtocolChannel):
             self.before_publish(timeout)
         if timeout and shell.congested:  # otherwise repeated timeouts would pile up messages
             self.wait_until_sent(timeout)
-        route = self._last_route
         if not (
-            properties is route[2]
-            and routing_key == route[1]
-            and exchange == route[0]
-            and mandatory is route[3]
+            type(exchange) is type(routing_key) is str
+            and len(names := exchange + routing_key) <= MAX_SHORT
+            and names.isascii()
         ):
-            route = self._build_route(exchange, routing_key, properties, mandatory)
+            _check_route(exchange, routing_key)
+        route = [exchange, routing_key, properties.packed or pack_properties(properties), mandatory]
         size, confirming = len(body), self.confirming
         pieces: tuple[bytes | memoryview, ...] = ()
         if size >= BATCH:  # send it in PART frames, without copying
             parts = part_frames(self.number, body, connection.frame_max - FRAME_RESERVE)
-            pieces = frame([PUBLISH, self.number, [route[4], size]]), *parts
+            pieces = frame([PUBLISH, self.number, [route, size]]), *parts
         elif not confirming:  # without confirms, it is sent immediately
-            head = _pack_short(0xC4, size) if size < 256 else _pack_long(0xC5, size)
-            size += len(route[5]) + len(head)
-            pieces = (b"".join((_pack_size(size), route[5], head, body)),)
+            pieces = (frame([PUBLISH, self.number, [route, body]]),)
+            size = len(pieces[0])
         with connection.guard:
             if pieces:
                 number = connection.add_publish(self, pieces, size, confirming)
             else:
-                number = connection.add_to_batch(self, route[4], body)
+                number = connection.add_to_batch(self, route, body)
             done = shell.push(confirming)
         if not done:
             self.wait_until_sent(timeout, number)
         return number
-
-    def _build_route(
-        self, exchange: str, routing_key: str, properties: Properties, mandatory: bool
-    ) -> PublishRoute:
-        """Validate, encode and cache a new publish route."""
-        check_names(exchange, routing_key)
-        for name in (exchange, routing_key):
-            if len(name.encode()) > MAX_SHORT:
-                raise ValueError(f"{name[:60]!r}… is longer than {MAX_SHORT} bytes")
-        item = [exchange, routing_key, pack_properties(properties), mandatory]
-        begun = pack([PUBLISH, self.number, [item, b""]])[:-2]
-        route = exchange, routing_key, properties, mandatory, item, begun
-        self._last_route = route
-        return route
 
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Ack a delivery.
@@ -220,12 +198,14 @@ class NativeChannel(ProtocolChannel):
         _, _, tag, left, item, body = payload
         self.last_tag = tag
         route = self.connection.route_of(item)
+        delivery = SocketDelivery(tag + self.tag_offset, item[3], route, body)
+        if type(body) is bytes:
+            self._on_fetched(left, delivery)
+        else:
+            self._expect(body, partial(_with_body, partial(self._on_fetched, left), delivery))
 
-        def complete(body: bytes) -> None:
-            delivery = SocketDelivery(tag + self.tag_offset, item[3], route, body)
-            self.waiting.popleft().succeed(Fetched(delivery, left))
-
-        self._expect(body, complete)
+    def _on_fetched(self, left: int, delivery: SocketDelivery) -> None:
+        self.waiting.popleft().succeed(Fetched(delivery, left))
 
     def on_return(self, payload: list[Any]) -> None:
         """Handle a RETURN frame, which carries an unroutable mandatory message."""
@@ -257,6 +237,13 @@ class NativeChannel(ProtocolChannel):
         if not body.remaining:
             self.large = None
             complete(body.whole())
+
+
+def _check_route(exchange: str, routing_key: str) -> None:
+    check_names(exchange, routing_key)
+    for name in (exchange, routing_key):
+        if len(name.encode()) > MAX_SHORT:
+            raise ValueError(f"{name[:60]!r}… is longer than {MAX_SHORT} bytes")
 
 
 def _with_body(
@@ -348,7 +335,7 @@ class NativeConnection(ProtocolConnection):
             if channel is not None:  # ignore a closed channel
                 _CONTENT_HANDLERS[kind](channel, payload)
         elif kind == METHOD:
-            self.method(payload[1], method_of(payload[2], payload[3:]))
+            self._handle_method(payload[1], payload[2], payload[3:])
         elif kind == HELLO:
             self._hello(payload[2])
         elif kind == OPEN:
@@ -356,14 +343,29 @@ class NativeConnection(ProtocolConnection):
         elif kind != HEARTBEAT:
             raise exceptions.FrameInvalid(f"frame of unknown kind {kind!r}")
 
+    def _handle_method(self, number: int, code: object, fields: list[Any]) -> None:
+        """Handle a METHOD frame. Well-formed confirms and receipts need no method record."""
+        channel = self.channels.get(number)
+        if channel is not None and type(code) is int:
+            if code == BASIC_ACK and len(fields) == 2:
+                tag, multiple = fields
+                if type(tag) is int and tag >= 0 and type(multiple) is bool:
+                    channel.confirms.record_confirm(tag, multiple, True)
+                    return
+            elif code == CHANNEL_FLOW_OK and len(fields) == 1 and fields[0] is True:
+                pop_pending(channel.waiting, _RECEIPT).succeed(_RECEIPT)
+                return
+        self.method(number, method_of(code, fields))
+
     def route_of(self, item: list[Any]) -> Route:
         """Return the `Route` for a received route item, reusing cached instances."""
+        if len(item[2]) > MAX_CACHED_PROPERTIES:
+            return Route(item[0], item[1], item[2], unpack_properties)
         key = item[0], item[1], item[2]
         route = self._routes.get(key)
         if route is None:
             route = Route(*key, unpack_properties)
-            if len(item[2]) <= MAX_CACHED_PROPERTIES:
-                cache_put(self._routes, key, route)
+            cache_put(self._routes, key, route)
         return route
 
     def direct_buffer(self) -> memoryview | None:

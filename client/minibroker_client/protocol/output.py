@@ -58,7 +58,8 @@ class OutputBuffer:
         """Add a frame to the output buffer and, atomically, its pending reply to `waiting`."""
         pieces, size, replies = (data,), len(data), () if pending is None else (pending,)
         with self.guard:
-            self.flush_batch()
+            if self.batch:
+                self.flush_batch()
             if waiting is not None:
                 waiting += replies
             self.out += pieces
@@ -99,6 +100,8 @@ class OutputBuffer:
     def add_to_batch(self, channel: SendingChannel, route: list[Any], body: bytes) -> int:
         """Batch a confirm-mode publish of the native protocol, and return its sequence number."""
         size, more = len(body) + OVERHEAD, len(route[2]) + len(route[0]) + len(route[1])
+        if route == (previous := self._batch_route):
+            route = previous  # a comparison can run Python code, so below there is only `is`
         without_route, with_route = (body,), (route, body)
         if self.batch and (
             self._batch_channel != channel.number or self._batch_size + size + more >= BATCH

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from functools import cache
 
 from minibroker.wire.amqp import spec
 from minibroker.wire.amqp.spec import MethodRecord
@@ -14,12 +15,17 @@ from ..transport.base import (
 from .shell import PendingAnswer
 
 
+@cache
+def _request_name(reply: type) -> str:
+    return spec.method_name(*spec.LAYOUTS[reply][:2]).rpartition("-")[0]
+
+
 def pop_pending(waiting: deque[PendingAnswer], answer: MethodRecord) -> PendingAnswer:
     """Remove and return the pending request that a reply belongs to. Raises `UnexpectedFrame`.
 
     RabbitMQ may answer consume, cancel and commit after methods that were sent later.
     """
-    asked, tag = name_of(answer).rpartition("-")[0], getattr(answer, "consumer_tag", "")
+    asked, tag = _request_name(type(answer)), getattr(answer, "consumer_tag", "")
     if len(waiting) == 1 and waiting[0].method == asked:
         return waiting.popleft()
     for place in range(len(waiting)):  # a signal handler may append during the loop

@@ -39,11 +39,8 @@ class DirectoryChannel(NativeChannel):
 
     def round_trip(self, timeout: float | None = None) -> Any:
         """Send a request that has no effect, and wait for its reply through the shell."""
-        connection, pending = self.connection, PendingAnswer("channel.flow")
-        with connection.guard:
-            self.ensure_open()
-            connection.put(self._round_trip_frame, pending, self.waiting)
-        return connection.shell.perform(pending, timeout)
+        pending = self._put_request(self._round_trip_frame, PendingAnswer("channel.flow"))
+        return self.connection.shell.perform(pending, timeout)
 
 
 class BlockingDirectoryChannel(DirectoryChannel):

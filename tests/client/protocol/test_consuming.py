@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from minibroker import Broker, Properties
-from minibroker.wire.amqp.spec import BasicRecover, QueueDeclare, QueueDelete
+from minibroker.wire.amqp.spec import BasicConsume, BasicRecover, QueueDeclare, QueueDelete
 from minibroker_client.exceptions import LeaseLost, NotFound, PreconditionFailed
 from minibroker_client.protocol.deliveries import Route, SocketDelivery, Subscription
 
@@ -314,3 +314,19 @@ def test_a_delivery_is_its_own_message() -> None:
     assert delivered.message is delivered
     assert (delivered.exchange, delivered.routing_key, delivered.body) == ("e", "k", b"body")
     assert delivered.consumer is None
+
+
+def test_a_consumer_with_its_own_prefetch_limit_starts_in_one_round_trip(pair, channel):
+    pair.publish(channel, b"1", b"2", b"3")
+    pair.run_until_idle()
+    pair.perform = lambda pending: pair.transfer() and pending.result()
+    assert channel.consume_with_prefetch(BasicConsume("q", "t"), pair.deliveries.append, 1) == "t"
+    assert not channel.waiting
+    assert pair.drain() == [b"1"]
+    channel.consume("q", pair.deliveries.append)
+    assert pair.drain() == [b"1", b"2", b"3"]
+
+
+def test_a_consumer_with_its_own_prefetch_limit_reports_a_missing_queue(channel):
+    with pytest.raises(NotFound):
+        channel.consume_with_prefetch(BasicConsume("missing", "t"), print, 1)

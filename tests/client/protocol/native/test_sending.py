@@ -10,7 +10,7 @@ import pytest
 from minibroker import Broker, Properties
 from minibroker.server import ServerSettings
 from minibroker.wire.amqp.spec import ConfirmSelect, QueueDeclare
-from minibroker.wire.native import ACK, MAGIC, PUBLISH, Reader
+from minibroker.wire.native import ACK, BASIC_ACK, CHANNEL_FLOW_OK, MAGIC, METHOD, PUBLISH, Reader
 from minibroker_client.exceptions import FrameInvalid, SyntaxInvalid
 
 from ..pair import Pair
@@ -68,7 +68,13 @@ def test_a_small_frame_size_splits_large_bodies(broker: Broker) -> None:
     assert pair.drain() == [body, bytes(70_000)]
 
 
-@pytest.mark.parametrize("payload", [[99, 0], [0, 0], [6, 1, "t"], [[], 0], [2, 0, {}]])
+@pytest.mark.parametrize(
+    "payload",
+    [
+        [99, 0], [0, 0], [6, 1, "t"], [[], 0], [2, 0, {}], [METHOD, 1, BASIC_ACK, -1, True],
+        [METHOD, 1, BASIC_ACK, 1, 0], [METHOD, 1, BASIC_ACK, 1], [METHOD, 1, CHANNEL_FLOW_OK, 1],
+    ],
+)  # fmt: skip
 def test_malformed_frames_close_the_connection(broker: Broker, payload: list[Any]) -> None:
     from minibroker.wire.native import frame  # noqa: PLC0415 -- a parameter has this name
 
