@@ -52,6 +52,7 @@ from ..storage.journal.snapshots import Chunks, write_snapshot
 from ..storage.segments.filesystem import FileSystem
 from ..storage.segments.log import SEGMENT_SIZE
 from ..wire.fields import MAX_DEPTH, FieldValue, copy_table
+from .contents import Contents
 from .dry_run import copy_definitions
 from .local import LocalConnection
 from .ticker import Ticker
@@ -65,7 +66,6 @@ if TYPE_CHECKING:  # Imported lazily, so that a broker without a server does not
     from ..server.mqtt.clients import VHostClients
     from ..server.sockets import Listener
     from ..shared import ServingLock
-    from .contents import Contents
 
 
 BLOCKED_TIMEOUT = 60.0
@@ -189,17 +189,9 @@ class Broker:
             self._model.add_vhost("/")
         else:
             self._open(data, options)
-        self._contents: Contents | None = None
-        on_fork(self._forked)
-
-    @property
-    def contents(self) -> Contents:
+        self.contents = Contents(self._model, self._ensure_open, self._commit_if_backlogged)
         """Operations on queued messages: peek, move, copy, requeue and delete."""
-        if self._contents is None:
-            from .contents import Contents  # noqa: PLC0415 -- slow to import, and rarely used
-
-            self._contents = Contents(self._model, self._ensure_open, self._commit_if_backlogged)
-        return self._contents
+        on_fork(self._forked)
 
     def _new_model(self, memory_limit: int | None, blocked_timeout: float | None) -> BrokerModel:
         failed = FailureLog().report

@@ -32,7 +32,6 @@ with Connection(sys.argv[1]) as connection:
     connection.SimpleQueue("jobs").put({"id": 1})
 """
     unused = {"asyncio", "hashlib", "minibroker.server", "socket", "ssl", "tempfile"}
-    unused.add("minibroker.broker.contents")
     assert modules_after(program, tmp_path.as_uri()) & (NEVER_NEEDED | unused) == set()
 
 
