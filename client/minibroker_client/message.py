@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
 
 from minibroker.wire.fields import IMMUTABLE_TYPES
-from minibroker.wire.property_dicts import add_metadata
+from minibroker.wire.properties import add_metadata
 
 from .compression import compress, decompress
 from .exceptions import MessageReturned, MessageStateError, SerializationError

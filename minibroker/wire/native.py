@@ -24,7 +24,6 @@ from .amqp.spec import BY_ID, LAYOUTS, BasicGet, ChannelFlow, ChannelFlowOk, Met
 from .amqp.table import decode_table, encode_table
 from .fields import FarTimestamp, short
 from .properties import FIELDS, PLAIN, Properties
-from .property_dicts import all_properties
 from .typed_values import TYPES_BY_LETTER
 
 MAGIC = b"MiniBrk\x01"
@@ -195,7 +194,7 @@ def pack_properties(properties: Properties) -> bytes:
     if data is None:
         if not properties.checked:
             _check(properties)
-        values = all_properties(properties)
+        values = properties.as_dict()
         data = properties.packed = pack(values) if values else b""
     return data
 

@@ -3,14 +3,13 @@
 import pytest
 
 from minibroker.wire.properties import FIELDS, Properties
-from minibroker.wire.property_dicts import all_properties
 
 
 def test_all_properties_are_listed_in_order():
     values = {name: name.upper() for name in FIELDS}
-    assert list(all_properties(Properties(**values)).items()) == list(values.items())
+    assert list(Properties(**values).as_dict().items()) == list(values.items())
 
 
 @pytest.mark.parametrize("name", FIELDS)
 def test_only_none_counts_as_absent(name):
-    assert all_properties(Properties(**{name: 0})) == {name: 0}
+    assert Properties(**{name: 0}).as_dict() == {name: 0}
