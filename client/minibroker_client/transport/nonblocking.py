@@ -186,7 +186,8 @@ class NonBlockingSocket:
             into.extend(map(self._recv, (self._read_size,)))  # a single call: see `Sender`
         except WOULD_BLOCK:
             return
-        self._read_size = SMALL_READ_SIZE if len(into[-1]) < SMALL_READ_SIZE else READ_SIZE
+        if into:  # a signal handler may have taken the data
+            self._read_size = SMALL_READ_SIZE if len(into[-1]) < SMALL_READ_SIZE else READ_SIZE
 
     def read_into(self, buffer: memoryview, sizes: list[int]) -> None:
         """Read available data into `buffer`, and append the number of bytes read to `sizes`."""
