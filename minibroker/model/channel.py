@@ -1491,7 +1491,7 @@ def _remove_settled(queue: BaseQueue, entries: list[Entry], cause: str) -> None:
 
 def _any_stores_transient(queues: tuple[BaseQueue, ...]) -> bool:
     """Return whether any of the queues also writes transient messages to disk."""
-    for queue in queues:  # noqa: SIM110 -- a generator takes five times as long
+    for queue in queues:  # noqa: SIM110 -- a generator is too slow for the hot path
         if queue.store is not None and queue.store.stores_transient:
             return True
     return False

@@ -32,10 +32,10 @@ logger = logging.getLogger("minibroker.server")
 def new_event_loop(
     uvloop: bool | None = None, *, durable: bool = False
 ) -> asyncio.AbstractEventLoop:
-    """Create an event loop: uvloop for `True`, asyncio for `False`, and the faster one for `None`.
+    """Create an event loop: uvloop for `True`, asyncio for `False`, and the default for `None`.
 
-    For a `durable` broker, asyncio is faster; see docs/design/server.md. Raises `ImportError`, with
-    installation instructions, if uvloop is required but missing.
+    The default is uvloop if it is installed, except for a `durable` broker, which it can slow down.
+    Raises `ImportError`, with installation instructions, if uvloop is required but missing.
     """
     # uvloop would block all greenlets.
     if uvloop is False or (uvloop is None and (durable or green.patches_threads())):
