@@ -52,7 +52,9 @@ class Ticker:
         Returns:
             False if the thread could not be started, in which case this must be called again.
         """
-        if deadline < self._wakes_at:  # A busy queue with a TTL sets its timer constantly.
+        # A busy queue with a TTL sets its timer constantly, so avoid needless wake-ups. The next
+        # check is overdue after a system suspend, which pauses the thread's wait.
+        if not self._clock.now() <= self._wakes_at <= deadline:
             self._wakeup.set()
         if self._thread is None and not self._stopped:
             thread = threading.Thread(target=self._run, name="minibroker-ticker", daemon=True)

@@ -132,6 +132,16 @@ def test_only_a_deadline_before_the_next_check_wakes_the_thread(deadline, wakes)
     assert ticker._wakeup.is_set() is wakes
 
 
+def test_a_deadline_wakes_a_thread_whose_wait_was_paused_by_a_system_suspend() -> None:
+    driver, clock = FakeDriver(600_000), FastClock()
+    ticker = Ticker(driver, clock, unexpected)
+    ticker._thread = threading.current_thread()
+    ticker._run_due()
+    clock.time += 60_000
+    ticker.on_earlier_deadline(clock.time + 100)
+    assert ticker._wakeup.is_set()
+
+
 def test_timers_continue_after_the_driver_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     class Failing(FakeDriver):
         failures = 2
