@@ -302,10 +302,6 @@ class MethodConnection(ServerConnection):
         self.reply_bytes += len(frame)
         self.out.append(frame)
 
-    def send_confirm(self, number: int, confirm: spec.BasicAck | spec.BasicNack) -> None:
-        """Queue a publisher confirm for sending."""
-        self.send(number, confirm)
-
     def send_channel_close_ok(self, number: int) -> None:
         """Queue `channel.close-ok`, which a `connection.close` in the same input withdraws."""
         self.send(number, spec.ChannelCloseOk())
@@ -352,7 +348,7 @@ class MethodConnection(ServerConnection):
                 confirmed[channel] = None
         for channel in confirmed:
             for answer in channel.confirms.take():
-                self.send_confirm(channel.number, answer)
+                self.send(channel.number, answer)
 
     def undeliverable(self, entry: Entry, error: Exception) -> None:
         """Log and drop a message that cannot be encoded.

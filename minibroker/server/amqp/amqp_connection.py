@@ -13,7 +13,7 @@ from ...model.channel import Channel
 from ...wire.amqp import decode_method, version_0_8
 from ...wire.amqp.constants import BODY, FRAME_END, HEADER, HEARTBEAT, HEARTBEAT_FRAME, METHOD
 from ...wire.amqp.reading import LATER, STOP, FrameReader, describe_frame
-from ...wire.amqp.spec import BasicAck, BasicNack, MethodRecord
+from ...wire.amqp.spec import BasicAck, MethodRecord
 from ..channels import MethodConnection, PropertiesCache
 from ..protocol import CLOSED, CLOSING, GREETING, PROTOCOL_HEADER_SIZE
 from .deliveries import DeliveryEncoder
@@ -151,13 +151,13 @@ class AMQPConnection(MethodConnection):
         except AMQPError as error:
             self.handle_error(channel, error, *ids)
 
-    def send_confirm(self, number: int, confirm: BasicAck | BasicNack) -> None:
-        """Queue a publisher confirm for sending. An ack bypasses the generic encoder."""
-        if type(confirm) is BasicAck:
-            tag, multiple = confirm.delivery_tag, confirm.multiple
+    def send(self, number: int, method: MethodRecord) -> None:
+        """Queue a method for sending. A publisher confirm bypasses the generic encoder."""
+        if type(method) is BasicAck:
+            tag, multiple = method.delivery_tag, method.multiple
             self.write(_pack_ack(METHOD, number, ACK_SIZE, ACK, tag, multiple, FRAME_END))
         else:
-            self.send(number, confirm)
+            super().send(number, method)
 
     def new_channel(self, number: int, model: Channel) -> FramedChannel:
         """Create a channel that assembles content from header and body frames."""
