@@ -39,7 +39,7 @@ from ..model.limits import check_limit
 from ..model.locks import InheritedLock
 from ..model.parameters import INTERNAL_COMPONENTS, METADATA, PROTECTED, USER_LIMITS, vhost_of
 from ..model.passwords import SALT_SIZE, hash_password, is_hash
-from ..model.policy import ApplyTo, Policy
+from ..model.policy import PLUGIN_KEYS, ApplyTo, Policy
 from ..model.profile import DEFAULT, Profile, get_profile
 from ..model.timers import Timer, Timers
 from ..model.users import DUMMY_HASH, GUEST, User
@@ -938,6 +938,9 @@ class Broker:
             TypeError: An argument has the wrong type.
             ValueError: The pattern, the definition or `apply_to` is invalid.
         """
+        # Only definitions and the HTTP API accept these keys, with a warning.
+        if isinstance(definition, Mapping) and (keys := PLUGIN_KEYS & definition.keys()):
+            raise ValueError(f"policy {name!r}: {min(keys)!r} requires a RabbitMQ plugin")
         changed = self._store_policy(
             name, pattern, definition, vhost=vhost, priority=priority, apply_to=apply_to,
             operator=operator,

@@ -49,6 +49,8 @@ logger = logging.getLogger("minibroker.serve")
 def import_files(broker: Broker, path: str) -> tuple[set[str], set[str]]:
     """Import a definitions file, or every `*.json` file of a directory in name order, for `serve`.
 
+    The caller logs the inactive settings, together with those in the data directory.
+
     Returns:
         The names of the users and the names of the virtual hosts that the files define.
 
@@ -61,7 +63,7 @@ def import_files(broker: Broker, path: str) -> tuple[set[str], set[str]]:
     for file in sorted(location.glob("*.json")) if location.is_dir() else [location]:
         definitions = _read(str(file))
         try:
-            changes = import_definitions(broker, definitions)
+            changes = import_definitions(broker, definitions, log_inactive=False)
         except DefinitionsError as error:
             raise OptionError(f"{file}: {error}") from None
         if definitions.get("original_vhost_name") is None:  # otherwise neither is imported
@@ -161,7 +163,7 @@ def _import(options: argparse.Namespace) -> None:
     else:
         with _open_data_directory(options.data) as broker:
             changes = import_definitions(
-                broker, definitions, options.vhost, dry_run=options.dry_run
+                broker, definitions, options.vhost, dry_run=options.dry_run, log_inactive=False
             )
     for line in () if changes is None else changes.lines():
         print(line)
@@ -171,9 +173,10 @@ def _import(options: argparse.Namespace) -> None:
 def _send(options: argparse.Namespace, definitions: dict[str, Any]) -> Changes | None:
     """Import definitions over the HTTP API; return `None` if the broker does not report changes."""
     kind = "definitions-preview" if options.dry_run else "definitions"
+    query = {"changes": "true", "inactive": "true"}
     try:
         answer = Api(options.url, initialize=not options.dry_run).request(
-            "POST", kind, *_vhost(options), body=definitions, query={"changes": "true"}
+            "POST", kind, *_vhost(options), body=definitions, query=query
         )
     except NotFound:
         if options.dry_run and options.vhost is None:

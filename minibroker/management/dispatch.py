@@ -17,6 +17,7 @@ from .routes import (
     exchanges,
     health,
     history,
+    inactive_settings,
     messages,
     nodes,
     overview,
@@ -29,7 +30,7 @@ from .routes import (
 
 MODULES = (
     overview, health, vhosts, queues, exchanges, messages, history, connections, users,
-    policies, parameters, nodes, cluster, definitions,
+    policies, parameters, inactive_settings, nodes, cluster, definitions,
 )  # fmt: skip
 RESOURCES: tuple[Resource, ...] = tuple(each for module in MODULES for each in module.RESOURCES)
 """The resources under `/api`. The first matching path wins."""

@@ -110,19 +110,6 @@ class VHostAdministration(Protocol):
     ) -> None:
         """Replace the resource limits of a virtual host."""
 
-    def set_policy(  # noqa: PLR0913 -- one parameter per policy field
-        self,
-        name: str,
-        pattern: str,
-        definition: Mapping[str, FieldValue],
-        *,
-        vhost: str,
-        priority: int,
-        apply_to: ApplyTo,
-        operator: bool,
-    ) -> None:
-        """Create or replace a policy, and apply it."""
-
     def _store_policy(  # noqa: PLR0913 -- one parameter per policy field
         self,
         name: str,

@@ -46,6 +46,8 @@ KEYS_WITHOUT_EFFECT = frozenset(
     }
 )
 """Keys that RabbitMQ accepts and that have no effect on a single node."""
+PLUGIN_KEYS = frozenset({"federation-upstream", "federation-upstream-set", "shards-per-node"})
+"""Keys that only RabbitMQ plugins read. They are stored, and have no effect."""
 _SETTINGS = {
     name[2:]: each
     for name, each in QUEUE_ARGUMENTS.items()
@@ -105,7 +107,7 @@ class Policy:
                 f"not one of {', '.join(get_args(ApplyTo))}"
             )
         for key, value in self.definition.items():
-            if key in KEYS_WITHOUT_EFFECT:
+            if key in KEYS_WITHOUT_EFFECT or key in PLUGIN_KEYS:
                 continue
             if key not in _SETTINGS and key != "alternate-exchange":
                 raise ValueError(f"policy {self.name!r}: {key!r} is not a policy setting")

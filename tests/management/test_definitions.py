@@ -193,7 +193,7 @@ def test_the_fields_of_newer_versions_are_read(broker: Broker) -> None:
     }
 
 
-def test_plugin_settings_are_skipped_and_reported(broker: Broker) -> None:
+def test_plugin_settings_are_reported(broker: Broker) -> None:
     changes = import_definitions(
         broker,
         {
@@ -217,9 +217,9 @@ def test_plugin_settings_are_skipped_and_reported(broker: Broker) -> None:
         },
     )
     assert changes.left_out == [
-        "policies[0] 'up': federation-upstream-set requires a RabbitMQ plugin",
         "bindings[0]: exchange 'amq.rabbitmq.log' is internal to RabbitMQ",
     ]
+    assert len(changes.inactive) == 1
     assert broker.vhosts["/"].queues["log"].settings.max_length == 3
 
 

@@ -111,9 +111,7 @@ def test_a_queue_limit_is_enforced(api):
     assert api("PUT", "/queues/%2F/b", {}).status == 201
 
 
-def test_shovels_and_tracing_are_rejected(api):
-    shovel = {"value": {"src-queue": "a", "dest-queue": "b"}}
-    assert "not found" in api("PUT", "/parameters/shovel/%2F/s", shovel).reason
+def test_tracing_is_rejected(api):
     assert api("PUT", "/vhosts/v", {"tracing": True}).status == 400
 
 

@@ -34,6 +34,8 @@ class Changes:
     """Can contain only the implicit `guest` user, which exists while a broker has no other user."""
     left_out: list[str] = field(default_factory=list)
     """Items of the file that were skipped, each with the reason."""
+    inactive: list[str] = field(default_factory=list)
+    """A warning for each item of the file that is stored but has no effect, such as a shovel."""
 
     def __bool__(self) -> bool:
         return bool(self.created or self.changed or self.removed)
@@ -41,11 +43,12 @@ class Changes:
     def __str__(self) -> str:
         parts = {"created": self.created, "changed": self.changed, "removed": self.removed}
         counts = [f"{len(things)} {what}" for what, things in parts.items() if things]
-        return ", ".join(counts) or "nothing changed"
+        note = f"; {len(self.inactive)} with no effect" if self.inactive else ""
+        return (", ".join(counts) or "nothing changed") + note
 
     def lines(self) -> Iterator[str]:
-        """Yield one human-readable line for each change and each skipped item."""
-        for what in ("created", "changed", "removed", "left_out"):
+        """Yield one human-readable line for each change and each skipped or inactive item."""
+        for what in ("created", "changed", "removed", "left_out", "inactive"):
             for thing in getattr(self, what):
                 yield printable(f"{what.replace('_', ' ')}: {thing}")
 

@@ -30,6 +30,7 @@ from ...model.queues import BaseQueue
 from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
+from ..inactive import global_parameter_warning, log_warnings, parameter_warning, policy_warning
 from ..managed_broker import ManagedBroker
 from ..to_json import VERBS
 from .changes import SECTIONS, Changes, difference
@@ -37,8 +38,6 @@ from .credentials import credentials_of, has_md5_hashes, tags_of, user_tags
 from .exporting import export_definitions
 from .reading import DefinitionsError, checked, items, misspelled
 
-PLUGIN_KEYS = frozenset({"federation-upstream", "federation-upstream-set", "shards-per-node"})
-"""Policy keys that only RabbitMQ plugins use."""
 OBSOLETE_ARGUMENTS = frozenset({"x-queue-mode", "x-queue-version"})
 """Queue arguments that older RabbitMQ versions accept and newer ones reject."""
 UNDEFINED = "undefined"
@@ -54,6 +53,7 @@ def import_definitions(
     *,
     dry_run: bool = False,
     guest_stays: bool = False,
+    log_inactive: bool = True,
 ) -> Changes:
     """Import definitions into a broker and report the changes.
 
@@ -68,6 +68,8 @@ def import_definitions(
         vhost: The virtual host to import into. `None` uses the ones named in the definitions.
         dry_run: Report the changes without applying them.
         guest_stays: If the broker has no users yet, keep `guest` alongside the imported ones.
+        log_inactive: Log a warning for each item that is stored but has no effect, such as a
+            shovel. `Changes.inactive` lists these items in any case.
 
     Returns:
         The changes that were made, or that would be made in a dry run.
@@ -92,9 +94,11 @@ def import_definitions(
         tried = _Importer(copy, vhost)
         deque(tried.steps(definitions), maxlen=0)
         changes = difference(before, export_definitions(copy, transient=True))
-    changes.left_out = tried.left_out
+    changes.left_out, changes.inactive = tried.left_out, tried.inactive
     if not dry_run:
         changes.left_out = _apply(broker, vhost, definitions, guest_stays)
+        if log_inactive:
+            log_warnings(changes.inactive)
     return changes
 
 
@@ -126,6 +130,7 @@ class _Importer:
         self.broker = broker
         self.vhost = vhost
         self.left_out: list[str] = []
+        self.inactive: list[str] = []
         self._connections: dict[str, Connection] = {}
         self._hashing: str | None = None
         """The algorithm of password hashes that do not name one. `None` accepts any."""
@@ -211,6 +216,10 @@ class _Importer:
     def _skip(self, item: JsonObject, reason: str) -> None:
         self.left_out.append(safe_message(f"{item.location}: {reason}"))
 
+    def _warn(self, warning: str | None) -> None:
+        if warning is not None:
+            self.inactive.append(warning)
+
     # -- Broker-wide objects
 
     def _vhost(self, item: JsonObject) -> None:
@@ -284,6 +293,7 @@ class _Importer:
 
     def _global_parameter(self, item: JsonObject) -> None:
         self.broker.set_parameter("", item.text("name"), item.fields.get("value"), vhost=None)
+        self._warn(global_parameter_warning(item.text("name")))
 
     # -- Objects in a virtual host
 
@@ -306,19 +316,19 @@ class _Importer:
 
     def _policy(self, item: JsonObject, name: str | None = None, operator: bool = False) -> None:
         definition = item.table("definition")
-        for key in sorted(PLUGIN_KEYS & definition.keys()):
-            self._skip(item, f"{key} requires a RabbitMQ plugin")
         vhost = self._vhost_of(item)
+        name = item.text("name") if name is None else name
         changed = self.broker._store_policy(
-            item.text("name") if name is None else name,
+            name,
             item.text("pattern"),
-            {key: value for key, value in definition.items() if key not in PLUGIN_KEYS},
+            definition,
             vhost=vhost.name,
             priority=item.number("priority", 0),
             apply_to=item.text("apply-to", "all"),
             operator=operator,
         )
         self._changed_policies.setdefault(vhost, []).extend(changed)
+        self._warn(policy_warning(name, definition, vhost.name))
 
     def _parameter(self, item: JsonObject) -> None:
         component, name = item.text("component"), item.text("name")
@@ -332,6 +342,7 @@ class _Importer:
             raise ValueError(f"component {component!r} is reserved for the broker's own use")
         else:
             self.broker.set_parameter(component, name, item.fields.get("value"), vhost=vhost)
+            self._warn(parameter_warning(component, name, vhost))
 
     def _exchange(self, item: JsonObject) -> None:
         vhost = self._vhost_of(item)

@@ -46,7 +46,10 @@ def _import(request: ApiRequest, dry_run: bool = False) -> object:
     changes = import_definitions(
         request.broker, definitions, _vhost(request), dry_run=dry_run, guest_stays=True
     )
-    return asdict(changes) if dry_run or request.query_flag("changes") else None
+    report = asdict(changes)
+    if not request.query_flag("inactive"):  # released command lines fail on an unknown field
+        report["left_out"] += report.pop("inactive")
+    return report if dry_run or request.query_flag("changes") else None
 
 
 def _file(request: ApiRequest) -> bytes:

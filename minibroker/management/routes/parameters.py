@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from ...common.json_values import kind_of
 from ..errors import bad_request, or_not_found
+from ..inactive import PLUGIN_COMPONENTS, global_parameter_warning, marked, parameter_warning
 from ..lists import detailed, listed
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import VHOST_LIMITS, Row, parameter_rows
+from .inactive_settings import put_response_with_warning
 
 # -- Virtual host parameters
 
@@ -22,18 +25,29 @@ def _find_parameter(request: ApiRequest) -> Row | None:
 
 
 def _parameters(request: ApiRequest) -> object:
-    return listed(request, _parameter_rows(request))
+    return listed(request, list(map(marked, _parameter_rows(request))))
 
 
 def _parameter(request: ApiRequest) -> object:
-    return detailed(request, or_not_found(_find_parameter(request)))
+    return detailed(request, marked(or_not_found(_find_parameter(request))))
 
 
 def _put_parameter(request: ApiRequest) -> object:
-    component = request.names["component"]
-    if component != "vhost-limits":
-        # If a shovel parameter were silently stored, the user would assume that the shovel works.
+    component, name = request.names["component"], request.names["name"]
+    if component == "vhost-limits":
+        return _put_limits(request)
+    if component not in PLUGIN_COMPONENTS:
         raise bad_request(f"Validation failed\n\ncomponent {component} not found\n")
+    request.body.ensure_keys("value")
+    existed, vhost = _find_parameter(request) is not None, request.vhost().name
+    value = request.body.fields["value"]
+    if not isinstance(value, dict | list):
+        raise bad_request(f"value: expected an object or a list, not {kind_of(value)}")
+    request.broker.set_parameter(component, name, value, vhost=vhost)
+    return put_response_with_warning(existed, parameter_warning(component, name, vhost))
+
+
+def _put_limits(request: ApiRequest) -> object:
     existed, limits = _find_parameter(request) is not None, request.body.table("value")
     request.body.ensure_keys("value")
     if unknown := limits.keys() - VHOST_LIMITS.keys():
@@ -69,13 +83,13 @@ def _globals(request: ApiRequest) -> dict[str, object]:
 
 
 def _global_parameters(request: ApiRequest) -> object:
-    rows = [{"name": name, "value": value} for name, value in _globals(request).items()]
+    rows = [marked({"name": name, "value": value}) for name, value in _globals(request).items()]
     return listed(request, rows)
 
 
 def _global_parameter(request: ApiRequest) -> object:
     name = request.names["name"]
-    return {"name": name, "value": or_not_found(_globals(request).get(name))}
+    return marked({"name": name, "value": or_not_found(_globals(request).get(name))})
 
 
 def _put_global(request: ApiRequest) -> object:
@@ -83,7 +97,7 @@ def _put_global(request: ApiRequest) -> object:
     name = request.names["name"]
     existed = name in _globals(request)
     request.broker.set_parameter("", name, request.body.fields["value"], vhost=None)
-    return put_response(existed)
+    return put_response_with_warning(existed, global_parameter_warning(name))
 
 
 def _delete_global(request: ApiRequest) -> None:

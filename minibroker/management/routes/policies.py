@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from functools import partial
 
+from ...common.time_slices import run_in_slices
 from ..errors import bad_request, not_found, or_not_found
 from ..from_json import wrong_type
+from ..inactive import marked, policy_warning
 from ..lists import detailed, listed
 from ..login import Tag
-from ..request import ApiRequest, Resource, put_response
+from ..request import ApiRequest, Resource
 from ..to_json import Row, policy_rows
+from .inactive_settings import put_response_with_warning
 
 
 def _find(operator: bool, request: ApiRequest) -> Row | None:
@@ -18,31 +21,33 @@ def _find(operator: bool, request: ApiRequest) -> Row | None:
 
 
 def _policies(operator: bool, request: ApiRequest) -> object:
-    return listed(request, policy_rows(request.vhosts(), operator))
+    return listed(request, list(map(marked, policy_rows(request.vhosts(), operator))))
 
 
 def _policy(operator: bool, request: ApiRequest) -> object:
-    return detailed(request, or_not_found(_find(operator, request)))
+    return detailed(request, marked(or_not_found(_find(operator, request))))
 
 
 def _put(operator: bool, request: ApiRequest) -> object:
-    existed = request.vhost().policies.get(request.names["policy"], operator) is not None
-    body = request.body
+    vhost, name, body = request.vhost(), request.names["policy"], request.body
+    existed = vhost.policies.get(name, operator) is not None
     body.ensure_keys("pattern", "definition")
     if not body.table("definition"):
         raise bad_request("Validation failed\n\nno policy provided\n")
     if isinstance(priority := body.fields.get("priority"), str):
         raise wrong_type("priority", "an integer", priority)
-    request.broker.set_policy(
-        request.names["policy"],
+    changed = request.broker._store_policy(
+        name,
         body.text("pattern"),
         body.table("definition"),
-        vhost=request.names["vhost"],
+        vhost=vhost.name,
         priority=body.number("priority", 0),
         apply_to=body.text("apply-to", "all"),
         operator=operator,
     )
-    return put_response(existed)
+    run_in_slices(request.broker._model.lock, partial(next, vhost.apply_policies(*changed), False))
+    warning = policy_warning(name, body.table("definition"), vhost.name)
+    return put_response_with_warning(existed, warning)
 
 
 def _delete(operator: bool, request: ApiRequest) -> None:

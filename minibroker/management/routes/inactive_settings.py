@@ -1,0 +1,74 @@
+"""`/api/inactive-settings`, and the status of shovels and federation links, which never run."""
+
+from __future__ import annotations
+
+from ..inactive import log_warnings, parameter_warning, policy_warning, stored_warnings
+from ..lists import listed
+from ..request import ApiRequest, ApiResponse, Resource, put_response
+from ..to_json import Row
+
+
+def put_response_with_warning(existed: bool, warning: str | None) -> ApiResponse:
+    """Return the response to a PUT, and log any warning. Clients expect an empty body."""
+    response = put_response(existed)
+    if warning is not None:
+        log_warnings([warning])
+        text = warning.strip().encode("ascii", "backslashreplace").decode()
+        response.headers["minibroker-warning"] = text
+    return response
+
+
+def _warnings(request: ApiRequest) -> object:
+    return stored_warnings(request.broker, request.vhosts())
+
+
+def _shovels(request: ApiRequest) -> object:
+    """List each shovel as RabbitMQ lists one that failed to start."""
+    rows = [
+        {
+            "node": request.node.name,
+            "vhost": vhost.name,
+            "name": name,
+            "type": "dynamic",
+            "state": "terminated",
+            "reason": parameter_warning(component, name, vhost.name),
+        }
+        for vhost in request.vhosts()
+        for component, name in request.broker.parameters("shovel", vhost=vhost.name)
+    ]
+    return listed(request, rows)
+
+
+def _federation_links(request: ApiRequest) -> object:
+    """List one failed link for each exchange and queue that a federation policy applies to."""
+    rows: list[Row] = []
+    for vhost in request.vhosts():
+        with vhost.lock:
+            policies, exchanges = vhost.policies.copy(), list(filter(None, vhost.exchanges))
+            queues = list(vhost.queues.values())
+        matches = [("exchange", name, policies.match_exchange(name)) for name in exchanges]
+        matches += [("queue", it.name, policies.match_queue(it.name, it.kind)) for it in queues]
+        rows += [
+            {
+                "node": request.node.name,
+                "vhost": vhost.name,
+                "type": kind,
+                kind: name,
+                "upstream": policy.definition[key],
+                "status": "error",
+                "error": policy_warning(policy.name, policy.definition, vhost.name),
+            }
+            for kind, name, policy in matches
+            for key in ("federation-upstream", "federation-upstream-set")
+            if policy is not None and key in policy.definition
+        ]
+    return listed(request, rows)
+
+
+RESOURCES = (
+    Resource("/inactive-settings", {"GET": _warnings}),
+    Resource("/shovels", {"GET": _shovels}),
+    Resource("/shovels/{vhost}", {"GET": _shovels}),
+    Resource("/federation-links", {"GET": _federation_links}),
+    Resource("/federation-links/{vhost}", {"GET": _federation_links}),
+)
