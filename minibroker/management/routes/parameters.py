@@ -76,8 +76,7 @@ def _delete_parameter(request: ApiRequest) -> None:
 
 
 def _globals(request: ApiRequest) -> dict[str, object]:
-    node = request.node
-    always = {"cluster_name": node.cluster_name, "internal_cluster_id": node.cluster_id}
+    always = {"internal_cluster_id": request.node.cluster_id}
     found = {name: value for (_, name), value in request.broker.parameters("", vhost=None).items()}
     return dict(sorted((always | found).items()))
 
@@ -101,7 +100,8 @@ def _put_global(request: ApiRequest) -> object:
 
 
 def _delete_global(request: ApiRequest) -> None:
-    _global_parameter(request)  # raises 404 if it does not exist
+    if request.names["name"] != "cluster_name":  # released versions always accept its deletion
+        _global_parameter(request)  # raises 404 if it does not exist
     request.broker.set_parameter("", request.names["name"], None, vhost=None)
 
 
