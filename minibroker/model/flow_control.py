@@ -18,7 +18,11 @@ MEMORY = "memory"
 DISK = "disk"
 LOG_BEHIND = "log"
 """The reason used when disk writes lag behind publishers. Connections are not notified of it."""
-ANNOUNCED = (MEMORY, DISK)
+MEMORY_WATERMARK = "memory watermark"
+DISK_WATERMARK = "free disk space watermark"
+"""The reasons for the limits that an operator sets at run time."""
+ANNOUNCED = {MEMORY: MEMORY, MEMORY_WATERMARK: MEMORY, DISK: DISK, DISK_WATERMARK: DISK}
+"""The reasons of which connections are notified, each with the resource that is reported."""
 QUIET_PERIOD = 2500
 """Milliseconds after `connection.unblocked` during which no `connection.blocked` is sent. Near a
 limit the state would otherwise flip with every message. RabbitMQ checks its memory at the same
@@ -60,6 +64,8 @@ class FlowControl:
                 clear the block.
         """
         self.blocked = self.should_wait = self.blocks_all = False
+        self.watermarks: dict[str, int] = {}
+        """The limits that an operator has set at run time, in bytes, by reason."""
         self._stored_only: set[str] = set()
         self._permanent: set[str] = set()
         """The reasons that will not clear by themselves."""
@@ -96,12 +102,14 @@ class FlowControl:
 
     def unblock(self, reason: str) -> None:
         """Clear one reason for blocking. A reason that is not set is ignored."""
-        if self._reasons.pop(reason, None) is None:
+        if reason not in self._reasons:
             return
+        before = self.blocked_reason
+        del self._reasons[reason]
         self._permanent.discard(reason)
         self._stored_only.discard(reason)
         self._update()
-        if reason in ANNOUNCED:
+        if self.blocked_reason != before:
             self._on_change(self.blocked_reason)
         if not self.blocks_all:
             self._wake_publishers()
@@ -166,7 +174,7 @@ class FlowControl:
     @property
     def blocked_reason(self) -> str | None:
         """RabbitMQ's reason text for `connection.blocked`, or None if there is no alarm."""
-        resources = [reason for reason in ANNOUNCED if reason in self._reasons]
+        resources = {name: None for reason, name in ANNOUNCED.items() if reason in self._reasons}
         return f"low on {' & '.join(resources)}" if resources else None
 
     @property
