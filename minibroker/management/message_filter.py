@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import lru_cache
@@ -11,21 +10,21 @@ from typing import Any, Protocol
 
 from ..model.explaining.topic_patterns import match_wildcards
 from ..wire.properties import MAX_TEXT, Properties
-from .body_codec import MAX_DECODED, BodyType, body_type, decode, decompress
+from .body_codec import MAX_DECODED, body_type, decode, decompress, json_text
 from .errors import bad_request
 from .from_json import JsonObject
-from .message_content import unescaped
+from .publish_times import TimeRange
 from .request import DEFAULT_EXCHANGE
+from .search_terms import Terms
 
-FIELDS = ("search", "header", "routing_key", "correlation_id", "exchange")
+FIELDS = ("search", "header", "routing_key", "correlation_id", "exchange", "query")
 MAX_CRITERION = 1000
 """The maximum length of a criterion, in characters."""
 CHUNK = 1 << 18
 """The number of bytes of a body that are searched at a time, while other threads wait."""
 OVERLAP = 12 * MAX_CRITERION
 """The overlap of two chunks: a character takes up to 12 bytes as JSON escapes."""
-_NEVER_ESCAPED = re.compile(r"[\w .,:;@#$%*?!()\[\]{}|~^-]*", re.ASCII)
-"""Matches a text that UTF-8 and all usual JSON encoders write as it is."""
+_TO_ASCII = bytes(range(128)) + bytes(128)
 
 
 class Searchable(Protocol):
@@ -54,31 +53,47 @@ class MessageFilter:
     correlation_id: str = ""
     exchange: str = ""
     """An exchange name, with `amq.default` for the default exchange."""
-    _plain: bytes | None = field(init=False)
-    """The search text, if it is certain to appear literally in a UTF-8 or JSON body."""
+    query: str = ""
+    """Words, phrases, exclusions and JSON fragments, for the same places as `search`."""
+    period: TimeRange | None = None
+    """The publish times to select. The caller checks it, because a message does not store one."""
+    _search: Terms = field(init=False)
+    _query: Terms = field(init=False)
 
     def __post_init__(self) -> None:
-        self.search = self.search.casefold()
-        self._plain = self.search.encode() if _NEVER_ESCAPED.fullmatch(self.search) else None
+        self._search, self._query = Terms.literal(self.search), Terms.parse(self.query)
 
     @classmethod
     def from_fields(cls, fields: Mapping[str, Any]) -> MessageFilter:
         """Read the criteria from a query or a JSON body. Raises a 400 `ApiError` for a bad one."""
         try:
             found = {name: JsonObject(fields).text(name, "") for name in FIELDS}
+            period = TimeRange.from_fields(fields)
         except ValueError as error:
             raise bad_request(str(error)) from None
         for name, text in found.items():
             limit = MAX_TEXT if name == "routing_key" else MAX_CRITERION
             if len(text) > limit:
                 raise bad_request(f"{name} must have at most {limit} characters, not {len(text)}")
-        return cls(**found)
+        return cls(**found, period=period)
 
     def __bool__(self) -> bool:
-        return any(getattr(self, name) for name in FIELDS)
+        return self.period is not None or any(getattr(self, name) for name in FIELDS)
 
     def matches(self, message: Searchable) -> bool:
         """Return whether a message meets all criteria. Call it without the broker's lock."""
+        return self.matches_journey((message,))
+
+    def matches_journey(self, messages: Sequence[Searchable]) -> bool:
+        """Return whether a message or one of its dead letters meets all criteria.
+
+        `query` applies to all of them together, so that an excluded word is in none of them.
+        """
+        if not any(map(self._matches_fields, messages)):
+            return False
+        return not self.query or self._query.hold_for(_texts(messages, self._query))
+
+    def _matches_fields(self, message: Searchable) -> bool:
         properties = message.properties
         if self.exchange and self.exchange != (message.exchange or DEFAULT_EXCHANGE):
             return False
@@ -88,9 +103,7 @@ class MessageFilter:
             return False
         if self.header and not self._has_header(properties):
             return False
-        if not self.search:
-            return True
-        return self._in_body(properties, message.body) or self._in_metadata(message)
+        return not self.search or self._search.hold_for(_texts((message,), self._search))
 
     def _has_header(self, properties: Properties) -> bool:
         headers = properties.headers or {}
@@ -103,37 +116,29 @@ class MessageFilter:
         items = found if isinstance(found, list | tuple) else [found]
         return not has_value or any(_header_text(each) == value for each in items)
 
-    def _in_metadata(self, message: Searchable) -> bool:
-        text = _metadata(message)
-        if self._plain is not None:  # `casefold` is slow if any character is not ASCII
-            return self._plain in text.encode(errors="replace").lower()
-        return self.search in text.casefold()
 
-    def _in_body(self, properties: Properties, body: bytes) -> bool:
-        kind = body_type(properties)
-        if kind.format == "msgpack" or kind.is_amqp_value:
-            text = decode(kind, body, MAX_DECODED).text
-            if text is not None:
-                return self._in_text(text)
-        if kind.codec is not None:
-            body = decompress(kind, body, MAX_DECODED).data
-        if len(body) <= CHUNK:
-            return self._in_bytes(body, kind)
-        chunks = (body[at : at + CHUNK + OVERLAP] for at in range(0, len(body), CHUNK))
-        return any(self._in_bytes(each, kind) for each in chunks)
+def _texts(messages: Sequence[Searchable], terms: Terms) -> Iterator[str]:
+    for message in messages:
+        yield from _body_texts(message.properties, message.body, terms.is_plain)
+        yield _metadata(message)
+        if terms.has_json and message.properties.headers:
+            yield json_text(message.properties.headers)
 
-    def _in_bytes(self, data: bytes, kind: BodyType) -> bool:
-        if self._plain is not None and kind.charset == "utf_8":
-            return self._plain in data.lower()
-        return self._in_text(data.decode(kind.charset, "replace"))
 
-    def _in_text(self, text: str) -> bool:
-        if self.search in text.casefold():
-            return True
-        if self._plain is not None or "\\" not in text:
-            return False
-        text = unescaped(text).replace('\\"', '"').replace("\\/", "/").replace("\\\\", "\\")
-        return self.search in text.casefold()
+def _body_texts(properties: Properties, body: bytes, only_ascii: bool) -> Iterator[str]:
+    kind = body_type(properties)
+    if kind.format == "msgpack" or kind.is_amqp_value:
+        text = decode(kind, body, MAX_DECODED).text
+        if text is not None:
+            yield text
+            return
+    if kind.codec is not None:
+        body = decompress(kind, body, MAX_DECODED).data
+    for at in range(0, len(body), CHUNK):
+        chunk = body[at : at + CHUNK + OVERLAP]
+        if only_ascii and kind.charset == "utf_8":  # much faster to decode and to fold
+            chunk = chunk.translate(_TO_ASCII)
+        yield chunk.decode(kind.charset, "replace")
 
 
 @lru_cache(1000)

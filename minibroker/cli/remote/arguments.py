@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import sys
-from argparse import ArgumentParser, Namespace
+from argparse import ArgumentParser, ArgumentTypeError, Namespace
 from collections.abc import Callable
+from datetime import datetime
 from functools import partial
 from typing import TypeAlias
 
@@ -100,6 +101,38 @@ def _list(parser: ArgumentParser) -> None:
     parser.add_argument("name", nargs="?", metavar="TEXT", help="show only names that contain TEXT")
 
 
+def _add_search(parser: ArgumentParser) -> None:
+    parser.add_argument(
+        "--search",
+        metavar="TEXT",
+        help="only messages with this text in the body, a header, the routing key or an ID",
+    )
+    parser.add_argument(
+        "--query",
+        metavar="TERMS",
+        help='like --search, but for several words, "phrases", -exclusions and lines of JSON',
+    )
+    for flag, side in ("--from", "later"), ("--until", "earlier"):
+        parser.add_argument(
+            flag,
+            type=_local_time,
+            metavar="TIME",
+            help=f"only messages published at this local time or {side}: 14:30 or 2030-01-31T14:30",
+        )
+
+
+def _local_time(text: str) -> str:
+    """Complete a time with today's date and the local time zone, where it lacks them."""
+    today = f"{datetime.now().astimezone():%Y-%m-%d}T" if text[2:3] == ":" else ""
+    try:
+        time = datetime.fromisoformat(today + text)
+        return (time if time.tzinfo else time.astimezone()).isoformat()
+    except (ValueError, OverflowError, OSError):
+        raise ArgumentTypeError(
+            f"expected a time such as 14:30 or 2030-01-31T14:30, not {text!r}"
+        ) from None
+
+
 def _peek(parser: ArgumentParser) -> None:
     _queue(parser)
     parser.add_argument(
@@ -108,11 +141,7 @@ def _peek(parser: ArgumentParser) -> None:
     parser.add_argument(
         "--after", metavar="NUMBER", help="start after this message number or stream offset"
     )
-    parser.add_argument(
-        "--search",
-        metavar="TEXT",
-        help="only messages with this text in the body, a header, the routing key or an ID",
-    )
+    _add_search(parser)
     parser.add_argument("--unacked", action="store_true", help="include unacked messages")
     parser.add_argument(
         "--exchange", action="store_true", help="QUEUE is a delayed message exchange"
@@ -123,10 +152,11 @@ def _peek(parser: ArgumentParser) -> None:
 def _tail(parser: ArgumentParser) -> None:
     add_name(parser, "queues", "--queue", help="only messages that were routed to this queue")
     add_name(parser, "exchanges", "--exchange", help="only messages sent to this exchange")
+    _add_search(parser)
     parser.add_argument(
-        "--search",
-        metavar="TEXT",
-        help="only messages with this text in the body, a header, the routing key or an ID",
+        "--hide-control",
+        action="store_true",
+        help="omit Celery's events and remote control messages",
     )
     parser.add_argument(
         "--outcome",

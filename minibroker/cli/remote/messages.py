@@ -21,6 +21,7 @@ PREVIEW_BYTES = 500
 """Number of body bytes to request for a one-line preview."""
 INTEGER_PROPERTIES = ("delivery_mode", "priority", "timestamp")
 """The integer properties. All other properties except `headers` are strings."""
+SEARCH_FIELDS = ("search", "query", "from", "until")
 
 
 def run_peek(api: Api, options: Namespace) -> None:
@@ -31,8 +32,8 @@ def run_peek(api: Api, options: Namespace) -> None:
     }  # fmt: skip
     if options.after is not None:
         body["after"] = options.after
-    if options.search:
-        body["search"] = options.search
+    criteria = {name: value for name in SEARCH_FIELDS if (value := getattr(options, name))}
+    body |= criteria
     if not (options.full or options.json):
         body["truncate"] = PREVIEW_BYTES
     kind = "exchanges" if options.exchange else "queues"
@@ -44,18 +45,24 @@ def run_peek(api: Api, options: Namespace) -> None:
         page = rabbitmq.peek(api, vhost, options.name, body)
     if options.json:
         print_json(page)
-    elif options.search and not page["messages"]:
+    elif criteria and not page["messages"]:
         print(f"no matching messages among {page['scanned']}")
     else:
         _show(page["messages"], options.full)
         if page["next"] is not None:
-            more = "the rest was not searched" if options.search else "more messages follow"
+            more = "the rest was not searched" if criteria else "more messages follow"
             print(f"{more}; continue with --after {page['next']}")
+    if undated := page.get("undated"):
+        print(f"{undated} not shown, because their publish time is unknown", file=sys.stderr)
 
 
 def _peek_pages(api: Api, path: tuple[str, ...], body: dict[str, Any]) -> Any:
     """Join pages until there are enough messages, because the broker limits each page's work."""
     found = api.request("POST", *path, body=body)
+    if body.keys() & {"query", "from", "until"} and "undated" not in found:
+        raise RequestRejected(
+            f"{api.address} is an older MiniBroker, without --query, --from and --until"
+        )
     if "scanned" not in found:
         if "search" in body:
             raise RequestRejected(f"{api.address} is an older MiniBroker, which cannot search")
@@ -64,6 +71,8 @@ def _peek_pages(api: Api, path: tuple[str, ...], body: dict[str, Any]) -> Any:
         page = api.request("POST", *path, body=body | {"count": missing, "after": found["next"]})
         found["messages"] += page["messages"]
         found["scanned"] += page["scanned"]
+        if "undated" in page:
+            found["undated"] += page["undated"]
         found["next"] = page["next"]
     return found
 

@@ -32,12 +32,18 @@ def peek(api: Api, vhost: str, queue: str, parameters: dict[str, Any]) -> dict[s
 
     Raises:
         RequestRejected: The queue has a delivery limit, so messages could be lost, or `after`,
-            `search` or `unacked` was requested.
+            a search or `unacked` was requested.
     """
-    if parameters.get("unacked") or parameters.keys() & {"after", "search"}:
+    if parameters.get("unacked") or parameters.keys() & {
+        "after",
+        "search",
+        "query",
+        "from",
+        "until",
+    }:
         raise RequestRejected(
-            "RabbitMQ can show only the first ready messages of a queue; --after, --search and "
-            "--unacked are not supported"
+            "RabbitMQ can show only the first ready messages of a queue; --query, --from, "
+            "--until, --after, --search and --unacked are not supported"
         )
     if has_delivery_limit(api.get("queues", vhost, queue), _version(api)):
         raise RequestRejected(

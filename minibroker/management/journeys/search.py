@@ -9,6 +9,7 @@ from operator import attrgetter, itemgetter
 from ...common.real_time import monotonic
 from ...history import Trail
 from ..message_filter import MessageFilter
+from ..publish_times import publish_time
 from .outcomes import outcomes_of
 from .visibility import Journey, Viewer
 
@@ -37,12 +38,11 @@ class Query:
     def matches(self, root: Trail, viewer: Viewer) -> bool:
         """Return whether a visible journey matches. `content` may match any of its dead letters."""
         published = root.published
-        if root.letters or root.omitted or published is None:
+        if root.journey or root.omitted or published is None:
             journey = viewer.journey(root)
             if journey is None or not self._matches_course(journey):
                 return False
-            messages = (trail.message for trail in journey.trails)
-            return not self._has_content or any(map(self.content.matches, messages))
+            return not self._has_content or self._matches_content(journey.first, journey.trails)
         if self.queue or self.outcome:
             course = root.vhost, published.queues, published.held, *map(_STEP_KIND, root.steps)
             found = self._by_course.get(course)
@@ -51,7 +51,13 @@ class Query:
                 self._by_course[course] = found
             if not found:
                 return False
-        return not self._has_content or self.content.matches(root.message)
+        return not self._has_content or self._matches_content(root, [root])
+
+    def _matches_content(self, first: Trail, trails: Iterable[Trail]) -> bool:
+        period = self.content.period
+        if period is not None and publish_time(first) not in period:
+            return False
+        return self.content.matches_journey([trail.message for trail in trails])
 
     def _matches_course(self, journey: Journey) -> bool:
         if self.queue and self.queue not in journey.queues():

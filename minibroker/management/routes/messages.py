@@ -25,6 +25,7 @@ from ..errors import ApiError, bad_request
 from ..from_json import JsonObject, wrong_type
 from ..message_filter import MessageFilter
 from ..message_rows import RowFormat
+from ..publish_times import QueuedTimes
 from ..publishing import payload_of, publish
 from ..request import DEFAULT_EXCHANGE, ApiRequest, Resource
 from ..resending import resend
@@ -145,30 +146,56 @@ def _taken_row(entry: Entry, left: int, shown: RowFormat, vhost: VHost) -> Row:
     }
 
 
+class _Search:
+    """The search criteria of a peek request."""
+
+    def __init__(self, request: ApiRequest) -> None:
+        self.criteria = MessageFilter.from_fields(request.body.fields)
+        history = None if self.criteria.period is None else request.broker._message_history
+        self._times = QueuedTimes(request.vhost(), request.names.get("queue"), history)
+        self._undated = 0
+
+    def matches(self, message: PeekedMessage) -> bool:
+        period = self.criteria.period
+        if period is not None:
+            time = self._times.of(message)
+            if time is None:
+                self._undated += self.criteria.matches(message)
+            if time is None or time not in period:
+                return False
+        return self.criteria.matches(message)
+
+    def response_fields(self) -> Row:
+        """Count the matches without a time. Clients also detect an older broker by this field."""
+        return {"undated": self._undated} if self.criteria.query or self.criteria.period else {}
+
+
 def _peek(request: ApiRequest) -> object:
     queue, contents = request.queue().name, request.broker.contents
-    shown = RowFormat.from_fields(request.body)
-    page, number = _page(request, shown), request.body.number("number", None)
+    shown, search = RowFormat.from_fields(request.body), _Search(request)
+    page, number = _page(request, shown, search), request.body.number("number", None)
     _ensure_access(request, "read", "queue", queue)
     if number is None:
         found = contents.peek(queue, unacked=request.body.flag("unacked"), **page)
     else:
         message = contents.find(queue, number, vhost=page["vhost"])
         found = Peek() if message is None else Peek([message], scanned=1)
-    return _page_row(found, shown, request.vhost())
+    return _page_row(found, shown, request.vhost()) | search.response_fields()
 
 
 def _peek_held(request: ApiRequest) -> object:
     exchange, shown = request.exchange().name, RowFormat.from_fields(request.body)
-    page = _page(request, shown)
+    search = _Search(request)
+    page = _page(request, shown, search)
     _ensure_access(request, "read", "exchange", exchange)
-    return _page_row(request.broker.contents.peek_held(exchange, **page), shown, request.vhost())
+    found = request.broker.contents.peek_held(exchange, **page)
+    return _page_row(found, shown, request.vhost()) | search.response_fields()
 
 
-def _page(request: ApiRequest, shown: RowFormat) -> dict[str, Any]:
+def _page(request: ApiRequest, shown: RowFormat, search: _Search) -> dict[str, Any]:
     """Return the requested page as keyword arguments for `Contents.peek` or `peek_held`."""
     body = request.body
-    count, criteria = body.number("count", 50), MessageFilter.from_fields(body.fields)
+    count = body.number("count", 50)
     if count > MAX_PEEK:
         raise bad_request(f"count must be at most {MAX_PEEK}, not {count}")
     return {
@@ -176,7 +203,7 @@ def _page(request: ApiRequest, shown: RowFormat) -> dict[str, Any]:
         "count": shown.limit(count),
         "after": body.fields.get("after"),
         "truncate": None if shown.decode else shown.truncate,
-        "where": criteria.matches if criteria else None,
+        "where": search.matches if search.criteria else None,
     }
 
 

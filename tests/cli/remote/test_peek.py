@@ -51,3 +51,13 @@ def test_search_continues_until_it_has_enough_messages(cli, broker, monkeypatch)
     last = cli("peek", "q", "--search", "needle", "--count", "1")[-1]
     assert last == "the rest was not searched; continue with --after 1.3"
     assert cli("peek", "q", "--search", "pin") == ["no matching messages among 5"]
+
+
+def test_peek_filters_by_query_and_time_and_reports_messages_without_a_time(cli):
+    cli("declare", "queue", "dated")
+    for body in "red apple", "green apple":
+        cli("publish", "dated", body, "--property", "timestamp=1000000000")
+    cli("publish", "dated", "old apple")
+    page = cli.json("peek", "dated", "--query", "apple -red", "--until", "00:00")
+    assert [each["payload"] for each in page["messages"]] == ["green apple"]
+    assert "1 not shown" in cli.errors

@@ -30,6 +30,8 @@ from .session import NAMESPACE_HINT, Session, notice
 
 UNSUPPORTED_FLAGS = {
     "after": ("--after", "its messages have no numbers; raise --count instead"),
+    "from": ("--from", "it has no message history"),
+    "until": ("--until", "it has no message history"),
     "numbers": ("--number", "its messages have no numbers; use --limit instead"),
     "unacked": ("--unacked", "only their consumer can read leased messages"),
 }

@@ -29,7 +29,8 @@ def peek(session: Session, name: str, body: Row) -> Row:
         _print_notices(scan, len(found) - count)
     shown, vhost = RowFormat.from_fields(JsonObject(body)), session.vhost
     rows = [peeked_row(_peeked(each), shown, vhost) | {"number": None} for each in found[:count]]
-    return {"messages": rows, "next": None, "scanned": scan.scanned}
+    page: Row = {"messages": rows, "next": None, "scanned": scan.scanned}
+    return page | {"undated": 0} if criteria.query else page
 
 
 def _print_notices(scan: Scan, surplus: int) -> None:
