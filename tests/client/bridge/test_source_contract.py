@@ -47,7 +47,8 @@ class Source:
             self.where = f"{file_url(str(self.directory))}?shared=true&fsync=never"
         elif access != "in-process":
             server = enter(broker.listen())
-            self.where = server.url if access == "amqp" else server.native_url
+            # The link sends heartbeats in real time, but the server expects them on its own clock.
+            self.where = f"{server.url if access == 'amqp' else server.native_url}/?heartbeat=0"
         self.end = BrokerEnd(broker)
         enter(self.end.connection)
 
