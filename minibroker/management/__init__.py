@@ -13,6 +13,7 @@ import ssl
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
+from ..server.settings import ServerSettings
 from .hosted_app import HostedApp, ensure_installed
 from .managed_broker import ManagedBroker
 from .node import Node
@@ -20,10 +21,9 @@ from .node import Node
 if TYPE_CHECKING:
     from starlette.applications import Starlette
 
-    from ..server.settings import ServerSettings
     from .application import Control
 
-__all__ = ["HostedApp", "app", "serve", "serve_metrics"]
+__all__ = ["HostedApp", "app", "serve", "serve_metrics", "serve_web_mqtt"]
 
 
 def app(
@@ -140,4 +140,46 @@ def serve_metrics(
     failed = broker._model.on_error
     return HostedApp(
         make, failed, host, port, "http/prometheus", broker=broker, settings=settings, tls=tls
+    )
+
+
+def serve_web_mqtt(
+    broker: ManagedBroker,
+    host: str = "localhost",
+    port: int = 15675,
+    *,
+    path: str = "/ws",
+    settings: ServerSettings | None = None,
+    tls: ssl.SSLContext | None = None,
+) -> HostedApp:
+    """Serve MQTT over WebSocket on a port of its own, in a background thread.
+
+    As with RabbitMQ's Web MQTT plugin, web pages of any origin can connect. A page from another
+    machine cannot log in as a loopback-only user, such as `guest`.
+
+    Args:
+        broker: A `Broker` in this process.
+        host: The address to listen on. "localhost" means 127.0.0.1 and ::1; "*" means all
+            interfaces.
+        port: The port to listen on. 0 picks a free port; read it from the result's `url`.
+        path: The URL path of the WebSocket.
+        settings: Timeouts and login restrictions.
+        tls: A server-side SSL context, to require TLS. See `minibroker.server.tls`.
+
+    Returns:
+        The running server, which runs until it or the broker is closed.
+
+    Raises:
+        OSError: The address cannot be bound.
+        ImportError: The `management` extra is not installed.
+    """
+
+    def make() -> Starlette:
+        from .routes.mqtt_websocket import app  # noqa: PLC0415 -- an optional dependency
+
+        return app(broker, settings or ServerSettings(), f"/{path.lstrip('/')}")
+
+    failed = broker._model.on_error
+    return HostedApp(
+        make, failed, host, port, "http/web-mqtt", broker=broker, settings=settings, tls=tls
     )

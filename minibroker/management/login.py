@@ -127,6 +127,20 @@ def is_local_request(request: HTTPConnection) -> bool:
     return is_loopback(request.client) and _is_local_hostname(request.headers.get("host", ""))
 
 
+def is_local_origin(origin: str | None) -> bool:
+    """Return whether an `Origin` header is absent, or names a page on this machine.
+
+    The origin `null` is not local, because any site can produce it with a sandboxed frame.
+    """
+    if origin is None or origin == "file://":
+        return True
+    try:
+        name = urlsplit(origin).hostname or ""
+        return f".{name}".endswith(".localhost") or ipaddress.ip_address(name).is_loopback
+    except ValueError:
+        return False
+
+
 def _is_local_hostname(host: str) -> bool:
     try:
         name = (urlsplit(f"//{host}").hostname or "").rstrip(".")

@@ -1,4 +1,4 @@
-"""MQTT over WebSocket, on the port of the web UI and the HTTP API."""
+"""MQTT over WebSocket, on the port of the web UI and the HTTP API, and on a port of its own."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from minibroker import Broker
-from minibroker.management import serve
+from minibroker.management import serve, serve_web_mqtt
 
 from ..support.installed import require_module
 from ..support.waiting import TIMEOUT
@@ -143,3 +143,25 @@ def test_a_client_receives_the_reason_for_a_forced_close(address: tuple[str, int
     for client in (first, second):
         client.disconnect()
         client.loop_stop()
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_local"),
+    [
+        ("http://localhost:3000", True),
+        ("http://[::1]:3000", True),
+        ("https://example.com", False),
+        ("http://192.0.2.1", False),
+        ("null", False),
+    ],
+)
+def test_its_own_port_accepts_any_origin_but_guest_only_from_a_local_page(origin, is_local):
+    require_module("wsproto")
+    with Broker() as broker:
+        own = "127.0.0.1", urlsplit(serve_web_mqtt(broker, "127.0.0.1", 0).url).port
+        for is_accepted in (is_local, True):
+            client, events = connect_paho(own, 4, Origin=origin)
+            assert events.get(timeout=TIMEOUT) is not is_accepted
+            client.disconnect()
+            client.loop_stop()
+            broker.users.loopback = frozenset()

@@ -8,6 +8,9 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
+from starlette.applications import Starlette
+from starlette.responses import PlainTextResponse
+from starlette.routing import WebSocketRoute
 from starlette.websockets import WebSocket, WebSocketDisconnect
 
 from ...errors import FrameInvalid, InternalError
@@ -16,9 +19,9 @@ from ...server.mqtt import MQTTConnection
 from ...server.sasl import Peer
 from ...server.served_broker import ServedBroker
 from ...server.settings import ServerSettings
-from ..errors import bad_request
+from ..errors import ApiError, bad_request
 from ..http_connections import cipher_of, mark_logged_in
-from ..login import is_local_request
+from ..login import is_local_origin, is_local_request
 
 SUBPROTOCOLS = ("mqtt", "mqttv3.1")
 SLICE_SIZE = 64 << 10
@@ -35,16 +38,39 @@ def subprotocol_of(socket: WebSocket) -> str:
     raise bad_request("the WebSocket subprotocol must be `mqtt`")
 
 
+def app(broker: ServedBroker, settings: ServerSettings, path: str) -> Starlette:
+    """Build the application for a port that serves only MQTT, to pages of any origin."""
+
+    async def mqtt(socket: WebSocket) -> None:
+        try:
+            subprotocol = subprotocol_of(socket)
+        except ApiError as refused:
+            await socket.send_denial_response(PlainTextResponse(refused.reason, refused.status))
+            return
+        may_be_local = is_local_origin(socket.headers.get("origin"))
+        with suppress(WebSocketDisconnect, OSError):  # the client left during the handshake
+            await socket.accept(subprotocol)
+            await MQTTWebSocket(broker, settings, socket, may_be_local).serve()
+
+    return Starlette(routes=[WebSocketRoute(path, mqtt)])
+
+
 class MQTTWebSocket:
     """Transfers bytes between a WebSocket and an `MQTTConnection`, acting as its `SocketOwner`."""
 
-    def __init__(self, broker: ServedBroker, settings: ServerSettings, socket: WebSocket) -> None:
+    def __init__(
+        self,
+        broker: ServedBroker,
+        settings: ServerSettings,
+        socket: WebSocket,
+        may_be_local: bool = True,
+    ) -> None:
         self._model = broker._model
         self._socket = socket
         self._loop = asyncio.get_running_loop()
         client, own = socket.client, socket.scope.get("server")
         self._peer = Peer(
-            is_local_request(socket),
+            may_be_local and is_local_request(socket),
             address=None if client is None else (client.host, client.port),
             own_address=None if own is None or own[1] is None else (own[0], own[1]),
             cipher=cipher_of(socket.scope),
