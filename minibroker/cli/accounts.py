@@ -39,6 +39,10 @@ class DefaultUser:
     """The patterns for `vhost`, or `None` for full access."""
     is_implicit: bool
     """Whether nothing is configured, so that the broker's implicit `guest` is the default user."""
+    other_vhosts: list[str] = field(default_factory=list)
+    """Virtual hosts to create on a new broker, with full access for this user."""
+    despite_definitions: bool = False
+    """Whether the user is also created if definitions without users are loaded."""
 
 
 def add_default_user(broker: Broker, values: Mapping[str, Any]) -> None:
@@ -46,7 +50,7 @@ def add_default_user(broker: Broker, values: Mapping[str, Any]) -> None:
     user: DefaultUser | None = values["default-user"]
     if user is None or user.is_implicit:
         return
-    if broker.users.by_name or values["definitions"] is not None:
+    if broker.users.by_name or (values["definitions"] is not None and not user.despite_definitions):
         reason = "the broker has users" if values["definitions"] is None else "of the definitions"
         logger.info("the default user %r is not created or changed, because %s", user.name, reason)
         return
@@ -59,6 +63,14 @@ def add_default_user(broker: Broker, values: Mapping[str, Any]) -> None:
     apply_accounts(broker, [Account(user.name, user.password, user.tags, permissions)])
     if user.password == GUEST and user.name != GUEST:
         logger.warning("the default user %r has the default password; set default_pass", user.name)
+
+
+def add_other_vhosts(broker: Broker, user: DefaultUser) -> None:
+    """Create the default user's other virtual hosts, and grant access if the user exists."""
+    for name in user.other_vhosts:
+        broker.add_vhost(name)
+        if user.name in broker.users.by_name:
+            broker.set_permissions(user.name, name, configure=".*", write=".*", read=".*")
 
 
 def accounts_of(values: Mapping[str, Any]) -> list[Account]:

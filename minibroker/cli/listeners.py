@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from ..broker.broker import Broker
 from ..common.userfiles import check_readable
-from ..management import HostedApp, serve, serve_metrics
+from ..management import HostedApp, serve, serve_metrics, serve_web_mqtt
 from ..server import Server
 from ..server.settings import LISTEN, OPTIONS, OptionError, server_settings_of
 from ..server.tls import ServerContext, TLSPolicy, reload_context, server_context
@@ -175,6 +175,31 @@ def open_http(
             logger.info("%s over TLS on %s", name, url)
             urls[name] = urls[name] or url
     return urls
+
+
+def open_web_mqtt(broker: Broker, values: Mapping[str, Any], listeners: Listeners) -> None:
+    """Open the ports that serve only MQTT over WebSocket.
+
+    Raises:
+        OptionError: `--web-mqtt-port` cannot be opened. For a port of a RabbitMQ configuration, a
+            warning is logged instead.
+    """
+    tables = {"web-mqtt-tls": values["web-mqtt-tls"]}
+    if address := values["web-mqtt-port"]:
+        tables["web-mqtt-port"] = {"host": address[0], "port": address[1]}
+    path, settings = values["web-mqtt-path"], server_settings_of(values)
+    for name in filter(tables.get, tables):
+        table = {**DEFAULTS, **tables[name]}
+        try:
+            tls = listeners.context(table)
+            start = partial(serve_web_mqtt, broker, path=path, settings=settings, tls=tls)
+            url = _start_http("web-mqtt-port", start, (table["host"], table["port"]), True)
+        except OptionError as error:
+            if name not in values["from-rabbitmq"]:
+                raise
+            logger.warning("a Web MQTT listener is off: %s", error)
+        else:
+            logger.info("MQTT over WebSocket on %s, at the path %s", url, path)
 
 
 def _start_http(

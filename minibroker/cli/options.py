@@ -13,11 +13,12 @@ from typing import Any
 from ..common.advice import closest_match, did_you_mean
 from ..common.text_values import split_commas
 from ..common.userfiles import expand_home, parse_toml, read_text
-from ..server.settings import LISTEN, OPTIONS, USER, Option, OptionError
+from ..server.settings import INVALID_PID, LISTEN, OPTIONS, USER, Option, OptionError
+from .ports import with_host_ports
 from .rabbitmq_conf import SHARED_KEYS, Configuration, read_configuration
+from .rabbitmq_conf.listeners import MQTT_PORT, WEB_MQTT_PORT, management_reaches_beyond
 
 PREFIX = "MINIBROKER_"
-MQTT_PORT = 1883
 TABLES = {"listen": LISTEN, "users": USER}
 """The arrays of tables that the configuration file may contain, with their valid keys."""
 KNOWN = {option.name: option for option in OPTIONS}
@@ -38,16 +39,17 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
     Returns:
         The value of every option by name, the file's "listen" and "users" tables, and "notes", a
         list of warnings to log. An option that is not set has its default, or its test default with
-        `--test`. A RabbitMQ configuration adds "default-user", "password-hashing", the TLS
-        listeners "mqtt-listen", "management-tls" and "metrics-tls", and "from-rabbitmq", the names
-        of the options whose values it set.
+        `--test`. A RabbitMQ configuration adds "default-user", "password-hashing", "cluster-name",
+        "profile-changes", "config-directory", the TLS listeners "mqtt-listen", "management-tls",
+        "metrics-tls" and "web-mqtt-tls", and "from-rabbitmq", the names of the values that it set.
 
     Raises:
         OptionError: A key or value is invalid, the file cannot be read, or it has a restriction
             that MiniBroker cannot enforce.
     """
     config = given.get("config") or environment.get(f"{PREFIX}CONFIG")
-    rabbitmq_config, content = _read(config, environment)
+    rabbitmq_config, content = _read(config, environment, given)
+    has_listeners = "listen" in rabbitmq_config.settings and "listen" not in content
     tables = {
         name: [
             _table(each, name, str(config))
@@ -72,6 +74,9 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
         elif environment.get(variable):
             raw[option.name] = _split(option, environment[variable]), variable
     values = {name: _value(KNOWN[name], *raw[name]) for name in KNOWN if name in raw}
+    # With `--ctl-dir`, the parent also identifies a `minibroker run`, which may be process 1.
+    if values.get("parent-pid") == 1 and "ctl-dir" not in values:
+        raise OptionError(f"{raw['parent-pid'][1]}: '1': {INVALID_PID}")
     defaults: dict[str, Any] = {
         each.name: [] if each.repeatable else each.default for each in OPTIONS
     }
@@ -80,10 +85,16 @@ def collect(given: Mapping[str, Any], environment: Mapping[str, str]) -> dict[st
             each.name: each.test_default for each in OPTIONS if each.test_default is not None
         }
     from_rabbitmq = {name for name, at in rabbitmq_config.locations.items() if raw[name][1] == at}
+    from_rabbitmq |= {"listen"} if has_listeners else set()
     values = defaults | values | tables | {"from-rabbitmq": from_rabbitmq}
     values |= _rabbitmq_listeners(rabbitmq_config, values, str(config))
+    values |= _web_mqtt(rabbitmq_config, values)
     rabbitmq_config.check(values)
-    return values | {
+    directory = rabbitmq_config.directory
+    return with_host_ports(values, rabbitmq_config.notes) | {
+        "cluster-name": rabbitmq_config.cluster_name,
+        "profile-changes": rabbitmq_config.profile_changes,
+        "config-directory": None if directory is None else directory.path.absolute(),
         "default-user": rabbitmq_config.default_user,
         "password-hashing": rabbitmq_config.hashing,
         "notes": rabbitmq_config.notes + _file_notes(rabbitmq_config, values),
@@ -96,21 +107,40 @@ def _rabbitmq_listeners(
     """Return the listeners of a RabbitMQ configuration that have no option or depend on one."""
     tables = config.settings.get("mqtt-listen", ())
     found: dict[str, Any] = {"mqtt-listen": [_table(each, "listen", path) for each in tables]}
-    for name in ("management", "metrics"):
+    for name in ("management", "metrics", "web-mqtt"):
         table = config.settings.get(f"{name}-tls")
         is_off = values[name] is False and name not in values["from-rabbitmq"]
         found[f"{name}-tls"] = None if table is None or is_off else _table(table, "listen", path)
     if config.enables_mqtt and not values["mqtt"]:
-        found["mqtt"] = [(values["host"], MQTT_PORT if values["port"] else 0)]
-        found["from-rabbitmq"] = {*values["from-rabbitmq"], "mqtt"}
-    return found
+        found["mqtt"] = [_default_address(values, MQTT_PORT)]
+    if config.enables_web_mqtt and values["web-mqtt-port"] is None:
+        found["web-mqtt-port"] = _default_address(values, WEB_MQTT_PORT)
+    return found | {"from-rabbitmq": values["from-rabbitmq"] | set(filter(found.get, found))}
+
+
+def _default_address(values: Mapping[str, Any], port: int) -> tuple[str, int]:
+    is_mapped = any(configured == port for _, configured in values["map-port"])
+    return values["host"], port if values["port"] or is_mapped else 0
+
+
+def _web_mqtt(config: Configuration, values: Mapping[str, Any]) -> dict[str, Any]:
+    """Reconcile a configured Web MQTT port with `--web-mqtt`, and return the changed values."""
+    address, origins = values["web-mqtt-port"], values["from-rabbitmq"]
+    if not address or "web-mqtt-port" not in origins:
+        return {}
+    if values["web-mqtt"] is False and "web-mqtt" not in origins:
+        return {"web-mqtt-port": False}
+    is_bypassed = "web-mqtt-port" in config.settings and management_reaches_beyond(
+        address[0], values
+    )
+    return {"web-mqtt": False} if is_bypassed and values["web-mqtt"] is None else {}
 
 
 def _file_notes(config: Configuration, values: Mapping[str, Any]) -> list[str]:
     """Return warnings about the replaced paths and the unused files in RabbitMQ's directory."""
     if (directory := config.directory) is None:
         return []
-    tables = values, values["management-tls"], values["metrics-tls"]
+    tables = values, values["management-tls"], values["metrics-tls"], values["web-mqtt-tls"]
     paths = [
         table[name]
         for table in (*tables, *values["listen"], *values["mqtt-listen"])
@@ -125,14 +155,16 @@ def _file_notes(config: Configuration, values: Mapping[str, Any]) -> list[str]:
 
 
 def _read(
-    config: str | None, environment: Mapping[str, str]
+    config: str | None, environment: Mapping[str, str], given: Mapping[str, Any]
 ) -> tuple[Configuration, dict[str, Any]]:
     """Return the RabbitMQ-style settings (from files and the environment) and the TOML content."""
     try:
         content = _own_content(config) if config else {}
-        if config and content is None:
-            return read_configuration(expand_home(config), environment), {}
-        return read_configuration(None, environment), content or {}
+        path = expand_home(config) if config and content is None else None
+        content = content or {}
+        flag = given.get("bitnami") or environment.get(f"{PREFIX}BITNAMI") or content.get("bitnami")
+        bitnami = None if flag is None else _parsed(KNOWN["bitnami"], flag, "bitnami")
+        return read_configuration(path, environment, bitnami), content
     except OSError as error:
         raise OptionError(
             f"{error.filename or config} cannot be read: {error.strerror or error}"

@@ -9,7 +9,15 @@ from pathlib import Path
 from typing import Any
 
 from ..broker.broker import Broker
-from .accounts import Account, accounts_of, add_default_user, apply_accounts, log_stored_users
+from ..management.inactive import log_warnings, stored_warnings
+from .accounts import (
+    Account,
+    accounts_of,
+    add_default_user,
+    add_other_vhosts,
+    apply_accounts,
+    log_stored_users,
+)
 
 DEFINITIONS_HASH = "minibroker_definitions_hash"
 """The global parameter that identifies the last import, for `--skip-unchanged-definitions`."""
@@ -32,6 +40,8 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
     if is_new or not {"vhost", "definitions"} <= values["from-rabbitmq"]:
         for name in values["vhost"]:
             broker.add_vhost(name)
+    if values["cluster-name"] is not None:
+        broker.set_parameter("", "cluster_name", values["cluster-name"], vhost=None)
     defined_vhosts: set[str] = set()
     if values["definitions"] is not None:
         defined_users, defined_vhosts = _import(
@@ -46,8 +56,11 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
     if (queues, connections) != (limits.queues, limits.connections):
         broker.set_limits(None, queues=queues, exchanges=limits.exchanges, connections=connections)
     add_default_user(broker, values)
+    if is_new and default_user is not None:
+        add_other_vhosts(broker, default_user)
     apply_accounts(broker, accounts)
     log_stored_users(broker, accounts, earlier_users, values["data"])
+    log_warnings(stored_warnings(broker))
     if not users.by_name and not users.implicit_guest:
         logger.warning(
             "no client can log in: as on RabbitMQ, no default user is created if definitions are "

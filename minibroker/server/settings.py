@@ -30,6 +30,7 @@ LOOPBACK_HOSTS = {"localhost": "127.0.0.1", "127.0.0.1": "127.0.0.1", "::1": "::
 MECHANISMS = ("PLAIN", "AMQPLAIN", "EXTERNAL", "ANONYMOUS")
 """The supported SASL mechanisms."""
 TLS_VERSIONS = ("1.2", "1.3")
+INVALID_PID = "expected a process ID greater than 1 (processes 0 and 1 never exit)"
 NO_TIMEOUT = 10.0**9
 """A timeout in seconds so long that advancing a test clock never triggers it."""
 
@@ -273,8 +274,8 @@ def _names(text: str) -> frozenset[str]:
 
 
 def _pid(text: str) -> int:
-    if not re.fullmatch(r"[0-9]{1,30}", text) or not 1 < int(text) < 1 << 31:
-        raise ValueError("expected a process ID greater than 1 (processes 0 and 1 never exit)")
+    if not re.fullmatch(r"[0-9]{1,30}", text) or not 0 < int(text) < 1 << 31:
+        raise ValueError(INVALID_PID)
     return int(text)
 
 
@@ -297,6 +298,13 @@ def _address_or_none(text: str) -> tuple[str, int] | Literal[False]:
     return text != "none" and _address(text)
 
 
+def _port_pair(text: str) -> tuple[int, int]:
+    outer, colon, inner = text.partition(":")
+    if not colon:
+        raise ValueError("expected PORT:CONFIGURED_PORT, such as 5673:5671")
+    return _PORT(outer), _PORT(inner)
+
+
 def _loopback(text: str) -> tuple[str, int]:
     if text.startswith(":") or (address := _address(text))[0] not in LOOPBACK_HOSTS.values():
         raise ValueError(
@@ -311,7 +319,10 @@ _DEFAULTS = ServerSettings()
 OPTIONS = (
     Option("host", _non_empty, "HOST", 'address to listen on; localhost means 127.0.0.1 and ::1, '
            '"*" means all interfaces', "localhost"),
-    Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one", 5672),
+    Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one, also for each port in a "
+           "RabbitMQ configuration", 5672),
+    Option("map-port", _port_pair, "PORT:CONFIGURED", "listen on PORT instead of a port in the "
+           "RabbitMQ configuration, like a container's port mapping; repeatable", repeatable=True),
     Option("unix", _path, "PATH", "also listen on this Unix socket"),
     Option("mqtt", _address, "[HOST:]PORT", "also listen for MQTT clients, usually on port 1883; "
            "repeatable; uses TLS if --tls-cert is given", repeatable=True),
@@ -325,8 +336,13 @@ OPTIONS = (
            "has less free space than this"),
     Option("profile", _one_of(*PROFILES), "NAME", "RabbitMQ version to emulate: "
            + ", ".join(PROFILES), DEFAULT),
+    Option("bitnami", _boolean, "YES", "read the environment variables of Bitnami's RabbitMQ "
+           "image, such as RABBITMQ_USERNAME, and use its default login", flag=True),
     Option("web-mqtt", _boolean, "YES", "whether the HTTP API's port accepts MQTT over WebSocket: "
            "yes (the default) or no"),
+    Option("web-mqtt-port", _address_or_none, "[HOST:]PORT", "also accept MQTT over WebSocket on a "
+           "port of its own, usually 15675, from web pages of any origin; or none"),
+    Option("web-mqtt-path", _non_empty, "PATH", "URL path of the WebSocket on that port", "/ws"),
     Option("mqtt-vhost", parse_name, "NAME", "virtual host of MQTT clients whose user name does "
            "not specify one", _DEFAULTS.mqtt_vhost),
     Option("mqtt-exchange", parse_name, "NAME", "topic exchange that MQTT clients publish and "
@@ -439,7 +455,8 @@ def _given(values: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
 
 def profile_of(values: Mapping[str, Any]) -> Profile:
     """Return the profile selected by the option values, with their overrides applied."""
-    return replace(get_profile(values["profile"]), **_given(values, PROFILE_SETTINGS))
+    changes = {**values.get("profile-changes", {}), **_given(values, PROFILE_SETTINGS)}
+    return replace(get_profile(values["profile"]), **changes)
 
 
 def server_settings_of(values: Mapping[str, Any]) -> ServerSettings:

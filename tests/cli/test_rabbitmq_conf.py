@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 
+from minibroker import Broker
 from minibroker.cli.accounts import DefaultUser
 from minibroker.cli.options import OptionError, collect
+from minibroker.cli.startup import prepare
+from minibroker.server.settings import profile_of
 
 from ..support.platforms import set_home
 
@@ -284,3 +287,51 @@ def test_the_number_of_unknown_keys_is_limited(tmp_path):
 def test_the_file_extension_is_case_insensitive(tmp_path):
     (tmp_path / "RABBITMQ.CONF").write_text("default_vhost = shop")
     assert collect({"config": str(tmp_path / "RABBITMQ.CONF")}, {})["vhost"] == ["shop"]
+
+
+def test_the_channel_limit_has_the_name_of_rabbitmq_4_3(tmp_path):
+    assert read(tmp_path, "max_channels_per_connection = 7")["channel-max"] == 7
+
+
+def test_the_cluster_name_becomes_the_global_parameter(tmp_path):
+    with Broker() as broker:
+        prepare(broker, read(tmp_path, "cluster_name = shop"))
+        assert broker.parameters("", vhost=None)["", "cluster_name"] == "shop"
+
+
+@pytest.mark.parametrize("is_term", [False, True])
+@pytest.mark.parametrize(
+    ("profile", "value"), [("rabbitmq-4.3", "true"), ("rabbitmq-4.2", "false")]
+)
+def test_deprecated_features_can_be_permitted_and_denied(tmp_path, profile, value, is_term):
+    names = "transient_nonexcl_queues", "global_qos", "queue_master_locator", "ram_node_type"
+    text = "".join(f"deprecated_features.permit.{name} = {value}\n" for name in names)
+    if is_term:
+        text, pairs = "", ", ".join(f"{name} => {value}" for name in names)
+        term = "[{rabbit, [{permit_deprecated_features, #{" + pairs + "}}]}]."
+        (tmp_path / "advanced.config").write_text(term)
+    values = read(tmp_path, text, {"MINIBROKER_PROFILE": profile})
+    found = profile_of(values)
+    permitted = (
+        found.transient_nonexclusive_queues,
+        found.global_qos,
+        not found.master_locator_refused,
+    )
+    assert set(permitted) == {value == "true"}
+    assert ["ram_node_type is not supported" in each for each in values["notes"]] == [True]
+
+
+@pytest.mark.parametrize(
+    ("variable", "name"),
+    [
+        ("RABBITMQ_CONFIG_FILE", "/etc/rabbitmq/absent"),
+        ("RABBITMQ_CONFIG_FILE", "/etc/rabbitmq/absent.conf"),
+        ("RABBITMQ_ADVANCED_CONFIG_FILE", "/etc/rabbitmq/absent.config"),
+    ],
+)
+def test_a_variable_that_names_no_file_causes_a_warning(tmp_path, variable, name):
+    (tmp_path / "conf.d").mkdir()
+    (tmp_path / "conf.d" / "a.conf").write_text("heartbeat = 7")
+    values = collect({"config": str(tmp_path)}, {variable: name})
+    assert values["heartbeat"] == 7
+    assert values["notes"] == [f"{variable} has no effect, because {name} does not exist"]

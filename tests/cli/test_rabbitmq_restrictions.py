@@ -93,6 +93,9 @@ def test_an_ordinary_configuration_starts(read):
         ("prometheus.tcp.listener = none", {"metrics": False}),
         ("prometheus.tcp.listener = 127.0.0.1:9", {"metrics": ("127.0.0.1", 9)}),
         ("web_mqtt.tcp.listener = none", {"web-mqtt": False}),
+        ("management.tcp.port = 15672\nweb_mqtt.tcp.ip = 127.0.0.1",
+         {"web-mqtt": False, "web-mqtt-port": ("127.0.0.1", 15675)}),
+        ("web_mqtt.ssl.certfile = a\nweb_mqtt.ssl.crl_check = true", {"web-mqtt-tls": None}),
         ("mqtt.exchange = sensors", {"mqtt-exchange": "sensors"}),
         ("password_hashing_module = rabbit_password_hashing_md5", {"password-hashing": "md5"}),
         (VERIFIED + "management.listener.ssl = true\nmanagement.listener.port = 7",
@@ -153,7 +156,6 @@ def test_a_restriction_is_honoured(read, text, expected):
         "prometheus.authentication.enabled = true",
         "mqtt.ssl_cert_client_id_from = distinguished_name",
         "mqtt.allow_anonymous = no",
-        "management.tcp.port = 15672\nweb_mqtt.tcp.ip = 127.0.0.1",
         "ssl_cert_login_from = subject_alt_name\nssl_cert_login_san_type = other_name",
         TLS + "ssl_options.verify = verify_peer",
         TLS + "ssl_options.fail_if_no_peer_cert = true",
@@ -307,8 +309,6 @@ def test_variables_can_move_the_files(read, tmp_path):
     }
     values = read(files=files, environment=environment)
     assert (values["heartbeat"], values["mqtt-anonymous-user"]) == (1, "")
-    with pytest.raises(OptionError, match=r"missing\.conf cannot be read"):
-        read(environment={"RABBITMQ_CONFIG_FILE": str(tmp_path / "missing.conf")})
 
 
 @requires("symbolic links for unprivileged users")

@@ -18,24 +18,29 @@ from .configuration import EQUIVALENT_SETTINGS, SHARED_KEYS, Configuration, tran
 __all__ = ["EQUIVALENT_SETTINGS", "SHARED_KEYS", "Configuration", "read_configuration"]
 
 
-def read_configuration(path: str | None, environment: Mapping[str, str]) -> Configuration:
+def read_configuration(
+    path: str | None, environment: Mapping[str, str], bitnami: bool | None = None
+) -> Configuration:
     """Read a RabbitMQ configuration, then apply the environment variables on top.
 
     Args:
         path: A file, or a directory like `/etc/rabbitmq`. With `None`, only the variables for the
             default user, the Erlang arguments and the plugins are read.
         environment: The environment variables.
+        bitnami: Whether the variables of Bitnami's image apply. `None` infers it from them.
 
     Raises:
         OSError: A file cannot be read.
         OptionError: A line is invalid, or a restriction cannot be enforced.
     """
-    sources = files.read_sources(path, environment)
+    sources = files.read_sources(path, environment, bitnami)
     config = Configuration(sources.entries, sources.directory)
     enabled = plugins.Plugins(sources.plugins)
     plugins.translate(config, enabled)
     translate_general(config)
     logins.translate(config, has_files=path is not None)
+    if sources.bitnami is not None and config.default_user is not None:
+        sources.bitnami.extend(config.default_user)
     listeners.translate(config, enabled, sources.variables)
     unsupported.classify(config)
     config.notes += sources.notes

@@ -15,6 +15,7 @@ from .syntax import Entry
 
 EQUIVALENT_SETTINGS = {
     "channel_max": "channel-max",
+    "max_channels_per_connection": "channel-max",
     "consumer_timeout": "consumer-timeout",
     "default_queue_type": "default-queue-type",
     "default_vhost": "vhost",
@@ -45,6 +46,16 @@ SHARED_KEYS = (
     "disk_free_limit",
 )  # fmt: skip
 """RabbitMQ keys that MiniBroker's TOML may also have, and that cannot identify a file's format."""
+PERMIT = "deprecated_features.permit."
+PROFILE_FLAGS = {
+    f"{PERMIT}transient_nonexcl_queues": ("transient_nonexclusive_queues", True),
+    f"{PERMIT}global_qos": ("global_qos", True),
+    f"{PERMIT}queue_master_locator": ("master_locator_refused", False),
+    "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration":
+        ("quorum_relaxed_redeclare", True),
+}  # fmt: skip
+"""The keys that change an attribute of the profile, with the attribute's value for `true`."""
+ALWAYS_PERMITTED = ("amqp_address_v1", "management_metrics_collection")
 LEVELS = {"notice": "info", "critical": "error", "none": "error"}
 
 Values: TypeAlias = Mapping[str, Any]
@@ -84,6 +95,11 @@ class Configuration:
         """The algorithm of password hashes that name none, or `None` to accept any."""
         self.enables_mqtt = False
         """Whether the MQTT plugin is enabled and has no keys for its plain listeners."""
+        self.enables_web_mqtt = False
+        """Whether the Web MQTT plugin is enabled."""
+        self.profile_changes: dict[str, bool] = {}
+        """The attributes of the profile that the configuration overrides."""
+        self.cluster_name = self.take("cluster_name")
         self.notes: list[str] = []
         """Warnings to log."""
         self._deferred: list[tuple[OptionError, Callable[[Values], bool]]] = []
@@ -173,6 +189,7 @@ def translate_general(config: Configuration) -> None:
     for key in ("vm_memory_high_watermark", "vm_memory_high_watermark.relative"):
         config.translate(key, "memory-limit", _percentage)
     _translate_disk_free_limit(config)
+    _translate_profile_flags(config)
     for key in ("log.level", "log.default.level", "log.console.level"):
         config.translate(key, "log-level", lambda level: LEVELS.get(level, level))
     config.translate("handshake_timeout", "handshake-timeout", _seconds)
@@ -182,6 +199,16 @@ def translate_general(config: Configuration) -> None:
         if finite:
             key = min(finite, key=lambda each: (len(limits[each]), limits[each]))
             config.set(key, name, limits[key])
+
+
+def _translate_profile_flags(config: Configuration) -> None:
+    """Translate the flags that MiniBroker can apply. The others remain, and cause a warning."""
+    for key, (attribute, if_true) in PROFILE_FLAGS.items():
+        if config.remaining.get(key, "").lower() in {"true", "false"}:
+            config.profile_changes[attribute] = config.take_flag(key) == if_true
+    for feature in ALWAYS_PERMITTED:
+        if config.remaining.get(PERMIT + feature) == "true":
+            config.take(PERMIT + feature)
 
 
 def _percentage(fraction: str) -> str:

@@ -46,6 +46,9 @@ RENAMED = {
     "local_random_exchange_enabled": "exchange_types.local_random.enabled",
     "log.console.enabled": "log.console",
     "management.ssl.ssl_opts": "management.ssl",
+    "permit_deprecated_features": "deprecated_features.permit",
+    "quorum_relaxed_checks_on_redeclaration":
+        "quorum_queue.property_equivalence.relaxed_checks_on_redeclaration",
     "prometheus.ssl.ssl_opts": "prometheus.ssl",
 }  # fmt: skip
 """The settings whose key in `rabbitmq.conf` has a different name."""

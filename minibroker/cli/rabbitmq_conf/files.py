@@ -11,7 +11,8 @@ from pathlib import Path
 
 from ...common.userfiles import read_text
 from ...server.settings import OptionError
-from . import erlang
+from . import bitnami, erlang
+from .bitnami import BitnamiVariables
 from .directory import Directory
 from .syntax import Entry, parse, substitute
 
@@ -31,6 +32,8 @@ ERLANG_ARGUMENTS = (
 )  # fmt: skip
 """The variables that make up the Erlang command line, in its order. The last value wins."""
 FILE_VARIABLES = ("RABBITMQ_CONFIG_FILE", "RABBITMQ_CONFIG_FILES", "RABBITMQ_ADVANCED_CONFIG_FILE")
+BITNAMI_ADDITIONS = "custom.conf"
+"""The file whose keys Bitnami's image adds to those from its variables."""
 _PATH_KEY = re.compile(r"(load_definitions|local\.path|certfile|keyfile)$")
 _ASSIGNMENT = re.compile(
     r"""^[ \t]*+(?:export[ \t]++)?(?:RABBITMQ_)?(\w++)=
@@ -52,16 +55,25 @@ class Sources:
     notes: list[str] = field(default_factory=list)
     """Warnings about settings that have no key."""
     directory: Directory | None = None
+    bitnami: BitnamiVariables | None = None
+    """The variables of Bitnami's image, if they apply."""
 
 
-def read_sources(path: str | None, environment: Mapping[str, str]) -> Sources:
+def read_sources(
+    path: str | None, environment: Mapping[str, str], is_bitnami: bool | None = None
+) -> Sources:
     """Read the configuration in a file or directory, or with `None` only the environment.
 
     Raises:
         OSError: A file cannot be read.
         OptionError: A file is invalid, or restricts access in a form that MiniBroker cannot read.
     """
-    sources = Sources() if path is None else _read_files(Path(path), environment)
+    sources = Sources(directory=None if path is None else Directory(Path(path)))
+    if bitnami.is_evident(environment) if is_bitnami is None else is_bitnami:
+        sources.bitnami = BitnamiVariables(environment, sources.directory)
+        sources.entries = sources.bitnami.entries()
+    if path is not None:
+        _read_files(sources, Path(path), environment)
     variables = {**sources.variables, **{key: each for key, each in environment.items() if each}}
     sources.plugins = _plugins(sources.directory, variables)
     for name in ERLANG_ARGUMENTS:
@@ -72,13 +84,37 @@ def read_sources(path: str | None, environment: Mapping[str, str]) -> Sources:
         sources.notes += [f"{name} has no effect without --config DIRECTORY" for name in unread]
     else:
         _locate_paths(sources.entries, sources.directory)
+    _override_default_user(sources, variables, environment)
+    if sources.bitnami is not None:
+        _apply_bitnami(sources, sources.bitnami)
+        return sources
+    _reject_removed_variables(variables, has_files=path is not None)
+    if is_bitnami is None:
+        sources.notes += bitnami.ignored_variables(environment, sources.entries)
+    return sources
+
+
+def _apply_bitnami(sources: Sources, variables: BitnamiVariables) -> None:
+    """Apply the variables that do not become keys of `rabbitmq.conf`."""
+    sources.plugins = sources.plugins or variables.plugins()
+    sources.notes += variables.notes()
+    if port := variables.get("NODE_PORT_NUMBER").value:
+        sources.variables = {"RABBITMQ_NODE_PORT": port, **sources.variables}
+
+
+def _reject_removed_variables(variables: Mapping[str, str], has_files: bool) -> None:
     for name in variables:
         # Without a configuration file, the TLS variables probably belong to a client.
-        if REMOVED_VARIABLES.fullmatch(name) and (path is not None or name.endswith("_FILE")):
+        if REMOVED_VARIABLES.fullmatch(name) and (has_files or name.endswith("_FILE")):
             raise OptionError(
                 f"{name} is not supported, as in RabbitMQ's container image; unset it, and use "
-                "the corresponding key in rabbitmq.conf"
+                "the corresponding key in rabbitmq.conf, or pass --bitnami for Bitnami's image"
             )
+
+
+def _override_default_user(
+    sources: Sources, variables: Mapping[str, str], environment: Mapping[str, str]
+) -> None:
     for name, key in VARIABLES.items():
         if name in variables:
             sources.entries[key] = Entry(variables[name], f"{name} in the environment")
@@ -87,15 +123,23 @@ def read_sources(path: str | None, environment: Mapping[str, str]) -> Sources:
     if password == "" and (user != "" or "default_user" in sources.entries):
         empty = Entry("", "RABBITMQ_DEFAULT_PASS in the environment")
         sources.entries.setdefault("default_pass", empty)
-    return sources
 
 
-def _read_files(path: Path, environment: Mapping[str, str]) -> Sources:
-    directory = Directory(path)
-    variables = _variables(directory, environment)
-    sources = Sources(variables=variables, directory=directory)
+def _read_files(sources: Sources, path: Path, environment: Mapping[str, str]) -> None:
+    directory = sources.directory
+    assert directory is not None
+    sources.variables = variables = _variables(directory, environment)
     main = _main_file(directory, variables) if directory.is_complete else path
     files = _additional(directory, variables) if directory.is_complete else []
+    if main is None:
+        _note_missing_file(sources, "RABBITMQ_CONFIG_FILE")
+    if sources.bitnami is not None:
+        if main is not None and main.name != BITNAMI_ADDITIONS:
+            sources.entries.clear()
+            text = "replaces the settings from the variables, as in Bitnami's image"
+            sources.notes.append(f"{main} {text}; name it {BITNAMI_ADDITIONS} to add to them")
+        if os.path.lexists(additions := directory.path / BITNAMI_ADDITIONS):
+            files.insert(0, additions)
     if main is not None and main.suffix.lower() == ".config":
         advanced = main  # as in RabbitMQ, it replaces both `rabbitmq.conf` and `advanced.config`
     else:
@@ -103,27 +147,39 @@ def _read_files(path: Path, environment: Mapping[str, str]) -> Sources:
             directory, variables.get("RABBITMQ_ADVANCED_CONFIG_FILE"), "advanced.config"
         )
         files = files if main is None else [main, *files]
+    entries: dict[str, Entry] = {}
     for file in files:
-        sources.entries |= parse(_read(directory.use(file)), str(file))
-    substitute(sources.entries, environment)
+        entries |= parse(_read(directory.use(file)), str(file))
+    substitute(entries, environment)
+    sources.entries |= entries
     if advanced is main or os.path.lexists(advanced):
         settings = erlang.read_file(_read(directory.use(advanced)), str(advanced))
         _overlay(sources, settings, str(advanced), [])
-    return sources
+    else:
+        _note_missing_file(sources, "RABBITMQ_ADVANCED_CONFIG_FILE")
+
+
+def _note_missing_file(sources: Sources, variable: str) -> None:
+    """Warn if a variable is set although its file is missing. RabbitMQ starts without the file."""
+    if name := sources.variables.get(variable):
+        sources.notes.append(f"{variable} has no effect, because {name} does not exist")
 
 
 def _main_file(directory: Directory, variables: Mapping[str, str]) -> Path | None:
     """Return `rabbitmq.config`, or else `rabbitmq.conf`, or the file that a variable names."""
     name = variables.get("RABBITMQ_CONFIG_FILE")
-    if name is not None and name.endswith((".conf", ".config")):
-        return directory.locate(name)
-    classic, current = (
-        _file(directory, name and name + suffix, f"rabbitmq{suffix}")
-        for suffix in (".config", ".conf")
-    )
-    if os.path.lexists(classic):
-        return classic
-    return current if name is not None or os.path.lexists(current) else None
+    suffixes = ("",) if name and name.endswith((".conf", ".config")) else (".config", ".conf")
+    files = (_file(directory, name and name + each, f"rabbitmq{each}") for each in suffixes)
+    return next(filter(_exists, files), None)
+
+
+def _exists(file: Path) -> bool:
+    """Return whether a file exists. Raises `OSError` if its directory cannot be searched."""
+    try:
+        file.lstat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
 
 
 def _file(directory: Directory, name: str | None, default: str) -> Path:

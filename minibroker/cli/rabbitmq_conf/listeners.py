@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from functools import partial
 from typing import TypeAlias
 
 from ...server.settings import LOOPBACK_HOSTS, OptionError
-from .configuration import Configuration, Remedy, Values
+from .configuration import Configuration, Values
 from .logins import check_password, disable_certificate_logins
 from .plugins import Plugins
-from .unsupported import TLS_PREFIX, WITHOUT_WEB_MQTT
+from .unsupported import TLS_PREFIX
 
+MQTT_PORT, WEB_MQTT_PORT = 1883, 15675
 ALL_INTERFACES = {"*", "0.0.0.0", "::"}
 TLS_VERSIONS = {"tlsv1.2": "1.2", "tlsv1.3": "1.3"}
 TLS_1_3_CIPHERS = {
@@ -216,47 +216,61 @@ def _management(config: Configuration) -> None:
         config.set(https, "management", "none")
 
 
-def _metrics(config: Configuration) -> None:
-    key = "prometheus.tcp.listener"
+def _plain_listener(config: Configuration, prefix: str, name: str, default_port: str) -> None:
+    """Translate `PREFIX.listener`, or else `PREFIX.ip` and `PREFIX.port`."""
+    key = f"{prefix}.listener"
     if (value := config.take(key)) is not None:
-        config.set(
-            key, "metrics", value if value == "none" else _address(_table(config, key, value))
-        )
-        for each in config.keys("prometheus.tcp."):
+        config.set(key, name, value if value == "none" else _address(_table(config, key, value)))
+        for each in config.keys(f"{prefix}."):
             config.ignore(each)
-    _http(config, "prometheus.tcp", "metrics", "15692")
+    _http(config, prefix, name, default_port)
+
+
+def _metrics(config: Configuration) -> None:
+    _plain_listener(config, "prometheus.tcp", "metrics", "15692")
     for key in config.keys("prometheus.ssl.")[:1]:
         address = _take_address(config, "prometheus.ssl", "15691")
         _https(config, "metrics", address, "prometheus.ssl", key)
 
 
 def _web_mqtt(config: Configuration, plugins: Plugins, plain_hosts: set[str]) -> None:
-    """Ensure that MQTT over WebSocket, on the management port, bypasses no restriction."""
-    is_wanted = config.keys("web_mqtt.") or plugins.enable("web-mqtt")
-    for key in ("web_mqtt.tcp.ip", "web_mqtt.tcp.listener"):
-        value = config.take(key)
-        if value == "none":
-            config.set(key, "web-mqtt", "no")
-        elif value is not None:
-            host = value if key.endswith(".ip") else _table(config, key, value)["host"]
-            config.reject(key, Remedy(WITHOUT_WEB_MQTT.advice, partial(_is_exposed_beyond, host)))
-    if plugins.enable("web-mqtt"):
-        text = "rabbitmq_web_mqtt has no port of its own; it uses /ws on the management port"
-        config.notes.append(f"{plugins.location}: {text}")
+    """Translate the plugin's own ports. `/ws` on the management port must bypass no restriction."""
+    config.enables_web_mqtt = plugins.enable("web-mqtt")
+    is_wanted = config.keys("web_mqtt.") or config.enables_web_mqtt
+    if config.remaining.get("web_mqtt.tcp.listener") == "none":
+        config.set("web_mqtt.tcp.listener", "web-mqtt", "no")
+    _plain_listener(config, "web_mqtt.tcp", "web-mqtt-port", str(WEB_MQTT_PORT))
+    config.translate("web_mqtt.ws_path", "web-mqtt-path")
+    for key in config.keys("web_mqtt.ssl.")[:1]:
+        try:
+            _secure_web_mqtt(config, key)
+        except OptionError as error:
+            config.notes.append(f"{error}, so the Web MQTT listener with TLS is off")
     if not is_wanted and (key := _restriction_that_web_mqtt_bypasses(config, plain_hosts)):
         config.set(key, "web-mqtt", "no")
         location = config.entries[key].location
         config.notes.append(f"{location} turns MQTT over WebSocket off; --web-mqtt yes allows it")
 
 
-def _is_exposed_beyond(host: str, values: Values) -> bool:
+def _secure_web_mqtt(config: Configuration, key: str) -> None:
+    prefix = "web_mqtt.ssl"
+    address, listener = _take_address(config, prefix, "15676"), config.take(f"{prefix}.listener")
+    for each in config.keys(f"{prefix}.crl_check") + config.keys(f"{prefix}.verify_fun"):
+        if config.take(each) != "false":
+            raise config.error(each, "MiniBroker cannot enforce this restriction")
+    if listener != "none":
+        address = _table(config, f"{prefix}.listener", listener) if listener else address
+        config.settings["web-mqtt-tls"] = address | _tls(config, prefix, key)
+
+
+def management_reaches_beyond(host: str, values: Values) -> bool:
+    """Return whether the management port accepts clients that could not reach `host`."""
     own = (
         set() if values["management"] is False else {(values["management"] or [values["host"]])[0]}
     )
     if values["management-tls"] is not None:
         own.add(values["management-tls"]["host"])
-    allowed = host in ALL_INTERFACES or own <= {host, *LOOPBACK_HOSTS}
-    return WITHOUT_WEB_MQTT.is_needed(values) and not allowed
+    return host not in ALL_INTERFACES and not own <= {host, *LOOPBACK_HOSTS}
 
 
 def _restriction_that_web_mqtt_bypasses(config: Configuration, plain_hosts: set[str]) -> str:

@@ -6,6 +6,7 @@ Source: RabbitMQ documentation, "Plugins".
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 
 from ...server.settings import OptionError
 from .configuration import Configuration
@@ -38,6 +39,14 @@ SUPPORTED: dict[str, tuple[str, ...]] = {
 def plugin_names(text: str) -> list[str]:
     """Return the names in an `enabled_plugins` file or in `RABBITMQ_ENABLED_PLUGINS`."""
     return re.findall(r"\w+", re.sub(r"%.*", "", text))
+
+
+def unsupported_warning(names: Collection[str]) -> str:
+    """Return the warning for enabled plugins that MiniBroker does not have."""
+    text = f"plugins not supported: {', '.join(names)}"
+    if any("shovel" in name or "federation" in name for name in names):
+        return f"{text}; to forward messages, use a bridge (minibroker bridge --help)"
+    return text
 
 
 class Plugins:
@@ -76,9 +85,10 @@ def translate(config: Configuration, plugins: Plugins) -> None:
         ("EXTERNAL", external),
         ("management", config.keys("management.load_definitions")),
         ("mqtt", config.keys("mqtt.listeners.")),
+        ("web-mqtt", config.keys("web_mqtt.tcp.") + config.keys("web_mqtt.ssl.")),
         ("trust-store", config.keys("trust_store.")),
     ):
         for key in keys if plugins.disable(service) else ():
             config.ignore(key, f"has no effect, because its plugin is not in {plugins.location}")
     if missing := [name for name in dict.fromkeys(plugins.names) if name not in SUPPORTED]:
-        config.notes.append(f"{plugins.location}: plugins not supported: {', '.join(missing)}")
+        config.notes.append(f"{plugins.location}: {unsupported_warning(missing)}")

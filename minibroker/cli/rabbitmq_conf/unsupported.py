@@ -24,7 +24,8 @@ _has_management, _has_metrics = partial(_has_http, "management"), partial(_has_h
 
 
 def _has_web_mqtt(values: Values) -> bool:
-    return _has_management(values) and values["web-mqtt"] is not False
+    has_own_port = bool(values["web-mqtt-port"] or values["web-mqtt-tls"])
+    return has_own_port or (_has_management(values) and values["web-mqtt"] is not False)
 
 
 def _has_mqtt(values: Values) -> bool:
@@ -72,12 +73,12 @@ ALWAYS_IN_EFFECT = {"log.console"}
 _HTTP_TUNING = (
     r"(compress|(idle|inactivity|request|shutdown)_timeout|max_keepalive|cowboy_opts\..+)"
 )
-TLS_PREFIX = r"(ssl_options|(management|prometheus)\.ssl|management\.listener\.ssl_opts)"
+TLS_PREFIX = r"(ssl_options|(management|prometheus|web_mqtt)\.ssl|management\.listener\.ssl_opts)"
 """A pattern for the sections that contain TLS options."""
 HARMLESS = (
     # The cluster and the Erlang runtime
     r"(cluster_(formation|partition_handling|tags)|node_tags|distribution|erlang|raft|aws)(\..+)?",
-    r"cluster_(name|keepalive_interval)|nodename|distributed_cookie|net_ticktime|delegate_count",
+    r"cluster_keepalive_interval|nodename|distributed_cookie|net_ticktime|delegate_count",
     r"(metadata_store|sysmon_handler|credentials_obfuscation|socket_writer|product)\..+",
     r"(mnesia_table_loading|mirroring_sync|background_gc)_\w+|queue_(master|leader)_locator",
     r"default_worker_pool_size|hipe_compile|prevent_startup_if_node_was_reset|motd_file",
@@ -101,7 +102,7 @@ HARMLESS = (
     r"mqtt\.(disconnect_on_unauthorized|subscription_ttl|max_session_expiry_interval_seconds)",
     r"mqtt\.(prefetch|sparkplug|retained_message_store\w*|login_timeout|durable_queue_type)",
     r"mqtt\.(mailbox_soft_limit|max_packet_size_\w+|topic_alias_maximum|message_interceptors\..+)",
-    r"web_mqtt\.(tcp\.(port|backlog)|ws_path|(ssl|cowboy_opts|ws_opts)\..+|use_file_handle_cache)",
+    r"web_mqtt\.(tcp\.backlog|(ssl|cowboy_opts|ws_opts)\..+|use_file_handle_cache)",
     # HTTP
     rf"(management\.(tcp|ssl|listener(\.server)?)|prometheus\.(tcp|ssl))\.{_HTTP_TUNING}",
     r"management\.(http_log_dir|http\.max_body_size|delegate_count)",
