@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from pathlib import Path
 
 from ...common.userfiles import read_text
-from ..rabbitmq_conf.plugins import SUPPORTED, plugin_names
+from ..rabbitmq_conf.plugins import PROVIDERS, SUPPORTED, plugin_names
 
 MANAGEMENT, PROMETHEUS = "rabbitmq_management", "rabbitmq_prometheus"
 MQTT, WEB_MQTT = "rabbitmq_mqtt", "rabbitmq_web_mqtt"
@@ -16,7 +17,16 @@ DEFAULT_PLUGINS = frozenset({MANAGEMENT, PROMETHEUS})
 
 def with_dependencies(plugins: Iterable[str]) -> set[str]:
     """Return the plugins together with those that they depend on."""
-    return {each for plugin in plugins for each in (plugin, *SUPPORTED.get(plugin, ()))}
+    return {each for plugin in plugins for each in (plugin, *_dependencies(plugin))}
+
+
+def _dependencies(plugin: str) -> Iterable[str]:
+    if plugin in SUPPORTED:
+        return SUPPORTED[plugin]
+    services = {"management": MANAGEMENT, "metrics": PROMETHEUS, "web-mqtt": WEB_MQTT}
+    return with_dependencies(
+        each for service, each in services.items() if re.fullmatch(PROVIDERS[service], plugin)
+    )
 
 
 def read_plugins(file: Path) -> set[str]:

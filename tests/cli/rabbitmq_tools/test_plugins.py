@@ -52,9 +52,28 @@ def test_the_file_keeps_plugins_that_minibroker_lacks(tools, tmp_path, monkeypat
     assert file.read_text() == "[rabbitmq_management,rabbitmq_shovel].\n"
 
 
-def test_a_plugin_that_minibroker_lacks_fails_by_name_and_changes_nothing(tools):
-    result = tools.run("plugins enable rabbitmq_mqtt rabbitmq_shovel")
-    assert (result.status, "rabbitmq_shovel" in result.err) == (70, True)
+@pytest.mark.integration
+def test_an_unsupported_plugin_warns_and_never_runs_but_the_others_do(tools):
+    tools.serve()
+    for line in ("enable rabbitmq_shovel rabbitmq_mqtt", "is_enabled rabbitmq_shovel", "list"):
+        result = tools.run(f"plugins {line}")
+        assert result.status == 0
+        assert "not supported: rabbitmq_shovel; to forward messages, use a bridge" in result.err
+    assert "[E ] rabbitmq_shovel " in result.out
+    assert accepts_mqtt(tools.ports()["mqtt"])
+
+
+def test_an_unsupported_plugin_enables_its_supported_dependencies(tools):
+    tools.ok("plugins set")
+    assert tools.rows("plugins list -e -m") == []
+    assert tools.run("plugins enable rabbitmq_shovel_management rabbitmq_web_stomp").status == 0
+    tools.ok("plugins is_enabled --offline rabbitmq_management")
+
+
+@pytest.mark.parametrize("name", ["rabbitmq_managment", "mqtt", "rabbit].", "rabbitmq_trust_store"])
+def test_a_misspelled_or_restricting_plugin_fails_by_name_and_changes_nothing(tools, name):
+    result = tools.run(f"plugins enable rabbitmq_mqtt {name}")
+    assert (result.status, name in result.err) == (70, True)
     assert "rabbitmq_mqtt" not in tools.rows("plugins list -e -m")
 
 

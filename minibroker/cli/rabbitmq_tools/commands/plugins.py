@@ -9,14 +9,18 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Collection
+from difflib import get_close_matches
+from functools import partial
 
-from ...rabbitmq_conf.plugins import SUPPORTED
+from ...rabbitmq_conf.plugins import PROVIDERS, SUPPORTED, unsupported_warning
 from ..command import Command, Context, Requires
 from ..errors import SOFTWARE, UNAVAILABLE, USAGE, Failure, NodeDown
 from ..plugin_table import read_plugins, with_dependencies, write_plugins
 from .status import rabbitmq_version
 
 OFFLINE_CHANGE = "Offline change; changes will take effect at broker restart."
+MISSPELLING_RATIO = 0.92
+"""The similarity from which a name is a misspelled supported plugin. All share a long prefix."""
 MODES = "[--offline] [--online]"
 STATES = {"E": "enabled", "e": "implicit", " ": "not_enabled"}
 """The JSON name of each mark in the list of plugins."""
@@ -36,16 +40,30 @@ def _names(words: Collection[str]) -> list[str]:
     return re.findall(r"[^,\s]+", " ".join(words))
 
 
-def _enable(context: Context, *words: str) -> None:
+def _enable(context: Context, *words: str, keep_others: bool = True) -> None:
     names = _names(words)
     context.out.banner("\n".join([f"Enabling plugins on node {context.node_name}:", *names]))
-    if unknown := [name for name in names if name not in SUPPORTED]:
-        raise Failure(
-            SOFTWARE,
-            f"MiniBroker does not support {', '.join(unknown)}; see 'rabbitmq-plugins list'",
-        )
+    for name in names:
+        if name not in SUPPORTED:
+            _check_name(name)
+    _warn_if_unsupported(names)
     before, is_running = _state(context)
-    _change(context, before, before | set(names), is_running)
+    _change(context, before, {*names, *(before if keep_others else ())}, is_running)
+
+
+def _check_name(name: str) -> None:
+    """Raise `Failure` if RabbitMQ would not find this plugin either, or if it restricts access."""
+    if name == PROVIDERS["trust-store"]:
+        raise Failure(SOFTWARE, f"MiniBroker cannot enforce the restriction of {name}")
+    similar = get_close_matches(name, SUPPORTED, 1, MISSPELLING_RATIO)
+    if similar or not re.fullmatch(r"(rabbit|prometheus|amqp|autocluster|accept|oauth2)\w*", name):
+        hint = f"; did you mean {similar[0]}?" if similar else "; see 'rabbitmq-plugins list'"
+        raise Failure(SOFTWARE, f"the plugin {name} does not exist{hint}")
+
+
+def _warn_if_unsupported(names: Collection[str]) -> None:
+    if missing := [name for name in names if name not in SUPPORTED]:
+        print(f"Warning: {unsupported_warning(missing)}", file=sys.stderr)
 
 
 def _disable(context: Context, *words: str) -> None:
@@ -63,12 +81,13 @@ def _change(context: Context, before: set[str], after: set[str], is_running: boo
     lines = _listed("configured", new) if new else ["All plugins have been disabled."]
     lines.append(f"Applying plugin configuration to {context.node_name}...")
     is_offline = is_pending or "offline" in context.options
+    started = sorted((new - old) & SUPPORTED.keys())
     if added := new - old:
         verb = "set" if is_offline else "started"
         lines += [
             *_listed("enabled", added),
             "",
-            f"{verb} {len(new if is_offline else added)} plugins.",
+            f"{verb} {len(new if is_offline else started)} plugins.",
         ]
     elif removed := old - new:
         lines += [*_listed("disabled", removed), "", f"stopped {len(removed)} plugins."]
@@ -76,7 +95,7 @@ def _change(context: Context, before: set[str], after: set[str], is_running: boo
         lines.append("Plugin configuration unchanged.")
     if is_offline and old != new:
         lines.append(OFFLINE_CHANGE)
-    changes = {"enabled": sorted(new), "started": sorted(new - old), "stopped": sorted(old - new)}
+    changes = {"enabled": sorted(new), "started": started, "stopped": sorted(old - new)}
     context.out.result("\n".join(lines), changes)
 
 
@@ -110,6 +129,7 @@ def _is_enabled(context: Context, *words: str) -> None:
         raise Failure(USAGE, "this command requires the target node to be running, or --offline")
     if missing := [name for name in names if name not in with_dependencies(explicit)]:
         raise Failure(UNAVAILABLE, f"Not enabled{where}: {', '.join(missing)}")
+    _warn_if_unsupported(names)
     context.out.result(f"P{subject[1:]} enabled{where}")
 
 
@@ -118,18 +138,19 @@ def _list(context: Context, pattern: str = ".*") -> None:
     explicit, is_running = _state(context)
     implicit = with_dependencies(explicit) - explicit
     try:
-        names = sorted(filter(re.compile(pattern).search, SUPPORTED))
+        names = sorted(filter(re.compile(pattern).search, explicit | SUPPORTED.keys()))
     except (re.error, OverflowError, RecursionError) as error:
         raise Failure(USAGE, f"invalid pattern {pattern!r}: {error}") from None
     if "enabled" in options or "implicitly-enabled" in options:
         shown = explicit | implicit if "implicitly-enabled" in options else explicit
         names = [name for name in names if name in shown]
     out.banner(f'Listing plugins with pattern "{pattern}" ...')
+    _warn_if_unsupported(names)
     version, width = rabbitmq_version(context), max(map(len, names), default=0)
     rows, lines = [], []
     for name in names:
         mark = "E" if name in explicit else "e" if name in implicit else " "
-        running = is_running and mark != " "
+        running = is_running and mark != " " and name in SUPPORTED
         rows.append({"enabled": STATES[mark], "name": name, "running": running, "version": version})
         lines.append(f"[{mark}{'*' if running else ' '}] {name:{width}} {version}")
     if "minimal" in options:
@@ -153,6 +174,7 @@ def _print_legend(context: Context, is_running: bool) -> None:
 
 COMMANDS = (
     Command(f"enable <plugin>... {MODES}", _enable, Requires.NOTHING),
+    Command(f"set [<plugin>...] {MODES}", partial(_enable, keep_others=False), Requires.NOTHING),
     Command(f"disable <plugin>... {MODES}", _disable, Requires.NOTHING),
     Command(f"is_enabled <plugin>... {MODES}", _is_enabled, Requires.NOTHING),
     Command(
