@@ -30,15 +30,17 @@ from ..server.settings import OPTIONS, OptionError, profile_of, server_settings_
 from ..shared import ServingLock, take_over
 from . import logging_setup
 from .accounts import accounts_of, apply_accounts
-from .listeners import Listeners, open_http
+from .listeners import Listeners, open_http, open_web_mqtt
 from .memory import MemoryLimit
 from .options import collect, unknown_variable_warnings
+from .ports import ports_of
 from .processes import SIGHUP, STOP_SIGNALS, Parent, ReadyFile, on_signal, remove_signal_handler
 from .startup import prepare
 
 if TYPE_CHECKING:
     from .kit import BrokerUnderTest
     from .rabbitmq_tools.managed_node import ManagedNode
+    from .rabbitmq_tools.nodes import PreviousRun
 
 CLOSE_TIMEOUT = 2.5
 """Seconds that clients get to respond at shutdown, so that shutdown takes less than five in all."""
@@ -94,7 +96,8 @@ def add_options(parser: argparse.ArgumentParser, without: Collection[str] = ()) 
     )
 
 
-def _run(options: argparse.Namespace) -> int:
+def _run(options: argparse.Namespace, previous: PreviousRun | None = None) -> int:
+    """Serve. `rabbitmq-server` passes the previous run, whose ports and durable state continue."""
     try:
         values = collect(vars(options), os.environ)
         try:
@@ -104,7 +107,7 @@ def _run(options: argparse.Namespace) -> int:
         logging_setup.set_up(values["log-level"], values["log-format"])
         for text in [*unknown_variable_warnings(os.environ), *values["notes"]]:
             logger.warning("%s", text)
-        return BrokerProcess(vars(options), values).run(loop)
+        return BrokerProcess(vars(options), values).run(loop, previous)
     except OptionError as error:
         print(f"minibroker: {error}", file=sys.stderr)
         return 2
@@ -170,7 +173,8 @@ class BrokerProcess:
         self.urls: dict[str, str | None] = {}
         """The URLs of the HTTP endpoints, by option name."""
         self._memory = MemoryLimit(values["memory-limit"])
-        self._parent = Parent(values["parent-pid"]) if values["parent-pid"] else None
+        # When process 1 exits, its container ends with all processes in it.
+        self._parent = None if values["parent-pid"] in {None, 1} else Parent(values["parent-pid"])
         self._ready = ReadyFile(values["ready-file"]) if values["ready-file"] else None
         self._ready_content: dict[str, object] | None = None
         self._prints_management = values["management"] is not None
@@ -187,7 +191,7 @@ class BrokerProcess:
         self._reload_pending = False
         """Whether SIGHUP arrived during startup, before a reload was possible."""
 
-    def run(self, loop: asyncio.AbstractEventLoop) -> int:
+    def run(self, loop: asyncio.AbstractEventLoop, previous: PreviousRun | None = None) -> int:
         """Serve until a signal arrives, and return the exit status."""
         raise_open_file_limit()
         # Until the broker is ready, a signal exits immediately: nothing has been confirmed yet.
@@ -199,11 +203,15 @@ class BrokerProcess:
             if self.values["ctl-dir"] is not None:
                 from .rabbitmq_tools.managed_node import ManagedNode  # noqa: PLC0415 -- optional
 
-                self._node = stack.enter_context(closing(ManagedNode(self)))
+                self._node = stack.enter_context(closing(ManagedNode(self, previous)))
             self.open_broker()
             try:
+                if self._node is not None:
+                    self._node.load_state()
                 prepare(self.broker, self.values)
                 runner.run(self._serve())
+                if self._node is not None and (self._parent is None or self._parent.alive()):
+                    self._node.save_state()
             finally:
                 try:
                     self.close_broker()
@@ -306,6 +314,7 @@ class BrokerProcess:
             self.urls["control"] = control.url
         handler = None if kit is None else kit.control
         self.urls |= open_http(broker, self.values, handler, self.listeners)
+        open_web_mqtt(broker, self.values, self.listeners)
         if broker.directory is not None:
             self._share(broker, server)
         _tune_garbage_collector()
@@ -372,6 +381,7 @@ class BrokerProcess:
             "mqtt": next(iter(server.mqtt_urls), None),
             "mqtt_urls": server.mqtt_urls,
             **self.urls,
+            "ports": ports_of(self.broker._listeners),
             "blocked": self.broker.blocked,
         }
         self._ready.write(self._ready_content)

@@ -14,6 +14,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from .rabbitmq_tools import install
+from .rabbitmq_tools.launchers import tool_command
+from .rabbitmq_tools.nodes import DEFAULT_NAME, NodeDirectory
 
 POLL_INTERVAL = 0.005
 """Seconds between checks for the ready file."""
@@ -45,13 +47,15 @@ class ServerProcess:
         self._log_file = self._directory / "broker.log"
         self.tools = self._directory / "bin"
         """The directory that contains `rabbitmqctl` and the other stand-ins."""
-        # Process 1 cannot be watched. When it exits, its container ends with all processes in it.
-        parent = None if os.getpid() == 1 else os.getpid()
+        self._environment = environment
+        name = environment.get("RABBITMQ_NODENAME") or DEFAULT_NAME
+        self._node = NodeDirectory(str(self.tools), name)
+        parent = os.getpid()
         # -P: a module in the project's directory must not shadow one that the broker imports.
         command = [
             sys.executable, "-P", "-m", "minibroker", "serve", *options,
             f"--ready-file={self._ready_file}", f"--ctl-dir={self.tools}",
-            *([] if parent is None else [f"--parent-pid={parent}"]),
+            f"--parent-pid={parent}",
         ]  # fmt: skip
         try:
             self.tools.mkdir()
@@ -72,18 +76,36 @@ class ServerProcess:
 
     def wait_until_ready(self) -> dict[str, Any]:
         """Return the content of the broker's ready file. Raises `StartupError`."""
-        while True:
-            # Windows denies access to the file while it is being renamed.
-            with suppress(FileNotFoundError, PermissionError):
-                ready: dict[str, Any] = json.loads(self._ready_file.read_bytes())
-                return ready
+        while (ready := self.ready()) is None:
             with suppress(subprocess.TimeoutExpired):
                 self.process.wait(POLL_INTERVAL)
                 raise StartupError(self.log().strip())
+        return ready
+
+    def ready(self) -> dict[str, Any] | None:
+        """Return the content of the ready file, or `None` while the broker accepts no clients."""
+        # Windows denies access to the file while it is being renamed.
+        with suppress(FileNotFoundError, PermissionError):
+            return dict(json.loads(self._ready_file.read_bytes()))
+        return None
+
+    def ensure_running(self) -> dict[str, Any]:
+        """Start a stopped broker again, and return its ready file. Raises `StartupError`."""
+        if self.process.poll() is None and (ready := self.ready()):
+            return ready
+        done = self._run_tool("rabbitmq-server", "-detached")
+        if done.returncode or (ready := self.ready()) is None:
+            raise StartupError(done.stderr.decode(errors="replace").strip())
+        return ready
+
+    def _run_tool(self, tool: str, *arguments: str) -> subprocess.CompletedProcess[bytes]:
+        command = [*tool_command(self.tools, tool), *arguments]
+        return subprocess.run(command, env=self._environment, capture_output=True, check=False)
 
     def log(self) -> str:
-        """Return the log that has been captured so far."""
-        return self._log_file.read_text(errors="replace")
+        """Return the log that has been captured so far, including that of a detached restart."""
+        files = filter(Path.exists, (self._log_file, self._node.log))
+        return "".join(file.read_text(errors="replace") for file in files)
 
     def with_tools(self, environment: Mapping[str, str]) -> dict[str, str]:
         """Return a copy of `environment` in which the stand-ins are first on the `PATH`."""
@@ -93,6 +115,10 @@ class ServerProcess:
     def close(self) -> None:
         """Stop the broker, wait until it has exited, and remove the directory."""
         try:
+            with suppress(FileNotFoundError):
+                self._node.options.unlink()  # the broker need not save its state for a restart
+                if self.process.poll() is not None:  # `rabbitmq-server` may have replaced it
+                    self._run_tool("rabbitmqctl", "stop", f"--timeout={STOP_TIMEOUT:.0f}")
             self.process.terminate()
             with suppress(subprocess.TimeoutExpired):
                 self.process.wait(STOP_TIMEOUT)

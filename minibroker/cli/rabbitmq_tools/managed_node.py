@@ -11,6 +11,7 @@ import asyncio
 import json
 import logging
 import os
+import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -26,12 +27,14 @@ from ...shared.files import create_file
 from ...storage.journal.checkpoint import is_checkpoint
 from ...storage.segments.lock import DirectoryLock
 from ...storage.segments.segment import is_segment
-from ..listeners import HTTP_PORT_OFFSETS, Listeners
+from ..listeners import Listeners
+from ..ports import Ports, ports_of, with_previous_ports
+from ..rabbitmq_conf.directory import Directory
 from ..startup import prepare
 from .endpoint import Endpoint, Request
 from .node_plugins import NodePlugins
-from .nodes import NodeDirectory
-from .ports import with_bound_ports
+from .node_settings import NodeSettings
+from .nodes import NodeDirectory, PreviousRun
 
 if TYPE_CHECKING:
     from ..serve import BrokerProcess
@@ -46,7 +49,8 @@ class ManagedNode:
         OptionError: The directory cannot be used, or a node with this name is running.
     """
 
-    def __init__(self, process: BrokerProcess) -> None:
+    def __init__(self, process: BrokerProcess, previous: PreviousRun | None = None) -> None:
+        self._previous = previous
         self._process = process
         ctl_dir = process.values["ctl-dir"]
         self._directory = NodeDirectory(ctl_dir)
@@ -60,23 +64,64 @@ class ManagedNode:
             ) from None
         except OSError as error:
             raise self._unusable(error) from None
-        self._plugins = NodePlugins(process, self._directory)
+        self._ports: Ports = {}
+        """The ports that each service had when it was last open."""
+        if previous and process.values["port"] in {0, *previous["ports"]["amqp"]}:
+            self._ports = previous["ports"]
+            process.values = with_previous_ports(process.values, self._ports)
+        self._plugins = NodePlugins(process, self._directory, self._ports, previous)
+        process.listeners = Listeners(process.values)
+        self._is_stop_requested = False
         self._busy = asyncio.Lock()
         self._has_implicit_guest = True
         self._operations: dict[str, Callable[[Request], Awaitable[object]]] = {
             "authenticate": self._authenticate,
             "change_plugins": self._change_plugins,
             "describe": self._describe,
+            "find_file": self._find_file,
             "materialize_guest": self._materialize_guest,
             "reset": self._reset,
             "start_app": self._start_app,
             "stop": self._stop,
             "stop_app": self._stop_app,
+            **NodeSettings(process).operations,
         }
 
     def close(self) -> None:
         """Release the node's name."""
         self._name_lock.release()
+
+    def load_state(self) -> None:
+        """Restore the state of a restarted in-memory broker. Raises `OptionError`."""
+        broker, saved = self._process.broker, self._directory.stopped_state
+        if self._previous is None or broker.directory is not None:
+            return
+        if not saved.exists():
+            logger.warning(
+                "the node starts empty, because it ran in memory and did not shut down cleanly; "
+                "with --data, its state survives a kill"
+            )
+            return
+        from .stopped_state import load  # noqa: PLC0415 -- takes 50 ms
+
+        try:
+            load(broker, saved)
+        except (LogError, OSError) as error:
+            raise OptionError(f"cannot read the node's state in {saved}: {error}") from None
+
+    def save_state(self) -> None:
+        """Save an in-memory broker that `rabbitmq-server` may start again. Raises `OptionError`."""
+        broker, directory = self._process.broker, self._directory
+        has_parent = self._process.values["parent-pid"] is not None
+        may_restart = directory.options.exists() if has_parent else self._is_stop_requested
+        if broker.directory is not None or broker.closed or not may_restart:
+            return
+        from .stopped_state import save  # noqa: PLC0415 -- takes 50 ms
+
+        try:
+            save(broker, directory.stopped_state)
+        except (LogError, OSError) as error:
+            raise OptionError(f"cannot save the node's state for a restart: {error}") from None
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -100,6 +145,8 @@ class ManagedNode:
             await self._process.listen()
             await self._plugins.start()
             self._remember_ports()
+            # Only now, so that the state survives a start that fails.
+            shutil.rmtree(self._directory.stopped_state, ignore_errors=True)
 
     def _unusable(self, error: OSError) -> OptionError:
         ctl_dir = self._process.values["ctl-dir"]
@@ -118,29 +165,26 @@ class ManagedNode:
 
     def _remember_ports(self) -> None:
         process = self._process
-        process.values = values = with_bound_ports(process.values, process.broker._listeners)
+        self._ports |= ports_of(process.broker._listeners, merge_tls=True)
         if control := process.urls["control"]:
-            values["control"] = values["control"][0], urlsplit(control).port
+            self._ports["control"] = [urlsplit(control).port or 0]
+        process.values = with_previous_ports(process.values, self._ports)
         # After `rabbitmqctl stop`, `rabbitmq-server` must start the same broker again.
-        if values["parent-pid"] is not None:
+        if process.values["parent-pid"] is not None:
             with suppress(OSError):
                 self._save_options()
 
     def _save_options(self) -> None:
-        given, values = self._process.given, self._process.values
-        options = {
-            each.name: True if each.flag else given[each.key]
-            for each in OPTIONS
-            if given.get(each.key) is not None
-        }
-        options |= {"config": given.get("config"), "port": str(values["port"])}
-        # As an option, a plain MQTT listener of a RabbitMQ configuration would get AMQP's TLS.
-        if not {"mqtt", "tls-cert"} <= values["from-rabbitmq"]:
-            options["mqtt"] = [f"[{host}]:{port}" for host, port in values["mqtt"]]
-        for name, offset in (HTTP_PORT_OFFSETS | {"control": 0}).items():
-            if values[name] and values[name][1] != values["port"] + offset:
-                options[name] = "[{}]:{}".format(*values[name])
-        content = {"parent": values["parent-pid"], "directory": str(Path.cwd()), "options": options}
+        given, keys = self._process.given, ["config", *(each.key for each in OPTIONS)]
+        content = PreviousRun(
+            parent=self._process.values["parent-pid"],
+            directory=str(Path.cwd()),
+            given={key: given[key] for key in keys if given.get(key) is not None},
+            variables=self._directory.options_of_variables(),
+            ports=self._ports,
+            plugins=sorted(self._plugins.enabled),
+            disabled_plugins=sorted(self._plugins.disabled),
+        )
         self._directory.options.unlink(missing_ok=True)
         create_file(self._directory.options, 0o600, json.dumps(content).encode())
 
@@ -161,6 +205,11 @@ class ManagedNode:
         password = request["password"].encode(errors="replace")
         return self._process.broker.users.verify(request["user"], password)
 
+    async def _find_file(self, request: Request) -> str:
+        """Return the local path for a path inside RabbitMQ's container."""
+        directory = self._process.values["config-directory"] or Path.cwd()
+        return str(Directory(directory).locate(request["path"]))
+
     async def _materialize_guest(self, _: Request) -> None:
         """Make `guest` a regular user, which has no access to new vhosts and can be deleted."""
         self._process.broker.users.guest_returns = False
@@ -174,6 +223,7 @@ class ManagedNode:
         return needs_restart
 
     async def _stop(self, _: Request) -> None:
+        self._is_stop_requested = True
         self._process.stop("rabbitmqctl", {})
 
     async def _stop_app(self, _: Request) -> None:

@@ -5,11 +5,27 @@ from __future__ import annotations
 import os
 import socket
 from pathlib import Path
+from typing import Any, TypedDict
 from urllib.parse import quote
 
 from ...storage.segments.ownership import adopt_folder
 
 DEFAULT_NAME = "rabbit"
+
+
+class PreviousRun(TypedDict):
+    """The content of `NodeDirectory.options`."""
+
+    parent: int
+    directory: str
+    """The working directory."""
+    given: dict[str, Any]
+    """The command line, as `collect` takes it."""
+    variables: dict[str, str]
+    """The result of `NodeDirectory.options_of_variables` in that run's environment."""
+    ports: dict[str, list[int]]
+    plugins: list[str]
+    disabled_plugins: list[str]
 
 
 class NodeDirectory:
@@ -32,12 +48,28 @@ class NodeDirectory:
         """The configuration directory of a node that has no other."""
         self.options = self.path / "options.json"
         """The options of the node's last run, with which `rabbitmq-server` starts it again."""
+        self.stopped_state = self.path / "stopped"
+        """The durable state of an in-memory node, between its stop and its next start."""
+        self.log = self.path / "server.log"
+        """The log of a node that was started with `-detached`."""
 
     @property
     def plugins_file(self) -> Path:
         """The file that lists the enabled plugins."""
         given = os.environ.get("RABBITMQ_ENABLED_PLUGINS_FILE")
         return Path(given) if given else self.config / "enabled_plugins"
+
+    def options_of_variables(self) -> dict[str, str]:
+        """Return the port and the data directory. With `--config`, `serve` reads the others."""
+        options = {}
+        if port := os.environ.get("RABBITMQ_NODE_PORT"):
+            options["port"] = port
+        # The data has a directory of its own, because RabbitMQ may use the same base.
+        if node_data := os.environ.get("RABBITMQ_MNESIA_DIR"):
+            options["data"] = str(Path(node_data) / "minibroker")
+        elif base := os.environ.get("RABBITMQ_MNESIA_BASE"):
+            options["data"] = str(Path(base) / f"minibroker-{self.path.name}")
+        return options
 
     def create(self) -> None:
         """Create the directory, and make it private to its owner. Raises `OSError`."""

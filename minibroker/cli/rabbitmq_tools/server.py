@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -13,11 +14,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from .. import main as run_minibroker
+from .. import make_parser
+from ..terminal import escaping_output
 from .client import NodeClient
 from .errors import USAGE, Failure, NodeDown
 from .launchers import PYTHON_OPTIONS
-from .nodes import NodeDirectory
+from .nodes import NodeDirectory, PreviousRun
 
 POLL_INTERVAL = 0.02
 """Seconds between checks of a detached node that is starting."""
@@ -28,7 +30,7 @@ WINDOWS_DETACHED = 0x00000008 | 0x00000200
 def main(arguments: Sequence[str], directory: NodeDirectory, parent_pid: int | None) -> int:
     """Run the node, or use it if it is already running, and return the exit status."""
     for argument in arguments:
-        if argument not in {"-detached", "--detached", "start"}:
+        if argument not in {"-detached", "--detached", "start", "rabbitmq-server"}:
             raise Failure(USAGE, f"MiniBroker's rabbitmq-server does not support {argument!r}")
     is_detached = any(each.endswith("-detached") for each in arguments)
     node = NodeClient(directory, None)
@@ -38,9 +40,31 @@ def main(arguments: Sequence[str], directory: NodeDirectory, parent_pid: int | N
     if is_detached:
         return _start_detached(node, directory)
     _write_pid_file(os.getpid())
-    options = _previous_options(directory, parent_pid) or _default_options(directory, parent_pid)
-    options |= _options_of_variables(directory)
-    return run_minibroker(["serve", *_command_line(options)])
+    return _serve(directory, parent_pid)
+
+
+def _serve(directory: NodeDirectory, parent_pid: int | None) -> int:
+    variables = directory.options_of_variables()
+    if previous := _previous_run(directory, parent_pid):
+        os.chdir(previous["directory"])
+        given = previous["given"] | dict(variables.items() - previous["variables"].items())
+    else:
+        given = _default_options(directory, parent_pid) | variables
+    if "data" in given and directory.stopped_state.exists():
+        _move_stopped_state(directory, Path(given["data"]))
+    options = make_parser().parse_args(["serve"])
+    vars(options).update(given)
+    with escaping_output():
+        return int(options.run(options, previous))
+
+
+def _move_stopped_state(directory: NodeDirectory, data: Path) -> None:
+    """Make the state of a node that ran in memory the content of its new data directory."""
+    if data.exists():
+        print(f"Warning: the node uses {data}, not the state of its last run.", file=sys.stderr)
+    else:
+        data.parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(directory.stopped_state, data)
 
 
 def _use_running(node: NodeClient, is_detached: bool) -> int:
@@ -63,7 +87,7 @@ def _use_running(node: NodeClient, is_detached: bool) -> int:
 
 def _start_detached(node: NodeClient, directory: NodeDirectory) -> int:
     """Run this launcher again in the background, and wait until the node is ready."""
-    log = directory.path / "server.log"
+    log = directory.log
     detached: dict[str, Any] = (
         {"creationflags": WINDOWS_DETACHED} if os.name == "nt" else {"start_new_session": True}
     )
@@ -82,50 +106,28 @@ def _start_detached(node: NodeClient, directory: NodeDirectory) -> int:
 
 def _write_pid_file(pid: int) -> None:
     if path := os.environ.get("RABBITMQ_PID_FILE"):
-        Path(path).parent.mkdir(parents=True, exist_ok=True)
-        Path(path).write_text(str(pid), encoding="ascii")
+        try:
+            Path(path).parent.mkdir(parents=True, exist_ok=True)
+            Path(path).write_text(str(pid), encoding="ascii")
+        except OSError as error:  # usually a path inside the container
+            print(f"Warning: {path} cannot be written: {error.strerror}", file=sys.stderr)
 
 
-def _previous_options(directory: NodeDirectory, parent_pid: int | None) -> dict[str, Any] | None:
-    """Return the options of a node that the parent has started, and enter its working directory."""
+def _previous_run(directory: NodeDirectory, parent_pid: int | None) -> PreviousRun | None:
+    """Return the last run of a node that the parent has started."""
     try:
-        previous = json.loads(directory.options.read_bytes())
+        previous: PreviousRun = json.loads(directory.options.read_bytes())
     except (FileNotFoundError, ValueError):
         return None
-    if previous["parent"] != parent_pid:
-        return None
-    os.chdir(previous["directory"])
-    return dict(previous["options"])
+    return previous if previous["parent"] == parent_pid else None
 
 
 def _default_options(directory: NodeDirectory, parent_pid: int | None) -> dict[str, Any]:
-    options: dict[str, Any] = {"ctl-dir": directory.path.parent}
-    if parent_pid is not None and parent_pid > 1:  # process 1 never exits
-        options["parent-pid"] = parent_pid
+    options = {"ctl_dir": str(directory.path.parent)}
+    if parent_pid is not None:
+        options["parent_pid"] = str(parent_pid)
     if not os.environ.get("MINIBROKER_CONFIG"):
-        options["config"] = directory.config
-    if not os.environ.get("MINIBROKER_DATA"):
-        options["data"] = directory.path / "data"
-    return options
-
-
-def _options_of_variables(directory: NodeDirectory) -> dict[str, Any]:
-    """Return the port and the data directory. `--config` makes `serve` read the other variables."""
-    options: dict[str, Any] = {}
-    if port := os.environ.get("RABBITMQ_NODE_PORT"):
-        options["port"] = port
-    # The data has a directory of its own, because RabbitMQ may use the same base.
-    if node_data := os.environ.get("RABBITMQ_MNESIA_DIR"):
-        options["data"] = Path(node_data) / "minibroker"
-    elif base := os.environ.get("RABBITMQ_MNESIA_BASE"):
-        options["data"] = Path(base) / f"minibroker-{directory.path.name}"
-    return options
-
-
-def _command_line(options: dict[str, Any]) -> list[str]:
-    return [
-        f"--{name}" if each is True else f"--{name}={each}"
-        for name, value in options.items()
-        for each in (value if isinstance(value, list) else [value])
-        if each
-    ]
+        options["config"] = str(directory.config)
+    data = Path(os.environ.get("MINIBROKER_DATA") or directory.path / "data").expanduser()
+    # In the container image, the path is a link to a directory that may not exist yet.
+    return options | {"data": str(data.resolve() if data.is_symlink() else data)}

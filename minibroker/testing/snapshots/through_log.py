@@ -6,6 +6,8 @@ That broker is closed and reopened, and its recovered state becomes the new snap
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from ...broker.broker import Broker
 from ...clock import ManualClock
 from ...model.exchanges import DelayedExchange
@@ -27,11 +29,19 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
     The result refers to the same message objects, so their trails continue.
     """
     files = MemoryFiles()
-    originals: dict[Message, Message] = {}
+    by_position = write_log(snapshot, files)
+    with _opened(snapshot, files) as broker:
+        return take(broker, lambda each: by_position.get(each.position) or copy_message(each))
 
-    def opened(data: MemoryFiles | None) -> Broker:
-        clock = ManualClock(snapshot.time)
-        return Broker(clock=clock, profile=snapshot.profile, data=data, segment_size=SEGMENT_SIZE)
+
+def _opened(snapshot: Snapshot, data: MemoryFiles | Path | None) -> Broker:
+    clock = ManualClock(snapshot.time)
+    return Broker(clock=clock, profile=snapshot.profile, data=data, segment_size=SEGMENT_SIZE)
+
+
+def write_log(snapshot: Snapshot, files: MemoryFiles | Path) -> dict[int, Message]:
+    """Write a snapshot to a new data directory, and return its messages by their log position."""
+    originals: dict[Message, Message] = {}
 
     def for_the_log(message: Message) -> Message:
         copy = copy_message(message)  # storage writes its position into the message
@@ -40,17 +50,15 @@ def after_restart(snapshot: Snapshot) -> Snapshot:
 
     # Requeue unacked messages first, which may dead-letter some. Storage requires each queue's
     # entries in order.
-    with opened(None) as broker:
+    with _opened(snapshot, None) as broker:
         apply(broker, snapshot)
         at_rest = take(broker, for_the_log)
-    with opened(files) as broker, broker._model.lock:
+    with _opened(snapshot, files) as broker, broker._model.lock:
         broker.delete_vhost("/")  # without a journal record, closing would write no checkpoint
         fill(broker._model, at_rest, {})
         for vhost in broker.vhosts.values():
             _write_messages(vhost, originals)
-    by_position = {copy.position: message for copy, message in originals.items()}
-    with opened(files) as broker:
-        return take(broker, lambda each: by_position.get(each.position) or copy_message(each))
+    return {copy.position: message for copy, message in originals.items()}
 
 
 def _write_messages(vhost: VHost, originals: dict[Message, Message]) -> None:

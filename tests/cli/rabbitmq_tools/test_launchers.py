@@ -19,6 +19,7 @@ from ...support.platforms import WINDOWS, requires
 from ...support.ports import reserving
 from ...support.raw_client import RawClient
 from ...support.waiting import TIMEOUT
+from .test_lifecycle import fill
 
 pytestmark = pytest.mark.integration
 MINIMAL_ENVIRONMENT = {name: os.environ[name] for name in ("SYSTEMROOT",) if name in os.environ}
@@ -107,8 +108,9 @@ def test_several_nodes_run_at_once_and_exit_with_the_parent(tools, parent, tmp_p
 
 def test_a_running_node_is_used_and_comes_back_with_its_options(tools, parent):
     served = tools.serve("--parent-pid", str(parent.pid), "--user", "app:secret")
-    tools.ok("plugins enable rabbitmq_mqtt")
+    tools.ok("plugins enable rabbitmq_web_mqtt", "plugins disable rabbitmq_prometheus")
     before = tools.ports()
+    del before["http/prometheus"]
     assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
     with child(path_of(tools, "rabbitmq-server")) as server:
         assert server.stdout.readline() == "Server startup complete\n"
@@ -120,6 +122,37 @@ def test_a_running_node_is_used_and_comes_back_with_its_options(tools, parent):
             assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
     assert tools.ports() == before
     tools.ok("authenticate_user app secret", "stop")
+
+
+@pytest.mark.parametrize("kind", ["run", "test", "serve"])
+def test_an_in_memory_node_keeps_its_durable_state_over_restarts(tools, parent, kind):
+    options = [] if kind == "serve" else ["--parent-pid", str(parent.pid)]
+    served = tools.serve("--no-management", *options, *(["--test"] if kind == "test" else []))
+    tools.ok("add_user app secret", """set_policy p '^j' '{"max-length": 9}'""")
+    fill(served.url)
+    for _ in range(2):
+        ports = tools.ports()
+        tools.ok("stop_app")
+        with reserving(*ports.values()):
+            tools.ok("stop")
+            started = launch(tools, "rabbitmq-server", "-detached", RABBITMQ_NODE_PORT="0")
+        assert (started.returncode, started.stderr) == (0, "")
+        assert tools.rows("list_queues name messages policy") == ["jobs\t1\tp"]
+    tools.ok("authenticate_user app secret", "stop")
+
+
+@requires("SIGTERM")
+@pytest.mark.parametrize("ending", ["terminate", "kill"])
+def test_after_a_signal_the_state_is_kept_or_its_loss_is_reported(tools, parent, ending):
+    served = tools.serve("--parent-pid", str(parent.pid), "--no-management")
+    tools.ok("add_vhost shop", "stop_app")
+    with reserving(served.port):
+        getattr(served.process, ending)()
+        served.wait_for_exit()
+        assert launch(tools, "rabbitmq-server", "-detached").returncode == 0
+    is_reported = "starts empty" in NodeDirectory(str(tools.directory)).log.read_text()
+    assert is_reported == ("shop" not in tools.rows("list_vhosts")) == (ending == "kill")
+    tools.ok("stop")
 
 
 @requires("SIGTERM")

@@ -106,5 +106,5 @@ COMMANDS = (
     Command("shutdown [--wait] [--no-wait]", _shutdown, Requires.NOTHING),
     Command("await_startup", _await_startup, Requires.NOTHING),
     Command("wait [<pid_file>] [--pid PID]", _wait, Requires.NOTHING),
-    Command("enable_feature_flag <flag>", _enable_feature_flag),
+    Command("enable_feature_flag <flag> [--opt-in] [--experimental]", _enable_feature_flag),
 )
