@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import signal
 import sys
+from collections import Counter
 from collections.abc import Mapping
+from contextlib import ExitStack, closing
 from functools import partial
 from typing import Any
 from urllib.parse import quote, urlsplit
@@ -17,6 +20,7 @@ from ..model.users import GUEST
 from ..server.settings import OPTIONS, OptionError
 from . import serve
 from .accounts import accounts_of
+from .init_script import InitScript, install_entrypoint, scripts_in
 from .listeners import HTTP_PORT_OFFSETS
 from .options import collect
 from .rabbitmq_tools.launchers import TOOLS, tool_command
@@ -26,7 +30,18 @@ from .server_process import ServerProcess, StartupError
 
 CANNOT_START, NOT_EXECUTABLE, NOT_FOUND = 2, 126, 127
 """Exit statuses. The last two are the shell's."""
-CRASH_LOG_LINES = 20
+LOG_LINES = 20
+"""Maximum number of the broker's log lines that are shown after the command."""
+PORT_VARIABLES = {
+    "amqp/ssl": "RABBITMQ_TLS_PORT",
+    "mqtt/ssl": "RABBITMQ_MQTT_TLS_PORT",
+    "https": "RABBITMQ_MANAGEMENT_TLS_PORT",
+    "https/prometheus": "RABBITMQ_METRICS_TLS_PORT",
+    "http/web-mqtt": "RABBITMQ_WEB_MQTT_PORT",
+    "https/web-mqtt": "RABBITMQ_WEB_MQTT_TLS_PORT",
+}
+_SETUP_PROBLEM = re.compile("TLS handshake failed|has no effect|listener is off|node starts empty")
+"""Matches the warnings about a set-up whose cause a client cannot see."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -39,8 +54,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "RabbitMQ tools are on its PATH."
     )
     parser.epilog = (
-        "The options are those of `minibroker serve`. After startup, the broker's log is shown "
-        "only with --log-level. Exit status: that of the command, or 2 if the broker cannot start."
+        "The options are those of `minibroker serve`. The broker's whole log is shown "
+        "only with --log-level. Exit status: that of the command, or 2 if the broker cannot start "
+        "or an --init script fails."
+    )
+    parser.add_argument(
+        "--init",
+        action="append",
+        default=[],
+        metavar="SCRIPT",
+        help="run a set-up script before the command, even one that ends by running "
+        "rabbitmq-server: a file, a directory of *.sh files or a shell command; repeatable",
     )
     serve.add_options(parser, without=("ready-file", "parent-pid", "ctl-dir"))
     parser.add_argument(
@@ -70,25 +94,49 @@ def _run_with_broker(given: Mapping[str, Any], command: list[str]) -> int:
     values = collect(given, os.environ)
     is_quiet = not (given["log_level"] or os.environ.get("MINIBROKER_LOG_LEVEL"))
     options = _serve_options({**given, "log_level": "warning"} if is_quiet else given)
-    with ServerProcess(options, os.environ, capture_log=is_quiet) as server:
+    with ServerProcess(options, os.environ, capture_log=is_quiet) as server, ExitStack() as stack:
         ready = server.wait_until_ready()
-        print(server.log(), end="", file=sys.stderr, flush=True)
+        print(startup_log := server.log(), end="", file=sys.stderr, flush=True)
+        stack.callback(lambda: _report_setup_problems(server.log().removeprefix(startup_log)))
         _check_http(values, ready)
-        environment = server.with_tools({**os.environ, **_variables(values, ready)})
-        if command[0] in TOOLS:
-            command = [*tool_command(server.tools, command[0]), *command[1:]]
-        try:
-            status = run_command(command, environment)
-        except FileNotFoundError:
-            _report(f"{command[0]}: command not found")
-            return NOT_FOUND
-        except OSError as error:
-            _report(f"{command[0]}: {error.strerror or error}")
-            return NOT_EXECUTABLE
-        if server.process.poll():  # `rabbitmqctl stop` exits with 0
-            _report(f"the broker exited early, with status {server.process.returncode}")
-            print(*server.log().splitlines(True)[-CRASH_LOG_LINES:], sep="", file=sys.stderr)
-        return status
+        for each in scripts_in(given["init"]):
+            install_entrypoint(server.tools)
+            script = InitScript(each, _environment(server, values, ready))
+            stack.enter_context(closing(script))
+            script.wait(lambda: server.ready() is not None, _report)
+            ready = server.ensure_running()
+        return _run_command(server, command, _environment(server, values, ready))
+
+
+def _environment(
+    server: ServerProcess, values: Mapping[str, Any], ready: Mapping[str, Any]
+) -> dict[str, str]:
+    return server.with_tools({**os.environ, **_variables(values, ready)})
+
+
+def _run_command(server: ServerProcess, command: list[str], environment: Mapping[str, str]) -> int:
+    if command[0] in TOOLS:
+        command = [*tool_command(server.tools, command[0]), *command[1:]]
+    try:
+        status = run_command(command, environment)
+    except FileNotFoundError:
+        _report(f"{command[0]}: command not found")
+        return NOT_FOUND
+    except OSError as error:
+        _report(f"{command[0]}: {error.strerror or error}")
+        return NOT_EXECUTABLE
+    if server.process.poll():  # `rabbitmqctl stop` exits with 0
+        _report(f"the broker exited early, with status {server.process.returncode}")
+        print(*server.log().splitlines(True)[-LOG_LINES:], sep="", file=sys.stderr)
+    return status
+
+
+def _report_setup_problems(log: str) -> None:
+    """Show each distinct warning about the set-up once, without its time."""
+    lines = filter(_SETUP_PROBLEM.search, log.splitlines())
+    found = Counter(re.sub(r'^\S+ \S+ WARNING +|"time": "[^"]*", ', "", line) for line in lines)
+    for text, count in list(found.items())[:LOG_LINES]:
+        _report(text if count == 1 else f"{text} ({count} times)")
 
 
 def _report(text: str) -> None:
@@ -146,6 +194,8 @@ def _variables(values: Mapping[str, Any], ready: Mapping[str, Any]) -> dict[str,
     for name in ("management", "metrics", "mqtt"):
         if ready[name] is not None:
             found[f"RABBITMQ_{name.upper()}_PORT"] = urlsplit(ready[name]).port
+    for protocol in PORT_VARIABLES.keys() & ready["ports"].keys():
+        found[PORT_VARIABLES[protocol]] = ready["ports"][protocol][0]
     return {name: str(value) for name, value in found.items() if value is not None}
 
 

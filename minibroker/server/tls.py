@@ -11,6 +11,8 @@ from .settings import TLS_VERSIONS
 
 __all__ = ["ServerContext", "TLSPolicy", "reload_context", "server_context"]
 
+SELF_SIGNED = 18
+"""OpenSSL's `X509_V_ERR_DEPTH_ZERO_SELF_SIGNED_CERT`."""
 logger = logging.getLogger("minibroker.server")
 
 
@@ -197,6 +199,8 @@ class _Handshake(ssl.SSLObject):
             reason = (getattr(error, "reason", None) or str(error)).replace("_", " ").lower()
             if isinstance(error, ssl.SSLCertVerificationError):
                 reason += f": {error.verify_message}"
+                if error.verify_code == SELF_SIGNED:
+                    reason += " (this includes a certificate with the same subject as its CA)"
             extra = {"fields": {"event": "handshake failed", "reason": reason}}
             logger.warning("TLS handshake failed reason=%r", reason, extra=extra)
             raise

@@ -19,6 +19,7 @@ import pytest
 from minibroker.cli import main
 from minibroker.cli.server_process import ServerProcess
 
+from ..support.installed import require_module
 from ..support.platforms import WINDOWS
 from ..support.servers.serve import environment
 from ..support.waiting import TIMEOUT
@@ -169,6 +170,25 @@ def test_startup_warnings_are_shown_and_later_lines_only_with_a_log_level():
     assert "did you mean MINIBROKER_PORT" in quiet
     assert "channel closed" not in quiet
     assert "channel closed" in run("--log-level=warning", *python(rejected)).stderr
+
+
+def test_failed_tls_handshakes_on_freed_ports_are_summarized_after_the_command(tmp_path):
+    certificate = require_module("trustme").CA().issue_cert("127.0.0.1")
+    certificate.private_key_and_cert_chain_pem.write_to_path(tmp_path / "server.pem")
+    (tmp_path / "rabbitmq.conf").write_text(
+        "listeners.ssl.1 = 127.0.0.1:5671\nssl_options.certfile = /certs/server.pem\n"
+        "web_mqtt.ssl.ip = 127.0.0.1\nweb_mqtt.ssl.certfile = /certs/server.pem\n"
+    )
+    program = r"""
+import contextlib, os, socket
+for name in ("RABBITMQ_TLS_PORT", "RABBITMQ_WEB_MQTT_TLS_PORT"):
+    with socket.create_connection(("127.0.0.1", os.environ[name])) as sock:
+        sock.sendall(b"GET / HTTP/1.1")
+        with contextlib.suppress(ConnectionError):
+            sock.recv(1)
+"""
+    last = run(f"--config={tmp_path}", *python(program)).stderr.splitlines()[-1]
+    assert last == "minibroker run: TLS handshake failed reason='http request' (2 times)"
 
 
 @pytest.mark.parametrize(
