@@ -25,14 +25,16 @@ if TYPE_CHECKING:
 __all__ = ["ExecResult", "RabbitMqContainer"]
 
 HOST = "127.0.0.1"
-CONFIG_DIRECTORY = PurePosixPath("/etc/rabbitmq")
-DATA_DIRECTORY = PurePosixPath("/var/lib/rabbitmq")
-STANDARD_PORTS = {
-    "amqp": 5672, "amqps": 5671, "mqtt": 1883, "mqtts": 8883, "http": 15672, "https": 15671,
-}  # fmt: skip
-"""RabbitMQ's port for each URL scheme."""
+CONFIG_DIRECTORIES = "/etc/rabbitmq", "/bitnami/rabbitmq/conf", "/opt/bitnami/rabbitmq/etc/rabbitmq"
+DATA_DIRECTORIES = re.compile(r"/var/lib/rabbitmq(/.*)?|/bitnami(/rabbitmq(/mnesia)?)?")
 METRICS_PORT = 15692
-TOOLS = ("rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins")
+STANDARD_PORTS = {
+    "amqp": 5672, "amqp/ssl": 5671, "mqtt": 1883, "mqtt/ssl": 8883, "http": 15672, "https": 15671,
+    "http/prometheus": METRICS_PORT, "https/prometheus": 15691, "http/web-mqtt": 15675,
+    "https/web-mqtt": 15676,
+}  # fmt: skip
+"""RabbitMQ's port for each protocol."""
+TOOLS = ("rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins", "rabbitmqadmin")
 
 
 class ExecResult(NamedTuple):
@@ -115,7 +117,7 @@ class RabbitMqContainer:
         return self
 
     def with_bind_ports(self, container: int | str, host: int | str | None = None) -> Self:
-        """Use a fixed host port for AMQP, MQTT, the HTTP API or the metrics."""
+        """Use a fixed host port for a port in the container."""
         self._bound_ports[_port_number(container)] = _port_number(host or 0)
         return self
 
@@ -127,7 +129,7 @@ class RabbitMqContainer:
         The broker reads a copy that is made at `start`. A volume at `/var/lib/rabbitmq` is not
         copied: it stores the durable data.
         """
-        if PurePosixPath(container).is_relative_to(DATA_DIRECTORY):
+        if DATA_DIRECTORIES.fullmatch(str(PurePosixPath(container))):
             self._data = Path(host, "minibroker")
             return self
         return self.with_copy_into_container(Path(host), container)
@@ -215,7 +217,10 @@ class RabbitMqContainer:
             ConnectionError: The broker has no listener for this port.
             ImportError: The port requires the `management` extra.
         """
-        number, ports = _port_number(port), self._started().ports
+        running = self._started()
+        number, ports = _port_number(port), running.ports
+        if ready := running.server.ready():  # `rabbitmq-plugins` may have opened more
+            ports |= self._host_ports(ready)
         if number not in ports:
             if number in {STANDARD_PORTS["http"], METRICS_PORT}:
                 ensure_installed()
@@ -239,7 +244,7 @@ class RabbitMqContainer:
         return self._started().server.log().encode(), b""
 
     def exec(self, command: str | Sequence[str]) -> ExecResult:
-        """Run `rabbitmqctl`, `rabbitmq-diagnostics` or `rabbitmq-plugins`.
+        """Run `rabbitmqctl`, `rabbitmq-diagnostics`, `rabbitmq-plugins` or `rabbitmqadmin`.
 
         Raises:
             ValueError: The command is another program, which would run outside any container.
@@ -293,7 +298,10 @@ class RabbitMqContainer:
         with suppress(ImportError):
             ensure_installed()
             ports |= {"management": STANDARD_PORTS["http"], "metrics": METRICS_PORT}
+        others = self._bound_ports.keys() - ports.values()
         return [
+            *(f"--map-port={self._bound_ports[port]}:{port}" for port in others),
+            *(["--bitnami"] if "bitnami" in self.image else []),
             f"--config={config}",
             f"--profile={_profile_for(self.image)}",
             f"--host={HOST}",
@@ -303,11 +311,7 @@ class RabbitMqContainer:
 
     def _host_ports(self, ready: Mapping[str, Any]) -> dict[int, int]:
         """Return the host port for each container port, from the broker's ready file."""
-        ports: dict[int, int] = {}
-        for url in filter(None, [*ready["urls"], *ready["mqtt_urls"], ready["management"]]):
-            parts = urlsplit(url)
-            if parts.port is not None:
-                ports.setdefault(STANDARD_PORTS[parts.scheme], parts.port)
+        ports = {STANDARD_PORTS[protocol]: each[0] for protocol, each in ready["ports"].items()}
         for port, url in ((self.port, ready["url"]), (METRICS_PORT, ready["metrics"])):
             if url is not None:
                 ports[port] = urlsplit(url).port or 0
@@ -327,7 +331,7 @@ def _port_number(port: int | str) -> int:
 
 def _host_path(config: Path, path: PurePosixPath) -> Path:
     """Return the path in the configuration directory to which `serve` maps a container path."""
-    base = CONFIG_DIRECTORY if path.is_relative_to(CONFIG_DIRECTORY) else path.anchor
+    base = next(filter(path.is_relative_to, CONFIG_DIRECTORIES), path.anchor)
     return config / path.relative_to(base)
 
 

@@ -153,7 +153,7 @@ def test_a_bound_port_that_is_in_use_is_an_error_that_leaves_nothing(tmp_path, m
 @integration
 def test_exec_does_not_run_other_programs_on_the_host():
     with RabbitMqContainer() as container:
-        for command in ("sh -c true", "/bin/true", "rabbitmqadmin list queues", "rabbitmq-server"):
+        for command in ("sh -c true", "/bin/true", "rabbitmq-server"):
             with pytest.raises(ValueError, match="there is no container"):
                 container.exec(command)
 
@@ -170,3 +170,12 @@ def test_the_signatures_and_wait_strategies_are_those_of_testcontainers():
         check=False,
     )
     assert done.stdout == "running\n", done.stderr
+
+
+@integration
+def test_bitnamis_image_has_its_variables_and_plugin_ports_are_exposed():
+    container = RabbitMqContainer("bitnami/rabbitmq:3.13").with_env("RABBITMQ_VHOSTS", "shop")
+    with container:
+        assert b"shop" in container.exec("rabbitmqctl list_vhosts").output
+        container.exec("rabbitmq-plugins enable rabbitmq_web_mqtt")
+        socket.create_connection(("127.0.0.1", container.get_exposed_port(15675))).close()

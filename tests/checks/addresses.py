@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 __all__ = ["problems"]
 
 # Home directories and other machine-specific folders. The patterns are split so that the check does
-# not match its own source.
-MACHINE_PATH = re.compile(r"(?<![\w./~$}])/(home|root|Users|work|opt|mnt)" + r"/[\w.]")
+# not match its own source. Bitnami's folder is the same in every container of that image.
+MACHINE_PATH = re.compile(r"(?<![\w./~$}])/(home|root|Users|work|opt(?!/bitnami/)|mnt)" + r"/[\w.]")
 INDEX_OPTION = re.compile(r"--(extra-)?index" + r"-url|--find" + r"-links|\bindex" + r"-url\s*=")
 URL = re.compile(r"https?://(?:[^\s/@]*@)?([A-Za-z0-9.-]+\.[A-Za-z]{2,})")
 
