@@ -8,6 +8,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -21,14 +22,15 @@ from ..support.servers.process import ServerProcess
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCKER = ROOT / "examples" / "docker"
-CONTAINER_PATH = re.compile(r"/(?:src|usr/local/bin|etc|var)\b")
+CONTAINER_PATH = re.compile(r"/(?:src|usr/local/bin|etc|var|bitnami)\b")
 """Matches absolute paths inside the container."""
 
 
 class Container:
     """The result of running a Dockerfile, with a directory as the container's root."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, *, install: bool = True) -> None:
+        """Run the Dockerfile. Without `install`, the checkout takes the place of the package."""
         self.root = root
         self.environment = {
             **{name: value for name, value in os.environ.items() if "MINIBROKER" not in name},
@@ -45,10 +47,11 @@ class Container:
             (root / destination).mkdir(parents=True)
         for line in (DOCKER / "Dockerfile").read_text(encoding="utf-8").splitlines():
             word, _, rest = line.partition(" ")
-            if word != "#":
-                getattr(self, f"_{word.lower()}")(
-                    CONTAINER_PATH.sub(lambda path: f"{root}{path[0]}", rest)
-                )
+            if word != "#" and (install or "/src" not in rest):
+                getattr(self, f"_{word.lower()}")(self._relocated(rest))
+
+    def _relocated(self, text: str) -> str:
+        return CONTAINER_PATH.sub(lambda path: f"{self.root}{path[0]}", text)
 
     def _copy(self, rest: str) -> None:
         *sources, target = rest.split()
@@ -56,7 +59,7 @@ class Container:
             if (ROOT / source).is_dir():
                 shutil.copytree(ROOT / source, target, ignore=shutil.ignore_patterns("__pycache__"))
                 continue
-            destination = Path(target) / source if target.endswith("/") else Path(target)
+            destination = Path(target, Path(source).name) if target.endswith("/") else Path(target)
             destination.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / source, destination)
 
@@ -69,10 +72,14 @@ class Container:
     def _cmd(self, rest: str) -> None:
         self.command = json.loads(rest)
 
+    def _entrypoint(self, rest: str) -> None:
+        self.entrypoint = self.root / "usr/local/bin" / json.loads(rest)[0]
+        self.entrypoint.write_text(self._relocated(self.entrypoint.read_text()))
+
     def _skip(self, rest: str) -> None:
         """Skip an instruction that requires Docker."""
 
-    _from = _volume = _expose = _user = _skip
+    _from = _volume = _expose = _skip
 
     def run(self, *command: str) -> None:
         subprocess.run(command, env=self.environment, check=True, cwd=self.root)
@@ -84,7 +91,7 @@ def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
     service: dict[str, Any] = yaml.safe_load((DOCKER / "compose.yaml").read_text())["services"]
     variables = service["rabbitmq"]["environment"]
     container = Container(tmp_path)
-    (tmp_path / "etc/rabbitmq/rabbitmq.conf").write_text("cluster_name = a\n")  # as if mounted
+    (tmp_path / "etc/rabbitmq/rabbitmq.conf").write_text("net_ticktime = a\n")  # as if mounted
     (port,) = free_ports(1)
     container.environment |= {
         **variables,
@@ -108,9 +115,28 @@ def test_the_container_replaces_the_rabbitmq_image(tmp_path: Path) -> None:
         container.run("rabbitmq-plugins", "enable", "rabbitmq_consistent_hash_exchange")
     finally:
         server.stop()
-    assert (tmp_path / "var/lib/rabbitmq/minibroker").is_dir()
+    assert (tmp_path / "var/lib/rabbitmq/mnesia/minibroker").is_dir()
     assert "consistent_hash" in (tmp_path / "etc/rabbitmq/enabled_plugins").read_text()
     assert "Server startup complete" in log.read_text()
     assert (
-        "rabbitmq.conf, line 1: cluster_name is not supported and has no effect" in log.read_text()
+        "rabbitmq.conf, line 1: net_ticktime is not supported and has no effect" in log.read_text()
     )
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason="changes the user")
+@pytest.mark.parametrize("volume", ["var/lib/rabbitmq", "var/lib/rabbitmq/mnesia", "bitnami"])
+def test_the_unprivileged_broker_stores_its_data_in_a_volume_that_root_owns(volume):
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        root = Path(name)
+        root.chmod(0o755)
+        container = Container(root, install=False)
+        shutil.rmtree(root / volume, ignore_errors=True)
+        (root / volume).mkdir(0o755)
+        # Another user may not be able to run this Python, so a script writes the broker's files.
+        server = root / "usr/local/bin/rabbitmq-server"
+        server.write_text(
+            '#!/bin/sh -e\nmkdir "$MINIBROKER_CTL_DIR"\nid -u > "$MINIBROKER_DATA/log"'
+        )
+        container.run(container.entrypoint, server)
+        assert [each.read_text() for each in (root / volume).rglob("log")] == ["999\n"]
