@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from argparse import Namespace
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, TypeAlias
 
-from .api import Api
-from .text import as_text, print_json, table, terminal_width
+from .api import Api, NotFound
+from .text import as_text, print_json, print_warnings, table, terminal_width
 
 Column: TypeAlias = str | Callable[[Any], Any]
 """A field name, with dots for nested fields, or a function that computes a value from an object."""
@@ -119,6 +120,7 @@ def run_list(api: Api, options: Namespace) -> None:
         columns = {**columns, "held dead letters": _count("messages_dlx")}
     rows = [[_value(each, field) for field in columns.values()] for each in found]
     print(*table(list(columns), rows, terminal_width()), sep="\n")
+    print_warnings(each.get("minibroker_warning") for each in found)
 
 
 def _value(found: Any, field: Column) -> Any:
@@ -138,6 +140,9 @@ def run_status(api: Api, options: Namespace) -> None:
     rows = list(_overview(overview))
     width = max(len(name) for name, _ in rows)
     print(*(f"{name:<{width}}  {as_text(value)}" for name, value in rows), sep="\n")
+    if "minibroker_version" in overview:
+        with suppress(NotFound):  # an older version
+            print_warnings(api.get("inactive-settings"))
 
 
 def _overview(found: Any) -> Iterator[tuple[str, object]]:

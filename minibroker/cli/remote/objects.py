@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 from ...common.advice import list_choices
 from ...common.safe_text import printable
 from .api import VHOST_SCOPED, Api, NotFound, RequestRejected
+from .text import print_warnings
 
 
 def string_pairs(items: list[str] | None) -> dict[str, str]:
@@ -116,6 +117,8 @@ def run_declare(api: Api, options: Namespace) -> None:
         except RequestRejected as error:
             raise RequestRejected(f"{error}{_type_choices(options, str(error))}") from None
     print(f"declared {options.object} {printable(options.name)}")
+    if options.object == "policy":
+        print_warnings([api.get(*_path(options)).get("minibroker_warning")])
 
 
 def _type_choices(options: Namespace, reason: str) -> str:

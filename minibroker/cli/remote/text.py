@@ -97,6 +97,12 @@ def terminal_width() -> int | None:
         return None
 
 
+def print_warnings(warnings: Iterable[str | None]) -> None:
+    """Print the broker's warnings to standard error, skipping `None`."""
+    for warning in filter(None, warnings):
+        print(f"warning: {printable(warning)}", file=sys.stderr)
+
+
 def print_json(found: object) -> None:
     """Print a value as JSON, with non-ASCII characters escaped."""
     print(json.dumps(found, indent=2))
