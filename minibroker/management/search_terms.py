@@ -36,6 +36,9 @@ class Terms:
         self.has_json = any(term.is_json for term in terms)
         self.is_plain = all(_NEVER_ESCAPED.fullmatch(it) for term in terms for it in term.spellings)
         """Whether every term is ASCII, and certain to appear literally in a UTF-8 or JSON body."""
+        words = [it.spellings[0] for it in terms if not (it.is_excluded or it.is_json)]
+        self.keyword = max(words, key=len, default="").encode() if self.is_plain else b""
+        """A plain text that every match contains, if there is one."""
 
     @classmethod
     def literal(cls, text: str) -> Terms:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     [
         (["pu"], ["publish", "purge"]),
         (["declare", "q"], ["queue"]),
-        (["peek", "--un"], ["--unacked"]),
+        (["peek", "--un"], ["--unacked", "--until"]),
         (["completion", ""], ["bash", "fish", "zsh"]),
         (["log", "ch"], ["check"]),
         (["comp"], ["completion"]),  # `complete` is an internal command

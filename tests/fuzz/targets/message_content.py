@@ -7,7 +7,7 @@ import msgpack
 
 from minibroker import Properties
 from minibroker.management.message_content import MAX_PREVIEW, content_of, preview
-from minibroker.management.message_filter import MessageFilter
+from minibroker.management.message_filter import MAX_CRITERION, MessageFilter
 from minibroker.management.tasks import task_of
 from minibroker.management.to_json import encode_json
 from minibroker.model.message import Message
@@ -20,7 +20,11 @@ from .http import JSON_TOKENS
 
 TASK = {"task": "t", "id": "é", "args": [1.5], "kwargs": {}, "retries": 1, "eta": "2031-05-04"}
 ACTOR = {"actor_name": "a", "args": [], "kwargs": {}, "options": {"eta": 1, "retries": 1}}
-FILTERS = [MessageFilter(search="absent"), MessageFilter(search="ü/")]
+FILTERS = [
+    MessageFilter(search="absent"),
+    MessageFilter(search="ü/"),
+    MessageFilter(query='"a": 1, -b'),
+]
 
 
 def seeds():
@@ -50,5 +54,14 @@ def feed(data):
             each.matches(Message("", "", properties, body))
 
 
+def feed_query(data):
+    query = data.decode(errors="surrogateescape")[:MAX_CRITERION]
+    MessageFilter(query=query).matches(Message("", "", Properties(headers=TASK), data))
+
+
+QUERY = rb'word -other "a \" phrase" -"id": "\u00e9", "args": [1.5, -2]'
 TOKENS = [*JSON_TOKENS, b"\x91", b"\x81", b"\xdd\xff\xff", b"\xd6\xff", b"utf-7", b"utf-32", b"bz2"]
-TARGETS = [Target("body", feed, seeds, (), TOKENS, inputs=1000)]
+TARGETS = [
+    Target("body", feed, seeds, (), TOKENS, inputs=1000),
+    Target("query", feed_query, lambda: [QUERY], (), JSON_TOKENS),
+]
