@@ -279,7 +279,7 @@ def is_editable(found: Decoded, kind: BodyType) -> bool:
     if found.format == "empty":
         return kind.format not in {"image", "pickle"}
     with suppress(ValueError):
-        return found.text is not None and _serialize(found.text, kind) == found.data
+        return found.text is not None and _serialize(found.text, kind, found.data) == found.data
     return False
 
 
@@ -293,7 +293,7 @@ def encode(text: str, kind: BodyType, original: Decoded) -> bytes:
         raise ValueError(f"it exceeds {2 * MAX_DECODED} characters; use payload instead")
     if kind.format == original.format == "json" and (problem := _json_problem(text)):
         raise ValueError(f"the content type is JSON, but the text is not: {problem}")
-    data = _serialize(text, kind)
+    data = _serialize(text, kind, original.data)
     if kind.codec is None:
         return data
     if kind.codec is ZLIB and original.compression == "gzip":
@@ -304,11 +304,18 @@ def encode(text: str, kind: BodyType, original: Decoded) -> bytes:
         raise ValueError(str(error)) from None
 
 
-def _serialize(text: str, kind: BodyType) -> bytes:
+def _encode_text(text: str, charset: str, original: bytes) -> bytes:
+    """Encode a text in the original's byte order. Java writes UTF-16 as big-endian."""
+    if charset in {"utf_16", "utf_32"} and original.startswith("\ufeff".encode(f"{charset}_be")):
+        return f"\ufeff{text}".encode(f"{charset}_be")
+    return text.encode(charset)
+
+
+def _serialize(text: str, kind: BodyType, original: bytes) -> bytes:
     if kind.is_amqp_value:
         return sections.section(sections.VALUE, text)
     if kind.format != "msgpack":
-        return text.encode(kind.charset)
+        return _encode_text(text, kind.charset, original)
     try:
         return cast("bytes", msgpack.packb(json.loads(text)))
     except (ValueError, OverflowError, RecursionError) as error:

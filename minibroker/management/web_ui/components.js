@@ -4,6 +4,7 @@
 import { count, h, rate, show } from "./dom.js";
 import { icon } from "./icons.js";
 import { parseJson, stringifyJson } from "./json.js";
+import { editableText, withOriginalLineEnds } from "./line_ends.js";
 
 const classes = (...names) => names.filter(Boolean).join(" ") || null;
 
@@ -57,6 +58,11 @@ export function card(title, ...content) {
 
 export function callout(kind, ...content) {
   return h("div", { class: `callout ${kind}` }, icon(kind), h("div", null, content));
+}
+
+// A warning with a list of texts, or false if there are none.
+export function warningList(title, texts) {
+  return texts?.length > 0 && callout("warn", h("strong", null, title), h("ul", { class: "items" }, texts.map((text) => h("li", null, text))));
 }
 
 export function emptyState(title, text, ...actions) {
@@ -129,20 +135,34 @@ export function button(text, onclick, kind) {
 }
 
 // The search field of a view, which the "/" key focuses. `changed(text)` is called on each input.
-export function searchBox({ label, placeholder = label, value, changed, key }) {
+export function searchBox({ label, placeholder = label, value, changed, key, maxlength }) {
   const oninput = (event) => changed(event.target.value);
   return h(
     "div",
     { class: "search", key: key ?? "search" },
     icon("search"),
-    h("input", { id: "search", type: "search", value, placeholder, "aria-label": label, autocomplete: "off", spellcheck: "false", oninput }),
+    h("input", { id: "search", type: "search", value, placeholder, maxlength, "aria-label": label, autocomplete: "off", spellcheck: "false", oninput }),
     h("kbd", { "aria-hidden": "true" }, "/"),
   );
 }
 
+// A drop-down list. A choice is a value or [value, text]. `loaded` is a promise of choices that replace them.
+export function select(props, { choices, loaded, value: chosen }) {
+  const option = (choice) => {
+    const [value, text] = Array.isArray(choice) ? choice : [choice, choice];
+    return h("option", { value, selected: value === chosen }, text);
+  };
+  const element = h("select", { ...props, preserveChildren: Boolean(loaded) }, choices.map(option));
+  loaded?.then((found) => element.replaceChildren(...found.map(option)));
+  return element;
+}
+
+// A text input would drop the line breaks of its value.
+const isMultiline = (each) => !each.choices && (each.kind === "long" || /[\r\n]/.test(each.value ?? ""));
+
 let fieldCount = 0;
 
-// A form field: {name, title, value, kind, choices, hint, required, readonly, half, rows}. `kind` is an
+// A form field: {name, title, value, kind, choices, loaded, hint, required, readonly, half, rows}. `kind` is an
 // HTML input type, or "long" for a textarea. Two `half` fields share a row.
 function field(each) {
   const id = `field-${(fieldCount += 1)}`;
@@ -155,16 +175,9 @@ function field(each) {
   };
   let input;
   if (each.choices) {
-    input = h(
-      "select",
-      common,
-      each.choices.map((choice) => {
-        const [value, text] = Array.isArray(choice) ? choice : [choice, choice];
-        return h("option", { value, selected: value === each.value }, text);
-      }),
-    );
-  } else if (each.kind === "long") {
-    input = h("textarea", { ...common, rows: each.rows, spellcheck: "false" }, each.value ?? "");
+    input = select(common, each);
+  } else if (isMultiline(each)) {
+    input = h("textarea", { ...common, rows: each.rows, spellcheck: "false" }, editableText(each.value ?? ""));
   } else if (each.kind === "checkbox") {
     input = h("input", { ...common, type: "checkbox", checked: each.value });
   } else {
@@ -183,9 +196,10 @@ function field(each) {
 
 function values(form, fields) {
   const found = {};
-  for (const { name, kind } of fields) {
-    const input = form.elements[name];
-    found[name] = kind === "checkbox" ? input.checked : input.value;
+  for (const each of fields) {
+    const { checked, value } = form.elements[each.name];
+    if (each.kind === "checkbox") found[each.name] = checked;
+    else found[each.name] = isMultiline(each) ? withOriginalLineEnds(each.value ?? "", value) : value;
   }
   return found;
 }
@@ -225,7 +239,7 @@ export function form({ fields, action, act, danger, key, extra }) {
 
 // A form in a modal dialog, which closes when `act` succeeds. The focus starts in the first empty
 // required field, or else the first field. Without fields it starts on "Cancel".
-export function dialogForm({ title, text, wide, ...rest }) {
+export function dialogForm({ title, text, details, wide, ...rest }) {
   const act = async (found) => {
     await rest.act(found);
     dialog.close();
@@ -240,6 +254,7 @@ export function dialogForm({ title, text, wide, ...rest }) {
     { class: wide && "wide", "aria-label": title, onclose },
     h("h2", null, nameText(title)),
     text && h("p", null, text),
+    details,
     form({ ...rest, act, extra: button("Cancel", () => dialog.close()) }),
   );
   document.body.append(dialog);
@@ -253,6 +268,8 @@ export function confirm(text, action, act) {
 }
 
 // -- Headers and arguments as text
+
+const JSON_START = /^["[{]/;
 
 // Parses headers or arguments, given as a JSON object or as one "name = value" per line.
 export function readTable(text) {
@@ -271,17 +288,19 @@ export function readTable(text) {
     if (name === undefined) throw new Error(`Expected name = value, not "${line.trim()}"`);
     try {
       found[name] = parseJson(value);
-    } catch {
+    } catch (error) {
+      // A typing error must not turn a table or a list into a string.
+      if (JSON_START.test(value)) throw new Error(`The value of ${name} is not valid JSON (${error.message}). To enter it as text, put it in double quotes.`);
       found[name] = value;
     }
   }
   return found;
 }
 
-// Formats a table so that `readTable` parses it back to the same values.
+// Formats a table so that `readTable` parses it back to the same values: as lines, or as JSON if a name requires it.
 export function writeTable(table) {
   const written = (value) => {
-    if (typeof value !== "string" || value !== value.trim() || value.includes("\n")) {
+    if (typeof value !== "string" || value !== value.trim() || /[\r\n]/.test(value) || JSON_START.test(value)) {
       return stringifyJson(value);
     }
     try {
@@ -291,7 +310,8 @@ export function writeTable(table) {
       return value;
     }
   };
-  return Object.entries(table ?? {})
-    .map(([name, value]) => `${name} = ${written(value)}`)
-    .join("\n");
+  const entries = Object.entries(table ?? {});
+  const lines = entries.map(([name, value]) => `${name} = ${written(value)}`).join("\n");
+  if (entries.every(([name]) => /^\w[\w.-]*$/.test(name) && name !== "__proto__") && !/[\u2028\u2029]/.test(lines)) return lines;
+  return `{\n${entries.map(([name, value]) => `  ${JSON.stringify(name)}: ${stringifyJson(value)}`).join(",\n")}\n}`;
 }

@@ -9,39 +9,13 @@ import { editableHeaders, headersOf, propertiesOf } from "./headers.js";
 import { stringifyJson } from "./json.js";
 import { PROPERTIES, TABLE_HINT, publish, readProperties } from "./publishing.js";
 
-// A textarea converts every line break to LF.
-const normalised = (text) => text.replace(/\r\n?/g, "\n");
-const usesCrLf = (text) => text.includes("\r\n") && !/[\r\n]/.test(text.replaceAll("\r\n", ""));
-
-// Returns the edited body, or null if the user has not changed it.
-function editedBody(original, entered) {
-  if (entered === undefined || entered === normalised(original)) return null;
-  return usesCrLf(original) ? entered.replaceAll("\n", "\r\n") : entered;
-}
-
 function bodyField(value, isBase64, hint) {
-  const hasMixedBreaks = value.includes("\r") && !usesCrLf(value);
-  const hints = [hint, hasMixedBreaks && "If you edit the body, its line breaks all become LF."];
-  return { name: "body", title: isBase64 ? "Body (base64)" : "Body", kind: "long", rows: 8, value, hint: hints.filter(Boolean).join(" ") || null };
-}
-
-// Returns the entered exchange and routing key. A text input drops line breaks, which is not an edit.
-function enteredTarget(target, found) {
-  const value = (original, entered) => (entered === original.replace(/[\r\n]/g, "") ? original : entered);
-  return { exchange: value(target.exchange, found.exchange), routing_key: value(target.routing_key, found.key) };
-}
-
-// Formats a table as lines of name = value, or as JSON if an entry cannot be written that way.
-function tableText(table) {
-  const names = Object.keys(table);
-  const lines = writeTable(table);
-  if (names.every((name) => /^\w[\w.-]*$/.test(name) && name !== "__proto__") && !/[\r\u2028\u2029]/.test(lines)) return lines;
-  return `{\n${names.map((name) => `  ${JSON.stringify(name)}: ${stringifyJson(table[name])}`).join(",\n")}\n}`;
+  return { name: "body", title: isBase64 ? "Body (base64)" : "Body", kind: "long", rows: 8, value, hint };
 }
 
 // Compares a field's text with its initial text, and returns the changed entries and the removed names.
 function tableEdits(read, initial, entered) {
-  const [before, after] = [read(normalised(initial)), read(entered)];
+  const [before, after] = [read(initial), read(entered)];
   const isSame = (name) => Object.hasOwn(before, name) && stringifyJson(before[name]) === stringifyJson(after[name]);
   return {
     changed: Object.fromEntries(Object.entries(after).filter(([name]) => !isSame(name))),
@@ -50,7 +24,7 @@ function tableEdits(read, initial, entered) {
 }
 
 function propertiesText(message) {
-  return tableText(Object.fromEntries(Object.entries(propertiesOf(message)).filter(([name]) => PROPERTIES.includes(name))));
+  return writeTable(Object.fromEntries(Object.entries(propertiesOf(message)).filter(([name]) => PROPERTIES.includes(name))));
 }
 
 function formFields(target, body, headers, properties) {
@@ -71,7 +45,7 @@ export function resendForm(page, message, apiPath, identity = {}) {
   const original = content.editable ? (content.text ?? "") : isBase64 ? content.base64 : null;
   const encodings = [content.format === "msgpack" && "MessagePack", content.compression].filter(Boolean);
   const hint = encodings.length > 0 && `An edited body is encoded again with ${encodings.join(" and ")}.`;
-  const [headers, properties] = [tableText(editableHeaders(message)), propertiesText(message)];
+  const [headers, properties] = [writeTable(editableHeaders(message)), propertiesText(message)];
   dialogForm({
     title: "Edit and resend",
     text:
@@ -81,12 +55,13 @@ export function resendForm(page, message, apiPath, identity = {}) {
     wide: true,
     action: "Resend",
     async act(found) {
-      const body = editedBody(original, found.body);
+      const body = original === null || found.body === original ? null : found.body;
       const headerEdits = tableEdits(readTable, headers, found.headers);
       const { changed, removed } = tableEdits(readProperties, properties, found.properties);
       const sent = await call("POST", apiPath, {
         ...identity,
-        ...enteredTarget(target, found),
+        exchange: found.exchange,
+        routing_key: found.key,
         ...(body !== null && (isBase64 ? { payload: body.replace(/\s/g, ""), payload_encoding: "base64" } : { text: body })),
         properties: { ...changed, ...Object.fromEntries(removed.map((name) => [name, null])) },
         headers: headerEdits.changed,
@@ -124,7 +99,7 @@ function republishTarget(message) {
 // Opens the dialog for a message from RabbitMQ's API, for which `republishObstacle` returned null.
 export function republishForm(page, vhost, message) {
   const { payload, payload_encoding: encoding } = message;
-  const headers = tableText(propertiesOf(message).headers ?? {});
+  const headers = writeTable(propertiesOf(message).headers ?? {});
   const target = republishTarget(message);
   dialogForm({
     title: "Edit and resend",
@@ -137,8 +112,7 @@ export function republishForm(page, vhost, message) {
     act(found) {
       const properties = readProperties(found.properties);
       if (found.headers.trim()) properties.headers = readTable(found.headers);
-      const body = editedBody(payload, found.body) ?? payload;
-      const { exchange, routing_key: key } = enteredTarget(target, found);
+      const { exchange, key, body } = found;
       return publish(page, vhost, exchange, { routing_key: key, payload: body, payload_encoding: encoding, properties });
     },
   });

@@ -10,7 +10,7 @@ from decimal import Decimal
 import pytest
 from celery import Celery
 
-from minibroker import Broker
+from minibroker import Broker, Properties
 from minibroker.wire.amqp import encode_properties
 from minibroker.wire.typed_values import Byte, Float, Long, RawLongString, Short
 
@@ -138,3 +138,65 @@ def test_a_dead_letter_goes_to_its_first_queue_unless_the_target_is_changed(
     resend(dialog)
     assert take(channel).body == b"poison"
     assert channel.declare_queue("dead").message_count == 1
+
+
+LINE_EDITS = [
+    ("MSH|A\rPID|OLD\r", "MSH|A\rPID|NEW\rPV1\r"),
+    ("a\r\nb\rc\nd\r\ne", "A\r\nb\rC\nD\r\ne"),
+    ("a\r\nb\rc\nd\r\ne\n", "new\r\na\r\nc\nnew\nd\r\nE\n"),
+    ("one\r\ntwo 2\rthree 3\nfour", "one\r\nthree 4\nfour"),
+    ("a longer line\r\nb\nc\r", "a longer lineb\nc\r"),
+    ("x\nx\r\nx\rx\n", "y\nx\r\nx\ry\n"),
+    ("a\r\n\r\nb\n\nc\n", "a\r\n\r\nB\n\nc\nd\n"),
+    ("a\nb\r\n" * 2000, "A\nB\r\n" * 2000),
+    ("a\r\n" + "b\n" * 3000 + "c\rd\n", "a\r\nc\rd\n"),
+    ("a\r\nb\n", ""),
+]
+
+
+def test_each_line_keeps_its_line_end(open_page, url):
+    script = """async (edits) => {
+        const main = document.querySelector("script[type=module]").src;
+        const { editableText, withOriginalLineEnds } = await import(new URL("line_ends.js", main));
+        return edits.map(([before, after]) => withOriginalLineEnds(before, editableText(after)));
+    }"""
+    found = open_page(url).evaluate(script, list(map(list, LINE_EDITS)))
+    assert found == [after for _, after in LINE_EDITS]
+
+
+@pytest.mark.parametrize(
+    ("charset", "codec", "mark"),
+    [("utf-8", "utf-8", "\ufeff"), ("utf-16", "utf-16-be", "\ufeff"), ("latin1", "latin1", "")],
+)
+def test_an_edited_body_keeps_its_encoding(open_page, url, channel, charset, codec, mark):
+    text = mark + "old\r\né\xa0\0\rold\n"
+    properties = Properties(content_type=f"text/plain; charset={charset}")
+    channel.publish("", "jobs", text.encode(codec), properties)
+    dialog = open_form(open_page(f"{url}/#/messages"))
+    dialog.get_by_label("Body").fill("new\né\xa0\0\nnew\n")
+    resend(dialog)
+    take(channel)
+    assert take(channel).body == text.replace("old", "new").encode(codec)
+
+
+def test_edited_keys_headers_and_properties_keep_their_other_parts(
+    open_page, url, publish, channel
+):
+    channel.bind_queue("jobs", "amq.fanout", "")
+    headers = {"text": "old\rline", "repr": "{'a': 1}", "table": {"is": "old", **HEADERS}}
+    publish(
+        "old\r\nkey", b"", "amq.fanout", headers=headers, type="old\r", timestamp=HEADERS["time"]
+    )
+    dialog = open_form(open_page(f"{url}/#/messages"))
+    for label in "Routing key", "Headers", "Properties":
+        replace(dialog.get_by_label(label), "old", "new")
+    replace(dialog.get_by_label("Properties"), "1704153600", "1704153601")
+    replace(dialog.get_by_label("Headers"), '"is":', '"is";')
+    dialog.get_by_role("button", name="Resend").click()
+    expect(dialog.get_by_role("alert")).to_contain_text("table is not valid JSON")
+    replace(dialog.get_by_label("Headers"), '"is";', '"is":')
+    resend(dialog)
+    original, copy = take(channel), take(channel)
+    expected = original.properties.replace(timestamp=HEADERS["time"].replace(second=1))
+    assert copy.routing_key == "new\r\nkey"
+    assert encode_properties(copy.properties) == encode_properties(expected).replace(b"old", b"new")
