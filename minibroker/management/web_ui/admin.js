@@ -3,7 +3,9 @@
 
 import { call, path } from "./api.js";
 import { h } from "./dom.js";
-import { badge, badges, button, confirm, dialogForm, nameText, pairs, readTable, table, writeTable } from "./components.js";
+import { badge, badges, button, confirm, dialogForm, nameText, pairs, readTable, table, warningList, writeTable } from "./components.js";
+import { userField, vhostField } from "./pickers.js";
+import { notify } from "./shell.js";
 
 const POLICY_TARGETS = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"];
 
@@ -11,6 +13,8 @@ const tagsOf = (user) => (Array.isArray(user?.tags) ? user.tags : (user?.tags ??
 const text = (field) => (each) => nameText(each[field] ?? "");
 const strong = (field) => (each) => h("strong", null, text(field)(each));
 const pattern = (field, empty) => (each) => (each[field] ? h("code", null, nameText(each[field])) : h("span", { class: "muted" }, empty));
+const fixed = (name, title, item) => ({ name, title, value: item[name], readonly: true });
+const inactiveBadge = (each) => each.minibroker_warning && badge("unsupported key", "warn", each.minibroker_warning);
 
 // In `fields`, the parts of an item's API path are read-only once the item exists.
 const KINDS = {
@@ -40,8 +44,8 @@ const KINDS = {
       ["Configure", pattern("configure", "denied")], ["Write", pattern("write", "denied")], ["Read", pattern("read", "denied")],
     ],
     fields: (each) => [
-      { name: "user", title: "User", value: each?.user, required: true, readonly: Boolean(each), half: true },
-      { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", required: true, readonly: Boolean(each), half: true },
+      { ...(each ? fixed("user", "User", each) : userField()), half: true },
+      { ...(each ? fixed("vhost", "Virtual host", each) : vhostField()), half: true },
       { name: "configure", title: "Configure", value: each?.configure ?? ".*", hint: "Regular expressions for queue and exchange names; empty denies access" },
       { name: "write", title: "Write", value: each?.write ?? ".*" },
       { name: "read", title: "Read", value: each?.read ?? ".*" },
@@ -65,22 +69,24 @@ const KINDS = {
   policies: {
     title: "Policies",
     noun: "policy",
+    warningsPath: "inactive-settings",
     description: "A policy applies settings, such as a TTL or a length limit, to all queues or exchanges whose names match.",
     apiPath: (each) => path("policies", each.vhost, each.name),
     columns: [
       ["Name", strong("name")], ["Virtual host", text("vhost")], ["Pattern", pattern("pattern", "any name")],
-      ["Applies to", text("apply-to")], ["Priority", text("priority")], ["Definition", (each) => pairs(each.definition)],
+      ["Applies to", text("apply-to")], ["Priority", text("priority")], ["Definition", (each) => h("div", null, pairs(each.definition), inactiveBadge(each))],
     ],
     fields: (each) => [
       { name: "name", title: "Name", value: each?.name, required: true, readonly: Boolean(each) },
-      { name: "vhost", title: "Virtual host", value: each?.vhost ?? "/", required: true, readonly: Boolean(each), half: true },
+      { ...(each ? fixed("vhost", "Virtual host", each) : vhostField()), half: true },
       { name: "apply", title: "Applies to", value: each?.["apply-to"] ?? "all", choices: POLICY_TARGETS, half: true },
-      { name: "pattern", title: "Pattern", value: each?.pattern, required: true, hint: "Example: ^orders\\." },
+      { name: "pattern", title: "Pattern", value: each?.pattern, required: each?.pattern !== "", hint: "Example: ^orders\\." },
       { name: "definition", title: "Definition", value: writeTable(each?.definition), kind: "long", hint: "Example: message-ttl = 60000" },
       { name: "priority", title: "Priority", value: each?.priority ?? 0, kind: "number" },
     ],
-    body: ({ pattern, apply, definition, priority }) => ({
-      pattern, "apply-to": apply, definition: readTable(definition), priority: Number(priority),
+    body: ({ pattern, apply, definition, priority }, each) => ({
+      pattern, "apply-to": apply, definition: readTable(definition),
+      priority: priority === String(each?.priority) ? each.priority : Number(priority),
     }),
   },
 };
@@ -99,6 +105,16 @@ function edit(kind, item, existing = []) {
   });
 }
 
+// The list's numbers are rounded, so the form starts from an exact copy of the item.
+async function editExisting(kind, listed) {
+  try {
+    const item = await call("GET", kind.apiPath(listed), undefined, { exact: true });
+    if (!document.querySelector("dialog[open]")) edit(kind, item); // ignore a double click
+  } catch (error) {
+    notify(`Cannot edit this ${kind.noun}: ${error.message}`, "bad");
+  }
+}
+
 function remove(kind, item) {
   const name = item.name ?? `of ${item.user} in ${item.vhost}`;
   confirm(`Delete ${kind.noun} ${name}${kind.deletedWith ?? ""}?`, "Delete", () => call("DELETE", kind.apiPath(item)));
@@ -106,17 +122,20 @@ function remove(kind, item) {
 
 function view(name) {
   const kind = KINDS[name];
-  const buttons = (each) => [button("Edit …", () => edit(kind, each), "small"), button("Delete …", () => remove(kind, each), "small danger")];
+  const buttons = (each) => [button("Edit …", () => editExisting(kind, each), "small"), button("Delete …", () => remove(kind, each), "small danger")];
   const columns = [...kind.columns.map(([title, cell]) => ({ title, cell })), { title: "", cell: buttons, class: "actions" }];
   return {
     title: () => kind.title,
     description: kind.description,
-    paths: () => [name],
+    paths: () => [name, kind.warningsPath].filter(Boolean),
     actions: (page) => page.data(name) && button(`Add a ${kind.noun} …`, () => edit(kind, undefined, page.data(name)), "main"),
     show(page) {
       const rows = page.data(name);
       if (!rows) return page.missing(name, "You do not have permission to view this.");
-      return table({ label: kind.title, columns, rows, key: kind.apiPath, stacked: true, empty: `No ${kind.title.toLowerCase()}.` });
+      return [
+        table({ label: kind.title, columns, rows, key: kind.apiPath, stacked: true, empty: `No ${kind.title.toLowerCase()}.` }),
+        warningList("Stored, but without effect", page.data(kind.warningsPath)),
+      ];
     },
   };
 }

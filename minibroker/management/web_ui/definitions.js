@@ -2,17 +2,39 @@
 
 import { call } from "./api.js";
 import { count, h } from "./dom.js";
-import { button, card, dialogForm } from "./components.js";
+import { button, card, dialogForm, warningList } from "./components.js";
 import { icon } from "./icons.js";
+import { stringifyJson } from "./json.js";
 
-const LISTS = ["vhosts", "users", "permissions", "exchanges", "queues", "bindings", "policies", "parameters"];
+const LISTS = ["vhosts", "users", "permissions", "topic_permissions", "exchanges", "queues", "bindings", "policies", "parameters", "global_parameters"];
+const REPORT = "?changes=true&inactive=true";
 
 async function download() {
-  const found = await call("GET", "definitions");
-  const url = URL.createObjectURL(new Blob([JSON.stringify(found, null, 2)], { type: "application/json" }));
+  const found = await call("GET", "definitions", undefined, { exact: true });
+  const url = URL.createObjectURL(new Blob([stringifyJson(found, { newline: "\n" })], { type: "application/json" }));
   const day = new Date().toISOString().slice(0, 10);
   h("a", { href: url, download: `definitions-${day}.json` }).click();
   setTimeout(() => URL.revokeObjectURL(url), 1000);
+}
+
+// Lists the changes of an import.
+function report(changes) {
+  const list = (name) =>
+    changes[name].length > 0 &&
+    h("details", null, h("summary", null, `${count(changes[name].length, "item")} ${name}`), h("ul", { class: "items" }, changes[name].map((text) => h("li", null, text))));
+  const lists = ["created", "changed", "removed"].map(list).filter(Boolean);
+  return h(
+    "div",
+    { class: "import-report" },
+    warningList("Left out", changes.left_out),
+    warningList("Stored, but without effect", changes.inactive),
+    lists.length > 0 ? lists : h("p", { class: "muted" }, "No changes."),
+  );
+}
+
+function describeList(name, items) {
+  const plural = name.replace("_", " ");
+  return count(items.length, plural.replace(/ies$/, "y").replace(/s$/, ""), plural);
 }
 
 async function importFile(page, file) {
@@ -24,19 +46,26 @@ async function importFile(page, file) {
     page.notify(`${file.name} is not valid JSON: ${error.message}`, "bad");
     return;
   }
-  const parts = LISTS.filter((name) => found?.[name]?.length).map((name) => count(found[name].length, name.replace(/ies$/, "y").replace(/s$/, ""), name));
+  const parts = LISTS.filter((name) => found?.[name]?.length).map((name) => describeList(name, found[name]));
   if (parts.length === 0) {
     page.notify(`${file.name} contains no definitions.`, "warn");
     return;
   }
+  // RabbitMQ has no dry run. Any other error is shown when the import itself fails.
+  const preview = await call("POST", `definitions-preview${REPORT}`, file).catch(() => null);
   dialogForm({
     title: `Import ${file.name}?`,
     text: `The file contains ${parts.join(", ")}.`,
+    details: preview && [warningList("Will be left out", preview.left_out), warningList("Will be stored, but without effect", preview.inactive)],
+    wide: preview?.inactive?.length > 0,
     fields: [],
     action: "Import",
     async act() {
-      page.set({ result: await call("POST", "definitions", file) });
-      page.notify(`Imported ${file.name}.`, "ok");
+      const changes = await call("POST", `definitions${REPORT}`, file); // null from RabbitMQ
+      page.set({ result: changes && { name: file.name, changes } });
+      const warnings = (changes?.left_out.length ?? 0) + (changes?.inactive?.length ?? 0);
+      if (warnings) page.notify(`Imported ${file.name}, with ${count(warnings, "warning")}.`, "warn");
+      else page.notify(`Imported ${file.name}.`, "ok");
     },
   });
 }
@@ -69,7 +98,7 @@ export const definitions = {
   show(page) {
     const { result } = page.state;
     const save = () => download().catch((error) => page.notify(error.message, "bad"));
-    return h(
+    const cards = h(
       "div",
       { class: "columns top" },
       card(
@@ -81,8 +110,8 @@ export const definitions = {
         "Import",
         h("p", { class: "muted" }, "An import deletes nothing, and does not modify existing queues or exchanges."),
         dropZone(page),
-        result && h("pre", null, JSON.stringify(result, null, 2)),
       ),
     );
+    return [cards, result && [h("h2", null, `Import of ${result.name}`), report(result.changes)]];
   },
 };

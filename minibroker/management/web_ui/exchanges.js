@@ -6,6 +6,7 @@ import { List, VHOST_COLUMN } from "./lists.js";
 import {
   badge, badges, button, card, confirm, definitionList, dialogForm, emptyState, nameLink, nameText, pairs, rateCell, readTable, routingKey, table,
 } from "./components.js";
+import { vhostField } from "./pickers.js";
 import { publishForm } from "./publishing.js";
 
 const TYPES = ["direct", "fanout", "topic", "headers"];
@@ -30,7 +31,7 @@ function declare(page) {
     fields: [
       { name: "name", title: "Name", required: true },
       { name: "type", title: "Type", choices: TYPES, half: true },
-      { name: "vhost", title: "Virtual host", value: "/", required: true, half: true },
+      { ...vhostField(), half: true },
       { name: "durable", title: "Durable", kind: "checkbox", value: true },
       { name: "arguments", title: "Arguments", kind: "long", hint: "Example: alternate-exchange = unrouted" },
     ],

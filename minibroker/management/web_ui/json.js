@@ -54,11 +54,15 @@ export function parseJson(text) {
   return open[0][0];
 }
 
-// Serialises a value as `JSON.stringify` does, with the source text of each `ExactNumber`.
-export function stringifyJson(value) {
+// Serialises a value as `JSON.stringify` does, with the source text of each `ExactNumber`. With
+// `newline`, such as "\n", the text is indented.
+export function stringifyJson(value, { newline = "" } = {}) {
   if (value instanceof ExactNumber) return value.source;
-  if (Array.isArray(value)) return `[${value.map(stringifyJson).join(",")}]`;
   if (value === null || typeof value !== "object") return JSON.stringify(value ?? null);
+  const inner = newline && `${newline}  `;
+  const text = (each) => stringifyJson(each, { newline: inner });
+  const joined = (items) => (items.length ? inner + items.join(`,${inner}`) + newline : "");
+  if (Array.isArray(value)) return `[${joined(value.map(text))}]`;
   const members = Object.entries(value).filter(([, each]) => each !== undefined);
-  return `{${members.map(([name, each]) => `${JSON.stringify(name)}:${stringifyJson(each)}`).join(",")}}`;
+  return `{${joined(members.map(([name, each]) => `${JSON.stringify(name)}:${newline && " "}${text(each)}`))}}`;
 }

@@ -9,6 +9,7 @@ import { Messages } from "./messages.js";
 import {
   button, card, confirm, countCell, definitionList, dialogForm, nameLink, nameText, pairs, rateCell, readTable, routingKey, table,
 } from "./components.js";
+import { vhostField } from "./pickers.js";
 import { publishForm } from "./publishing.js";
 
 const COLUMNS =
@@ -30,9 +31,9 @@ function declare(page) {
   dialogForm({
     title: "Declare a queue",
     fields: [
-      { name: "vhost", title: "Virtual host", value: "/", required: true },
       { name: "name", title: "Name", required: true },
-      { name: "type", title: "Type", choices: ["classic", "quorum", "stream"] },
+      { name: "type", title: "Type", choices: ["classic", "quorum", "stream"], half: true },
+      { ...vhostField(), half: true },
       { name: "durable", title: "Durable", kind: "checkbox", value: true },
       { name: "arguments", title: "Arguments", kind: "long", hint: "Example: x-message-ttl = 60000" },
     ],

@@ -4,6 +4,7 @@ import { call, path, ApiError } from "./api.js";
 import { exchangeName, h, viewUrl } from "./dom.js";
 import { badge, callout, card, emptyState, form, nameLink, readTable, routingKey } from "./components.js";
 import { icon } from "./icons.js";
+import { vhostField } from "./pickers.js";
 
 function verdict(matched, subject, reason) {
   return h(
@@ -88,9 +89,10 @@ export const routingTest = {
   show(page) {
     const given = { vhost: "/", exchange: "", routing_key: "", headers: "", ...Object.fromEntries(page.query) };
     if (page.query.has("routing_key")) page.state.initialTest ??= explain(page, given);
+    page.state.vhostField ??= vhostField(page.query.get("vhost"));
     const fields = [
       { name: "exchange", title: "Exchange", value: given.exchange, hint: "Leave empty for the default exchange", half: true },
-      { name: "vhost", title: "Virtual host", value: given.vhost, required: true, half: true },
+      { ...page.state.vhostField, half: true },
       { name: "routing_key", title: "Routing key", value: given.routing_key },
       { name: "headers", title: "Headers", value: given.headers, kind: "long", hint: "One name = value per line, or a JSON object" },
     ];
