@@ -2,7 +2,7 @@
 
 import { ApiError, call, path } from "./api.js";
 import { fromBase64 } from "./bodies.js";
-import { badge, button, emptyState } from "./components.js";
+import { badge, button, callout, emptyState } from "./components.js";
 import { count, h } from "./dom.js";
 import { MessageActions } from "./message_actions.js";
 import { MessageDetail } from "./message_detail.js";
@@ -26,7 +26,7 @@ export class Messages {
     this.stamp = null; // the queue's counters when the rows were loaded
     this.latestStamp = null;
     this.isOutdated = false;
-    this.scan = null; // the latest request for rows: {controller, scanned, requests, state}
+    this.scan = null; // the latest request for rows: {controller, scanned, undated, requests, state}
     this.supportsPeek = true;
     this.error = null;
     this.isEmpty = false;
@@ -91,6 +91,7 @@ export class Messages {
   async reload({ resume = false, isAutomatic = false } = {}) {
     this.scan?.controller.abort();
     const scan = { controller: new AbortController(), scanned: resume ? this.scan.scanned : 0, requests: resume ? 1 : 0, state: "running" };
+    scan.undated = resume ? this.scan.undated : 0;
     this.scan = scan;
     if (!resume) this.stamp = this.latestStamp;
     let [rows, after] = resume ? [this.rows, this.next] : [[], this.cursors.at(-1)];
@@ -102,6 +103,10 @@ export class Messages {
           this.stamp = null; // the user opened a message during the request
           break;
         }
+        if ((fields.query || fields.from || fields.until) && response.undated === undefined) {
+          throw new Error("This search requires a newer version of the broker.");
+        }
+        scan.undated += response.undated ?? 0;
         rows = [...rows, ...response.messages];
         after = this.next = response.next;
         scan.scanned += response.scanned ?? 0;
@@ -113,6 +118,7 @@ export class Messages {
       if (scan.controller.signal.aborted) return;
       if (error instanceof ApiError && [404, 405].includes(error.status) && this.rows === null) this.supportsPeek = false;
       else this.error = error.message;
+      if (this.error && this.filters.isActive) this.setRows(rows); // earlier rows would pass for matches
     }
     scan.state = "done";
     this.page.refresh();
@@ -199,6 +205,8 @@ export class Messages {
       this.error && h("p", { class: "error", role: "alert" }, `Cannot load the messages: ${this.error} `, button("Retry", () => this.reload(), "small")),
       (total > 0 || rows?.length > 0) && this.actions.show(rows ?? [], filters.isActive),
       scan && this.progress(total),
+      scan?.undated > 0 &&
+        callout("warn", `Not shown: ${count(scan.undated, "message")} whose publish time is neither in the message history nor in the timestamp property.`),
       rows && (rows.length > 0 ? this.list.show(rows) : !this.error && empty()),
       h(
         "div",
