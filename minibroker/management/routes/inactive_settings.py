@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ...common.unix_time import utc_datetime
 from ..inactive import log_warnings, parameter_warning, policy_warning, stored_warnings
 from ..lists import listed
 from ..request import ApiRequest, ApiResponse, Resource, put_response
@@ -22,6 +23,10 @@ def _warnings(request: ApiRequest) -> object:
     return stored_warnings(request.broker, request.vhosts())
 
 
+def _start_time(request: ApiRequest) -> str:
+    return f"{utc_datetime(request.broker.started_at / 1000):%Y-%m-%d %H:%M:%S}"
+
+
 def _shovels(request: ApiRequest) -> object:
     """List each shovel as RabbitMQ lists one that failed to start."""
     rows = [
@@ -29,6 +34,7 @@ def _shovels(request: ApiRequest) -> object:
             "node": request.node.name,
             "vhost": vhost.name,
             "name": name,
+            "timestamp": _start_time(request),
             "type": "dynamic",
             "state": "terminated",
             "reason": parameter_warning(component, name, vhost.name),
@@ -55,6 +61,10 @@ def _federation_links(request: ApiRequest) -> object:
                 "type": kind,
                 kind: name,
                 "upstream": policy.definition[key],
+                f"upstream_{kind}": name,
+                "id": f"{kind} {name}",
+                "uri": "",  # reading the parameter requires the policymaker tag
+                "timestamp": _start_time(request),
                 "status": "error",
                 "error": policy_warning(policy.name, policy.definition, vhost.name),
             }
