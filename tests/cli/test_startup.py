@@ -252,3 +252,13 @@ def test_a_reload_keeps_the_default_user_and_names_changes_that_need_a_restart(t
         served.wait_for_log("reloaded users")
         with RawClient.login(served.port, user="app", password="first") as client:
             assert isinstance(client.handshake_reply, spec.ConnectionOpenOk)
+
+
+def test_every_start_warns_once_about_a_shovel(start, tmp_path, caplog):
+    shovel = {"component": "shovel", "vhost": "/", "name": "forward", "value": {}}
+    file = tmp_path / "shovel.json"
+    file.write_text(json.dumps({"parameters": [shovel]}))
+    for options in {"definitions": str(file)}, {"definitions": str(file)}, {}:
+        caplog.clear()
+        with start(**options):
+            assert caplog.text.count("shovel 'forward' in vhost '/' has no effect") == 1
