@@ -939,7 +939,8 @@ class Broker:
             ValueError: The pattern, the definition or `apply_to` is invalid.
         """
         # Only definitions and the HTTP API accept these keys, with a warning.
-        if isinstance(definition, Mapping) and (keys := PLUGIN_KEYS & definition.keys()):
+        unchecked: object = definition
+        if isinstance(unchecked, Mapping) and (keys := PLUGIN_KEYS & unchecked.keys()):
             raise ValueError(f"policy {name!r}: {min(keys)!r} requires a RabbitMQ plugin")
         changed = self._store_policy(
             name, pattern, definition, vhost=vhost, priority=priority, apply_to=apply_to,

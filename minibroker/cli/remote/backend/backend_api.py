@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import warnings
 from argparse import Namespace
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from typing import Any
 
@@ -56,9 +56,7 @@ class BackendApi(Api):
         self._url = url
         self._option_pairs: list[str] | None = options.transport_options
 
-    def request(
-        self, method: str, *names: str, body: Mapping[str, Any] | None = None, **_: Any
-    ) -> Any:
+    def request(self, method: str, *names: str, body: Any = None, **_: Any) -> Any:
         """Handle a request of one of the `BACKEND_COMMANDS`. Raises the errors of `Api.request`."""
         with _command_errors(), closing(Session(self._url, self._option_pairs)) as session:
             if method == "GET":
