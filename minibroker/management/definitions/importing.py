@@ -314,10 +314,10 @@ class _Importer:
             self._connections[vhost.name] = Connection(vhost)
         return self._connections[vhost.name]
 
-    def _policy(self, item: JsonObject, name: str | None = None, operator: bool = False) -> None:
+    def _policy(self, item: JsonObject, operator: bool = False) -> None:
         definition = item.table("definition")
         vhost = self._vhost_of(item)
-        name = item.text("name") if name is None else name
+        name = item.text("name")
         changed = self.broker._store_policy(
             name,
             item.text("pattern"),
@@ -336,8 +336,8 @@ class _Importer:
         if component == "vhost-limits":
             self._limit(vhost, item.inner("value"))
         elif component == "operator_policy":
-            fields = {**item.table("value"), "vhost": vhost}
-            self._policy(JsonObject(fields, item.location), name, operator=True)
+            fields = {**item.table("value"), "vhost": vhost, "name": name}
+            self._policy(JsonObject(fields, item.location), operator=True)
         elif component in INTERNAL_COMPONENTS:
             raise ValueError(f"component {component!r} is reserved for the broker's own use")
         else:
