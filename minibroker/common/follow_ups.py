@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from .worker_headers import EXCEPTION_TYPE, ORIGINAL_KEY
+
 WORKER_TAG_PREFIX = "minibroker-worker-"
 """Marks a consumer that a busy `Worker` cancels only for a while. The test kit waits for it."""
 
@@ -19,7 +21,7 @@ def is_retry(headers: Mapping[str, object] | None) -> bool:
         return False
     if "task" in headers and headers.get("retries"):
         return True
-    return "x-original-routing-key" in headers and "x-exception-type" in headers
+    return ORIGINAL_KEY in headers and EXCEPTION_TYPE in headers
 
 
 def is_subtask(headers: Mapping[str, object] | None) -> bool:

@@ -15,15 +15,16 @@ from contextlib import suppress
 from hashlib import blake2b
 from uuid import uuid4
 
+from minibroker.common.worker_headers import CRASH_COUNT, EXCEPTION_TYPE, ORIGINAL_KEY
+
 from ...exceptions import AccessRefused, WorkerCrashed
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from ..async_message import IncomingMessage
 from .declarations import QUEUE_TYPE, ensure_queue
-from .outcomes import EXCEPTION_TYPE, ORIGINAL_KEY, application_headers, describe
+from .outcomes import application_headers, describe
 from .scheduling import CHECK_INTERVAL, Job, Scheduler, Source, requeue
 from .sessions import logger
 
-CRASH_COUNT = "x-crash-count"
 MAX_RECORDS = 32
 """The number of records that a worker holds at once. Finding a record takes a scan of the queue."""
 MAX_SCANNED = 500

@@ -12,11 +12,13 @@ from functools import partial
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
 from typing import Any
 
+from minibroker.common.worker_headers import DELIVERY_COUNT, EARLIER_DELIVERIES
+
 from ...exceptions import AccessRefused, DoNotRetry, LeaseLost
 from ...lifecycle.steps import TRANSPORT_ERRORS
 from .crashes import BURST, PUBLISH_TIMEOUT, CrashCounter
 from .execution import Executor
-from .outcomes import DELIVERY_COUNT, EARLIER_DELIVERIES, REJECTIONS, Outcome, count, describe
+from .outcomes import REJECTIONS, Outcome, count, describe
 from .scheduling import CHECK_INTERVAL, MAX_WAIT, MAX_WAIT_WITH_TTL, Job, Scheduler, Source, requeue
 from .sessions import logger
 

@@ -10,6 +10,18 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
+from minibroker.common.worker_headers import (
+    ATTEMPTS,
+    DELIVERY_COUNT,
+    EARLIER_DELIVERIES,
+    EXCEPTION_MESSAGE,
+    EXCEPTION_TRACEBACK,
+    EXCEPTION_TYPE,
+    ORIGINAL_EXCHANGE,
+    ORIGINAL_KEY,
+    ORIGINAL_QUEUE,
+    RETRY_COUNT,
+)
 from minibroker.wire.amqp.table import encode_table
 
 from ...exceptions import (
@@ -29,12 +41,6 @@ from .queues import HandlerQueues
 from .sessions import Session, logger
 
 REPLY_QUEUE_PREFIX = "rpc-reply-"
-RETRY_COUNT, ATTEMPTS = "x-retry-count", "x-attempts"
-ORIGINAL_QUEUE = "x-original-queue"
-ORIGINAL_EXCHANGE, ORIGINAL_KEY = "x-original-exchange", "x-original-routing-key"
-EXCEPTION_TYPE, EXCEPTION_MESSAGE = "x-exception-type", "x-exception-message"
-EXCEPTION_TRACEBACK = "x-exception-traceback"
-DELIVERY_COUNT, EARLIER_DELIVERIES = "x-delivery-count", "x-earlier-deliveries"
 MAX_DELIVERIES = 1000
 """The limit that replaces a quorum queue's delivery limit, for handlers that keep requeuing."""
 FULL_QUEUE_DELAY = 1000

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+from minibroker.common.worker_headers import DEAD_SUFFIX, RETRY_INFIX
+
 from ...exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
 from ...queue import Queue
 from .declarations import (
@@ -33,7 +35,7 @@ class HandlerQueues:
 
     def __init__(self, handler: Handler) -> None:
         self.handler = handler
-        self.dead_letters = f"{handler.queue}.dead"
+        self.dead_letters = handler.queue + DEAD_SUFFIX
         self.may_publish = True
         """False once the broker has refused the worker a copy for lack of permission."""
         self._delivery_limit: int | None = None
@@ -161,7 +163,7 @@ class HandlerQueues:
     async def _declare_delay_queue(self, session: Session, delay: int, priority: int) -> str:
         """Declare a queue that keeps an expired message until the work queue has accepted it."""
         duration = f"{delay}ms" if delay % 1000 else f"{delay // 1000}s"
-        name = f"{self.handler.queue}.retry.{duration}"
+        name = f"{self.handler.queue}{RETRY_INFIX}{duration}"
         expiry = {
             "x-message-ttl": delay,
             "x-dead-letter-exchange": "",

@@ -9,13 +9,15 @@ from datetime import timedelta
 from typing import Any, Self
 from uuid import uuid4
 
+from minibroker.common.worker_headers import EXCEPTION_MESSAGE, EXCEPTION_TYPE
+
 from ...exceptions import RemoteError
 from ...queue import Queue
 from .bodies import decode
 from .calls import Call, Calls
 from .delays import parse_delay
 from .models import model_of, to_plain
-from .outcomes import EXCEPTION_MESSAGE, EXCEPTION_TYPE, application_headers
+from .outcomes import application_headers
 from .sending import Outgoing, Sender
 from .sessions import Sessions, Url
 

@@ -1,0 +1,15 @@
+"""The headers and queue names of a `Worker`'s retries and dead letters.
+
+The client writes them, and the broker's message history reads them.
+"""
+
+RETRY_COUNT, ATTEMPTS = "x-retry-count", "x-attempts"
+ORIGINAL_QUEUE = "x-original-queue"
+ORIGINAL_EXCHANGE, ORIGINAL_KEY = "x-original-exchange", "x-original-routing-key"
+EXCEPTION_TYPE, EXCEPTION_MESSAGE = "x-exception-type", "x-exception-message"
+EXCEPTION_TRACEBACK = "x-exception-traceback"
+DELIVERY_COUNT, EARLIER_DELIVERIES = "x-delivery-count", "x-earlier-deliveries"
+CRASH_COUNT = "x-crash-count"
+"""Marks the record that a worker publishes in case a redelivered message crashes it."""
+DEAD_SUFFIX, RETRY_INFIX = ".dead", ".retry."
+"""These follow the work queue's name in the names of its dead-letter queue and delay queues."""
