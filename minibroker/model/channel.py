@@ -9,6 +9,7 @@ from operator import attrgetter, countOf, ge
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.advice import warn_user
+from ..common.control_traffic import is_control_exchange
 from ..errors import (
     AMQPError,
     ChannelInvalid,
@@ -686,6 +687,8 @@ class Channel:
                 self.connection._send(returned)
             else:
                 self._dropped += 1
+                if is_control_exchange(message.exchange):
+                    self.vhost.control_dropped += 1
         return self.vhost.dead_letters.deliver(message, queues)
 
     def _route(self, message: Message) -> tuple[BaseQueue, ...]:

@@ -85,6 +85,8 @@ class VHost:
         """Deletion listeners by queue name."""
         self.deleted_counts: Counter[str] = Counter()
         """The accumulated statistics of deleted queues and exchanges and of closed channels."""
+        self.control_dropped = 0
+        """The number of dropped unroutable messages that were Celery's control traffic."""
         self.deaths = broker.deaths
         self.settlement_backlog = SettlementBacklog(self)
         self.router = Router(self.exchanges, broker.profile.replies_leave_at_once)

@@ -58,6 +58,8 @@ def _overview(request: ApiRequest) -> object:
         row["churn_rates"] = node.rates.of("churn", asdict(request.broker._model.churn))
         row["queue_totals"] = node.rates.of(identity, message_totals(vhosts))
         row["object_totals"] = object_totals(vhosts)
+        if request.query.get("control") == "count":
+            row["control_dropped"] = sum(each.control_dropped for each in vhosts)
     if not request.login.has("monitoring"):
         return detailed(request, row)
     listeners = [
