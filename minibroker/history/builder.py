@@ -8,14 +8,16 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from ..common.worker_headers import DEAD_SUFFIX
 from ..errors import NoRoute
 from ..model.dead_letter import is_cycle
 from ..model.exchanges import delayed
 from ..model.message import Death, Message
 from ..model.naming import Receiver, describe_exchange, describe_queues
-from .records import DeathRecord, Publisher, PublishRecord
+from .records import DeathRecord, Publisher, PublishRecord, WorkerCopy
 from .store import TrailStore
 from .trail import QueueTrails, Step, Targets, Trail
+from .worker_copies import WorkerDeliveries, ends_retry_delay, worker_copy
 
 Route: TypeAlias = tuple[str, ...] | None
 """The names of a message's queues, or `None` if a delayed exchange holds it."""
@@ -32,6 +34,12 @@ REQUEUE_CAUSES = {
     "recover": "called basic.recover",
     "unseen": "cancelled a consumer that had not processed it",
 }
+COPY_TEXTS = {
+    "failed": ("failed in attempt {}", "dead-lettered by the worker"),
+    "retried": ("failed in attempt {}", "republished by the worker for a retry"),
+    "renewed": ("neared the queue's delivery limit", "republished by the worker"),
+}
+"""For each cause of a worker's copy: the step of the original, and the first step of the copy."""
 ROUTED_TO = "; routed to "
 
 
@@ -62,6 +70,7 @@ class TrailBuilder:
         """The description of the last settlement, which the drops that follow it refer to."""
         self._dying: dict[tuple[QueueTrails, int], tuple[Trail, DeathRecord]] = {}
         """The messages that are about to be dead-lettered, by queue and `id` of the message."""
+        self._worker_deliveries = WorkerDeliveries(store.index)
 
     def reset(self) -> None:
         """Forget the operation in progress, because some of its events were discarded."""
@@ -158,6 +167,8 @@ class TrailBuilder:
         trail = self.incoming
         if trail is not None and trail.stored:
             queue.put(seq, trail)
+            if trail.published is not None and not trail.message.exchange:
+                self._link_worker_copy(trail, queue.name)
             self.store.add(
                 trail, Step(self.incoming_time, "entered", queue.entered_text, queue.name)
             )
@@ -178,6 +189,9 @@ class TrailBuilder:
     ) -> None:
         """Record a delivery to a consumer."""
         if seq in queue.entries:
+            if to.is_worker:
+                queue.has_worker = True
+                self._worker_deliveries.add(queue.entries[seq], queue.name)
             self._deliver(seconds, queue, seq, to.delivery_text, to.no_ack, redelivered)
 
     def fetched(
@@ -185,6 +199,8 @@ class TrailBuilder:
     ) -> None:
         """Record a delivery by `basic.get`."""
         if seq in queue.entries:
+            if not no_ack:  # a busy worker cancels its consumer, and fetches instead
+                self._worker_deliveries.add(queue.entries[seq], queue.name)
             text = f"fetched from queue {queue.name!r} by {by}{' (auto-ack)' if no_ack else ''}"
             self._deliver(seconds, queue, seq, text, no_ack, again)
 
@@ -284,6 +300,47 @@ class TrailBuilder:
         for seq in [each for each in queue.entries if each not in queue.unacked]:
             self._note(queue.take(seq), seconds, "removed", text, queue.name)
 
+    # -- A worker's retries and dead letters
+
+    def _link_worker_copy(self, trail: Trail, target: str) -> None:
+        """If a worker's copy is entering its queue, add it to the journey of its original.
+
+        A copy that no queue accepts replaces nothing, and the worker publishes another one.
+        """
+        copy = labelled = worker_copy(trail.message)
+        if copy is None and target.endswith(DEAD_SUFFIX):  # the headers may not have fitted
+            copy = WorkerCopy("failed", target.removesuffix(DEAD_SUFFIX), 0, None)
+        if copy is None or trail.count("entered"):
+            return
+        original = self._worker_deliveries.take_original(trail, copy)
+        if not (labelled or (original and any(each.has_worker for each, _ in original.entries))):
+            return
+        trail.copy = copy
+        trail.ensure_journey()
+        before, action = COPY_TEXTS[copy.cause]
+        first = trail.steps[0]
+        first.text, first.targets = _with_destination(action, trail.message, (target,))
+        if copy.cause == "failed":
+            first.what, first.queue = "dead-lettered", copy.queue
+            self._record_worker_death(original or trail, trail, copy.queue, target)
+        if original is not None:
+            original.adopt(trail)
+            text = before = before.format(copy.attempt) if labelled else "failed"
+            if copy.failure is not None:
+                text += f": {copy.failure.headline}"
+            # Only a user who may read the copy may see its exception.
+            targets = Targets((), before, "", (target,))
+            step = Step(first.time, copy.cause, text, copy.queue, targets=targets)
+            self.store.add(original, step)
+            step.number = first.number  # the failure precedes the copy
+
+    def _record_worker_death(self, original: Trail, letter: Trail, queue: str, to: str) -> None:
+        death = letter.death = self.death_type(
+            original.message, self.incoming_time, letter.vhost, queue, "rejected", letter.message
+        )
+        death.to, death.number, death.by_worker = (to,), self.store.changes, True
+        original.deaths += (death,)
+
     # -- Dead letters
 
     def dropped(
@@ -368,6 +425,12 @@ class TrailBuilder:
         trail.death, death.letter, death.held = death, letter, route is None
         death.cycle = tuple(name for name in route or () if is_cycle(name, deaths))
         death.to = tuple(name for name in route or () if name not in death.cycle)
+        if ends_retry_delay(death):
+            text, targets = _with_destination(
+                "released after the retry delay", letter, route and death.to
+            )
+            self.store.add(trail, Step(time, "released", text, targets=targets))
+            return
         before = (
             f"dead-lettered to {describe_exchange(letter.exchange)} with routing key "
             f"{letter.routing_key!r}"

@@ -40,7 +40,7 @@ class MessageHistory(TrailStore):
     ) -> None:
         default = DEFAULT_MAX_BYTES * max(limit, DEFAULT_LIMIT) // DEFAULT_LIMIT
         super().__init__(limit, max_bytes or default)
-        self._lock = lock
+        self.lock = lock
         self.builder = self.new_builder()
         self.buffer = EventBuffer(self, self.builder)
         self.observer = self.new_observer(seconds)
@@ -61,10 +61,10 @@ class MessageHistory(TrailStore):
 
     def catch_up(self) -> None:
         """Bring `trails` up to date. Call this without the lock, which it takes in time slices."""
-        with self._lock:
+        with self.lock:
             self.buffer.readers += 1
         try:
-            run_in_slices(self._lock, self.buffer.apply_next)
+            run_in_slices(self.lock, self.buffer.apply_next)
         finally:
-            with self._lock:
+            with self.lock:
                 self.buffer.readers -= 1

@@ -7,8 +7,52 @@ queue alive.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import Literal
 
 from ..model.message import Message
+
+MAX_HEADLINE = 200
+
+
+@dataclass(slots=True)
+class Failure:
+    """An exception that a handler or a task raised."""
+
+    exception: str
+    """The exception's class name and text."""
+    traceback: str | None
+
+    @property
+    def headline(self) -> str:
+        """The start of `exception`, on one line."""
+        start = " ".join(self.exception[:MAX_HEADLINE].split())
+        return f"{start}…" if len(self.exception) > MAX_HEADLINE else start
+
+
+@dataclass(slots=True)
+class WorkerCopy:
+    """The reason why a `Worker` replaced a message with a copy."""
+
+    cause: Literal["failed", "retried", "renewed"]
+    """The copy is a dead letter, is a retry, or only resets a quorum queue's delivery count."""
+    queue: str
+    """The work queue."""
+    attempt: int
+    """The number of the original's attempt, from 1."""
+    failure: Failure | None
+
+
+@dataclass(slots=True)
+class TaskReport:
+    """Celery's report of how one attempt of a task ended."""
+
+    task_id: str
+    state: str
+    """`succeeded`, `failed`, `retried` or `revoked`."""
+    source: str
+    """The kind of message that carried the report, such as "result" or "event"."""
+    failure: Failure | None
+    revision: int = 0
 
 
 @dataclass(slots=True)
@@ -84,6 +128,8 @@ class DeathRecord:
     """The name of the queue's configured dead-letter exchange, or `None` if it has none."""
     number: int = 0
     """A sequence number for chronological sorting."""
+    by_worker: bool = False
+    """Whether a `Worker` published the dead letter. The reason is then `rejected`."""
 
     @property
     def dead_lettered(self) -> bool:

@@ -3,13 +3,50 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Hashable, Reversible
 
 from ..model.message import Message
+from .records import TaskReport
 from .trail import Step, Trail
 
 TRAIL_BYTES = 1000
 """The estimated size of a trail in bytes, excluding its steps and the message's content."""
 STEP_BYTES = 200
+MAX_REPORTS = 20
+"""The number of reports per message. A task that is requeued in a loop has one per delivery."""
+
+
+class TrailIndex:
+    """Groups of stored trails by arbitrary keys. Each operation takes constant time."""
+
+    def __init__(self) -> None:
+        self._groups: dict[Hashable, OrderedDict[Trail, None]] = {}
+        self._keys: dict[Trail, set[Hashable]] = {}
+
+    def get(self, key: Hashable) -> Reversible[Trail]:
+        """Return a key's trails, in the order in which they were added."""
+        return self._groups.get(key, ())
+
+    def add(self, key: Hashable, trail: Trail) -> None:
+        """Add a trail to a key's group."""
+        self._groups.setdefault(key, OrderedDict())[trail] = None
+        self._keys.setdefault(trail, set()).add(key)
+
+    def discard(self, key: Hashable, trail: Trail) -> None:
+        """Remove a trail from a key's group, if it is there."""
+        if trail in self._groups.get(key, ()):
+            self._keys[trail].remove(key)
+            self._leave(key, trail)
+
+    def release(self, trail: Trail) -> None:
+        """Remove a trail from all groups."""
+        for key in self._keys.pop(trail, ()):
+            self._leave(key, trail)
+
+    def _leave(self, key: Hashable, trail: Trail) -> None:
+        del self._groups[key][trail]
+        if not self._groups[key]:
+            del self._groups[key]
 
 
 class TrailStore:
@@ -32,6 +69,10 @@ class TrailStore:
         """The number of the newest trail."""
         self.evicted = 0
         """The number of messages that have been evicted."""
+        self.index = TrailIndex()
+        """The trails that a later message may refer to: workers' deliveries and Celery tasks."""
+        self.examined = 0
+        """The number of the newest trail that has been examined for Celery's reports."""
 
     def find_trail(self, message: Message) -> Trail | None:
         """Return the trail of a message, or `None` if there is none."""
@@ -56,6 +97,17 @@ class TrailStore:
         self.size += more
         if self.size > self.max_bytes or len(self.trails) > self.limit:
             self.evict(self.limit, self.max_bytes, keep=1)
+
+    def add_report(self, trail: Trail, report: TaskReport, carrier: Trail) -> None:
+        """Attach a report to a task's trail, and give its journey a new revision."""
+        self.changes = report.revision = trail.ensure_journey().revision = self.changes + 1
+        trail.reports = (*trail.reports, (report, carrier))[-MAX_REPORTS:]
+        failure, more = report.failure, STEP_BYTES
+        if failure is not None:
+            more += len(failure.exception) + len(failure.traceback or "")
+        trail.size += more
+        self.size += more
+        self.evict(self.limit, self.max_bytes, keep=1)
 
     def evict(self, limit: int, max_bytes: int, keep: int = 0) -> None:
         """Evict the oldest trails until both limits are met, or only `keep` trails remain."""
@@ -82,4 +134,5 @@ class TrailStore:
     def release(self, trail: Trail) -> None:
         """Remove all references to a trail that has been taken out of `trails`."""
         self.size -= trail.size
+        self.index.release(trail)
         trail.unlink()

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from ..common.unix_time import utc_datetime
 from ..model.message import Message
 from ..model.naming import describe_queues
-from .records import DeathRecord, PublishRecord
+from .records import DeathRecord, PublishRecord, TaskReport, WorkerCopy
 
 MAX_STEPS = 300
 """Maximum number of steps per message. A requeue loop adds two steps per iteration."""
@@ -76,7 +76,7 @@ class JourneyState:
 
 @dataclass(slots=True, eq=False)
 class Trail:
-    """The steps of one message. Each of its dead letters has a separate trail."""
+    """The steps of one message. Each dead letter and each worker's copy has a separate trail."""
 
     message: Message
     vhost: str
@@ -89,7 +89,7 @@ class Trail:
     stored: bool = False
     """Whether the trail is in the history: false once it has been evicted."""
     published: PublishRecord | None = None
-    """The details of the publish, or `None` for a dead letter."""
+    """The details of the publish, or `None` for a dead letter that the broker sent."""
     death: DeathRecord | None = None
     """For a dead letter: the record of the message that was dead-lettered."""
     steps: list[Step] = field(default_factory=list)
@@ -98,13 +98,17 @@ class Trail:
     # Most messages never die, and each empty list would add to the garbage collector's work.
     deaths: tuple[DeathRecord, ...] = ()
     letters: tuple[Trail, ...] = ()
-    """The trails of the message's dead letters, in the order in which they were sent."""
+    """The trails of the message's dead letters and a worker's copies, in the order of sending."""
     parent: Trail | None = field(default=None, repr=False)
     """For a dead letter: the trail that it came from, for as long as that is stored."""
     journey: JourneyState | None = None
-    """Shared with the message's original and dead letters, if there are any."""
+    """Shared with the message's original and letters. `None` if `steps` are the whole journey."""
     entries: list[tuple[QueueTrails, int]] = field(default_factory=list)
     """The queues that the message is in, each with the sequence number of its entry."""
+    copy: WorkerCopy | None = None
+    """Set if a `Worker` published the message to replace another one."""
+    reports: tuple[tuple[TaskReport, Trail], ...] = field(default=(), repr=False)
+    """For a Celery task: its reports, oldest first, each with the message that carried it."""
 
     @property
     def truncated(self) -> bool:
@@ -129,8 +133,12 @@ class Trail:
     def adopt(self, letter: Trail) -> None:
         """Add the trail of a dead letter of this message."""
         self.letters += (letter,)
+        letter.parent, letter.journey = self, self.ensure_journey()
+
+    def ensure_journey(self) -> JourneyState:
+        """Return the journey's shared state, creating it if necessary."""
         self.journey = self.journey or JourneyState(self.revision)
-        letter.parent, letter.journey = self, self.journey
+        return self.journey
 
     def unlink(self) -> None:
         """Mark the trail as evicted, and remove the references from queues and newer trails."""
@@ -206,12 +214,23 @@ class Trail:
 class QueueTrails:
     """The trails of the messages in one queue, by the sequence numbers of their entries."""
 
-    __slots__ = ("acked_text", "entered_text", "entries", "is_stream", "name", "unacked", "vhost")
+    __slots__ = (
+        "acked_text",
+        "entered_text",
+        "entries",
+        "has_worker",
+        "is_stream",
+        "name",
+        "unacked",
+        "vhost",
+    )
 
     def __init__(self, vhost: str, name: str, is_stream: bool) -> None:
         self.vhost = vhost
         self.name = name
         self.is_stream = is_stream
+        self.has_worker = False
+        """Whether the queue has delivered a message to a `Worker`'s consumer."""
         self.entries: dict[int, Trail] = {}
         self.unacked: set[int] = set()
         """The entries that are delivered and so survive a purge. Empty for a stream."""

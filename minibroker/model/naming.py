@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
+from ..common.follow_ups import WORKER_TAG_PREFIX
+
 if TYPE_CHECKING:
     from .channel import Channel
     from .connection import Connection
@@ -16,6 +18,7 @@ class Receiver(NamedTuple):
 
     delivery_text: str
     no_ack: bool
+    is_worker: bool = False
 
 
 def describe_exchange(name: str) -> str:
@@ -60,4 +63,5 @@ def describe_consumer(consumer: Consumer) -> str:
 def receiver_of(consumer: Consumer) -> Receiver:
     """Describe a consumer's deliveries for the message history."""
     text = f"delivered from queue {consumer.queue.name!r} to {describe_consumer(consumer)}"
-    return Receiver(f"{text} (auto-ack)" if consumer.no_ack else text, consumer.no_ack)
+    is_worker = consumer.tag.startswith(WORKER_TAG_PREFIX)
+    return Receiver(f"{text} (auto-ack)" if consumer.no_ack else text, consumer.no_ack, is_worker)

@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 
 from ..common.advice import caller_location, did_you_mean, warn_at
 from ..history.builder import DEATH_TEXTS
+from ..history.worker_copies import ends_retry_delay
 from ..wire.properties import FIELDS, Properties
 from .formatting import numbered_lines, pluralize
 from .matching import ANYTHING, difference, matches, mismatched_keys
@@ -364,6 +365,9 @@ class Assertions(ABC):
         exchange. Emits a warning if old messages have been discarded from the broker's history,
         because the result may then be incomplete.
 
+        A `Worker`'s dead letters have the reason `"rejected"`. Its retries, which expire from delay
+        queues, are included only if `queue`, `reason` or `to` selects them.
+
         Args:
             queue: The queue that the message left.
             reason: `"rejected"`, `"expired"`, `"maxlen"` or `"delivery_limit"`.
@@ -385,6 +389,7 @@ class Assertions(ABC):
         if isinstance(reason, str) and reason not in DEATH_TEXTS:
             known = ", ".join(map(repr, DEATH_TEXTS))
             raise ValueError(f"unknown dead-letter reason {reason!r}; expected one of {known}")
+        includes_delays = queue is not ANYTHING or reason is not ANYTHING or to is not None
         return [
             death
             for death in self._all_dead_letters()
@@ -392,6 +397,7 @@ class Assertions(ABC):
             and matches(reason, death.reason)
             and _body_matches(body, death)
             and (to is None or to in death.to)
+            and (includes_delays or not ends_retry_delay(death))
         ]
 
     def assert_dead_lettered(
@@ -403,9 +409,10 @@ class Assertions(ABC):
         times: int | None = None,
         within: float = 0,
     ) -> DeadMessage | Any:
-        """Assert that a matching message was republished to a dead-letter exchange.
+        """Assert that a matching message was dead-lettered by its queue or by a `Worker`.
 
         A message that was dropped because there was no dead-letter exchange does not count.
+        Neither does a `Worker`'s retry, unless `queue`, `reason` or `to` selects it.
 
         Args:
             queue: The queue that the message left.

@@ -83,7 +83,12 @@ def journeys(
         LookupError: There are none. The message shows the `criteria` and the known message IDs.
     """
     known = [recorder.find_trail(each.message) for each in found]
-    trails = [trail for trail in known if trail is not None]
+    trails: list[Trail] = []
+    covered: set[Trail] = set()  # a worker's copies are publishes, and also part of a journey
+    for trail in known:
+        if trail is not None and trail not in covered:
+            trails.append(trail)
+            covered.update(each for _, each in trail.walk())
     if trails:
         return Journey(trails)
     criteria_text = " and ".join(

@@ -80,6 +80,8 @@ def dead_letter_view(record: DeadMessage) -> dict[str, object]:
         "reason": record.reason,
         "dead_lettered": record.dead_lettered,
         "to": list(record.to),
+        "exception": record.exception,
+        "traceback": record.traceback,
     }
 
 

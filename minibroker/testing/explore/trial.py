@@ -167,7 +167,7 @@ class Trial:
             self.end.rejected = [
                 each
                 for each in deaths
-                if each.reason == "rejected" and not self._is_duplicate(each)
+                if each.reason == "rejected" and not each.by_worker and not self._is_duplicate(each)
             ]
             self.end.has_delayed_message = any(map(has_pending_deadline, vhosts))
 

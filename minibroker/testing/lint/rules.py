@@ -7,10 +7,12 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
+from ...history.worker_copies import worker_copy
 from ...model.channel import SERVER_NAMED_PREFIX
 from ...model.direct_reply import is_reply_address
 from ...model.explaining import Explanation, explain
 from ...model.explaining.hints import suggestion
+from ...model.message import Message
 from ...model.naming import (
     describe_channel,
     describe_connection,
@@ -104,11 +106,16 @@ def unread_queue(usage: Usage) -> Findings:
             continue
         has_dlx = queue.settings.dead_letter_exchange is not None
         if any(
-            not original_of(entry).deaths and not (has_dlx and entry.expires is not None)
+            not _is_dead_letter(original_of(entry)) and not (has_dlx and entry.expires is not None)
             for entry in ready_entries(queue)
         ):
             text = f"queue {queue.name!r} has {pluralize(queue.message_count, 'message')}, but no"
             yield queue.name, f"{text} client has read from it"
+
+
+def _is_dead_letter(message: Message) -> bool:
+    copy = worker_copy(message)
+    return bool(message.deaths) or (copy is not None and copy.cause == "failed")
 
 
 @rule("the finding gives the reason; publish with `mandatory` to have such messages returned")
@@ -257,6 +264,7 @@ def _without_dlx(usage: Usage, reason: str, phrase: str) -> Findings:
         for death in usage.deaths
         if death.reason == reason
         and death.dead_letter_exchange is None
+        and not death.by_worker
         and not _is_expendable(usage, death)
     )
     for queue, number in lost.items():

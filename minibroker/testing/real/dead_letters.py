@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import TypeAlias
 
+from ...history.worker_copies import worker_copy
 from ...model.message import Message
 from ..watching.messages import DeadMessage, QueuedMessage
 
@@ -61,8 +62,8 @@ class DeadLetterTracker:
         self._published: set[Fingerprint] = set()
 
     def note_published(self, message: Message) -> None:
-        """Record a client's publish, which is never a dead letter even if it has `x-death`."""
-        if fingerprint := _fingerprint(message):
+        """Record a client's publish, which is a dead letter only if a `Worker` sent it as one."""
+        if not _is_from_worker(message) and (fingerprint := _fingerprint(message)):
             self._published.add(fingerprint)
 
     def note_delivered(self, queue: str, messages: Iterable[QueuedMessage]) -> None:
@@ -82,6 +83,11 @@ class DeadLetterTracker:
         fingerprint = _fingerprint(message)
         if fingerprint is not None and self._in_queue[queue, fingerprint]:
             self._in_queue[queue, fingerprint] -= 1
+
+
+def _is_from_worker(message: Message) -> bool:
+    copy = worker_copy(message)
+    return copy is not None and copy.cause == "failed"
 
 
 def _fingerprint(message: Message) -> Fingerprint | None:
@@ -152,4 +158,6 @@ def _death(row: _Row, letter: Message, vhost: str) -> DeadMessage:
     }
     properties = letter.properties.replace(headers=headers or None, expiration=row.expiration)
     message = Message(row.exchange, row.routing_key, properties, letter.body)
-    return DeadMessage(message, row.time, vhost, row.queue, row.reason, letter)
+    return DeadMessage(
+        message, row.time, vhost, row.queue, row.reason, letter, by_worker=_is_from_worker(letter)
+    )

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from ...history import DeathRecord, PublishRecord
+from ...history.records import Failure
+from ...history.worker_copies import failure_in
 from ...model.message import Message
 from ...model.naming import describe_exchange
 from ...model.queues import BaseQueue, Entry, Queue
@@ -92,7 +94,21 @@ class QueuedMessage(MessageView):
 
 
 class DeadMessage(DeathRecord, MessageView):
-    """A message that a queue dead-lettered or dropped, as it was in that queue."""
+    """A message that a queue or its `Worker` dead-lettered or dropped, as it was in that queue."""
+
+    @property
+    def exception(self) -> str | None:
+        """The class name and text of the exception for which a `Worker` dead-lettered it."""
+        return self._failure.exception if self._failure else None
+
+    @property
+    def traceback(self) -> str | None:
+        """The end of the traceback of `exception`, or `None` if there is none."""
+        return self._failure.traceback if self._failure else None
+
+    @property
+    def _failure(self) -> Failure | None:
+        return failure_in(self.letter.headers) if self.by_worker and self.letter else None
 
     def __str__(self) -> str:
         return (
@@ -106,7 +122,8 @@ class DeadMessage(DeathRecord, MessageView):
             return f"dropped because there is no {missing}"
         refused = "".join(f"; {why}" for why in self.refusals.values())
         if self.to:
-            return f"dead-lettered to {', '.join(map(repr, self.to))}{refused}"
+            cause = f" after {self._failure.headline}" if self._failure else ""
+            return f"dead-lettered to {', '.join(map(repr, self.to))}{cause}{refused}"
         by = f"{describe_exchange(letter.exchange)} with routing key {letter.routing_key!r}"
         return f"dead-lettered to {by}, but reached no queue{refused}"
 
