@@ -13,6 +13,7 @@ from .body_codec import MAX_DECODED
 from .from_json import JsonObject
 from .message_content import content_of, preview, typed_headers
 from .resending import resend_target
+from .task_reports import carried_failure, failure_row
 from .tasks import task_of
 from .to_json import Row, as_json
 
@@ -84,7 +85,8 @@ class RowFormat:
         if self.decode is None:
             return {}
         properties, body = message.properties, message.body
-        row = {"preview": preview(properties, body), "task": task_of(properties, body)}
+        row: Row = {"preview": preview(properties, body), "task": task_of(properties, body)}
+        row |= failure_row(carried_failure(message), with_traceback=self.decode == "full")
         if self.decode == "summary":
             return row
         return row | {

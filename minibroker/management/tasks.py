@@ -34,21 +34,22 @@ def task_of(properties: Properties, body: bytes) -> Row | None:
     """
     headers = properties.headers or {}
     if isinstance(headers.get("task"), str) and "id" in headers:
-        return _celery_2(headers, _parsed(properties, body, MAX_CELERY_BODY))
+        return _celery_2(headers, parsed_body(properties, body, MAX_CELERY_BODY))
     start = decompress(body_type(properties), body, MARKER_RANGE).data
     if not any(marker in start for marker in BODY_MARKERS):
         return None
-    found = _parsed(properties, body, MAX_DECODED)
+    found = parsed_body(properties, body, MAX_DECODED)
     if not isinstance(found, dict):
         return None
     if isinstance(found.get("actor_name"), str) and isinstance(found.get("options"), dict):
         return _dramatiq(found)
     if isinstance(found.get("task"), str) and {"id", "args", "kwargs"} <= found.keys():
-        return _celery(found, _arguments(found["args"]), _arguments(found["kwargs"]))
+        return _celery(found, arguments_text(found["args"]), arguments_text(found["kwargs"]))
     return None
 
 
-def _parsed(properties: Properties, body: bytes, limit: int) -> Any:
+def parsed_body(properties: Properties, body: bytes, limit: int) -> Any:
+    """Return the value of a JSON or MessagePack body of at most `limit` bytes, or else `None`."""
     found = decode(body_type(properties), body, limit)
     if found.text is not None and not found.truncated:
         with suppress(ValueError, RecursionError):
@@ -59,9 +60,11 @@ def _parsed(properties: Properties, body: bytes, limit: int) -> Any:
 def _celery_2(headers: Table, body: Any) -> Row:
     # The worker runs the arguments in the body, which an edit may have changed.
     if isinstance(body, list) and len(body) >= 2:
-        return _celery(headers, _arguments(body[0]), _arguments(body[1]))
+        return _celery(headers, arguments_text(body[0]), arguments_text(body[1]))
     if isinstance(body, dict) and "args" in body:  # the body of protocol 1, which Celery accepts
-        return _celery(headers, _arguments(body["args"]), _arguments(body.get("kwargs", {})))
+        return _celery(
+            headers, arguments_text(body["args"]), arguments_text(body.get("kwargs", {}))
+        )
     args, kwargs = (_text(headers.get(name), MAX_ARGUMENTS) for name in ("argsrepr", "kwargsrepr"))
     return _celery(headers, args or "", kwargs or "")
 
@@ -84,14 +87,15 @@ def _dramatiq(fields: Mapping[str, Any]) -> Row:
         "framework": "dramatiq",
         "name": _text(fields["actor_name"], MAX_NAME),
         "id": _text(fields.get("message_id"), MAX_NAME),
-        "args": _arguments(fields.get("args", [])),
-        "kwargs": _arguments(fields.get("kwargs", {})),
+        "args": arguments_text(fields.get("args", [])),
+        "kwargs": arguments_text(fields.get("kwargs", {})),
         "retries": _count(options.get("retries")),
         "eta": _time_of_milliseconds(options.get("eta")),
     }
 
 
-def _arguments(value: object) -> str:
+def arguments_text(value: object) -> str:
+    """Return the start of some arguments as JSON."""
     try:
         return shortened(json_text(value), MAX_ARGUMENTS)
     except RecursionError:

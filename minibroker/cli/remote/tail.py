@@ -21,13 +21,14 @@ POLL_INTERVAL = 0.25
 """Seconds between requests for changes."""
 RETRY_INTERVAL = 1.0
 """Seconds between attempts to reach a broker that has stopped."""
-FILTERS = ("queue", "exchange", "search", "outcome")
+FILTERS = ("queue", "exchange", "search", "query", "from", "until", "outcome")
 OUTCOMES = (
-    "unroutable", "dead-lettered", "rejected", "expired", "dropped",
-    "requeued", "unacked", "delayed", "ready", "acked", "removed",
+    "unroutable", "dead-lettered", "failed", "rejected", "expired", "dropped", "revoked",
+    "requeued", "unacked", "delayed", "ready", "acked", "succeeded", "retried", "removed",
 )  # fmt: skip
 """The API's outcomes. Importing them would slow down every command and tab completion."""
 OUTCOME_WIDTH = max(map(len, OUTCOMES))
+EXCEPTION_WIDTH = 80
 MIN_WIDTH = 120
 """Lines are not cut shorter than this, so that a narrow terminal still shows part of the body."""
 
@@ -54,6 +55,8 @@ class Tail:
         if given["exchange"] == "":
             given["exchange"] = "amq.default"
         self._filters = {name: value for name, value in given.items() if value is not None}
+        if options.hide_control:
+            self._filters["control"] = "hide"
         self._instance = ""
         self._revision = 0
         self._printed: dict[int, object] = {}
@@ -138,7 +141,7 @@ class Tail:
     def _print(self, rows: list[Any], limit: int) -> None:
         width, lines = terminal_width(), list[str]()
         for row in rows:
-            state = row["outcome"], row["outcomes"], row["queues"]
+            state = row["outcome"], row["outcomes"], row["queues"], row.get("failure")
             if self._printed.get(row["id"]) != state:
                 self._printed[row["id"]] = state
                 line = json.dumps(row) if self._as_json else format_line(row, width)
@@ -150,14 +153,23 @@ class Tail:
 
 
 def format_line(row: Any, width: int | None) -> str:
-    """Format a message as its publish time, ID, outcome, route and content."""
+    """Format a message as its publish time, ID, outcome, route, exception and content."""
     seconds, milliseconds = divmod(row["time"], 1000)
     clock = f"{utc_datetime(seconds).astimezone():%H:%M:%S}.{milliseconds:03}"
     parts = [clock, f"#{row['id']}", row["outcome"].ljust(OUTCOME_WIDTH), _route(row)]
     if others := [each for each in row["outcomes"] if each != row["outcome"]]:
         parts.append(f"({', '.join(others)})")
+    if failure := row.get("failure"):
+        parts.append(f"[{truncate(' '.join(failure['exception'].split()), EXCEPTION_WIDTH)}]")
+    elif _has_unknown_result(row):
+        parts.append("[result unknown]")
     line = printable("  ".join([*parts, _content(row)]).rstrip())
     return line if width is None else truncate(line, max(width, MIN_WIDTH))
+
+
+def _has_unknown_result(row: Any) -> bool:
+    is_celery = row["task"] is not None and row["task"]["framework"] == "celery"
+    return is_celery and row["outcome"] == "acked" and "succeeded" not in row["outcomes"]
 
 
 def _route(row: Any) -> str:

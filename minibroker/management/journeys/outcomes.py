@@ -3,16 +3,19 @@
 A message has one state in each queue that it reached, which the last step in that queue sets. A
 dead letter replaces the state in the queue that it came from, so a retry that succeeds is `acked`.
 If the states differ, as after a fanout, the first one in `OUTCOMES` is the journey's outcome.
+
+An ack is no success if a `Worker` has replaced the message, or if Celery has reported a failure.
 """
 
 from __future__ import annotations
 
 from ...history import Trail
+from ...history.worker_copies import ends_retry_delay
 from .visibility import Journey, Viewer, first_queues
 
 OUTCOMES = (
-    "unroutable", "dead-lettered", "rejected", "expired", "dropped",
-    "requeued", "unacked", "delayed", "ready", "acked", "removed",
+    "unroutable", "dead-lettered", "failed", "rejected", "expired", "dropped", "revoked",
+    "requeued", "unacked", "delayed", "ready", "acked", "succeeded", "retried", "removed",
 )  # fmt: skip
 """All outcomes, by precedence: failures, then messages in progress, then finished ones."""
 TEMPORARY = frozenset({"ready", "unacked", "delayed"})
@@ -36,8 +39,13 @@ STATE_AFTER = {
     "deleted": "removed",
     "removed": "removed",
     "moved": LEFT,
+    "failed": "failed",
+    "retried": "retried",
+    "renewed": LEFT,
 }
 """The state of a message in a queue after each kind of step. Other steps change nothing."""
+REPLACED = frozenset({"failed", "retried", LEFT})
+"""The states of a message that a worker's copy has replaced. The worker's ack changes nothing."""
 NO_QUEUE = ""
 """The key of the state of a message that is in no queue."""
 
@@ -49,7 +57,12 @@ def outcomes_of(journey: Journey) -> tuple[str, list[str]]:
     states = {trail: _states(trail, viewer, past) for trail in trails}
     for trail in trails:
         parent = trail.parent
-        if parent is not None and parent in states and trail.death is not None:
+        if parent is None or parent not in states:
+            continue
+        if trail.copy is not None:
+            if states[parent].get(trail.copy.queue) in REPLACED:  # and was not redelivered
+                del states[parent][trail.copy.queue]
+        elif trail.death is not None:
             states[parent].pop(trail.death.queue, None)
     current = [(queue, state) for each in states.values() for queue, state in each.items()]
     if len(current) > 1:
@@ -63,30 +76,61 @@ def outcomes_of(journey: Journey) -> tuple[str, list[str]]:
 
 def _states(trail: Trail, viewer: Viewer, past: dict[str, None]) -> dict[str, str]:
     """Return the state of one trail's message in each readable queue, and extend `past`."""
-    if trail.death is not None:
+    is_dead_letter = trail.death is not None and not ends_retry_delay(trail.death)
+    if trail.copy is not None:
+        past[STATE_AFTER[trail.copy.cause]] = None
+    if is_dead_letter:
         past["dead-lettered"] = None
-    states = dict.fromkeys(filter(viewer.may_read, first_queues(trail)), "ready")
-    for step in trail.steps:
-        state, queue = STATE_AFTER.get(step.what), step.queue
-        if state is None or not (viewer.reads_all or not queue or viewer.may_read(queue)):
-            continue
-        if state == "unacked" and step.auto_ack:
-            state = "acked"
-        # A stream still delivers, and finally removes, a message that was acked.
-        if state == "ready" or states.get(queue) != "acked":
-            states[queue], past[state] = state, None
+    states = _states_after_steps(trail, viewer, past)
     if trail.omitted is not None:
         _allow_for_omitted_steps(trail, states)
         omitted = list(trail.omitted) if viewer.reads_all else []
         past |= {STATE_AFTER[what]: None for what in omitted if what in STATE_AFTER}
-    if trail.death is not None:
+    if is_dead_letter:
         _mark_dead_letter(trail, states)
+    elif trail.copy is not None:
+        target = trail.message.routing_key
+        if target != trail.copy.queue and states.get(target) == "ready":
+            states[target] = "delayed"
+    if trail.reports:
+        _apply_reports(trail, viewer, states, past)
     sent = trail.published or trail.death
     if sent is not None and sent.held:
         states[NO_QUEUE] = "delayed"
     elif sent is not None and not states:
         states[NO_QUEUE] = "unroutable" if trail.death is None else "dropped"
     return states
+
+
+def _states_after_steps(trail: Trail, viewer: Viewer, past: dict[str, None]) -> dict[str, str]:
+    states = dict.fromkeys(filter(viewer.may_read, first_queues(trail)), "ready")
+    was_acked = "acked" in past
+    for step in trail.steps:
+        state, queue = STATE_AFTER.get(step.what), step.queue
+        if state is None or not (viewer.reads_all or not queue or viewer.may_read(queue)):
+            continue
+        if state == "acked" and states.get(queue) in REPLACED:
+            continue
+        if state == "unacked" and step.auto_ack:
+            state = "acked"
+        elif state == "expired" and any(map(ends_retry_delay, trail.deaths)):
+            state = LEFT
+        # A stream still delivers, and finally removes, a message that was acked.
+        if state in {"ready", "failed", "retried"} or states.get(queue) != "acked":
+            states[queue], past[state] = state, None
+    if trail.letters and not was_acked and "acked" not in states.values():
+        past.pop("acked", None)  # the ack preceded a worker's copy
+    return states
+
+
+def _apply_reports(
+    trail: Trail, viewer: Viewer, states: dict[str, str], past: dict[str, None]
+) -> None:
+    """Replace the acks of a Celery task with its reported state, unless that is a success."""
+    reported = [report.state for report, _ in viewer.reports(trail)]
+    past |= dict.fromkeys(reported)
+    if reported and reported[-1] != "succeeded":
+        states |= {queue: reported[-1] for queue, state in states.items() if state == "acked"}
 
 
 def _allow_for_omitted_steps(trail: Trail, states: dict[str, str]) -> None:
@@ -104,6 +148,8 @@ def _mark_dead_letter(trail: Trail, states: dict[str, str]) -> None:
     only expired (a delay). Otherwise the consumer of a dead-letter queue would hide the failure.
     """
     failed_in = {death.queue for death in trail.message.deaths if death.reason != "expired"}
+    if trail.copy is not None:
+        failed_in.add(trail.copy.queue)
     for queue in first_queues(trail):
         state = states.get(queue)
         is_parked = bool(failed_in) and queue not in failed_in

@@ -8,8 +8,10 @@ from operator import attrgetter, itemgetter
 
 from ...common.real_time import monotonic
 from ...history import Trail
+from ...model.message import Message
 from ..message_filter import MessageFilter
 from ..publish_times import publish_time
+from .failures import searchable_messages
 from .outcomes import outcomes_of
 from .visibility import Journey, Viewer
 
@@ -42,7 +44,9 @@ class Query:
             journey = viewer.journey(root)
             if journey is None or not self._matches_course(journey):
                 return False
-            return not self._has_content or self._matches_content(journey.first, journey.trails)
+            return not self._has_content or self._matches_content(
+                journey.first, searchable_messages(journey)
+            )
         if self.queue or self.outcome:
             course = root.vhost, published.queues, published.held, *map(_STEP_KIND, root.steps)
             found = self._by_course.get(course)
@@ -51,13 +55,13 @@ class Query:
                 self._by_course[course] = found
             if not found:
                 return False
-        return not self._has_content or self._matches_content(root, [root])
+        return not self._has_content or self._matches_content(root, [root.message])
 
-    def _matches_content(self, first: Trail, trails: Iterable[Trail]) -> bool:
+    def _matches_content(self, first: Trail, messages: list[Message]) -> bool:
         period = self.content.period
         if period is not None and publish_time(first) not in period:
             return False
-        return self.content.matches_journey([trail.message for trail in trails])
+        return self.content.matches_journey(messages)
 
     def _matches_course(self, journey: Journey) -> bool:
         if self.queue and self.queue not in journey.queues():

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from ...errors import AccessRefused
 from ...history import Step, Trail
+from ...history.records import TaskReport
 from ...model.access import Access
 from ...model.message import Message
 from ...model.vhost import VHost
@@ -47,6 +48,21 @@ class Viewer:
     def sees(self, root: Trail) -> bool:
         """Return whether any part of a message's journey is visible."""
         return self._may_see(root) or (bool(root.letters) and self.journey(root) is not None)
+
+    def reports(self, trail: Trail) -> list[tuple[TaskReport, Trail]]:
+        """Return a task's best visible report of each state. The last one is the current state."""
+        found: dict[str, tuple[TaskReport, Trail]] = {}
+        for report, carrier in trail.reports:
+            if self.reads_all or self._may_see(carrier):
+                known = found.pop(report.state, None)
+                # A result has the exception's text, where an event has its `repr`.
+                if known and known[0].source == "result" != report.source:
+                    found[report.state] = known
+                else:
+                    found[report.state] = report, carrier
+        if "failed" in found and len(first_queues(trail)) > 1:  # a broadcast failed on one worker
+            found["failed"] = found.pop("failed")
+        return list(found.values())
 
     def _may_see(self, trail: Trail) -> bool:
         queues = queues_of(trail)
@@ -90,11 +106,15 @@ class Journey:
         return not step.queue or self.viewer.may_read(step.queue)
 
     def revision(self) -> int:
-        """Return the number of the latest visible step."""
+        """Return the number of the latest visible step or report."""
         if self.viewer.reads_all:
             return self.root.revision
         steps = (step for trail in self.trails for step in trail.steps)
-        return max((step.number for step in steps if self.shows(step)), default=0)
+        numbers = [step.number for step in steps if self.shows(step)]
+        numbers += [
+            each.revision for trail in self.trails for each, _ in self.viewer.reports(trail)
+        ]
+        return max(numbers, default=0)
 
     def queues(self) -> list[str]:
         """Return the readable queues that the message and its dead letters were routed to."""

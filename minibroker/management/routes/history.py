@@ -9,19 +9,24 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from ...common.advice import list_choices
+from ...common.control_traffic import is_control_exchange
 from ...errors import NotAllowed
 from ...history import MessageHistory, Step, Trail
 from ...history.trail import STEPS_KEPT_PER_END
 from ..errors import ApiError, bad_request, not_authorised
 from ..from_json import is_number
+from ..journeys.celery_tasks import attach_reports
+from ..journeys.failures import failure_of, report_steps
 from ..journeys.outcomes import OUTCOMES, outcomes_of
 from ..journeys.search import Matches, Query, changed_since, search, visible_roots
 from ..journeys.unroutable import explain_unroutable
 from ..journeys.visibility import Journey, Viewer
 from ..message_content import content_of, preview, typed_headers
 from ..message_filter import MessageFilter
+from ..publish_times import publish_time
 from ..request import NO_ACCESS, ApiRequest, ApiResponse, Resource
 from ..resending import resend, resend_target
+from ..task_reports import failure_row
 from ..tasks import task_of
 from ..to_json import Row, as_json
 
@@ -46,6 +51,9 @@ def _snapshot(request: ApiRequest, history: MessageHistory | None) -> Snapshot:
     if history is None:
         return Snapshot([])
     history.catch_up()
+    with request.broker._model.lock:
+        trails = list(history.trails.values())
+    attach_reports(history, trails)
     with request.broker._model.lock:
         return Snapshot(list(history.trails.values()), history.changes, history.evicted)
 
@@ -87,6 +95,9 @@ def _list(request: ApiRequest) -> object:
         "revision": now.revision,
         "last_id": roots[0].number if roots else 0,
     }
+    if _hides_control_traffic(request):
+        roots = [root for root in roots if not is_control_exchange(root.message.exchange)]
+        answer["hidden"] = answer["stored"] - len(roots)
     if since is not None:
         revisions = changed_since(roots, viewers, since, now.revision)
         found = search(list(revisions), viewers, query)
@@ -115,6 +126,13 @@ def _query(request: ApiRequest) -> Query:
             f"unknown outcome {outcome!r:.100}{list_choices(outcome[:100], OUTCOMES)}"
         )
     return Query(MessageFilter.from_fields(fields), fields.get("queue", ""), outcome)
+
+
+def _hides_control_traffic(request: ApiRequest) -> bool:
+    choice = request.query.get("control") or "show"
+    if choice not in {"show", "hide"}:
+        raise bad_request(f"control must be show or hide, not {choice!r:.100}")
+    return choice == "hide"
 
 
 def _number(request: ApiRequest, name: str) -> int | None:
@@ -150,7 +168,7 @@ def _has_lost_changes(now: Snapshot, since: int) -> bool:
     return bool(oldest and oldest[0].number > since + 1)
 
 
-def _row(journey: Journey) -> Row:
+def _row(journey: Journey, with_traceback: bool = False) -> Row:
     trail = journey.first
     message, properties = trail.message, trail.message.properties
     outcome, outcomes = outcomes_of(journey)
@@ -158,7 +176,7 @@ def _row(journey: Journey) -> Row:
         "id": journey.root.number,
         "revision": journey.revision(),
         "vhost": trail.vhost,
-        "time": _start_time(journey),
+        "time": publish_time(trail),
         "exchange": message.exchange,
         "routing_key": message.routing_key,
         "payload_bytes": trail.payload_bytes,
@@ -170,14 +188,9 @@ def _row(journey: Journey) -> Row:
         "outcomes": outcomes,
         "preview": preview(properties, message.body),
         "task": task_of(properties, message.body),
+        **({"control": True} if is_control_exchange(message.exchange) else {}),
+        **failure_row(failure_of(journey, outcome), with_traceback),
     }
-
-
-def _start_time(journey: Journey) -> int:
-    """Return the time of the publish or, if that is not stored, of the first known event."""
-    trail = journey.first
-    sent = trail.published or trail.death
-    return trail.steps[0].time if sent is None else sent.time
 
 
 # -- One message
@@ -202,7 +215,7 @@ def _details(request: ApiRequest) -> object:
     journey = _journey(request)
     trail = journey.first
     properties = trail.message.properties
-    return _row(journey) | {
+    return _row(journey, with_traceback=True) | {
         "properties": as_json(properties.as_dict()),
         "typed_headers": typed_headers(properties),
         "content": content_of(properties, trail.message.body, MAX_CONTENT, trail.payload_bytes),
@@ -216,8 +229,13 @@ def _details(request: ApiRequest) -> object:
 
 def _resend_target(journey: Journey) -> Row:
     """Return the queue where the message first died, or else its exchange and routing key."""
-    letters = [each for each in journey.trails if each.death is not None]
+    letters = [each for each in journey.trails if each.death or each.copy]
     trail = min(letters, key=lambda it: it.number, default=journey.first)
+    if trail.copy is not None:
+        queue = trail.copy.queue
+        if queue in journey.viewer.vhost.queues:
+            return {"exchange": "", "routing_key": queue, "queue": queue}
+        trail = journey.first
     return resend_target(trail.message, journey.viewer.vhost)
 
 
@@ -233,6 +251,7 @@ def _steps(journey: Journey) -> list[Row]:
     for trail in journey.trails:
         depth = depths[trail] = depths.get(trail.parent, -1) + 1
         steps += [(step, depth) for step in trail.steps if journey.shows(step)]
+        steps += [(step, depth) for step in report_steps(journey, trail)]
         if trail.omitted is not None:
             # The count would include the steps in unreadable queues.
             count = trail.omitted.total() if journey.viewer.reads_all else "some"

@@ -1,0 +1,45 @@
+"""The exception behind a journey's outcome, and the steps for a Celery task's reports."""
+
+from __future__ import annotations
+
+from ...common.worker_headers import ORIGINAL_QUEUE
+from ...history import Step, Trail
+from ...history.records import Failure
+from ...model.message import Message
+from ..task_reports import carried_failure
+from .visibility import Journey
+
+
+def failure_of(journey: Journey, outcome: str) -> Failure | None:
+    """Return the latest exception of a journey, unless a later attempt has succeeded."""
+    for trail in reversed(journey.trails):
+        if reports := journey.viewer.reports(trail):
+            return reports[-1][0].failure
+        if trail.copy is not None and trail.copy.failure is not None:
+            return None if outcome == "acked" else trail.copy.failure
+    message = journey.first.message
+    if outcome == "acked" and ORIGINAL_QUEUE in message.headers:  # a dead letter that was resent
+        return None
+    return carried_failure(message)
+
+
+def searchable_messages(journey: Journey) -> list[Message]:
+    """Return a journey's messages, and a task's copy with each reported exception as a header."""
+    return [trail.message for trail in journey.trails] + [
+        trail.message.with_headers({"": report.failure.exception})
+        for trail in journey.trails
+        for report, _ in journey.viewer.reports(trail)
+        if report.failure is not None
+    ]
+
+
+def report_steps(journey: Journey, trail: Trail) -> list[Step]:
+    """Return a step for each state that Celery reported for one of a journey's trails."""
+    steps = []
+    for report, carrier in journey.viewer.reports(trail):
+        text = f"{report.state} according to the task's {report.source}"
+        if report.failure is not None:
+            text += f": {report.failure.headline}"
+        sent = carrier.steps[0]
+        steps.append(Step(sent.time, report.state, text, number=sent.number))
+    return steps
