@@ -5,6 +5,8 @@ import { deadLetterTarget, settingsOf } from "./features.js";
 // After this many bindings have been examined, routing keys are ignored. Routes are then approximate, but
 // there is only one per exchange.
 const MAX_WORK = 30_000;
+// A `Worker` publishes its dead letters itself, so only the name identifies their queue.
+const WORKER_SUFFIX = ".dead";
 
 export const exchangeId = (name) => `exchange ${name}`;
 export const queueId = (name) => `queue ${name}`;
@@ -121,8 +123,14 @@ export class Routes {
     });
   }
 
+  // Returns the queue to which a `Worker` sends this queue's dead letters, if it exists.
+  workerDeadLetterQueue(queue) {
+    return this.queues.get(queue.name + WORKER_SUFFIX);
+  }
+
   // Returns whether a queue is a final destination of dead letters.
   isDeadLetterQueue(queue) {
+    if (queue.name.endsWith(WORKER_SUFFIX) && this.queues.has(queue.name.slice(0, -WORKER_SUFFIX.length))) return true;
     if (!this.deadLetterQueues) {
       const sources = [...this.queues.values()].filter((each) => !this.isDelayQueue(each));
       const routes = new Set(sources.flatMap((each) => this.deadLetterRoutes(each)));

@@ -81,6 +81,8 @@ function linksOf(routes) {
   }
   for (const queue of routes.queues.values()) {
     const target = routes.deadLetterTarget(queue);
+    const parked = !target && routes.workerDeadLetterQueue(queue);
+    if (parked) links.push({ kind: "dead-letter", from: queueId(queue.name), to: queueId(parked.name) });
     if (!target) continue;
     const { type, name, key, isMissing } = target;
     links.push({ kind: "dead-letter", from: queueId(queue.name), to: `${type} ${name}`, key, missing: isMissing && { type, name } });

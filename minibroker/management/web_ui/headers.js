@@ -36,8 +36,8 @@ export function headersOf(message) {
   return Object.entries(typed ?? propertiesOf(message).headers ?? {}).map(([name, each]) => {
     const value = typed ? untagged(each) : each;
     const tag = typed && tagOf(each);
-    // A string is quoted only if it could be mistaken for another value.
-    const isBare = typeof value === "string" && (tag || !/^(|\s.*|.*\s|null|true|false|-?[\d.]+|[[{"].*)$/s.test(value));
+    // A string is quoted only if it could be mistaken for another value. Several lines, as in a stack trace, cannot be.
+    const isBare = typeof value === "string" && (tag || /\S\r?\n./.test(value) || !/^(|\s.*|.*\s|null|true|false|-?[\d.]+|[[{"].*)$/s.test(value));
     return { name, value, text: isBare ? value : stringifyJson(value), type: TYPES[tag] };
   });
 }

@@ -5,7 +5,7 @@ import { button, emptyState } from "./components.js";
 import { count, h } from "./dom.js";
 import { historyDetail } from "./message_detail.js";
 import { HISTORY_FILTERS, MessageFilters } from "./message_filters.js";
-import { outcomeBadge, summary } from "./message_parts.js";
+import { journeyBadge, summary } from "./message_parts.js";
 import { Tail } from "./tail.js";
 
 // After a failed request, checks whether the broker lacks the endpoint. The failure alone does not
@@ -83,7 +83,7 @@ const rowPath = ([vhost, id]) => `${path("history", vhost)}?count=1&before=${Num
 export const message = {
   title: ([, id]) => `Message ${id ?? ""}`,
   paths: (names) => [rowPath(names)],
-  badges: ({ state: { detail } }) => detail?.message && outcomeBadge(detail.message.outcome),
+  badges: ({ state: { detail } }) => detail?.message && journeyBadge(detail.message),
   actions: ({ state: { detail } }) => detail?.resendButton("main"),
   show(page) {
     const [vhost, id] = page.names;

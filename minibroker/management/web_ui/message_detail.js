@@ -4,16 +4,17 @@ import { ApiError, call, getBlob, path } from "./api.js";
 import { Body } from "./bodies.js";
 import { button, definitionList, nameText, routingKey } from "./components.js";
 import { count, duration, h, viewUrl } from "./dom.js";
+import { isTracebackHeader, resultSection } from "./failures.js";
 import { headersOf, propertiesOf } from "./headers.js";
-import { clockTime, dateText, etaText, exchangeLink, historyUrl, outcomeBadge, queueLink, summary } from "./message_parts.js";
+import { clockTime, dateText, etaText, exchangeLink, historyUrl, journeyBadge, queueLink, summary } from "./message_parts.js";
 import { PROPERTIES } from "./publishing.js";
 import { resendForm } from "./resending.js";
 
 const MAX_RELATED = 10;
 const STEP_KINDS = new Map([
-  ["acked", "ok"],
-  ...["requeued", "expired", "held", "returned", "fault"].map((what) => [what, "warn"]),
-  ...["rejected", "maxlen", "delivery_limit", "dead-lettered", "refused", "lost"].map((what) => [what, "bad"]),
+  ...["acked", "succeeded"].map((what) => [what, "ok"]),
+  ...["requeued", "expired", "held", "returned", "fault", "retried", "revoked"].map((what) => [what, "warn"]),
+  ...["rejected", "maxlen", "delivery_limit", "dead-lettered", "refused", "lost", "failed"].map((what) => [what, "bad"]),
 ]);
 const DEATH_REASONS = new Map([
   ["rejected", "Rejected by a consumer of"],
@@ -72,14 +73,27 @@ function withoutRepetitions(steps) {
 const timelineItem = (what, time, ...text) =>
   h("li", { class: `step-${STEP_KINDS.get(what) ?? "plain"}` }, h("span", { class: "step-time" }, time), text);
 
-function timeline(steps) {
+// A worker acks each message that it has replaced with a copy, and its retries expire from a delay queue.
+// Those steps would read as a success and as a failure.
+function withoutRetryMechanics(steps) {
+  const replaced = new Set();
+  return steps.filter(({ what, queue, depth }, at) => {
+    const place = `${depth} ${queue}`;
+    if (["failed", "retried", "renewed"].includes(what)) replaced.add(place);
+    if (what === "delivered") replaced.delete(place);
+    return !(what === "acked" && replaced.has(place)) && !(what === "expired" && steps[at + 1]?.what === "released" && steps[at + 1].depth > depth);
+  });
+}
+
+function timeline({ steps, task, failure }) {
+  const isAckNeutral = task?.framework === "celery" || Boolean(failure);
   const start = steps[0].time;
   const elapsed = (time) => h("span", { title: dateText(time) }, `+${time - start < 1000 ? `${time - start} ms` : duration(time - start)}`);
   const item = ({ what, text, time }, at) => {
     const [verb] = /^[a-z-]*/.exec(text);
-    return timelineItem(what, at === 0 ? clockTime(time) : elapsed(time), h("b", null, verb), text.slice(verb.length));
+    return timelineItem(what === "acked" && isAckNeutral ? null : what, at === 0 ? clockTime(time) : elapsed(time), h("b", null, verb), text.slice(verb.length));
   };
-  return section("Timeline", h("ol", { class: "timeline" }, withoutRepetitions(steps).map(item)));
+  return section("Timeline", h("ol", { class: "timeline" }, withoutRetryMechanics(withoutRepetitions(steps)).map(item)));
 }
 
 // Any publisher can set x-death, so its entries are displayed only if they have the broker's form.
@@ -151,7 +165,7 @@ function relatedSection(related, { id, vhost, correlation_id: correlationId }) {
       "li",
       { "aria-current": each.id === id && "true" },
       clockTime(each.time),
-      h("span", null, outcomeBadge(each.outcome)),
+      h("span", null, journeyBadge(each)),
       each.id === id
         ? h("span", { class: "muted" }, "this message")
         : h("a", { href: viewUrl("messages", vhost, each.id) }, !each.task && h("span", { class: "nowrap" }, each.routing_key), summary(each)),
@@ -230,7 +244,7 @@ export class MessageDetail {
     const deaths = headers.find(isDeathHistory);
     const journey = [
       message.unroutable && unroutableSection(message, vhost),
-      message.steps?.length > 0 && timeline(message.steps),
+      message.steps?.length > 0 && timeline(message),
       deaths && deathHistory(deaths.value, vhost),
       message.related?.messages.length > 1 && relatedSection(message.related, message),
     ];
@@ -240,7 +254,7 @@ export class MessageDetail {
     const content = [
       message.task && taskSection(message.task),
       this.body.show(isComplete && (() => this.download())),
-      headersSection(headers.filter((each) => each !== deaths)),
+      headersSection(headers.filter((each) => each !== deaths && !isTracebackHeader(each, message))),
       !message.task && properties,
     ];
     const metadata = [routeSection(message, vhost), message.task && properties];
@@ -257,6 +271,7 @@ export class MessageDetail {
           this.resendButton("small"),
           source.url && h("a", { class: "button small quiet", href: source.url }, "Link to this message"),
         ),
+      resultSection(this.page, message),
       h("div", { class: "message-columns", key: "columns" }, [journey, content, metadata].map((each) => h("div", null, each))),
     );
   }

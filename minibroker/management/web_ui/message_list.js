@@ -1,7 +1,7 @@
 // A list of messages whose rows open in place. The history and a queue's waiting messages both use it.
 
 import { exchangeName, h, size } from "./dom.js";
-import { summary } from "./message_parts.js";
+import { resultNote, summary } from "./message_parts.js";
 
 const POINTER_HOLD = 1500; // milliseconds for which rows stay in place after the pointer has moved
 const MOVES = new Map([["ArrowDown", 1], ["j", 1], ["ArrowUp", -1], ["k", -1]]);
@@ -85,7 +85,7 @@ export class MessageList {
         }),
         h("span", { class: "row-lead" }, lead),
         h("span", { class: "row-state", id: `state-${id}` }, state),
-        h("span", { class: "summary", id: `summary-${id}` }, summary(row)),
+        h("span", { class: "row-summary", id: `summary-${id}` }, h("span", { class: "summary" }, summary(row), !row.failure && resultNote(row)), row.failure && resultNote(row)),
         h(
           "span",
           { class: "row-route", title: queues.length ? `${route}. Queues: ${queues.join(", ")}` : route },

@@ -9,10 +9,14 @@ export const OUTCOMES = new Map([
   ["unacked", ["info", "Delivered, but not yet acknowledged"]],
   ["delayed", ["info", "Held until a delay has passed, or until a dead-letter target accepts it"]],
   ["acked", ["ok", "Acknowledged by a consumer"]],
+  ["succeeded", ["ok", "Celery reported that the task succeeded"]],
+  ["failed", ["bad", "The task or handler raised an exception, and is not retried"]],
+  ["retried", ["warn", "This attempt ended with a retry"]],
+  ["revoked", ["warn", "Celery revoked the task, or the task expired"]],
   ["requeued", ["warn", "Returned to its queue after a delivery"]],
   ["rejected", ["bad", "Rejected by a consumer"]],
   ["expired", ["warn", "Its TTL passed before it was consumed"]],
-  ["dead-lettered", ["bad", "Sent to a dead-letter exchange"]],
+  ["dead-lettered", ["bad", "Sent to a dead-letter exchange, or to a worker's dead-letter queue"]],
   ["dropped", ["bad", "Discarded by the broker"]],
   ["removed", [null, "Purged, deleted or moved"]],
   ["unroutable", ["bad", "Routed to no queue"]],
@@ -21,6 +25,29 @@ export const OUTCOMES = new Map([
 export function outcomeBadge(outcome) {
   const [kind, meaning] = OUTCOMES.get(outcome) ?? [];
   return badge(outcome, kind, meaning);
+}
+
+export const hasUnknownResult = ({ task, outcome, outcomes }) => task?.framework === "celery" && outcome === "acked" && !outcomes.includes("succeeded");
+
+// Returns the badge of a row of the history. An ack is green only if it implies success.
+export function journeyBadge(row) {
+  if (row.control && row.outcome === "unroutable") return badge("unroutable", null, "Celery control traffic without a listener, which is normal");
+  if (row.outcome !== "acked") return outcomeBadge(row.outcome);
+  if (hasUnknownResult(row)) return badge("acked", null, "Result unknown: Celery also acks a task that fails or is still running");
+  if (row.failure) return badge("acked", null, "A consumer received this report of an exception");
+  return outcomeBadge(row.outcomes.includes("succeeded") ? "succeeded" : "acked");
+}
+
+// Returns the note that follows a message's summary in a list.
+export function resultNote(row) {
+  const { failure, outcomes = [] } = row;
+  if (failure) return h("span", { class: `result-note result-${failureKind(row)}`, title: failure.exception }, failure.exception);
+  if (hasUnknownResult(row)) return h("span", { class: "muted nowrap" }, "result unknown");
+  return row.outcome === "acked" && outcomes.includes("retried") && badge("retried", "warn", "Acked after a failed attempt");
+}
+
+export function failureKind({ outcome, outcomes = [] }) {
+  return outcome === "revoked" || (outcomes.includes("retried") && !outcomes.includes("failed")) ? "warn" : "bad";
 }
 
 const CLOCK = { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" };

@@ -9,7 +9,7 @@ import { map } from "./topology.js";
 import { unroutableCount, warnings } from "./warnings.js";
 import { urlsOf, versionOf, welcome } from "./welcome.js";
 
-const OVERVIEW = `overview?${SAMPLES}`;
+const OVERVIEW = `overview?${SAMPLES}&control=count`;
 const QUEUES =
   "queues?columns=name,vhost,type,arguments,effective_policy_definition,messages,messages_ready,messages_unacknowledged," +
   "consumers,message_stats.publish,message_stats.deliver,message_stats.deliver_no_ack,message_stats.deliver_get";
@@ -18,7 +18,8 @@ const BINDINGS = "bindings";
 const POLICIES = "policies"; // requires the policymaker tag
 const NODES = "nodes?columns=name,mem_alarm,disk_free_alarm";
 const WHOAMI = "whoami";
-const UNROUTABLE = "history?outcome=unroutable&count=200";
+const INACTIVE = "inactive-settings";
+const UNROUTABLE = "history?outcome=unroutable&control=hide&count=200";
 
 // Returns the `Routes` of each virtual host, which are rebuilt only when a response has changed.
 function routesOf(page, now) {
@@ -91,7 +92,7 @@ export const overview = {
   title: () => "Overview",
   paths(_, page) {
     const hasUnroutable = unroutableCount(page.data(OVERVIEW) ?? {}) > 0;
-    return [OVERVIEW, WHOAMI, POLICIES, QUEUES, EXCHANGES, BINDINGS, NODES, ...(hasUnroutable ? [UNROUTABLE] : [])];
+    return [OVERVIEW, WHOAMI, POLICIES, QUEUES, EXCHANGES, BINDINGS, NODES, INACTIVE, ...(hasUnroutable ? [UNROUTABLE] : [])];
   },
   show(page) {
     const required = [OVERVIEW, QUEUES, EXCHANGES, BINDINGS];
@@ -104,6 +105,7 @@ export const overview = {
       overview: totals,
       history: page.data(UNROUTABLE),
       isLoading: !page.data(UNROUTABLE) && !page.failure(UNROUTABLE),
+      inactive: page.data(INACTIVE) ?? [],
       nodes: page.data(NODES) ?? [],
       vhosts: [...vhosts.values()],
       flow: page.state.flow,

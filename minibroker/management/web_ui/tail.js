@@ -7,7 +7,7 @@ import { count, h } from "./dom.js";
 import { icon } from "./icons.js";
 import { historyDetail } from "./message_detail.js";
 import { MessageList } from "./message_list.js";
-import { clockTime, outcomeBadge } from "./message_parts.js";
+import { clockTime, journeyBadge } from "./message_parts.js";
 
 const PAGE_SIZE = 50;
 const MAX_ROWS = 500; // when older pages exceed it, the newest rows are dropped from the list
@@ -20,13 +20,14 @@ export class Tail {
       label: "Recent messages",
       leadTitle: "Time",
       stateTitle: "Outcome",
-      describe: ({ id, revision, time, outcome, queues }) => ({ id, revision, queues, lead: clockTime(time), state: outcomeBadge(outcome) }),
+      describe: (row) => ({ id: row.id, revision: row.revision, queues: row.queues, lead: clockTime(row.time), state: journeyBadge(row) }),
       detail: (row) => historyDetail(page, row.vhost, row.id),
     });
     this.rows = [];
     this.newestId = 0; // of the rows that have been displayed
     this.next = null; // the cursor of the page after `rows`
     this.latest = null; // the most recent response for the newest page
+    this.showsControl = page.query.get("control") === "show";
     this.filter(filters);
   }
 
@@ -43,8 +44,14 @@ export class Tail {
     this.resume();
   }
 
+  // A list of one queue or exchange always shows all of its messages.
+  get mayHideControl() {
+    return !this.filters.queue && !this.filters.exchange;
+  }
+
   pathOf(options) {
-    return `${this.base}?${new URLSearchParams({ ...this.filters, count: PAGE_SIZE, ...options })}`;
+    const control = this.mayHideControl && !this.showsControl && { control: "hide" };
+    return `${this.base}?${new URLSearchParams({ ...this.filters, ...control, count: PAGE_SIZE, ...options })}`;
   }
 
   // The API path of the newest page. With `after`, the broker also counts the new messages.
@@ -137,6 +144,24 @@ export class Tail {
     return h("span", { class: "muted" }, evicted > 0 ? `${total}; older ones have left the history` : total);
   }
 
+  controlSwitch() {
+    const { hidden } = this.latest;
+    this.hasControl ||= this.showsControl || hidden > 0;
+    if (!this.mayHideControl || !this.hasControl) return null;
+    const onchange = ({ target }) => {
+      this.showsControl = target.checked;
+      this.page.setQuery({ control: target.checked && "show" });
+      this.restart();
+    };
+    return h(
+      "label",
+      { class: "control-switch", key: "control", title: "Events, remote control commands and their replies" },
+      h("input", { type: "checkbox", checked: this.showsControl, onchange }),
+      "Show Celery control traffic",
+      !this.showsControl && hidden > 0 && ` (${count(hidden)})`,
+    );
+  }
+
   // `empty()` returns the placeholder for a list without rows. Call `update` first.
   show(empty) {
     const { isPaused } = this;
@@ -147,6 +172,7 @@ export class Tail {
         isPaused ? button([icon("play"), "Resume"], () => this.resume()) : button([icon("pause"), "Pause"], () => this.pause()),
         h("span", { class: isPaused ? "tail-state" : "tail-state is-live", role: "status" }, isPaused ? "Paused" : "Live"),
         this.status(),
+        this.controlSwitch(),
       ),
       this.rows.length > 0 ? this.list.show(this.rows) : empty(),
       this.next !== null && h("div", { class: "bar", key: "older" }, button("Load older messages", () => this.loadOlder())),

@@ -1,6 +1,6 @@
 // The warnings on the overview: one entry per kind, most severe first.
 //
-// An entry is {level, title, items, action}. The level is "bad" if messages are being lost or blocked, "warn" if
+// An entry is {level, title, text, items, action}. The level is "bad" if messages are being lost or blocked, "warn" if
 // something probably needs attention, and "info" otherwise.
 
 import { badge, nameLink } from "./components.js";
@@ -10,8 +10,6 @@ import { icon } from "./icons.js";
 const MAX_ITEMS = 4; // shown per entry
 const LEVELS = { bad: "Failure", warn: "Warning", info: "Note" };
 const RECENT = 600_000; // milliseconds for which dropped messages count as a current failure
-// Celery broadcasts events and control messages whether or not anything listens.
-const CELERY_BROADCAST = /^celeryev$|\.pidbox$/;
 // These store retained messages, wills, and messages for clients that are offline.
 const MQTT_QUEUE = /^mqtt-(retained|will-|subscription-)/;
 
@@ -33,7 +31,9 @@ function alarms(nodes) {
     .map(([, name]) => ({ level: "bad", title: `${name} alarm: publishers are blocked` }));
 }
 
-export const unroutableCount = ({ message_stats: stats }) => (stats?.drop_unroutable ?? 0) + (stats?.return_unroutable ?? 0);
+// Celery broadcasts events and control messages whether or not anything listens, so those are not losses.
+const droppedCount = (overview) => (overview.message_stats?.drop_unroutable ?? 0) - (overview.control_dropped ?? 0);
+export const unroutableCount = (overview) => droppedCount(overview) + (overview.message_stats?.return_unroutable ?? 0);
 
 // Groups history rows by exchange and routing key, most frequent first.
 function destinations(messages) {
@@ -49,26 +49,27 @@ function destinations(messages) {
 function unroutable(overview, history) {
   const stats = overview.message_stats;
   const rows = history?.messages ?? [];
-  const relevant = rows.filter((each) => !CELERY_BROADCAST.test(each.exchange));
-  if (!unroutableCount(overview)) return null;
+  const [number, dropped] = [unroutableCount(overview), droppedCount(overview)];
+  if (!number) return null;
   const action = rows.length > 0 ? ["#/messages?outcome=unroutable", "Show messages"] : ["#/try", "Test routing"];
-  if (rows.length > 0 && relevant.length === 0) {
-    // Older rows, which were not requested, may be other messages.
-    return history.matched > rows.length ? { level: "info", title: "The latest unroutable messages are Celery broadcasts without a listener", action } : null;
-  }
   // Counts from the history are exact only if it returned all unroutable messages.
-  const isComplete = rows.length >= unroutableCount(overview);
-  const number = isComplete ? relevant.length : unroutableCount(overview);
-  const dropped = stats.drop_unroutable_details?.samples ?? [];
-  const isRecent = relevant.length > 0 ? dropped[0]?.timestamp - relevant[0].time < RECENT : dropped[0]?.sample > dropped.at(-1)?.sample;
-  const fate = !stats.return_unroutable ? " and dropped" : !stats.drop_unroutable ? " and returned to the publisher" : "";
-  const level = stats.drop_unroutable && isRecent ? "bad" : "warn";
-  const title = `${count(number, "message was", "messages were")} unroutable${fate}`;
+  const isComplete = rows.length >= number;
+  const samples = stats.drop_unroutable_details?.samples ?? []; // these include the control traffic
+  const isRecent = rows.length > 0 ? samples[0]?.timestamp - rows[0].time < RECENT : !overview.control_dropped && samples[0]?.sample > samples.at(-1)?.sample;
+  const fate = dropped === number ? " and dropped" : !dropped ? " and returned to the publisher" : "";
+  const level = dropped && isRecent ? "bad" : "warn";
+  const title = `${count(Math.max(number, rows.length), "message was", "messages were")} unroutable${fate}`;
   const toItem = ({ vhost, exchange, key, number: times }) => {
     const query = new URLSearchParams({ outcome: "unroutable", vhost, exchange: exchange || "amq.default", routing_key: key });
     return item(`#/messages?${query}`, `${exchangeName(exchange)} → ${key || "(empty key)"}`, isComplete && count(times));
   };
-  return { level, title, action, ...itemsOf(destinations(relevant), toItem) };
+  return { level, title, action, ...itemsOf(destinations(rows), toItem) };
+}
+
+function inactiveSettings(sentences) {
+  if (sentences.length === 0) return null;
+  const title = `${count(sentences.length, "setting has", "settings have")} no effect`;
+  return { level: "warn", title, text: sentences[0], action: ["#/policies", "Show settings"] };
 }
 
 function missingTargets(vhosts) {
@@ -118,19 +119,19 @@ function ofQueues(vhosts, flow, now) {
   ];
 }
 
-function draw({ level, title, items, more, action }) {
+function draw({ level, title, text, items, more, action }) {
   return h(
     "li",
     { class: level },
     h("span", { class: "level", role: "img", "aria-label": LEVELS[level], title: LEVELS[level] }, icon(level)),
-    h("div", null, h("strong", null, title), items?.length > 0 && h("ul", null, items, more > 0 && h("li", { class: "muted" }, `and ${count(more)} more`))),
+    h("div", null, h("strong", null, title), text && h("div", { class: "muted" }, text), items?.length > 0 && h("ul", null, items, more > 0 && h("li", { class: "muted" }, `and ${count(more)} more`))),
     action && h("a", { class: "action", href: action[0] }, action[1]),
   );
 }
 
 // `vhosts` is the list of each virtual host's `Routes`. `isLoading` is true until the history has answered.
-export function warnings({ overview, history, isLoading, nodes, vhosts, flow, now }) {
-  const entries = [...alarms(nodes), isLoading ? null : unroutable(overview, history), missingTargets(vhosts), ...ofQueues(vhosts, flow, now)];
+export function warnings({ overview, history, isLoading, inactive, nodes, vhosts, flow, now }) {
+  const entries = [...alarms(nodes), isLoading ? null : unroutable(overview, history), inactiveSettings(inactive), missingTargets(vhosts), ...ofQueues(vhosts, flow, now)];
   const sorted = Object.keys(LEVELS).flatMap((level) => entries.filter((each) => each?.level === level));
   return sorted.length > 0 && h("ul", { class: "warnings card", key: "warnings", "aria-label": "Warnings" }, sorted.map(draw));
 }

@@ -6,6 +6,8 @@ import pytest
 
 from minibroker import Broker
 
+from ..api_client import ApiClient
+
 expect = pytest.importorskip("playwright.sync_api").expect
 
 
@@ -112,3 +114,27 @@ def test_without_a_history_the_unroutable_warning_links_to_the_routing_test(
     warning = entries(open_page(url))
     expect(warning).to_contain_text("1 message was unroutable and dropped")
     expect(warning.get_by_role("link")).to_have_text("Test routing")
+
+
+@pytest.mark.parametrize("broker", [0, 100, 1000], indirect=True, ids=["off", "evicted", "stored"])
+def test_celery_control_traffic_neither_inflates_nor_hides_the_unroutable_warning(
+    open_page, url, broker, channel, publish
+):
+    for _ in range(3):
+        publish("order.piad", b"{}", "amq.topic")
+    for exchange in ("celeryev", "celery.pidbox", "reply.celery.pidbox"):
+        channel.declare_exchange(exchange, "topic")
+        for _ in range(100):
+            publish("worker.heartbeat", b"{}", exchange)
+    page = open_page(url)
+    expect(entries(page).locator("strong")).to_have_text("3 messages were unroutable and dropped")
+    if broker._message_history and broker._message_history.limit == 1000:
+        expect(entries(page, ".bad").locator("li")).to_have_text(["amq.topic → order.piad 3"])
+
+
+def test_a_setting_without_effect_is_reported(open_page, url):
+    shovel = {"value": {"src-queue": "a", "dest-queue": "b"}}
+    ApiClient(url)("PUT", "/parameters/shovel/%2F/mover", shovel)
+    warning = entries(open_page(url))
+    expect(warning).to_contain_text("1 setting has no effect")
+    expect(warning).to_contain_text("mover")
