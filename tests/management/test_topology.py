@@ -111,10 +111,6 @@ def test_a_queue_limit_is_enforced(api):
     assert api("PUT", "/queues/%2F/b", {}).status == 201
 
 
-def test_tracing_is_rejected(api):
-    assert api("PUT", "/vhosts/v", {"tracing": True}).status == 400
-
-
 @pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
 def test_byte_counts_are_current(broker, api, kind):
     with broker.connect() as connection:

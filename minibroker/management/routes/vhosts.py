@@ -7,6 +7,7 @@ from dataclasses import asdict
 from functools import lru_cache, partial
 
 from ...errors import PreconditionFailed
+from ...model.firehose import is_tracing, set_tracing
 from ...model.parameters import PROTECTED
 from ...model.statistics import vhost_counts
 from ...model.vhost import VHost
@@ -40,7 +41,7 @@ def _fields(request: ApiRequest) -> Fields[VHost]:
         ),
         "metadata": vhost_metadata,
         "protected_from_deletion": lambda vhost: vhost.metadata.get(PROTECTED, False),
-        "tracing": lambda _: False,
+        "tracing": is_tracing,
         "cluster_state": lambda _: {node.name: "running"},
         **node.with_rates(vhost_identity, numbers),
         "message_stats": lambda vhost: node.message_stats(
@@ -64,8 +65,7 @@ def _vhost(request: ApiRequest) -> object:
 
 def _put(request: ApiRequest) -> object:
     name, body, broker = request.names["vhost"], request.body, request.broker
-    if body.flag("tracing"):
-        raise bad_request("tracing is not supported; use `minibroker record` to capture traffic")
+    tracing = body.flag("tracing")
     existed = name in broker.vhosts
     broker.add_vhost(name)
     try:
@@ -81,6 +81,9 @@ def _put(request: ApiRequest) -> object:
         if not existed:
             broker.delete_vhost(name)
         raise
+    if "tracing" in body.fields:
+        with broker._model.lock:
+            set_tracing(broker.vhosts[name], tracing, request.node.name)
     if not existed and request.login.name in broker.users.by_name:
         broker.set_permissions(request.login.name, name)  # as RabbitMQ does
     return put_response(existed)
