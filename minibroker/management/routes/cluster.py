@@ -4,14 +4,13 @@ without plugins.
 
 from __future__ import annotations
 
-from ...model.queues import KINDS
+import re
+
 from ..errors import ApiError, bad_request, or_not_found
 from ..request import ApiRequest, ApiResponse, Resource
 from ..to_json import Row
 
 PLUGIN_LISTS = (
-    "/shovels",
-    "/federation-links",
     "/stream/connections",
     "/stream/publishers",
     "/stream/consumers",
@@ -21,6 +20,20 @@ REPLICAS = "/queues/quorum/{vhost}/{queue}/replicas"
 REPLICAS_ON = "/queues/quorum/replicas/on"
 ETS = ("ets", "ets/relative", "ets/{filter}", "ets/{filter}/relative")
 """The paths for Erlang's in-memory (ETS) tables."""
+FEATURE_FLAGS = {
+    (3, 0): "classic_mirrored_queue_version implicit_default_bindings maintenance_mode_status "
+    "quorum_queue stream_queue user_limits virtual_host_metadata drop_unroutable_metric "
+    "empty_basic_get_metric",
+    (3, 13): "classic_queue_type_delivery_support direct_exchange_routing_v2 feature_flags_v2 "
+    "khepri_db listener_records_in_ets message_containers message_containers_deaths_v2 "
+    "quorum_queue_non_voters restart_streams stream_filtering stream_sac_coordinator_unblock_group "
+    "stream_single_active_consumer stream_update_config_command tracking_records_in_ets "
+    "detailed_queues_endpoint",
+    (4, 0): "rabbit_exchange_type_local_random rabbitmq_4.0.0",
+    (4, 1): "rabbitmq_4.1.0",
+    (4, 2): "rabbitmq_4.2.0",
+}
+"""The flags of a new RabbitMQ node with the management plugin, by the oldest profile with them."""
 DEPRECATIONS_URL = "https://www.rabbitmq.com/release-information/deprecated-features-list"
 
 
@@ -29,12 +42,18 @@ def _empty(request: ApiRequest) -> object:
     return []
 
 
-def _feature_flags(_: ApiRequest) -> object:
-    """List the queue types as feature flags, which RabbitMQ once required to be enabled."""
+def _flag_names(request: ApiRequest) -> list[str]:
+    version = tuple(map(int, re.findall(r"[0-9]+", request.broker.profile.version)))
+    groups = (names for since, names in FEATURE_FLAGS.items() if since <= max(version, (3, 0)))
+    return sorted(" ".join(groups).split())
+
+
+def _feature_flags(request: ApiRequest) -> object:
+    """List every flag as enabled: flags coordinate the upgrade of a cluster, and there is none."""
     return [
         {
-            "name": f"{kind}_queue",
-            "desc": f"Support queues of type `{kind}`",
+            "name": name,
+            "desc": "Always enabled in MiniBroker",
             "doc_url": "",
             "state": "enabled",
             "stability": "stable",
@@ -43,13 +62,12 @@ def _feature_flags(_: ApiRequest) -> object:
             "experiment_level": "supported",
             "callbacks": [],
         }
-        for kind in KINDS
-        if kind != "classic"
+        for name in _flag_names(request)
     ]
 
 
 def _enable_feature(request: ApiRequest) -> None:
-    if request.names["name"] not in {f"{kind}_queue" for kind in KINDS}:
+    if request.names["name"] not in {"classic_queue", *_flag_names(request)}:
         raise bad_request("unknown feature flag")
 
 
