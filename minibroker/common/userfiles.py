@@ -1,6 +1,8 @@
 """Handling of user-supplied files: `~` in paths, and the text encodings that editors produce.
 
 All settings files are read through this module.
+
+The downloadable `rabbitmqadmin` includes this module, so Python 3.6 must be able to import it.
 """
 
 from __future__ import annotations
@@ -56,7 +58,7 @@ def check_readable(path: str | os.PathLike[str], label: str) -> str:
 def read_limited(file: IO[bytes], limit: int) -> bytes:
     """Read a file to its end. Raises `ValueError` beyond `limit` bytes, as for `/dev/zero`."""
     parts, size = [], 0
-    while part := file.read(_READ_SIZE):
+    for part in iter(lambda: file.read(_READ_SIZE), b""):
         parts.append(part)
         size += len(part)
         if size > limit:
@@ -79,7 +81,8 @@ def parse_toml(text: str) -> dict[str, Any]:
     """Parse a TOML document. Raises `ValueError` if it is invalid or nested too deeply."""
     import tomllib  # noqa: PLC0415 -- slow to import, and most programs read no TOML
 
-    if found := re.search(_LONG_DOTTED_KEY, text):
+    found = re.search(_LONG_DOTTED_KEY, text)
+    if found:
         line = text.count("\n", 0, found.start()) + 1
         raise ValueError(f"a name has more than {_MAX_KEY_PARTS} dotted parts (at line {line})")
     try:

@@ -7,7 +7,13 @@ import shlex
 import sys
 from pathlib import Path
 
-TOOLS = ("rabbitmqctl", "rabbitmq-diagnostics", "rabbitmq-plugins", "rabbitmq-server")
+TOOLS = (
+    "rabbitmqctl",
+    "rabbitmq-diagnostics",
+    "rabbitmq-plugins",
+    "rabbitmq-server",
+    "rabbitmqadmin",
+)
 SCRIPT = "minibroker-tools.py"
 """The Python file that all launchers run."""
 PYTHON_OPTIONS = ("-E", "-P")
@@ -24,7 +30,7 @@ def tool_command(directory: Path, tool: str) -> list[str]:
 
 
 def install(directory: Path, parent_pid: int | None = None, *, ctl_dir: Path | None = None) -> None:
-    """Write the four launchers into a directory. They depend on no environment variable.
+    """Write the launchers into a directory. They depend on no environment variable.
 
     Args:
         directory: The directory for the launchers, which is created if necessary.

@@ -9,6 +9,7 @@ from io import TextIOWrapper
 
 from ...common.advice import did_you_mean
 from ...errors import LogError
+from ..rabbitmqadmin.main import main as rabbitmqadmin
 from ..remote.api import RequestRejected, Unreachable
 from ..terminal import escaping_output
 from . import server
@@ -17,6 +18,7 @@ from .client import NodeClient
 from .command import Command, Context, Requires
 from .commands import COMMANDS
 from .errors import TIMED_OUT, UNAVAILABLE, USAGE, Failure
+from .local_node import LocalNode
 from .nodes import NodeDirectory
 from .output import Output
 
@@ -39,6 +41,9 @@ def main(tool: str, arguments: Sequence[str], ctl_dir: str, parent_pid: int | No
     try:
         if tool == "rabbitmq-server":
             return server.main(arguments, NodeDirectory(ctl_dir), parent_pid)
+        if tool == "rabbitmqadmin":
+            node = NodeClient(NodeDirectory(ctl_dir), DEFAULT_TIMEOUT)
+            return rabbitmqadmin(arguments, LocalNode(node, is_required=parent_pid is not None))
         with escaping_output():
             _run(tool, parse(arguments), ctl_dir)
         sys.stdout.flush()
@@ -72,8 +77,8 @@ def _run(tool: str, arguments: Arguments, ctl_dir: str) -> None:
     if name not in commands:
         raise Failure(
             USAGE,
-            f"Command '{name}' is not supported by MiniBroker's {tool}"
-            f"{did_you_mean(name, commands)}; see '{tool} help'",
+            f"Command '{name}' is not supported by MiniBroker's {tool} (see '{tool} help')"
+            f"{did_you_mean(name, commands)}",
         )
     command = commands[name]
     _check_options(command, arguments)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import csv
-import json
 import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from ..rabbitmqadmin.formats import compact_json
 from .errors import USAGE, Failure
 
 FORMATTERS = ("table", "json", "csv")
@@ -57,11 +57,6 @@ class Output:
             csv.writer(sys.stdout, quoting=csv.QUOTE_ALL, lineterminator="\n").writerows(texts)
         else:
             sys.stdout.writelines("\t".join(row) + "\n" for row in texts)
-
-
-def compact_json(value: object, sort_keys: bool = False) -> str:
-    """Return JSON without spaces."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), sort_keys=sort_keys)
 
 
 def _text(value: object) -> str:

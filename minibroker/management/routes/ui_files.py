@@ -1,4 +1,4 @@
-"""The web UI's static files at `/` and `/page`, and an HTML list of all endpoints at `/api`."""
+"""The static files: the web UI at `/` and `/page`, `/cli`, and a list of endpoints at `/api`."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from ...server.served_broker import ServedBroker
 from ...version import __version__
 from ..login import is_local_request
 from ..request import Resource
+from .cli_download import INDEX, rabbitmqadmin_script
 
 TYPES = {
     "css": "text/css; charset=utf-8",
@@ -45,12 +46,26 @@ def ui_routes(allows_auto_login: Callable[[], bool], is_test_broker: bool = Fals
         answer = {"version": __version__, "open": needs_no_login, "test": is_test_broker}
         return JSONResponse(answer, headers=HEADERS)
 
-    routes = [Route("/page/about.json", about)]
+    routes = [
+        Route("/page/about.json", about),
+        Route("/cli", _cli_index),
+        Route("/cli/index.html", _cli_index),
+        Route("/cli/rabbitmqadmin", _rabbitmqadmin),
+    ]
     for each in files("minibroker.management").joinpath("web_ui").iterdir():
         if "." in each.name:
             path = "/" if each.name == "index.html" else f"/page/{each.name}"
             routes.append(_file(path, each.read_bytes(), TYPES[each.name.rpartition(".")[2]]))
     return routes
+
+
+def _cli_index(request: Request) -> Response:
+    root = "." if request.scope.get("raw_path", b"").endswith(b"/cli") else ".."
+    return Response(INDEX.format(root=root), headers=HEADERS, media_type="text/html")
+
+
+def _rabbitmqadmin(_: Request) -> Response:
+    return Response(rabbitmqadmin_script(), headers=HEADERS, media_type="application/octet-stream")
 
 
 def _file(path: str, content: bytes, kind: str) -> Route:

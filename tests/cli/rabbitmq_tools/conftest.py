@@ -13,16 +13,29 @@ from typing import NamedTuple
 import pytest
 
 from minibroker.cli.rabbitmq_tools.main import main
+from minibroker.cli.rabbitmqadmin.main import main as rabbitmqadmin
 
 from ...support.servers.serve import ServeProcess
 
-TOOLS = {"diagnostics": "rabbitmq-diagnostics", "plugins": "rabbitmq-plugins"}
+TOOLS = {
+    "admin": "rabbitmqadmin",
+    "diagnostics": "rabbitmq-diagnostics",
+    "plugins": "rabbitmq-plugins",
+}
 
 
 class Result(NamedTuple):
     status: int
     out: str
     err: str
+
+
+def run_admin(*words: str) -> Result:
+    """Run `rabbitmqadmin` as its download does, without a node directory."""
+    out, err = StringIO(), StringIO()
+    with redirect_stdout(out), redirect_stderr(err):
+        status = rabbitmqadmin(words)
+    return Result(status, out.getvalue(), err.getvalue())
 
 
 class Tools:
@@ -65,7 +78,7 @@ class Tools:
 @pytest.fixture(autouse=True)
 def no_variables(monkeypatch):
     for name in list(os.environ):
-        if name.startswith("RABBITMQ_"):
+        if name.startswith(("RABBITMQ_", "RABBITMQADMIN_")):
             monkeypatch.delenv(name)
 
 

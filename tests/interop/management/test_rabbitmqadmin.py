@@ -1,4 +1,4 @@
-"""Every verb of RabbitMQ 3.10's `rabbitmqadmin`, on RabbitMQ and on MiniBroker."""
+"""Every verb of RabbitMQ 3.10's `rabbitmqadmin` and of its stand-in, on RabbitMQ and MiniBroker."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pika
 import pytest
 
+from ...cli.rabbitmq_tools.conftest import run_admin
 from ...support.installed import require_command
 from .conftest import wait_for_api
 
@@ -19,22 +20,21 @@ if TYPE_CHECKING:
     from .conftest import ManagedServer
 
 
-@pytest.fixture
-def admin(managed: ManagedServer) -> Callable[..., str]:
+def run_original(*words: str) -> tuple[int, str, str]:
+    command = [require_command("rabbitmqadmin"), *words]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    return done.returncode, done.stdout, done.stderr
+
+
+@pytest.fixture(params=[run_original, run_admin], ids=["original", "stand-in"])
+def admin(managed: ManagedServer, request: pytest.FixtureRequest) -> Callable[..., str]:
     """Return a function that runs `rabbitmqadmin`, checks its status and returns its output."""
-    script = require_command("rabbitmqadmin")
     port = managed.url.rpartition(":")[2]
 
     def call(*words: str, fails: bool = False) -> str:
-        done = subprocess.run(
-            [script, "--host", "127.0.0.1", "--port", port, *words],
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-        assert bool(done.returncode) is fails, done.stdout + done.stderr
-        return done.stdout + done.stderr
+        status, out, err = request.param("--host", "127.0.0.1", "--port", port, *words)
+        assert bool(status) is fails, out + err
+        return out + err
 
     return call
 
@@ -129,6 +129,42 @@ def test_it_shows_tables_and_error_reasons(admin: Callable[..., str]) -> None:
     assert "Not found" in admin("delete", "queue", "name=none", fails=True)
     assert "Access refused" in admin("-u", "guest", "-p", "wrong", "list", "queues", fails=True)
     admin("delete", "queue", "name=shown")
+
+
+COMPARED = """
+declare queue name=é --user guest
+declare policy name=p pattern=^x definition={"max-length":9}
+publish routing_key=é payload=hi properties={"headers":{"a":1}}
+list queues
+list consumers
+list policies
+list users -f long
+list exchanges -f tsv -S name -R
+list exchanges name durable -q -f tsv
+list exchanges -f bash
+list bindings -f raw_json
+list queues name arguments -f pretty_json
+show overview -f kvp
+get queue=é -d 3
+export {file}
+import {file}
+purge queue name=é
+delete queue name=none
+declare queue
+declare queue name=a colour=red
+declare queue name=a --colour
+list colours
+"""
+
+
+def test_the_stand_in_has_the_output_and_statuses_of_the_original(ours, tmp_path) -> None:
+    results = []
+    for run in (run_original, run_admin):
+        ours.api("PUT", "/vhosts/same", {})
+        lines = COMPARED.replace("{file}", str(tmp_path / "out.json")).strip().splitlines()
+        results.append({it: run("-U", ours.url, "-V", "same", *it.split())[:2] for it in lines})
+        ours.api("DELETE", "/vhosts/same")
+    assert results[1] == results[0]
 
 
 def test_it_closes_a_connection(admin: Callable[..., str], managed: ManagedServer) -> None:

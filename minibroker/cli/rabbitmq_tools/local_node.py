@@ -1,0 +1,56 @@
+"""Finds a node's HTTP API and configuration files through the `--ctl-dir`."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from ..rabbitmqadmin.session import LocalBroker
+from ..remote.api import Unreachable
+from .client import NodeClient
+from .errors import Failure
+
+LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "::": "::1"}
+"""The address at which a listener on all interfaces is reached."""
+
+
+class LocalNode(LocalBroker):
+    """The node of the installed tools.
+
+    Args:
+        node: The node's client.
+        is_required: Whether the standard port must not be tried while the node is down. Under
+            `minibroker run`, that port may belong to another broker.
+    """
+
+    def __init__(self, node: NodeClient, is_required: bool = False) -> None:
+        self._node = node
+        self._is_required = is_required
+
+    def address(self, scheme: str) -> tuple[str, int] | None:
+        """Return the address of the "http" or "https" listener. Raises `Unreachable`."""
+        try:
+            is_running = self._node.description["running"]
+        except Failure as error:
+            found = super().address(scheme)
+            if found is None and self._is_required:
+                raise Unreachable(str(error)) from None
+            return found
+        if not is_running:
+            raise Unreachable(f"{self._node.address} is stopped; run 'rabbitmqctl start_app'")
+        with suppress(Failure):
+            for each in self._node.get("overview", columns="listeners")["listeners"]:
+                if each["protocol"] == scheme:
+                    host: str = each["ip_address"]
+                    return LOOPBACK_OF.get(host, host), each["port"]
+        raise Unreachable(
+            f"{self._node.address} has no {scheme} listener; enable rabbitmq_management, or select "
+            "another broker with --port"
+        )
+
+    def find_file(self, path: str) -> str:
+        """Return the local path for a path in RabbitMQ's container, or the path unchanged."""
+        with suppress(Failure):
+            if path.startswith("/") and not os.access(path, os.R_OK):
+                return str(self._node.perform("find_file", path=path))
+        return path
