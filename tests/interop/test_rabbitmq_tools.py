@@ -67,6 +67,30 @@ diagnostics check_local_alarms
 
 delete_queue jobs --if-empty
 delete_user guest
+set_vm_memory_high_watermark 0
+set_vm_memory_high_watermark 1.5
+set_vm_memory_high_watermark absolute
+set_disk_free_limit mem_relative 0.001
+set_disk_free_limit much
+list_feature_flags
+enable_feature_flag maintenance_mode_status
+trace_on -p shop
+set_vhost_tags shop c d
+set_log_level warning
+await_online_nodes 1
+eval 'node().'
+diagnostics is_booting
+
+diagnostics check_alarms
+list_vhosts name tracing tags
+
+set_vm_memory_high_watermark absolute 1G
+set_disk_free_limit 10MB
+trace_off -p shop
+update_vhost_metadata shop --description Closed
+
+-q status
+diagnostics alarms
 
 stop_app
 
@@ -81,6 +105,8 @@ shutdown
 """
 """Steps, separated by empty lines. The commands of a step are independent, and run concurrently."""
 STEPS = [step.splitlines() for step in SCRIPT.strip().split("\n\n")]
+PLUGIN_FLAGS = ("detailed_queues_endpoint", "drop_unroutable_metric", "empty_basic_get_metric")
+"""The feature flags of the management plugin, which the real node runs without."""
 RECORDING = Path(__file__).with_name("rabbitmq_tools_output.json")
 
 
@@ -108,7 +134,9 @@ def comparable(line: str, status: int, output: str, values: dict[str, object]) -
     output = output.replace(str(values["directory"]), "{directory}")
     output = re.sub(rf"\b({values['port']}|{values['pid']})\b|(?<=\s)4\.2\.\d+", "N", output)
     rows = output.replace("\n,{", "\n{").splitlines()
-    rows = sorted(row for row in rows if not row.startswith("amq.rabbitmq.log"))
+    rows = sorted(row for row in rows if not row.startswith(("amq.rabbitmq.log", *PLUGIN_FLAGS)))
+    if line == "-q status":
+        rows = [row for row in rows if "watermark" in row]
     return {"command": line, "status": status, "output": rows}
 
 
@@ -126,9 +154,10 @@ def test_the_stand_ins_match_the_recording(directory, monkeypatch):
         served = tools.serve("--no-management", "--profile", f"rabbitmq-{VERSION}")
         values = {"port": served.port, "pid": served.process.pid, "directory": directory}
         populate(stack, served.port)
-        for line, expected in zip(lines, json.loads(RECORDING.read_bytes()), strict=True):
-            status, output, _ = tools.run(expand(line, values))
-            assert comparable(line, status, output, values) == expected
+        results = [comparable(line, *tools.run(expand(line, values))[:2], values) for line in lines]
+    # Inside the stack, the suppressed error of the closed connection would replace a failure.
+    for result, expected in zip(results, json.loads(RECORDING.read_bytes()), strict=True):
+        assert result == expected
 
 
 @pytest.mark.full

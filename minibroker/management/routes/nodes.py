@@ -13,7 +13,7 @@ from pathlib import Path
 from ...common.descriptors import max_open_files
 from ...common.process_memory import machine_memory
 from ...model.exchanges import TYPES
-from ...model.flow_control import DISK, MEMORY
+from ...model.flow_control import DISK, DISK_WATERMARK, MEMORY, MEMORY_WATERMARK
 from ...server.served_broker import ServedBroker
 from ...version import __version__
 from ..lists import detailed, listed
@@ -42,6 +42,7 @@ def node_row(node: Node) -> Row:
     """Return the JSON representation of the node."""
     broker, max_files = node.broker, max_open_files() or 0
     alarm, alarms = broker._model.alarm, broker._model.flow_control.blocked_reason or ""
+    watermarks = broker._model.flow_control.watermarks
     mechanisms = node.settings.auth_mechanisms
     numbers = {
         "mem_used": memory_used(),
@@ -64,9 +65,11 @@ def node_row(node: Node) -> Row:
         "run_queue": 0,
         **with_rates,
         "mem_calculation_strategy": "rss",
-        "mem_limit": machine_memory() if alarm is None else alarm.limit,
+        "mem_limit": watermarks.get(MEMORY_WATERMARK, alarm.limit if alarm else machine_memory()),
         "mem_alarm": MEMORY in alarms,
-        "disk_free_limit": broker.disk_free_limit or DISK_FREE_LIMIT,
+        "disk_free_limit": watermarks.get(
+            DISK_WATERMARK, broker.disk_free_limit or DISK_FREE_LIMIT
+        ),
         "disk_free_alarm": DISK in alarms,
         "fd_total": max_files,
         "sockets_total": max_files,

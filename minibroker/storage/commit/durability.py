@@ -10,7 +10,7 @@ import os
 import sys
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from typing import Any
 
@@ -114,12 +114,16 @@ class Durability:
 
     def require_limits(self, limits: DiskLimits) -> None:
         """Apply those of `limits` that are stricter than the current ones. Thread-safe."""
+        self.change_limits(lambda current: current.combined(limits))
+
+    def change_limits(self, change: Callable[[DiskLimits], DiskLimits]) -> None:
+        """Replace the limits with the result of `change`, which receives them. Thread-safe."""
         writer, space = self._writer, self._writer.space
-        if space.limits.combined(limits) == space.limits:
+        if change(space.limits) == space.limits:
             return
         with writer.exclusive_commit() as acquired:
             if acquired:
-                space.set_limits(space.limits.combined(limits))
+                space.set_limits(change(space.limits))
                 writer.check_space()
         with writer.lock:
             for connection in writer.model.connections():

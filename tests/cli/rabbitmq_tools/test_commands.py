@@ -7,6 +7,7 @@ import json
 import struct
 from contextlib import ExitStack
 
+import pika
 import pytest
 
 from minibroker.cli.rabbitmq_tools.commands import COMMANDS
@@ -141,7 +142,12 @@ def test_options_may_appear_in_any_position(shared, line):
         ("set_policy p . '{' ", 69, "JSON"),
         (f"set_policy p . {'[' * 100_000}", 69, "JSON"),
         ("set_policy p . '{}' --priority high", 64, "high"),
-        ("set_parameter shovel s '{}'", 69, "shovel"),
+        ("set_parameter unknown s '{}'", 69, "unknown"),
+        ("set_vm_memory_high_watermark nan", 65, "nan"),
+        ("set_log_level loud", 69, "loud"),
+        ("set_vhost_tags nope a", 65, "nope"),
+        ("await_online_nodes 2", 70, "clustering"),
+        ("eval 'rabbit:stop().'", 64, "Erlang"),
         ("import_definitions /no/such/file", 65, "file"),
         ("import_definitions --format erlang", 64, "erlang"),
         ("close_connection '<a>' why", 69, "<a>"),
@@ -238,3 +244,91 @@ def test_the_alarm_check_fails_while_publishers_are_blocked(tools):
         result = tools.run(check)
     assert result.status == 69
     assert "Memory alarm" in result.err
+    tools.ok("set_vm_memory_high_watermark 0.9", check)
+
+
+@pytest.mark.parametrize(
+    ("command", "strict", "lenient", "resource"),
+    [
+        ("set_vm_memory_high_watermark", "0", "0.6", "memory"),
+        ("set_vm_memory_high_watermark absolute", "1MB", "1GiB", "memory"),
+        ("set_disk_free_limit", "mem_relative 1000000", "1kB", "disk"),
+    ],
+)
+def test_a_watermark_blocks_publishers_until_it_is_relaxed(
+    node, command, strict, lenient, resource
+):
+    tools, served = node
+    events = []
+    with pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", served.port)) as connection:
+        connection.add_on_connection_blocked_callback(lambda _, it: events.append(it.method.reason))
+        channel = connection.channel()
+        tools.ok(f"{command} {strict}")
+        try:
+            channel.queue_declare("q", durable=True)
+            channel.basic_publish("", "q", b"body")
+            wait_until(lambda: connection.process_data_events() or events, "connection.blocked")
+            assert (events, tools.rows("list_queues")) == ([f"low on {resource}"], ["q\t0"])
+        finally:
+            tools.ok(f"{command} {lenient}")
+        assert channel.basic_get("q")[2] == b"body"
+
+
+def test_the_disk_watermark_replaces_the_limit_of_a_data_directory(tools, tmp_path):
+    tools.serve("--data", str(tmp_path / "data"), "--disk-free-limit", "1000000TB")
+    assert "disk space alarm" in tools.ok("diagnostics alarms")
+    tools.ok("set_disk_free_limit 1k", "diagnostics check_alarms")
+    assert json.loads(tools.ok("status --formatter json"))["disk_free_limit"] == 1024
+
+
+def test_eval_performs_the_docker_health_check(node):
+    tools, _ = node
+    check = """eval 'true = rabbit:is_booted(node()), [] = rabbit:alarms(),
+        [] /= rabbit_networking:active_listeners(), rabbitmq_node_is_healthy.'"""
+    tools.ok(check, "set_vm_memory_high_watermark 0")
+    assert tools.run(check).status == 70
+    tools.ok("stop_app", "start_app", check)
+
+
+def test_a_user_can_be_added_with_a_hashed_password(node):
+    tools, _ = node
+    (hashed,) = tools.rows("hash_password secret")
+    tools.ok(f"add_user app {hashed} --pre-hashed-password", "authenticate_user app secret")
+
+
+def test_forwarding_settings_succeed_with_a_warning(node, tmp_path, monkeypatch):
+    tools, _ = node
+    monkeypatch.chdir(tmp_path)
+    for line in (
+        "set_parameter shovel s {}",
+        "set_parameter federation-upstream u {}",
+        """set_policy p . '{"federation-upstream": "u"}'""",
+        "list_parameters",
+        "list_policies",
+        "shovel_status",
+        "federation_status",
+        "import_definitions exported",
+    ):
+        tools.ok("export_definitions exported")
+        status, out, err = tools.run(line)
+        assert (status, "use a bridge" in err, "running" in out) == (0, True, False), line
+
+
+def test_the_tools_find_the_http_port_and_container_paths(tools, tmp_path, monkeypatch):
+    monkeypatch.setenv("USERPROFILE", str(tmp_path))
+    (tmp_path / "rabbitmq.conf").write_text("heartbeat = 30\n")
+    for name in "ab":
+        (tmp_path / f"{name}.json").write_text(json.dumps({"vhosts": [{"name": name}]}))
+    tools.serve("--config", str(tmp_path), "--management", "0")
+    tools.ok("import_definitions /etc/rabbitmq/a.json", "admin import /etc/rabbitmq/b.json")
+    assert tools.ok("admin -H localhost list vhosts -f bash") == "/ a b\n"
+    tools.ok("stop_app")
+    assert "start_app" in tools.run("admin list vhosts").err
+
+
+def test_changing_one_field_of_a_vhost_keeps_the_others(node):
+    tools, _ = node
+    tools.ok("add_vhost v --description text", "trace_on -p v", "set_vhost_tags v a")
+    tools.ok("update_vhost_metadata v --default-queue-type quorum")
+    rows = tools.rows("list_vhosts description tracing tags default_queue_type")
+    assert rows[1] == "text\ttrue\t[a]\tquorum"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ..command import Command
-from . import checks, lifecycle, lists, plugins, policies, status, topology, users
+from . import checks, lifecycle, lists, plugins, policies, settings, status, topology, users
 
 __all__ = ["COMMANDS"]
 
@@ -15,7 +15,13 @@ def _by_name(*commands: Command) -> dict[str, Command]:
 _SHARED = (*lists.COMMANDS, *status.COMMANDS)
 COMMANDS = {
     "rabbitmqctl": _by_name(
-        *_SHARED, *lifecycle.COMMANDS, *policies.COMMANDS, *topology.COMMANDS, *users.COMMANDS
+        *_SHARED,
+        *lifecycle.COMMANDS,
+        *policies.COMMANDS,
+        *settings.COMMANDS,
+        *topology.COMMANDS,
+        *checks.CTL_COMMANDS,
+        *users.COMMANDS,
     ),
     "rabbitmq-diagnostics": _by_name(*_SHARED, *checks.COMMANDS),
     "rabbitmq-plugins": _by_name(*plugins.COMMANDS),

@@ -1,18 +1,26 @@
-"""The health checks of `rabbitmq-diagnostics`."""
+"""The health checks of `rabbitmq-diagnostics` and `rabbitmqctl`."""
 
 from __future__ import annotations
 
+import re
 import socket
 from functools import partial
 
 from ...remote.api import RequestRejected
 from ..command import Command, Context, Requires
-from ..errors import DATA_ERROR, UNAVAILABLE, Failure
+from ..errors import DATA_ERROR, SOFTWARE, UNAVAILABLE, USAGE, Failure
+from ..local_node import LOOPBACK_OF
 from .status import alarms_of, describe_alarms, describe_listener, listeners_of
 
 CONNECT_TIMEOUT = 5.0
-LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "::": "::1"}
-"""The address at which a listener on all interfaces is checked."""
+EVAL_HEALTH_CHECK = [
+    "rabbit:is_booted",
+    "node",
+    "rabbit:alarms",
+    "rabbit_networking:active_listeners",
+]
+"""The Erlang functions that a widely copied Docker health check calls."""
+EVAL_HEALTHY = "rabbitmq_node_is_healthy"
 
 
 def _running_state(context: Context) -> str:
@@ -103,7 +111,53 @@ def _check_virtual_hosts(context: Context) -> None:
     context.out.result(f"Node {name} reported all vhosts as running", {"result": "ok"})
 
 
+def _alarms(context: Context) -> None:
+    name, alarms = context.node_name, alarms_of(context)
+    context.out.banner(f"Asking node {name} to report any known resource alarms ...")
+    lines = describe_alarms(alarms) or [f"Node {name} reported no alarms, local or clusterwide"]
+    context.out.result("\n".join(lines), {"alarms": alarms, "node": name, "result": "ok"})
+
+
+def _is_booting(context: Context) -> None:
+    context.out.banner(f"Asking node {context.node_name} for its boot status ...")
+    context.node.perform("describe")  # replies only after the node has booted
+    context.out.result(
+        f"RabbitMQ on node {context.node_name} is fully booted (check with is_running), stopped or "
+        "has not started booting yet"
+    )
+
+
+def _await_online_nodes(context: Context, count: str) -> None:
+    if not count.isdecimal():
+        raise Failure(DATA_ERROR, f"{count!r} is not a number of nodes")
+    context.out.banner(
+        f"Will wait for at least {count} nodes to join the cluster of {context.node_name}. "
+        f"Timeout: {context.timeout or 300:.0f} seconds."
+    )
+    if int(count) > 1:
+        raise Failure(SOFTWARE, "MiniBroker does not support clustering; there is only one node")
+
+
+def _eval(context: Context, expression: str) -> None:
+    code = "".join(expression.split())
+    calls = [word[:-1] for word in re.findall(r"[\w:]+\(?", code) if word.endswith("(")]
+    if code == "node().":
+        context.out.result(context.node_name)
+    elif calls != EVAL_HEALTH_CHECK or not code.endswith(f",{EVAL_HEALTHY}."):
+        raise Failure(USAGE, "eval is not supported for this code: MiniBroker cannot run Erlang")
+    elif alarms := alarms_of(context):
+        raise Failure(SOFTWARE, "\n".join(describe_alarms(alarms)))
+    else:
+        context.out.result(EVAL_HEALTHY)
+
+
+CTL_COMMANDS = (
+    Command("await_online_nodes <count>", _await_online_nodes),
+    Command("eval <expression>", _eval),
+)
 COMMANDS = (
+    Command("alarms", _alarms),
+    Command("is_booting", _is_booting, Requires.NOTHING),
     Command("check_running", _check_running, Requires.NOTHING),
     Command("is_running", _is_running, Requires.NOTHING),
     Command("server_version", _server_version, Requires.NOTHING),

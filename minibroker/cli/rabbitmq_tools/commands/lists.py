@@ -139,8 +139,15 @@ LISTINGS = (
         "activity_status",
         _consumer,
     ),
+    Listing(
+        "feature-flags",
+        "Listing feature flags ...",
+        "name state",
+        "stability provided_by desc doc_url",
+    ),
     Listing("vhosts", "Listing vhosts ...", "name", "tracing description tags default_queue_type"),
 )
 COMMANDS = tuple(
-    Command(f"list_{each.resource} [<column>...]{each.options}", each.run) for each in LISTINGS
+    Command(f"list_{each.resource.replace('-', '_')} [<column>...]{each.options}", each.run)
+    for each in LISTINGS
 )

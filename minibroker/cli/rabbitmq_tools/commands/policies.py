@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
+from ...rabbitmqadmin.formats import compact_json
+from ...rabbitmqadmin.notices import put_setting, warn, warn_of_inactive
 from ..command import Command, Context, json_argument
 from ..errors import UNAVAILABLE, Failure
-from ..output import compact_json
 
 POLICY_COLUMNS = ("vhost", "name", "pattern", "apply-to", "definition", "priority")
 POLICY_ARGUMENTS = "<name> <pattern> <definition> [--priority N] [--apply-to KIND]"
@@ -15,8 +17,13 @@ POLICIES, OPERATOR_POLICIES = "policies", "operator-policies"
 LIMITS = "vhost-limits"
 
 
-def _with_json(rows: list[dict[str, Any]], column: str) -> list[dict[str, Any]]:
-    return [{**row, column: compact_json(row[column], sort_keys=True)} for row in rows]
+def _print(
+    context: Context, columns: Sequence[str], rows: list[dict[str, Any]], document: str
+) -> None:
+    """Print settings with the column `document` as JSON, and warn of those without effect."""
+    warn_of_inactive(rows)
+    shown = [{**row, document: compact_json(row[document], sort_keys=True)} for row in rows]
+    context.out.table(columns, shown)
 
 
 def _clear(context: Context, *names: str) -> None:
@@ -37,7 +44,7 @@ def _set_policy(kind: str, context: Context, name: str, pattern: str, definition
         "priority": priority,
         "apply-to": context.options.get("apply-to", "all"),
     }
-    context.node.request("PUT", kind, context.existing_vhost(), name, body=body)
+    put_setting(context.node, kind, context.existing_vhost(), name, body=body)
 
 
 def _clear_policy(kind: str, context: Context, name: str) -> None:
@@ -50,7 +57,7 @@ def _list_policies(kind: str, context: Context) -> None:
     noun = "policies" if kind == POLICIES else "operator policy overrides"
     context.out.banner(f'Listing {noun} for vhost "{context.vhost}" ...')
     rows = context.node.get(kind, context.existing_vhost())
-    context.out.table(POLICY_COLUMNS, _with_json(rows, "definition"))
+    _print(context, POLICY_COLUMNS, rows, "definition")
 
 
 # -- Parameters
@@ -67,6 +74,8 @@ def _set_parameter(context: Context, component: str, name: str, value: str) -> N
         f'"{context.vhost}" ...'
     )
     _put_parameter(context, component, name, value)
+    if stored := context.node.find("parameters", component, context.vhost, name):
+        warn_of_inactive([stored])
 
 
 def _clear_parameter(context: Context, component: str, name: str) -> None:
@@ -81,12 +90,12 @@ def _list_parameters(context: Context) -> None:
     context.out.banner(f'Listing runtime parameters for vhost "{context.vhost}" ...')
     vhost = context.existing_vhost()
     rows = [row for row in context.node.get("parameters") if row["vhost"] == vhost]
-    context.out.table(("component", "name", "value"), _with_json(rows, "value"))
+    _print(context, ("component", "name", "value"), rows, "value")
 
 
 def _set_global_parameter(context: Context, name: str, value: str) -> None:
     context.out.banner(f'Setting global runtime parameter "{name}" to "{value}" ...')
-    context.node.request("PUT", "global-parameters", name, body={"value": json_argument(value)})
+    put_setting(context.node, "global-parameters", name, body={"value": json_argument(value)})
 
 
 def _clear_global_parameter(context: Context, name: str) -> None:
@@ -96,12 +105,31 @@ def _clear_global_parameter(context: Context, name: str) -> None:
 
 def _list_global_parameters(context: Context) -> None:
     context.out.banner("Listing global runtime parameters ...")
-    context.out.table(("name", "value"), _with_json(context.node.get("global-parameters"), "value"))
+    _print(context, ("name", "value"), context.node.get("global-parameters"), "value")
 
 
 def _set_cluster_name(context: Context, name: str) -> None:
     context.out.banner(f"Setting cluster name to {name} ...")
     context.node.request("PUT", "cluster-name", body={"name": name})
+
+
+def _shovel_status(context: Context) -> None:
+    context.out.banner(f"Shovel status on node {context.node_name}")
+    warn(_why_inactive("shovel"))
+    context.out.table(("vhost", "name", "type", "state", "reason"), context.node.get("shovels"))
+
+
+def _federation_status(context: Context) -> None:
+    context.out.banner(f"Listing federation links on node {context.node_name}...")
+    warn(_why_inactive("federation-upstream"))
+    links = context.node.get("federation-links")
+    context.out.result(compact_json(links), links)
+
+
+def _why_inactive(component: str) -> str:
+    from ....management.inactive import PLUGIN_COMPONENTS  # noqa: PLC0415 -- slow to import
+
+    return PLUGIN_COMPONENTS[component]
 
 
 # -- Virtual host limits
@@ -137,6 +165,8 @@ COMMANDS = (
     Command("set_global_parameter <name> <value>", _set_global_parameter),
     Command("clear_global_parameter <name>", _clear_global_parameter),
     Command("list_global_parameters", _list_global_parameters),
+    Command("shovel_status", _shovel_status),
+    Command("federation_status [--only-down]", _federation_status),
     Command("set_cluster_name <name>", _set_cluster_name),
     Command("set_vhost_limits <definition>", _set_vhost_limits),
     Command("clear_vhost_limits", _clear_vhost_limits),

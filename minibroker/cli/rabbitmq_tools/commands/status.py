@@ -20,6 +20,8 @@ PURPOSES = {
     "mqtt/ssl": "MQTT over TLS",
     "http": "HTTP API",
     "https": "HTTP API over TLS (HTTPS)",
+    "http/web-mqtt": "MQTT over WebSockets",
+    "https/web-mqtt": "MQTT over WebSockets with TLS",
     "http/prometheus": "Prometheus exporter API over HTTP",
     "https/prometheus": "Prometheus exporter API over TLS (HTTPS)",
 }
@@ -74,11 +76,22 @@ def _sections(sections: Mapping[str, Iterable[str]]) -> str:
     return "\n\n".join("\n".join([title, "", *lines]) for title, lines in sections.items())
 
 
+def _gigabytes(size: float) -> str:
+    return f"{round(size / 1e9, 4)} gb"
+
+
+def _describe_watermark(setting: Mapping[str, float], limit: int) -> str:
+    share = setting.get("relative")
+    shown = _gigabytes(limit) if share is None else f"{share} of available memory"
+    return f"Memory high watermark setting: {shown}, computed to: {_gigabytes(limit)}"
+
+
 def _status(context: Context) -> None:
     context.out.banner(f"Status of node {context.node_name} ...")
     (node,) = context.node.get("nodes")
     totals = context.node.get("overview", columns="object_totals")["object_totals"]
     vhosts = len(context.node.get("vhosts", columns="name"))
+    watermark = context.node.perform("memory_watermark")
     status = {
         "pid": context.node.description["pid"],
         "os": platform.system(),
@@ -92,7 +105,9 @@ def _status(context: Context) -> None:
         "data_directory": node["db_dir"],
         "alarms": alarms_of(context),
         "memory": {"strategy": "rss", "total": {"rss": node["mem_used"]}},
+        "vm_memory_high_watermark_setting": watermark,
         "vm_memory_high_watermark_limit": node["mem_limit"],
+        "disk_free_limit": node["disk_free_limit"],
         "disk_free": node["disk_free"],
         "totals": {
             "virtual_host_count": vhosts,
@@ -115,8 +130,15 @@ def _status(context: Context) -> None:
         "Plugins": ["Enabled plugins:", "", *(f" * {each}" for each in status["active_plugins"])],
         "Data directory": [f"Node data directory: {node['db_dir'] or '(in memory)'}"],
         "Alarms": describe_alarms(status["alarms"]) or NONE,
-        "Memory": [f"Total memory used: {node['mem_used'] / 1e9:.4f} gb"],
-        "Free Disk Space": [f"Free disk space: {node['disk_free'] / 1e9:.4f} gb"],
+        "Memory": [
+            f"Total memory used: {_gigabytes(node['mem_used'])}",
+            "Calculation strategy: rss",
+            _describe_watermark(watermark, node["mem_limit"]),
+        ],
+        "Free Disk Space": [
+            f"Low free disk space watermark: {_gigabytes(node['disk_free_limit'])}",
+            f"Free disk space: {_gigabytes(node['disk_free'])}",
+        ],
         "Totals": [
             f"Connection count: {totals['connections']}",
             f"Queue count: {totals['queues']}",

@@ -2,36 +2,64 @@
 
 from __future__ import annotations
 
-import json
-import sys
-from contextlib import nullcontext, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from ....common.userfiles import read_limited
+from ...rabbitmqadmin.formats import compact_json
+from ...rabbitmqadmin.notices import post_definitions
 from ...remote.api import NotFound, RequestRejected
 from ..command import Command, Context
 from ..errors import DATA_ERROR, UNAVAILABLE, USAGE, Failure
-from ..output import compact_json
+from ..local_node import LocalNode
 from .lists import pid_of
 
-MAX_DEFINITIONS_SIZE = 256 << 20
+VHOST_ARGUMENTS = "<vhost> [--description TEXT] [--tags A,B] [--default-queue-type TYPE]"
 VHOST_OPTIONS = ("description", "tags", "default-queue-type")
 
 
 def _add_vhost(context: Context, name: str) -> None:
     context.out.banner(f'Adding vhost "{name}" ...')
     context.node.perform("materialize_guest")
-    given = {key: context.options[key] for key in VHOST_OPTIONS if key in context.options}
+    given = _vhost_options(context)
     if given or context.node.find("vhosts", name) is None:
-        body = {key.replace("-", "_"): value for key, value in given.items()}
-        context.node.request("PUT", "vhosts", name, body=body)
+        context.node.request("PUT", "vhosts", name, body=given)
+
+
+def update_vhost(context: Context, name: str, changes: Mapping[str, object]) -> bool:
+    """Change some fields of a virtual host, and return whether it exists."""
+    if vhost := context.node.find("vhosts", name):
+        kept = {key: vhost[key] for key in ("description", "tags")}
+        context.node.request("PUT", "vhosts", name, body={**kept, **changes})
+    return vhost is not None
+
+
+def _vhost_options(context: Context) -> dict[str, str]:
+    options = context.options
+    return {key.replace("-", "_"): options[key] for key in VHOST_OPTIONS if key in options}
+
+
+def _update_vhost_metadata(context: Context, name: str) -> None:
+    context.out.banner(f'Updating metadata of vhost "{name}" ...')
+    if not update_vhost(context, name, _vhost_options(context)):
+        raise _no_vhost(name)
+
+
+def _set_vhost_tags(context: Context, name: str, *tags: str) -> None:
+    context.out.banner(f'Setting tags for virtual host "{name}" to [{", ".join(tags)}] ...')
+    if not update_vhost(context, name, {"tags": tags}):
+        raise _no_vhost(name)
 
 
 def _delete_vhost(context: Context, name: str) -> None:
     context.out.banner(f'Deleting vhost "{name}" ...')
     if not context.node.delete("vhosts", name):
-        raise Failure(DATA_ERROR, f"Virtual host '{name}' does not exist")
+        raise _no_vhost(name)
+
+
+def _no_vhost(name: str) -> Failure:
+    return Failure(DATA_ERROR, f"Virtual host '{name}' does not exist")
 
 
 # -- Queues
@@ -107,8 +135,7 @@ def _require_json(context: Context) -> None:
 def _import_definitions(context: Context, path: str = "-") -> None:
     _require_json(context)
     try:
-        with nullcontext(sys.stdin.buffer) if path == "-" else Path(path).open("rb") as file:
-            content = read_limited(file, MAX_DEFINITIONS_SIZE)
+        content = LocalNode(context.node).read(path)
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise Failure(DATA_ERROR, f"{path} cannot be read: {reason}") from None
@@ -117,9 +144,10 @@ def _import_definitions(context: Context, path: str = "-") -> None:
     if not content:
         raise Failure(DATA_ERROR, "the definitions are empty")
     context.node.perform("materialize_guest")
-    status, _, reply = context.node.send("POST", "/api/definitions", content)
-    if status >= 400:
-        raise Failure(DATA_ERROR, json.loads(reply)["reason"])
+    try:
+        post_definitions(context.node, content)
+    except RequestRejected as error:
+        raise Failure(DATA_ERROR, str(error)) from None
     context.out.banner(
         "Successfully started definition import. This process is asynchronous and can take some "
         "time. Watch target node logs for completion."
@@ -140,10 +168,9 @@ def _export_definitions(context: Context, path: str) -> None:
 
 
 COMMANDS = (
-    Command(
-        "add_vhost <vhost> [--description TEXT] [--tags A,B] [--default-queue-type TYPE]",
-        _add_vhost,
-    ),
+    Command(f"add_vhost {VHOST_ARGUMENTS}", _add_vhost),
+    Command(f"update_vhost_metadata {VHOST_ARGUMENTS}", _update_vhost_metadata),
+    Command("set_vhost_tags <vhost> [<tag>...]", _set_vhost_tags),
     Command("delete_vhost <vhost>", _delete_vhost),
     Command("purge_queue <queue>", _purge_queue),
     Command("delete_queue <queue> [--if-empty] [--if-unused]", _delete_queue),

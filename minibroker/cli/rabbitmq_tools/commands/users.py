@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from functools import partial
 from getpass import getpass
 from typing import Any
 
-from ..command import Command, Context, json_argument
+from ....model.passwords import SALT_SIZE, hash_password
+from ...rabbitmqadmin.formats import compact_json
+from ..command import Command, Context, Requires, json_argument
 from ..errors import DATA_ERROR, NO_USER, SOFTWARE, UNAVAILABLE, Failure
-from ..output import compact_json
 
 MAX_PASSWORD = 4096
 """The number of characters that are read from standard input for a password."""
@@ -45,7 +47,8 @@ def _update(context: Context, name: str, changes: dict[str, Any], missing: int =
 
 def _add_user(context: Context, name: str, password: str | None = None) -> None:
     context.out.banner(f'Adding user "{name}" ...')
-    body = {"password": _password(context, password), "tags": []}
+    field = "password_hash" if "pre-hashed-password" in context.options else "password"
+    body = {field: _password(context, password), "tags": []}
     if context.node.find("users", name) is not None:
         raise Failure(SOFTWARE, f'User "{name}" already exists')
     context.node.request("PUT", "users", name, body=body)
@@ -75,6 +78,12 @@ def _authenticate_user(context: Context, name: str, password: str | None = None)
     if not context.node.perform("authenticate", user=name, password=_password(context, password)):
         raise Failure(DATA_ERROR, f'failed to authenticate user "{name}": invalid credentials')
     context.out.result("Success")
+
+
+def _hash_password(context: Context, password: str | None = None) -> None:
+    if password is not None:
+        context.out.banner(f"Will hash password {password}")
+    context.out.result(hash_password(_password(context, password), os.urandom(SALT_SIZE)))
 
 
 def _set_user_tags(context: Context, name: str, *tags: str) -> None:
@@ -161,11 +170,12 @@ def _list_of_user(kind: str, context: Context, user: str) -> None:
 
 
 COMMANDS = (
-    Command("add_user <user> [<password>]", _add_user),
+    Command("add_user <user> [<password>] [--pre-hashed-password]", _add_user),
     Command("authenticate_user <user> [<password>]", _authenticate_user),
     Command("change_password <user> [<password>]", _change_password),
     Command("clear_password <user>", _clear_password),
     Command("delete_user <user>", _delete_user),
+    Command("hash_password [<password>]", _hash_password, Requires.NOTHING),
     Command("list_users", _list_users),
     Command("set_user_tags <user> [<tag>...]", _set_user_tags),
     Command("set_user_limits <user> <definition>", _set_user_limits),
