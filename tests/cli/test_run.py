@@ -143,6 +143,15 @@ def test_a_setup_script_can_use_rabbitmqctl_and_the_minibroker_commands():
     assert (done.returncode, done.stdout, done.stderr) == (0, "orders\t0\n", "")
 
 
+@posix
+def test_an_installed_rabbitmqadmin_gets_unsupported_commands_that_name_their_port(tmp_path):
+    (tmp_path / "rabbitmqadmin").write_text('#!/bin/sh\necho "$@"')
+    (tmp_path / "rabbitmqadmin").chmod(0o755)
+    script = "rabbitmqadmin -P 1 tanzu sds && rabbitmqadmin tanzu sds"
+    done = run("/bin/sh", "-c", script, variables={"PATH": str(tmp_path)})
+    assert (done.returncode, done.stdout) == (1, "-P 1 tanzu sds\n")
+
+
 def test_the_arguments_of_the_command_are_not_read_as_options():
     words = ["--port", "--", "--help", "a b", ""]
     done = run(*python("import sys; print(sys.argv[1:])"), *words)

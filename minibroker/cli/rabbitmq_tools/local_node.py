@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import os
+import shutil
 from contextlib import suppress
+from pathlib import Path
 
-from ..rabbitmqadmin.session import LocalBroker
+from ..rabbitmqadmin.session import DEFAULT_PORT, LocalBroker
 from ..remote.api import Unreachable
 from .client import NodeClient
 from .errors import Failure
+from .launchers import SCRIPT
 
 LOOPBACK_OF = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 """The address at which a listener on all interfaces is reached."""
@@ -47,6 +50,16 @@ class LocalNode(LocalBroker):
             f"{self._node.address} has no {scheme} listener; enable rabbitmq_management, or select "
             "another broker with --port"
         )
+
+    def original_tool(self, has_port: bool) -> str | None:
+        """Return the program that `minibroker run` has hidden, if it would use the right port."""
+        folders = [
+            each for each in os.get_exec_path() if not os.access(Path(each, SCRIPT), os.F_OK)
+        ]
+        with suppress(Unreachable):
+            if self._is_required and (has_port or DEFAULT_PORT in (self.address("http") or ())):
+                return shutil.which("rabbitmqadmin", path=os.pathsep.join(folders))
+        return None
 
     def find_file(self, path: str) -> str:
         """Return the local path for a path in RabbitMQ's container, or the path unchanged."""

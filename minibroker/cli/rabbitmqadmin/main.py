@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from getopt import GetoptError
@@ -46,6 +47,10 @@ def main(arguments: Sequence[str], local: LocalBroker | None = None) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except (GetoptError, UsageError) as error:
+        original = None if local is None else local.original_tool(call.has_port())
+        if original is not None:
+            _report(f"Warning: {error}; running {original} instead")
+            return subprocess.call([original, *arguments])
         _report(f"ERROR: {error}\nSee 'rabbitmqadmin --help'.")
         return BAD_OPTION if call.is_version2 or isinstance(error, GetoptError) else FAILED
     except (OSError, RequestRejected, Unreachable, ValueError) as error:
@@ -80,6 +85,9 @@ class _Call:
             if self.is_version2:
                 _reject_version1_options(self._given)
             command(Session(settings, local))
+
+    def has_port(self) -> bool:
+        return not {"port", "base_uri"}.isdisjoint({*self._given, *from_environment()})
 
     def status_of(self, error: Exception) -> int:
         if not self.is_version2:

@@ -35,6 +35,10 @@ class LocalBroker:
         """Return the local path for a path in RabbitMQ's container, or the path unchanged."""
         return path
 
+    def original_tool(self, has_port: bool) -> str | None:
+        """Return the path of an installed `rabbitmqadmin` that would reach the intended broker."""
+        return None
+
     def read(self, path: str) -> bytes:
         """Read a file, or standard input for "-". Raises `OSError` or `ValueError`."""
         if path == "-":
