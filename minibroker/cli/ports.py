@@ -48,20 +48,24 @@ def with_host_ports(values: Mapping[str, Any], notes: list[str]) -> dict[str, An
     seen: set[int] = set()
 
     def change(name: str, port: int) -> int:
-        if name not in configured or not port:
+        if not port or (name not in configured and port not in mapped):
             return port
         seen.add(port)
         return mapped.get(port, 0 if frees_all else port)
 
-    result = _with_changed_ports(values, change)
+    defaults = {
+        name: (values["host"], port)
+        for name, port in (("management", 15672), ("metrics", 15692))
+        if values[name] is None and port in mapped
+    }
+    result = _with_changed_ports({**values, **defaults}, change)
     if frees_all and (freed := sorted(seen - mapped.keys())):
         notes.append(
             f"--port 0 also replaces these configured ports with free ones: "
             f"{', '.join(map(str, freed))}; to keep one, pass --map-port {freed[0]}:{freed[0]}"
         )
     notes += [
-        f"--map-port {mapped[port]}:{port} has no effect: the RabbitMQ configuration does not "
-        f"open port {port}"
+        f"--map-port {mapped[port]}:{port} has no effect: no listener has port {port}"
         for port in sorted(mapped.keys() - seen)
     ]
     return result

@@ -321,8 +321,8 @@ OPTIONS = (
            '"*" means all interfaces', "localhost"),
     Option("port", _PORT, "PORT", "port to listen on; 0 picks a free one, also for each port in a "
            "RabbitMQ configuration", 5672),
-    Option("map-port", _port_pair, "PORT:CONFIGURED", "listen on PORT instead of a port in the "
-           "RabbitMQ configuration, like a container's port mapping; repeatable", repeatable=True),
+    Option("map-port", _port_pair, "PORT:CONFIGURED", "listen on PORT instead of a default or "
+           "configured port, like a container's port mapping; repeatable", repeatable=True),
     Option("unix", _path, "PATH", "also listen on this Unix socket"),
     Option("mqtt", _address, "[HOST:]PORT", "also listen for MQTT clients, usually on port 1883; "
            "repeatable; uses TLS if --tls-cert is given", repeatable=True),

@@ -55,3 +55,8 @@ def test_ports_in_minibrokers_own_file_are_kept(tmp_path):
     (tmp_path / "broker.toml").write_text("management = 6\n[[listen]]\nport = 2")
     values = collect({"config": str(tmp_path / "broker.toml"), "port": "0"}, {})
     assert (values["management"][1], values["listen"]) == (6, [{"port": 2}])
+
+
+def test_the_default_ports_can_be_mapped():
+    values = collect({"map_port": ["1:5672", "2:15672", "3:15692"]}, {})
+    assert (values["port"], values["management"][1], values["metrics"][1]) == (1, 2, 3)
