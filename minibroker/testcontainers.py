@@ -167,7 +167,8 @@ class RabbitMqContainer:
         with ExitStack() as stack:
             config = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="minibroker-")))
             self._write_files(config)
-            server = stack.enter_context(ServerProcess(self._options(config), self._environment()))
+            server = stack.enter_context(ServerProcess())
+            server.start(self._options(config), self._environment())
             ports = self._host_ports(server.wait_until_ready())
             self._running = _Running(server, config, ports, stack.pop_all())
         try:

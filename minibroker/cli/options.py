@@ -171,6 +171,11 @@ def _read(
         ) from None
 
 
+def is_own_file(config: str) -> bool:
+    """Return whether `--config` is MiniBroker's TOML file. Raises `OptionError` or `OSError`."""
+    return _own_content(config) is not None
+
+
 def _own_content(config: str) -> dict[str, Any] | None:
     """Return the content of MiniBroker's TOML file, or `None` for a RabbitMQ configuration.
 

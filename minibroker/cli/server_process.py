@@ -9,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -35,44 +35,48 @@ class ServerProcess:
     after Ctrl+C. It exits on `close`, and at the latest when this process exits.
     """
 
-    def __init__(
+    def __init__(self) -> None:
+        """Install the tools. The broker starts with `start`."""
+        self._directory = Path(tempfile.mkdtemp(prefix="minibroker-"))
+        self._ready_file = self._directory / "ready.json"
+        self._log_file = self._directory / "broker.log"
+        self.tools = self._directory / "bin"
+        """The directory that contains `rabbitmqctl` and the other stand-ins."""
+        self._cleanup = ExitStack()
+        self._cleanup.callback(shutil.rmtree, self._directory, ignore_errors=True)
+        try:
+            install(self.tools, os.getpid())
+        except BaseException:
+            self.close()
+            raise
+
+    def start(
         self, options: Sequence[str], environment: Mapping[str, str], *, capture_log: bool = True
     ) -> None:
         """Start `minibroker serve` with these options, without waiting for it.
 
         Unless `capture_log` is set, the broker logs to this process's standard error.
         """
-        self._directory = Path(tempfile.mkdtemp(prefix="minibroker-"))
-        self._ready_file = self._directory / "ready.json"
-        self._log_file = self._directory / "broker.log"
-        self.tools = self._directory / "bin"
-        """The directory that contains `rabbitmqctl` and the other stand-ins."""
         self._environment = environment
         name = environment.get("RABBITMQ_NODENAME") or DEFAULT_NAME
         self._node = NodeDirectory(str(self.tools), name)
-        parent = os.getpid()
         # -P: a module in the project's directory must not shadow one that the broker imports.
         command = [
             sys.executable, "-P", "-m", "minibroker", "serve", *options,
             f"--ready-file={self._ready_file}", f"--ctl-dir={self.tools}",
-            f"--parent-pid={parent}",
+            f"--parent-pid={os.getpid()}",
         ]  # fmt: skip
-        try:
-            self.tools.mkdir()
-            install(self.tools, parent)
-            with self._log_file.open("ab") as log:
-                self.process = subprocess.Popen(
-                    command,
-                    env=environment,
-                    stdin=subprocess.DEVNULL,
-                    stdout=subprocess.DEVNULL,
-                    stderr=log if capture_log else None,
-                    start_new_session=True,
-                    creationflags=_CREATE_NEW_PROCESS_GROUP if os.name == "nt" else 0,
-                )
-        except BaseException:
-            shutil.rmtree(self._directory, ignore_errors=True)
-            raise
+        with self._log_file.open("ab") as log:
+            self.process = subprocess.Popen(
+                command,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.DEVNULL,
+                stderr=log if capture_log else None,
+                start_new_session=True,
+                creationflags=_CREATE_NEW_PROCESS_GROUP if os.name == "nt" else 0,
+            )
+        self._cleanup.callback(self._stop)
 
     def wait_until_ready(self) -> dict[str, Any]:
         """Return the content of the broker's ready file. Raises `StartupError`."""
@@ -89,14 +93,12 @@ class ServerProcess:
             return dict(json.loads(self._ready_file.read_bytes()))
         return None
 
-    def ensure_running(self) -> dict[str, Any]:
-        """Start a stopped broker again, and return its ready file. Raises `StartupError`."""
-        if self.process.poll() is None and (ready := self.ready()):
-            return ready
-        done = self._run_tool("rabbitmq-server", "-detached")
-        if done.returncode or (ready := self.ready()) is None:
-            raise StartupError(done.stderr.decode(errors="replace").strip())
-        return ready
+    def ensure_running(self) -> None:
+        """Start the broker again if `rabbitmqctl` has stopped it. Raises `StartupError`."""
+        if self.process.poll() is not None or self.ready() is None:
+            done = self._run_tool("rabbitmq-server", "-detached")
+            if done.returncode:
+                raise StartupError(done.stderr.decode(errors="replace").strip())
 
     def _run_tool(self, tool: str, *arguments: str) -> subprocess.CompletedProcess[bytes]:
         command = [*tool_command(self.tools, tool), *arguments]
@@ -114,6 +116,9 @@ class ServerProcess:
 
     def close(self) -> None:
         """Stop the broker, wait until it has exited, and remove the directory."""
+        self._cleanup.close()
+
+    def _stop(self) -> None:
         try:
             with suppress(FileNotFoundError):
                 self._node.options.unlink()  # the broker need not save its state for a restart
@@ -125,7 +130,6 @@ class ServerProcess:
         finally:
             self.process.kill()
             self.process.wait()
-            shutil.rmtree(self._directory, ignore_errors=True)
 
     def __enter__(self) -> Self:
         return self

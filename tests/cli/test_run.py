@@ -168,7 +168,8 @@ def test_a_module_in_the_project_does_not_replace_one_of_the_broker(tmp_path):
 
 def test_the_first_process_of_a_container_can_start_a_broker():
     with patch("os.getpid", return_value=1):
-        server = ServerProcess(["--port=0"], environment())
+        server = ServerProcess()
+        server.start(["--port=0"], environment())
     with server:
         assert server.wait_until_ready()["url"].startswith("amqp://")
 
@@ -337,10 +338,10 @@ def test_the_broker_the_background_processes_and_the_temporary_files_are_gone_af
 @linux
 def test_killing_the_runner_stops_the_command_and_the_broker(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    with started(REPORT_SIGNALS, "--log-level=info") as process:
+    with started(REPORT_SIGNALS, "--log-level=info", "--init=sleep 1000") as process:
         assert process.stdout.readline() == "waiting\n"
         process.kill()
-        # Both processes hold the pipes open until they exit.
+        # These processes and the script hold the pipes open until they exit.
         assert "has exited: stopping" in process.communicate(timeout=TIMEOUT)[1]
 
 

@@ -5,27 +5,27 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from minibroker.cli import init_script, process_table
-from minibroker.cli.init_script import InitScript, busy_processes
-from minibroker.cli.process_table import Process, session_processes
+from minibroker.cli.run import init_script, process_table
+from minibroker.cli.run.container_files import ContainerFiles
+from minibroker.cli.run.init_script import InitScript, busy_processes
+from minibroker.cli.run.process_table import Process, session_processes
 from minibroker.server.settings import OptionError
 
 from ..support.waiting import wait_until
 from .test_run import posix, run
 
 pytestmark = posix
-SET_UP = "rabbitmqctl await_startup; rabbitmqctl add_vhost shop"
+SET_UP = "rabbitmqctl await_startup -t 100; rabbitmqctl add_vhost shop"
 SCRIPTS = {
     "background job": f"({SET_UP}) &\nrabbitmq-server $@",
     "wait": f"rabbitmq-server | tee /dev/null &\n{SET_UP}\nwait",
     "job control": f"set -m\nrabbitmq-server &\n{SET_UP}\nfg %1",
-    "tail": f"rabbitmq-server -detached\n{SET_UP}\ntail -f /dev/null",
-    "restart": f"{SET_UP}\nrabbitmqctl stop\nexec docker-entrypoint.sh rabbitmq-server",
+    "tail": f"rabbitmq-server -detached\n{SET_UP}\ntail -f /var/log/rabbitmq/*.log",
+    "restart": f"rabbitmq-server &\n{SET_UP}\nrabbitmqctl stop\nexec rabbitmq-server",
     "left stopped": f"{SET_UP}\nrabbitmqctl shutdown",
 }
 SERVER = "/venv/bin/python -E -P /tmp/bin/minibroker-tools.py rabbitmq-server"
@@ -34,7 +34,9 @@ SERVER = "/venv/bin/python -E -P /tmp/bin/minibroker-tools.py rabbitmq-server"
 @pytest.mark.integration
 @pytest.mark.parametrize("shape", SCRIPTS)
 def test_the_command_sees_the_set_up_and_no_process_remains(tmp_path, shape):
-    (tmp_path / "init 1.sh").write_text(f"set -e\necho $$ > session\n{SCRIPTS[shape]}\n")
+    (tmp_path / "init 1.sh").write_text(
+        f"set -e\necho $$ > '{tmp_path}/session'\n{SCRIPTS[shape]}\n"
+    )
     done = run("--init", "init 1.sh", "--", "rabbitmqctl", "-s", "list_vhosts", cwd=tmp_path)
     assert (done.returncode, done.stdout) == (0, "/\nshop\n"), done.stderr
     wait_until(lambda: not session_processes(int((tmp_path / "session").read_text())))
@@ -56,22 +58,96 @@ def test_the_command_does_not_run_after_a_failed_script():
     assert "failed with status 3" in done.stderr
 
 
-@pytest.mark.parametrize(
-    ("content", "reason"), [(b"#!/bin/sh\r\n", "CRLF"), (b"#!/no/shell\n", "/no/shell: No such")]
-)
-def test_a_script_that_cannot_start_is_reported_with_the_cause(tmp_path, content, reason):
-    (tmp_path / "init.sh").write_bytes(content)
-    with pytest.raises(OptionError, match=reason):
-        InitScript(str(tmp_path / "init.sh"), os.environ)
+@pytest.mark.integration
+def test_the_broker_starts_with_the_variables_and_files_that_the_script_prepares(tmp_path):
+    files = {
+        "user.txt": "ann",
+        "etc/rabbitmq.conf": "heartbeat = INVALID_UNTIL_REPLACED\n",
+        "bin/vhost.sh": "echo 'default_vhost = shop' > /etc/rabbitmq/rabbitmq.conf",
+        "bin/init.sh": "./vhost.sh\nexport RABBITMQ_DEFAULT_USER=$(cat /run/secrets/user)\n"
+        "exec /usr/local/bin/docker-entrypoint.sh rabbitmq-server",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    options = "--config=etc", "--copy=user.txt:/run/secrets/user", "--init=bin/init.sh"
+    check = "rabbitmqctl -s list_permissions -p shop; echo $AMQP_URL"
+    done = run(*options, "sh", "-c", check, cwd=tmp_path)
+    assert done.stdout.startswith("ann\t.*\t.*\t.*\namqp://ann:guest@"), done.stderr
+    assert {name: (tmp_path / name).read_text() for name in files} == files
 
 
 @pytest.mark.integration
-def test_a_script_that_never_ends_times_out(monkeypatch):
+def test_a_failed_start_ends_a_script_that_waits_for_the_broker():
+    done = run("--init", "RABBITMQ_DEFAULT_PASS= rabbitmq-server & sleep 999", "echo", "ran")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert "the password is empty" in done.stderr
+
+
+@pytest.mark.integration
+def test_a_variable_that_comes_too_late_causes_a_warning():
+    done = run("sh", "-c", "RABBITMQ_DEFAULT_USER=ann rabbitmq-server -detached")
+    assert "RABBITMQ_DEFAULT_USER has no effect" in done.stderr
+
+
+@pytest.fixture
+def files(tmp_path):
+    return ContainerFiles(Path("/R"), Path("/T"), [f"{tmp_path}:/init.sh"])
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('cp "/etc/rabbitmq/a" /var/lib/rabbitmq', 'cp "/R/etc/rabbitmq/a" /R/var/lib/rabbitmq'),
+        ("${A:-/init.sh} -d @/init.sh", "${A:-/R/init.sh} -d @/R/init.sh"),
+        ("/usr/sbin/rabbitmqctl stop", "/T/rabbitmqctl stop"),
+        ('./init.sh $A/init.sh "$A"/init.sh $(pwd)/init.sh /init.sh.in /etc/rabbitmq-2', None),
+    ],
+)
+def test_only_whole_container_paths_are_relocated(files, text, expected):
+    assert files.relocate(text) == files.relocate(expected or text) == (expected or text)
+
+
+def test_a_copy_into_a_linked_directory_leaves_the_project_unchanged(tmp_path):
+    (tmp_path / "etc/ssl").mkdir(parents=True)
+    (tmp_path / "etc/ssl/key").write_text("old")
+    (tmp_path / "key").write_text("new")
+    files = ContainerFiles(tmp_path / "root", tmp_path, [f"{tmp_path}/key:/etc/rabbitmq/ssl/:ro"])
+    assert (files.populate(tmp_path / "etc") / "ssl/key").read_text() == "new"
+    assert (tmp_path / "etc/ssl/key").read_text() == "old"
+
+
+@pytest.mark.parametrize("copy", [".", ".:relative", ".:/", ".:/a/../../b", "absent:/a"])
+def test_an_invalid_copy_is_an_error(tmp_path, copy):
+    with pytest.raises(OptionError, match="--copy"):
+        ContainerFiles(tmp_path, tmp_path, [copy])
+
+
+@pytest.mark.parametrize(
+    ("command", "starts_server"),
+    [
+        ("(sleep 5; true) & rabbitmq-server $@", True),
+        ("A=1 /usr/sbin/rabbitmq-server&", True),
+        ("exec docker-entrypoint.sh rabbitmq-server", True),
+        ("curl http://rabbitmq-server:15672; nc -z rabbitmq-server 5672", False),
+        ("echo waiting for rabbitmq-server", False),
+    ],
+)
+def test_only_a_call_of_the_server_postpones_the_start(files, command, starts_server):
+    assert InitScript(command, files).starts_server is starts_server
+
+
+def test_crlf_line_ends_are_named_as_the_cause(tmp_path, files):
+    (tmp_path / "init.sh").write_bytes(b"#!/bin/sh\r\n")
+    with pytest.raises(OptionError, match="CRLF"):
+        InitScript(str(tmp_path / "init.sh"), files)
+
+
+@pytest.mark.integration
+def test_a_script_that_never_ends_times_out(monkeypatch, files):
     monkeypatch.setattr(init_script, "TIMEOUT", -1)
-    with (
-        closing(InitScript("while :; do :; done", os.environ)) as script,
-        pytest.raises(OptionError, match="still runs after"),
-    ):
+    script = InitScript("while :; do :; done", files)
+    with script.running(os.environ), pytest.raises(OptionError, match="still runs after"):
         script.wait(lambda: True, print)
 
 

@@ -34,7 +34,7 @@ from ..startup import prepare
 from .endpoint import Endpoint, Request
 from .node_plugins import NodePlugins
 from .node_settings import NodeSettings
-from .nodes import NodeDirectory, PreviousRun
+from .nodes import NodeDirectory, PreviousRun, startup_variables
 
 if TYPE_CHECKING:
     from ..serve import BrokerProcess
@@ -181,6 +181,7 @@ class ManagedNode:
             directory=str(Path.cwd()),
             given={key: given[key] for key in keys if given.get(key) is not None},
             variables=self._directory.options_of_variables(),
+            environment=startup_variables(),
             ports=self._ports,
             plugins=sorted(self._plugins.enabled),
             disabled_plugins=sorted(self._plugins.disabled),
@@ -207,8 +208,10 @@ class ManagedNode:
 
     async def _find_file(self, request: Request) -> str:
         """Return the local path for a path inside RabbitMQ's container."""
-        directory = self._process.values["config-directory"] or Path.cwd()
-        return str(Directory(directory).locate(request["path"]))
+        path: str = request["path"]
+        for directory in filter(None, (self._process.values["config-directory"], Path.cwd())):
+            path = Directory(directory).locate(path).as_posix()
+        return path
 
     async def _materialize_guest(self, _: Request) -> None:
         """Make `guest` a regular user, which has no access to new vhosts and can be deleted."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 from pathlib import Path
 from typing import Any, TypedDict
@@ -23,9 +24,17 @@ class PreviousRun(TypedDict):
     """The command line, as `collect` takes it."""
     variables: dict[str, str]
     """The result of `NodeDirectory.options_of_variables` in that run's environment."""
+    environment: dict[str, str]
+    """The result of `startup_variables` there."""
     ports: dict[str, list[int]]
     plugins: list[str]
     disabled_plugins: list[str]
+
+
+def startup_variables() -> dict[str, str]:
+    """Return the environment variables that configure a node when it starts."""
+    pattern = re.compile(r"RABBITMQ_(DEFAULT_|NODE_|MNESIA_|SERVER_|ENABLED_|(ADVANCED_)?CONF)")
+    return {name: value for name, value in os.environ.items() if pattern.match(name)}
 
 
 class NodeDirectory:

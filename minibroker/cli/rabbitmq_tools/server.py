@@ -19,7 +19,8 @@ from ..terminal import escaping_output
 from .client import NodeClient
 from .errors import USAGE, Failure, NodeDown
 from .launchers import PYTHON_OPTIONS
-from .nodes import NodeDirectory, PreviousRun
+from .nodes import NodeDirectory, PreviousRun, startup_variables
+from .start_request import StartRequest
 
 POLL_INTERVAL = 0.02
 """Seconds between checks of a detached node that is starting."""
@@ -34,7 +35,10 @@ def main(arguments: Sequence[str], directory: NodeDirectory, parent_pid: int | N
             raise Failure(USAGE, f"MiniBroker's rabbitmq-server does not support {argument!r}")
     is_detached = any(each.endswith("-detached") for each in arguments)
     node = NodeClient(directory, None)
+    if StartRequest(directory.path.parent).send():
+        return _use_running(node, is_detached)
     with suppress(NodeDown):
+        _report_running(node.description, _previous_run(directory, parent_pid))
         return _use_running(node, is_detached)
     directory.create()
     if is_detached:
@@ -67,10 +71,16 @@ def _move_stopped_state(directory: NodeDirectory, data: Path) -> None:
         shutil.move(directory.stopped_state, data)
 
 
+def _report_running(found: dict[str, Any], previous: PreviousRun | None) -> None:
+    print(f"Node {found['name']} is already running on port {found['port']}.", file=sys.stderr)
+    changed = startup_variables().items() - previous["environment"].items() if previous else ()
+    for name, _ in sorted(changed):
+        print(f"Warning: {name} has no effect on a running node.", file=sys.stderr)
+
+
 def _use_running(node: NodeClient, is_detached: bool) -> int:
     """Act as the process of a running node. Raises `NodeDown` if there is none."""
     found = node.description
-    print(f"Node {found['name']} is already running on port {found['port']}.", file=sys.stderr)
     node.perform("start_app")
     _write_pid_file(found["pid"])
     if is_detached:

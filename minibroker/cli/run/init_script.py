@@ -15,20 +15,25 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from ..server.settings import OptionError
+from ...server.settings import OptionError
+from ..rabbitmq_tools.launchers import SCRIPT
+from .container_files import ContainerFiles
 from .process_table import Process, session_processes
-from .rabbitmq_tools.launchers import SCRIPT
 
 POLL_INTERVAL = 0.05
 STABLE_POLLS = 4
 """Number of equal readings that prove a script idle. The process table is not read atomically."""
 NOTICE_AFTER, TIMEOUT, STOP_TIMEOUT = 30.0, 600.0, 1.0
 """Seconds until the busy processes are named, until the script fails, and until SIGKILL."""
-ENTRYPOINT = "docker-entrypoint.sh"
-"""The entry script of RabbitMQ's image, to which many scripts hand over."""
+MAX_SCRIPT_SIZE = 1 << 20
+_STARTS_SERVER = re.compile(
+    r"""(?: ^ | [;&|({] | \b(?:then|else|do|exec|nohup|entrypoint\.sh)\b ) [ \t]*+
+    (?:\w++=\S*+[ \t]++)*+ (?:/[\w./-]*/)? rabbitmq-server (?![^\s;&|>)])""",
+    re.MULTILINE | re.VERBOSE,
+)
 _SERVER = re.compile(rf"{re.escape(SCRIPT)} rabbitmq-server(?!.*-detached)")
 _WAITS_FOREVER = re.compile(
     r"(\S*/)?(tail .*(?<= )(-\w*[fF]|--follow)|sleep (inf|[0-9]{4}|[0-9]+[hd])|tee\b|cat$)"
@@ -47,48 +52,75 @@ def scripts_in(given: Collection[str]) -> Iterator[str]:
             raise OptionError(f"--init {each}: the directory has no *.sh file")
 
 
-def install_entrypoint(directory: Path) -> None:
-    """Write a stand-in for the image's entry script, which runs its arguments."""
-    (directory / ENTRYPOINT).write_bytes(b'#!/bin/sh\nexec "$@"\n')
-    (directory / ENTRYPOINT).chmod(0o755)
+def _text_of(path: str) -> str:
+    """Return a script's text without its comment lines, or nothing if the path is no script."""
+    with suppress(OSError, ValueError):
+        if Path(path).is_file() and Path(path).stat().st_size <= MAX_SCRIPT_SIZE:
+            return re.sub(r"(?m)^[ \t]*#.*", "", Path(path).read_text("utf-8", "replace"))
+    return ""
 
 
 class InitScript:
-    """A running script file or shell command. Its output goes to standard error.
+    """A script file or a shell command. Its output goes to standard error.
 
     Raises:
-        OptionError: The script cannot be started.
+        OptionError: The script cannot be run.
+        OSError: The script cannot be read or copied.
     """
 
-    def __init__(self, script: str, environment: Mapping[str, str]) -> None:
+    def __init__(self, script: str, files: ContainerFiles) -> None:
         self._name = f"--init {script}"
-        try:
-            command = self._command(script)
-            self._process = subprocess.Popen(
-                command,
-                shell=isinstance(command, str),
-                env=environment,
-                stdin=subprocess.DEVNULL,
-                stdout=2,
-                start_new_session=True,
-            )
-        except OSError as error:
-            raise OptionError(f"{self._name}: {error.filename}: {error.strerror}") from None
+        self._cleanup = ExitStack()
+        command = files.relocate(script)
+        is_file = os.name != "nt" and os.path.isfile(command)  # noqa: PTH113 -- as above
+        text = _text_of(command) if is_file else script
+        called = [] if is_file else map(_text_of, command.split())
+        self.starts_server = any(map(_STARTS_SERVER.search, [text, *called]))
+        """Whether the script calls `rabbitmq-server`, so that the broker must not start earlier."""
+        self.is_for_container = self.starts_server or files.relocate(text) != text
+        self._command: str | list[str] = command
+        self._directory: Path | None = None
+        if is_file:
+            path = Path(command).absolute()
+            if self.is_for_container:
+                path = files.copy_script(path)
+                self._directory = path.parent
+            self._command = [*self._interpreter(path), str(path)]
 
-    def _command(self, script: str) -> str | list[str]:
-        """Return the command for a script. A Dockerfile often adds its execute permission."""
-        if os.name == "nt" or not os.path.isfile(script):  # noqa: PTH113 -- as above
-            return script
-        path = Path(script).absolute()
+    def _interpreter(self, path: Path) -> list[str]:
+        """Return the interpreter of a file, which may lack the execute permission."""
         with path.open("rb") as file:
             first = file.readline(1024)
         if b"\0" in first:
-            return [str(path)]
-        interpreter = os.fsdecode(first[2:]).split() if first.startswith(b"#!") else []
-        interpreter = interpreter or [shutil.which("bash") or "/bin/sh"]
-        if first.endswith(b"\r\n") and any(each.endswith("sh") for each in interpreter):
+            return []
+        words = os.fsdecode(first[2:]).split() if first.startswith(b"#!") else []
+        words = words or [shutil.which("bash") or "/bin/sh"]
+        if first.endswith(b"\r\n") and any(each.endswith("sh") for each in words):
             raise OptionError(f"{self._name}: a shell cannot run a file with CRLF line ends")
-        return [*interpreter, str(path)]
+        return words
+
+    @contextmanager
+    def running(self, environment: Mapping[str, str]) -> Iterator[None]:
+        """Start the script, and stop its processes when the context exits. Raises `OSError`."""
+        self._process = subprocess.Popen(
+            self._command,
+            shell=isinstance(self._command, str),
+            cwd=self._directory,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=2,
+            start_new_session=True,
+        )
+        with self._cleanup:
+            if sys.platform == "win32":  # pragma: no cover -- Windows
+                self._cleanup.callback(self._process.kill)
+            else:
+                self._cleanup.callback(self._stop, signal.SIGTERM, signal.SIGKILL)
+                # If this process is killed, the end of the pipe makes the guard stop the script.
+                command = ["/bin/sh", "-c", f"read _; kill -TERM -{self._process.pid} 2>/dev/null"]
+                guard = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
+                self._cleanup.callback(self._cleanup.enter_context(guard).kill)
+            yield
 
     def wait(self, is_broker_ready: Callable[[], bool], report: Callable[[str], None]) -> None:
         """Block until the script's work is done. Raises `OptionError` if it fails or never ends."""
@@ -102,6 +134,8 @@ class InitScript:
             is_idle = not busy and (bool(processes) or status == 0)
             stable = stable + 1 if is_idle and processes == previous else 0
             if stable == STABLE_POLLS:
+                if not processes:
+                    self._cleanup.close()  # the session's ID may be reused from now on
                 return
             previous, elapsed = processes, time.monotonic() - start
             # Only the programs are named, because their arguments may contain passwords.
@@ -113,18 +147,15 @@ class InitScript:
                 is_reported = True
             time.sleep(POLL_INTERVAL)
 
-    def close(self) -> None:
+    def _stop(self, *signals: signal.Signals) -> None:
         """Stop the script's processes, except `rabbitmq-server`, which exits with the broker."""
-        if sys.platform == "win32":  # pragma: no cover -- Windows
-            self._process.kill()
-        else:
-            for number in (signal.SIGTERM, signal.SIGKILL):
-                deadline = time.monotonic() + STOP_TIMEOUT
-                for each in self._leftovers():
-                    with suppress(OSError):
-                        os.kill(each.pid, number)
-                while self._leftovers() and time.monotonic() < deadline:
-                    time.sleep(POLL_INTERVAL)
+        for number in signals:
+            deadline = time.monotonic() + STOP_TIMEOUT
+            for each in self._leftovers():
+                with suppress(OSError):
+                    os.kill(each.pid, number)
+            while self._leftovers() and time.monotonic() < deadline:
+                time.sleep(POLL_INTERVAL)
         self._process.poll()
 
     def _leftovers(self) -> list[Process]:

@@ -1,0 +1,125 @@
+"""A private directory that takes the place of a container's file system for set-up scripts.
+
+Mounts would require Linux and privileges. Instead, scripts and configuration files are copied, with
+the container's paths replaced in their text. That also keeps a script away from the directories
+and tools of a RabbitMQ that is installed on the machine.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import tempfile
+from collections.abc import Iterable
+from pathlib import Path, PurePosixPath
+
+from ...server.settings import OptionError
+from ..rabbitmq_tools.launchers import TOOLS
+from ..rabbitmq_tools.nodes import NodeDirectory
+
+CONFIG, DATA, LOGS = "/etc/rabbitmq", "/var/lib/rabbitmq", "/var/log/rabbitmq"
+ENTRYPOINT = "docker-entrypoint.sh"
+"""The entry script of RabbitMQ's image, to which many scripts hand over."""
+_TOOL_FOLDERS = r"/(?:usr|usr/local|(?:opt|usr/lib)/rabbitmq)/s?bin/"
+_PATH_START, _PATH_END = r"""(?<![\w./~})])(?<![\w})]["'])""", r"(?![\w.-])"
+_HAS_PATHS = re.compile(r".*\.(sh|bash|conf|config)(\.\w+)?")
+_MAY_CHANGE = re.compile(rf"{_HAS_PATHS.pattern}|.*\.json|enabled_plugins|conf\.d")
+
+
+class ContainerFiles:
+    """Maps RabbitMQ's directories and the targets of `--copy` to paths below `root`.
+
+    Every method raises `OptionError` or `OSError`.
+    """
+
+    def __init__(self, root: Path, tools: Path, copies: Iterable[str]) -> None:
+        self._root, self._tools = root, tools
+        self._copies = dict(map(_parse_copy, copies))
+        paths = "|".join(map(re.escape, [*self._copies, CONFIG, DATA, LOGS]))
+        names = "|".join(map(re.escape, [*TOOLS, ENTRYPOINT]))
+        self._path = re.compile(rf"{_PATH_START}(?:{paths}|{_TOOL_FOLDERS}({names})){_PATH_END}")
+
+    def relocate(self, text: str) -> str:
+        """Replace the container's paths in a script, a configuration or a variable's value."""
+
+        def local(match: re.Match[str]) -> str:
+            if shlex.quote(root := self._root.as_posix()) != root:
+                raise OptionError(f"a shell would split {root}; set TMPDIR to a simpler path")
+            return (self._tools / match[1]).as_posix() if match[1] else root + match[0]
+
+        return self._path.sub(local, text)
+
+    def populate(self, config: Path | None) -> Path:
+        """Create the files, given RabbitMQ's configuration, and return the new `--config`."""
+        for each in (CONFIG, f"{DATA}/mnesia", LOGS):
+            self._local(each).mkdir(parents=True)
+        self._local(f"{LOGS}/{NodeDirectory('').name}.log").touch()  # for a final `tail -f`
+        (self._tools / ENTRYPOINT).write_bytes(b'#!/bin/sh\nexec "$@"\n')
+        (self._tools / ENTRYPOINT).chmod(0o755)
+        if config is not None:
+            self._mirror(config if config.is_dir() else config.parent, self._local(CONFIG))
+        for target, source in sorted(self._copies.items()):  # directories before their files
+            self._copy(source, self._local(target))
+        return self._local(CONFIG) / ("" if config is None or config.is_dir() else config.name)
+
+    def copy_script(self, script: Path) -> Path:
+        """Return a relocated copy of a script, which has the same files next to it."""
+        if script.is_relative_to(self._root):
+            return script
+        folder = Path(tempfile.mkdtemp(prefix="script-", dir=self._root))
+        self._mirror(script.parent, folder)
+        self._copy(script, folder / script.name, is_script=True)
+        return folder / script.name
+
+    def _local(self, path: str) -> Path:
+        return self._root / path.lstrip("/")
+
+    def _mirror(self, source: Path, target: Path) -> None:
+        """Copy the scripts and settings in a directory, and link the rest, which may be large."""
+        for each in source.absolute().iterdir():
+            if os.name == "nt" or (_MAY_CHANGE.fullmatch(each.name) and os.access(each, os.R_OK)):
+                self._copy(each, target / each.name)
+            else:
+                (target / each.name).symlink_to(each)
+
+    def _copy(self, source: Path, target: Path, is_script: bool = False) -> None:
+        self._make_folder(target if source.is_dir() else target.parent)
+        if source.is_dir():
+            for each in source.iterdir():
+                self._copy(each, target / each.name)
+            return
+        target.unlink(missing_ok=True)
+        shutil.copyfile(source, target)
+        with target.open("rb") as file:
+            start = file.read(1024)
+        is_text = is_script or start.startswith(b"#!") or _HAS_PATHS.fullmatch(target.name)
+        if is_text and b"\0" not in start:
+            text = self.relocate(target.read_bytes().decode(errors="surrogateescape"))
+            target.write_bytes(text.encode(errors="surrogateescape"))
+        target.chmod(0o755)
+
+    def _make_folder(self, folder: Path) -> None:
+        """Create a directory. Links on its path are replaced, as they lead to the user's files."""
+        if folder != self._root:
+            self._make_folder(folder.parent)
+        if folder.is_symlink():
+            source = folder.readlink()
+            folder.unlink()
+            folder.mkdir()
+            self._mirror(source, folder)
+        folder.mkdir(exist_ok=True)
+
+
+def _parse_copy(text: str) -> tuple[str, Path]:
+    """Return the container path and the local path. A final `/` names the target's directory."""
+    local, colon, inner = text.removesuffix(":ro").rpartition(":")
+    source, target = Path(local).expanduser(), PurePosixPath(inner)
+    if inner.endswith("/") and not source.is_dir():
+        target /= source.name
+    if not (local and colon and target.is_absolute() and target.name) or ".." in target.parts:
+        raise OptionError(f"--copy {text}: expected LOCAL_PATH:/CONTAINER/PATH")
+    if not source.exists():
+        raise OptionError(f"--copy {text}: {source} does not exist")
+    return str(target), source

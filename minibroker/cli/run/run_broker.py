@@ -1,0 +1,118 @@
+"""The broker of one `minibroker run`: its start, and the parts of its log that are shown."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+from ...common.safe_text import safe_message
+from ...management.hosted_app import ensure_installed
+from ...server.settings import OPTIONS, OptionError
+from ..listeners import HTTP_PORT_OFFSETS
+from ..options import collect
+from ..rabbitmq_tools.start_request import StartRequest
+from ..server_process import ServerProcess
+from .variables import broker_variables
+
+LOG_LINES = 20
+"""Maximum number of the broker's log lines that are shown after the command."""
+_SETUP_PROBLEM = re.compile("TLS handshake failed|has no effect|listener is off|node starts empty")
+"""Matches the warnings about a set-up whose cause a client cannot see."""
+
+
+class RunBroker:
+    """Starts the broker when it is first needed. Methods raise `OptionError` or `StartupError`."""
+
+    def __init__(self, server: ServerProcess, given: Mapping[str, Any]) -> None:
+        self._server = server
+        self.given = dict(given)
+        """The command-line options, which may change until the start."""
+        self.inherited = dict(os.environ)
+        """The environment of the broker and the scripts, which may also change until then."""
+        self._values: Mapping[str, Any] | None = None
+        self._startup_log = ""
+        self._request = StartRequest(server.tools)
+        self._request.expect()
+
+    def ensure_running(self) -> None:
+        """Start the broker, for the first time or after a script has stopped it."""
+        if self._values is None:
+            self._start(self.inherited)
+        self._server.ensure_running()
+
+    def poll(self) -> bool:
+        """Start the broker if `rabbitmq-server` has asked for it. Return whether it is ready."""
+        if (environment := self._request.receive()) is not None:
+            self._start(environment)
+        return self._server.ready() is not None
+
+    def _start(self, environment: Mapping[str, str]) -> None:
+        given, server = self.given, self._server
+        values = collect(given, environment)
+        is_quiet = not (given["log_level"] or environment.get("MINIBROKER_LOG_LEVEL"))
+        options = _serve_options({**given, "log_level": "warning"} if is_quiet else given)
+        server.start(options, environment, capture_log=is_quiet)
+        ready = server.wait_until_ready()
+        self._values, self._startup_log = values, server.log()
+        print(self._startup_log, end="", file=sys.stderr, flush=True)
+        _check_http(values, ready)
+        self._request.finish()
+
+    def environment(self, base: Mapping[str, str]) -> dict[str, str]:
+        """Return `base` with the tools on the `PATH`, and the addresses of a running broker."""
+        ready = self._server.ready()
+        variables = broker_variables(self._values, ready) if self._values and ready else {}
+        return self._server.with_tools({**base, **variables})
+
+    def report_problems(self) -> None:
+        """Report a crash, or else each distinct warning about the set-up since the start."""
+        if self._values is None:
+            return
+        log = self._server.log()
+        if status := self._server.process.poll():  # `rabbitmqctl stop` exits with 0
+            report(f"the broker exited early, with status {status}")
+            print(*log.splitlines(True)[-LOG_LINES:], sep="", file=sys.stderr)
+            return
+        lines = filter(_SETUP_PROBLEM.search, log.removeprefix(self._startup_log).splitlines())
+        found = Counter(re.sub(r'^\S+ \S+ WARNING +|"time": "[^"]*", ', "", line) for line in lines)
+        for text, count in list(found.items())[:LOG_LINES]:
+            report(text if count == 1 else f"{text} ({count} times)")
+
+
+def report(text: str) -> None:
+    """Print a line of `minibroker run` itself to standard error."""
+    print(f"minibroker run: {safe_message(text)}", file=sys.stderr, flush=True)
+
+
+def _serve_options(given: Mapping[str, Any]) -> list[str]:
+    """Convert the parsed options back into arguments for `minibroker serve`."""
+    words = [f"--config={given['config']}"] if given["config"] else []
+    for option in OPTIONS:
+        value = given.get(option.key)
+        if value is not None:
+            values = value if isinstance(value, list) else [value]
+            words += [f"--{option.name}" + ("" if option.flag else f"={each}") for each in values]
+    return words
+
+
+def _check_http(values: Mapping[str, Any], ready: Mapping[str, Any]) -> None:
+    """Raise `OptionError` if an HTTP endpoint's default port is in use.
+
+    `serve` continues without the endpoint, but the command would then reach the other program.
+    """
+    for name, offset in HTTP_PORT_OFFSETS.items():
+        if values["no-management"] or values[name] is not None or ready[name] is not None:
+            continue
+        try:
+            ensure_installed()
+        except ImportError as error:
+            report(f"running without the HTTP API, because {error}")
+            return
+        raise OptionError(
+            f"cannot listen on {values['host']}:{values['port'] + offset} (another program is "
+            f"listening there; choose another --{name}, 0 for any free port, or none)"
+        )
