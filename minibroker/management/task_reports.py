@@ -17,6 +17,8 @@ from .to_json import Row
 MAX_BODY = 1 << 20
 MAX_EXCEPTION, MAX_TRACEBACK = 1000, 16_000
 """Limits in characters. A longer traceback loses its start."""
+WRAPPED_EXCEPTION = "ExceptionWithTraceback()"
+"""An event's text for a time limit or a lost child process. Only its traceback names the cause."""
 RESULT_STATES = {
     "SUCCESS": "succeeded",
     "FAILURE": "failed",
@@ -85,4 +87,6 @@ def _failure(exception: object, trace: object) -> Failure | None:
     if not isinstance(exception, str) or exception == "None":  # `retry()` without an exception
         return None
     traceback = trace[-MAX_TRACEBACK:] if isinstance(trace, str) else None
+    if traceback and exception == WRAPPED_EXCEPTION:
+        exception = traceback.rstrip('"\n').rpartition("\n")[2] or exception
     return Failure(shortened(exception, MAX_EXCEPTION), traceback)

@@ -71,8 +71,8 @@ def _apply(
         if report.state == "retried":
             subject = _retried_attempt(list(attempts), report, trail)
         else:
-            subject = next(attempts, None)
-        if subject is not None:
+            subject = _ended_attempt(list(attempts), report)
+        if subject is not None and not _hides_failure(subject, report):
             history.add_report(subject, report, trail)
 
 
@@ -84,6 +84,24 @@ def _attempts(history: MessageHistory, carrier: Trail, task_id: str) -> Iterator
     ):
         if any(step.what == "delivered" and step.number < sent for step in trail.steps):
             yield trail
+
+
+def _ended_attempt(attempts: list[Trail], report: TaskReport) -> Trail | None:
+    """Return the newest attempt, or one with the same ID that may have run at the same time."""
+    for trail in attempts:
+        sources = [each.source for each, _ in trail.reports]
+        deliveries = trail.count("delivered")
+        is_newest = trail is attempts[0]
+        if sources.count(report.source) < deliveries and (is_newest or NEXT_ATTEMPT not in sources):
+            return trail
+    return next(iter(attempts), None)
+
+
+def _hides_failure(trail: Trail, report: TaskReport) -> bool:
+    """Return whether an event claims success although the task has set its result to a failure."""
+    if (report.state, report.source) != ("succeeded", "event") or trail.count("delivered") > 1:
+        return False
+    return any((each.state, each.source) == ("failed", "result") for each, _ in trail.reports[-1:])
 
 
 def _retried_attempt(attempts: list[Trail], report: TaskReport, carrier: Trail) -> Trail | None:
