@@ -122,6 +122,10 @@ class TrailBuilder:
         trail.steps.insert(0, trail.steps.pop())
         step.number = trail.steps[1].number
 
+    def omitted(self, seconds: float) -> None:
+        """Note a publish that is not recorded, so that its entries get no trail."""
+        self.incoming = None
+
     def returned(self, seconds: float) -> None:
         """Record that the incoming message was returned to its publisher."""
         text = f"returned to its publisher: {NoRoute.reply_code} {NoRoute.reply_name}"

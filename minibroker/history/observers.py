@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from ..common.control_traffic import is_control_exchange
 from ..model.channel import Channel
 from ..model.message import Message
 from ..model.message_size import DECODED_FACTOR, estimate_properties
@@ -45,6 +46,11 @@ class HistoryObserver(Observer):
         buffer: The buffer whose open chunk is accounted for.
         record: Receives each event.
         seconds: Returns the current time, in seconds since the epoch.
+    """
+
+    max_heartbeats: float = 500
+    """The number of Celery's heartbeats to record per channel. An idle worker sends one every two
+    seconds, and would evict all other messages within hours.
     """
 
     def __init__(
@@ -85,9 +91,15 @@ class HistoryObserver(Observer):
         last_queues: tuple[BaseQueue, ...] = ()
         last_route: Route = ()
         last_properties, last_estimate = PLAIN, 0
+        heartbeats = 0
 
         def on_publish(message: Message, queues: tuple[BaseQueue, ...], mandatory: bool) -> None:
-            nonlocal last_queues, last_route, last_properties, last_estimate
+            nonlocal last_queues, last_route, last_properties, last_estimate, heartbeats
+            if message.routing_key == "worker.heartbeat" and is_control_exchange(message.exchange):
+                heartbeats += 1
+                if heartbeats > self.max_heartbeats and not mandatory:
+                    self.emit(TrailBuilder.omitted)
+                    return
             if len(queues) == 1:
                 route = queues[0].observer.route  # type: ignore[union-attr]  # from `for_queue`
             else:

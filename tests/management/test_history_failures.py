@@ -5,6 +5,7 @@ import pytest
 from minibroker import Broker, Properties
 from minibroker.__main__ import main
 from minibroker.common.follow_ups import WORKER_TAG_PREFIX
+from minibroker.history.observers import HistoryObserver
 
 from .celery_messages import TRACEBACK, CeleryMessages
 
@@ -64,6 +65,31 @@ def test_a_resent_task_has_its_own_result(api, celery):
         celery.run("a")
         celery.result("a", status)
     assert results(api) == [("failed", "KeyError: card"), ("acked", None)]
+
+
+def test_a_later_success_does_not_hide_a_failure(api, celery):
+    for task_id in "abb":
+        celery.run(task_id)
+    for task_id, status in ("a", "SUCCESS"), ("a", "FAILURE"), ("b", "FAILURE"), ("b", "SUCCESS"):
+        celery.result(task_id, status)
+    celery.event("a", "succeeded")
+    assert [outcome for outcome, _ in results(api)] == ["failed", "acked", "failed"]
+
+
+def test_a_wrapped_exception_is_named_by_its_traceback(api, celery):
+    celery.run("a")
+    event = {"exception": "ExceptionWithTraceback()", "traceback": f'{TRACEBACK}"""\n'}
+    celery.publish("celeryev", "task.failed", {"type": "task-failed", "uuid": "a", **event})
+    assert results(api) == [("failed", "KeyError: <b>")]
+
+
+def test_the_heartbeats_of_an_idle_worker_evict_no_task(api, celery, channel, monkeypatch):
+    monkeypatch.setattr(HistoryObserver, "max_heartbeats", 0)
+    channel.bind_queue("results", "celeryev", "worker.#")
+    celery.run("a")
+    for _ in range(40):
+        celery.publish("celeryev", "worker.heartbeat", {})
+    assert results(api) == [("acked", None)]
 
 
 def test_a_report_counts_as_a_change_of_its_task(api, celery):

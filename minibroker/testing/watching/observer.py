@@ -33,6 +33,8 @@ class ViewBuilder(TrailBuilder):
 class RecordingObserver(HistoryObserver):
     """The observer of a test broker. Its events are applied immediately."""
 
+    max_heartbeats = float("inf")
+
     def __init__(self, recorder: Recorder, seconds: Callable[[], float]) -> None:
         super().__init__(recorder.buffer, recorder.apply, seconds)
         self.recorder = recorder
