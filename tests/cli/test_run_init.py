@@ -16,7 +16,7 @@ from minibroker.cli.run.process_table import Process, session_processes
 from minibroker.server.settings import OptionError
 
 from ..support.waiting import wait_until
-from .test_run import posix, run
+from .test_run import posix, reserved_ports, run
 
 pytestmark = posix
 SET_UP = "rabbitmqctl await_startup -t 100; rabbitmqctl add_vhost shop"
@@ -37,7 +37,9 @@ def test_the_command_sees_the_set_up_and_no_process_remains(tmp_path, shape):
     (tmp_path / "init 1.sh").write_text(
         f"set -e\necho $$ > '{tmp_path}/session'\n{SCRIPTS[shape]}\n"
     )
-    done = run("--init", "init 1.sh", "--", "rabbitmqctl", "-s", "list_vhosts", cwd=tmp_path)
+    with reserved_ports() as (port, _):  # other tests must not take them during a restart
+        options = f"--port={port}", "--host=127.0.0.1", "--init=init 1.sh"
+        done = run(*options, "--", "rabbitmqctl", "-s", "list_vhosts", cwd=tmp_path)
     assert (done.returncode, done.stdout) == (0, "/\nshop\n"), done.stderr
     wait_until(lambda: not session_processes(int((tmp_path / "session").read_text())))
 
@@ -65,7 +67,7 @@ def test_the_broker_starts_with_the_variables_and_files_that_the_script_prepares
         "etc/rabbitmq.conf": "heartbeat = INVALID_UNTIL_REPLACED\n",
         "bin/vhost.sh": "echo 'default_vhost = shop' > /etc/rabbitmq/rabbitmq.conf",
         "bin/init.sh": "./vhost.sh\nexport RABBITMQ_DEFAULT_USER=$(cat /run/secrets/user)\n"
-        "exec /usr/local/bin/docker-entrypoint.sh rabbitmq-server",
+        "exec /usr/local/bin/docker-entrypoint.sh $@",
     }
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -85,14 +87,17 @@ def test_a_failed_start_ends_a_script_that_waits_for_the_broker():
 
 
 @pytest.mark.integration
-def test_a_variable_that_comes_too_late_causes_a_warning():
-    done = run("sh", "-c", "RABBITMQ_DEFAULT_USER=ann rabbitmq-server -detached")
+def test_a_late_variable_and_an_unknown_argument_cause_a_warning():
+    done = run("sh", "-c", "RABBITMQ_DEFAULT_USER=ann rabbitmq-server -detached -noinput")
+    assert "no effect: -noinput" in done.stderr
     assert "RABBITMQ_DEFAULT_USER has no effect" in done.stderr
 
 
 @pytest.fixture
 def files(tmp_path):
-    return ContainerFiles(Path("/R"), Path("/T"), [f"{tmp_path}:/init.sh"])
+    return ContainerFiles(
+        Path("/R"), Path("/T"), [f"{tmp_path}:/init.sh", f"{tmp_path}:/shop/a"], "mq"
+    )
 
 
 @pytest.mark.parametrize(
@@ -100,11 +105,15 @@ def files(tmp_path):
     [
         ('cp "/etc/rabbitmq/a" /var/lib/rabbitmq', 'cp "/R/etc/rabbitmq/a" /R/var/lib/rabbitmq'),
         ("${A:-/init.sh} -d @/init.sh", "${A:-/R/init.sh} -d @/R/init.sh"),
+        ("cd /shop; cat /shop/$a; add_vhost /shop", "cd /R/shop; cat /R/shop/$a; add_vhost /shop"),
+        ("http://mq:mq@mq:15672 -H mq", "http://mq:mq@localhost:15672 -H localhost"),
+        ('HOST="mq" -n rabbit@mq', 'HOST="localhost" -n rabbit@localhost'),
+        ("add_user mq mq; VHOST=mq --vhost mq http://mq-2", None),
         ("/usr/sbin/rabbitmqctl stop", "/T/rabbitmqctl stop"),
         ('./init.sh $A/init.sh "$A"/init.sh $(pwd)/init.sh /init.sh.in /etc/rabbitmq-2', None),
     ],
 )
-def test_only_whole_container_paths_are_relocated(files, text, expected):
+def test_only_whole_container_paths_and_host_names_are_replaced(files, text, expected):
     assert files.relocate(text) == files.relocate(expected or text) == (expected or text)
 
 
@@ -135,6 +144,12 @@ def test_an_invalid_copy_is_an_error(tmp_path, copy):
 )
 def test_only_a_call_of_the_server_postpones_the_start(files, command, starts_server):
     assert InitScript(command, files).starts_server is starts_server
+
+
+def test_an_entry_script_starts_the_server_if_that_is_its_argument(tmp_path, files):
+    (tmp_path / "start").write_text('exec "$@"')
+    assert InitScript(f"{tmp_path}/start rabbitmq-server", files).starts_server
+    assert not InitScript(f"{tmp_path}/start rabbitmqctl status", files).starts_server
 
 
 def test_crlf_line_ends_are_named_as_the_cause(tmp_path, files):

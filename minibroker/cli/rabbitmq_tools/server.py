@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -22,6 +23,9 @@ from .launchers import PYTHON_OPTIONS
 from .nodes import NodeDirectory, PreviousRun, startup_variables
 from .start_request import StartRequest
 
+KNOWN_ARGUMENTS = {"-detached", "--detached", "start", "rabbitmq-server"}
+SETTINGS_FLAG = re.compile("-(rabbit|ssl|config|args_file)")
+"""Matches the Erlang flags that could restrict access."""
 POLL_INTERVAL = 0.02
 """Seconds between checks of a detached node that is starting."""
 WINDOWS_DETACHED = 0x00000008 | 0x00000200
@@ -30,9 +34,11 @@ WINDOWS_DETACHED = 0x00000008 | 0x00000200
 
 def main(arguments: Sequence[str], directory: NodeDirectory, parent_pid: int | None) -> int:
     """Run the node, or use it if it is already running, and return the exit status."""
-    for argument in arguments:
-        if argument not in {"-detached", "--detached", "start", "rabbitmq-server"}:
-            raise Failure(USAGE, f"MiniBroker's rabbitmq-server does not support {argument!r}")
+    unknown = [each for each in arguments if each not in KNOWN_ARGUMENTS]
+    for argument in filter(SETTINGS_FLAG.match, unknown):
+        raise Failure(USAGE, f"MiniBroker's rabbitmq-server does not support {argument!r}")
+    if unknown:  # RabbitMQ passes them to Erlang, which ignores most
+        print(f"Warning: these arguments have no effect: {' '.join(unknown)}", file=sys.stderr)
     is_detached = any(each.endswith("-detached") for each in arguments)
     node = NodeClient(directory, None)
     if StartRequest(directory.path.parent).send():

@@ -57,6 +57,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="provide a file or directory to the broker and the set-up scripts under its path in "
         "the container, like a volume or a Dockerfile's COPY; repeatable",
     )
+    parser.add_argument(
+        "--service",
+        metavar="NAME",
+        help="the container's host name, which is replaced with localhost in the set-up scripts",
+    )
     serve.add_options(parser, without=("ready-file", "parent-pid", "ctl-dir"))
     parser.add_argument(
         "words", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments"
@@ -68,6 +73,8 @@ def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
     command = options.words[1:] if options.words[:1] == ["--"] else options.words
     if not command:
         parser.error("a command is required, as in: minibroker run -- pytest")
+    if not all(options.init) or (options.service and not options.init):
+        parser.error("a script is required, as in: --init init.sh")
     # Until the command starts, these signals must unwind the stack as SIGINT does.
     for each in filter(None, (signal.SIGTERM, SIGHUP)):
         if each != SIGHUP or signal.getsignal(each) is not signal.SIG_IGN:
@@ -108,15 +115,17 @@ def _run_with_broker(given: Mapping[str, Any], command: list[str]) -> int:
 def _prepare_scripts(broker: RunBroker, tools: Path) -> list[InitScript]:
     """Create the container's files, and make the broker read them if a script may change them."""
     given = broker.given
-    files = ContainerFiles(tools.with_name("container"), tools, given["copy"])
+    files = ContainerFiles(tools.with_name("container"), tools, given["copy"], given["service"])
     config = given["config"] or os.environ.get("MINIBROKER_CONFIG")
     is_toml = bool(config) and is_own_file(str(config))
     private = files.populate(Path(config).expanduser() if config and not is_toml else None)
     scripts = [InitScript(each, files) for each in scripts_in(given["init"])]
-    if given["copy"] or any(each.is_for_container for each in scripts):
+    if given["copy"] or given["service"] or any(each.is_for_container for each in scripts):
         given["config"] = config if is_toml else str(private)
         names = [name for name in os.environ if name.startswith("RABBITMQ_")]
-        broker.inherited |= {name: files.relocate(os.environ[name]) for name in names}
+        broker.inherited |= dict(
+            files.relocate(f"{name}={os.environ[name]}").split("=", 1) for name in names
+        )
     return scripts
 
 

@@ -20,10 +20,15 @@ from ..rabbitmq_tools.launchers import TOOLS
 from ..rabbitmq_tools.nodes import NodeDirectory
 
 CONFIG, DATA, LOGS = "/etc/rabbitmq", "/var/lib/rabbitmq", "/var/log/rabbitmq"
+SECRETS = "/run/secrets"
 ENTRYPOINT = "docker-entrypoint.sh"
 """The entry script of RabbitMQ's image, to which many scripts hand over."""
 _TOOL_FOLDERS = r"/(?:usr|usr/local|(?:opt|usr/lib)/rabbitmq)/s?bin/"
 _PATH_START, _PATH_END = r"""(?<![\w./~})])(?<![\w})]["'])""", r"(?![\w.-])"
+_HOST_SETTING = r"(?i:(?<!v)(?<!virtual_)host(?:name)?)(?:=|:-)"
+_BEFORE_HOST = rf"""://|@|(?:{_HOST_SETTING}|--host(?:name)? | -H |nc -\w+ )["']?"""
+_AFTER_HOST = r"(?![\w.@-]|:[^\s/@]*@)"
+"""The contexts of a host name. The usual name, `rabbitmq`, is also a usual user name."""
 _HAS_PATHS = re.compile(r".*\.(sh|bash|conf|config)(\.\w+)?")
 _MAY_CHANGE = re.compile(rf"{_HAS_PATHS.pattern}|.*\.json|enabled_plugins|conf\.d")
 
@@ -34,21 +39,30 @@ class ContainerFiles:
     Every method raises `OptionError` or `OSError`.
     """
 
-    def __init__(self, root: Path, tools: Path, copies: Iterable[str]) -> None:
+    def __init__(
+        self, root: Path, tools: Path, copies: Iterable[str], host: str | None = None
+    ) -> None:
         self._root, self._tools = root, tools
         self._copies = dict(map(_parse_copy, copies))
         paths = "|".join(map(re.escape, [*self._copies, CONFIG, DATA, LOGS]))
+        # A script may build a copied file's path from its directory. A bare name may be a vhost.
+        for folder in {each for path in self._copies for each in PurePosixPath(path).parents}:
+            if str(folder) == SECRETS or not os.path.lexists(folder):
+                paths += "|{0}(?=/)|(?<=cd ){0}".format(re.escape(str(folder)))
+        self._host = host and rf"({_BEFORE_HOST}){re.escape(host)}{_AFTER_HOST}"
         names = "|".join(map(re.escape, [*TOOLS, ENTRYPOINT]))
         self._path = re.compile(rf"{_PATH_START}(?:{paths}|{_TOOL_FOLDERS}({names})){_PATH_END}")
 
     def relocate(self, text: str) -> str:
-        """Replace the container's paths in a script, a configuration or a variable's value."""
+        """Replace the container's paths and host name in a script, configuration or variable."""
 
         def local(match: re.Match[str]) -> str:
             if shlex.quote(root := self._root.as_posix()) != root:
                 raise OptionError(f"a shell would split {root}; set TMPDIR to a simpler path")
             return (self._tools / match[1]).as_posix() if match[1] else root + match[0]
 
+        if self._host:
+            text = re.sub(self._host, r"\1localhost", text)
         return self._path.sub(local, text)
 
     def populate(self, config: Path | None) -> Path:

@@ -34,6 +34,7 @@ _STARTS_SERVER = re.compile(
     (?:\w++=\S*+[ \t]++)*+ (?:/[\w./-]*/)? rabbitmq-server (?![^\s;&|>)])""",
     re.MULTILINE | re.VERBOSE,
 )
+_RUNS_ARGUMENTS = re.compile(r'(exec|entrypoint\.sh) +"?\$\{?@')
 _SERVER = re.compile(rf"{re.escape(SCRIPT)} rabbitmq-server(?!.*-detached)")
 _WAITS_FOREVER = re.compile(
     r"(\S*/)?(tail .*(?<= )(-\w*[fF]|--follow)|sleep (inf|[0-9]{4}|[0-9]+[hd])|tee\b|cat$)"
@@ -71,11 +72,16 @@ class InitScript:
     def __init__(self, script: str, files: ContainerFiles) -> None:
         self._name = f"--init {script}"
         self._cleanup = ExitStack()
+        self._has_seen_broker = False
         command = files.relocate(script)
         is_file = os.name != "nt" and os.path.isfile(command)  # noqa: PTH113 -- as above
         text = _text_of(command) if is_file else script
-        called = [] if is_file else map(_text_of, command.split())
-        self.starts_server = any(map(_STARTS_SERVER.search, [text, *called]))
+        # An entry script gets the image's CMD as its arguments, and ends by running them.
+        arguments = ["rabbitmq-server"] if is_file and _RUNS_ARGUMENTS.search(text) else []
+        words = arguments if is_file else command.split()
+        code = "\n".join([text, *map(_text_of, words)])
+        is_passed_on = "rabbitmq-server" in words and _RUNS_ARGUMENTS.search(code)
+        self.starts_server = bool(is_passed_on or _STARTS_SERVER.search(code))
         """Whether the script calls `rabbitmq-server`, so that the broker must not start earlier."""
         self.is_for_container = self.starts_server or files.relocate(text) != text
         self._command: str | list[str] = command
@@ -85,7 +91,7 @@ class InitScript:
             if self.is_for_container:
                 path = files.copy_script(path)
                 self._directory = path.parent
-            self._command = [*self._interpreter(path), str(path)]
+            self._command = [*self._interpreter(path), str(path), *arguments]
 
     def _interpreter(self, path: Path) -> list[str]:
         """Return the interpreter of a file, which may lack the execute permission."""
@@ -130,7 +136,8 @@ class InitScript:
             if status := self._process.poll():
                 raise OptionError(f"{self._name} failed with status {status}")
             processes = session_processes(self._process.pid)
-            busy = busy_processes(processes, is_broker_ready())
+            self._has_seen_broker |= (is_ready := is_broker_ready())
+            busy = busy_processes(processes, is_ready)
             is_idle = not busy and (bool(processes) or status == 0)
             stable = stable + 1 if is_idle and processes == previous else 0
             if stable == STABLE_POLLS:
@@ -160,6 +167,8 @@ class InitScript:
 
     def _leftovers(self) -> list[Process]:
         processes = session_processes(self._process.pid)
+        if not self._has_seen_broker:
+            return processes
         return [each for each in processes if not _SERVER.search(each.command)]
 
 
