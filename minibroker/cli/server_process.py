@@ -122,7 +122,8 @@ class ServerProcess:
         try:
             with suppress(FileNotFoundError):
                 self._node.options.unlink()  # the broker need not save its state for a restart
-                if self.process.poll() is not None:  # `rabbitmq-server` may have replaced it
+                # `rabbitmq-server` may have replaced the process. On Windows, `terminate` kills.
+                if self.process.poll() is not None or os.name == "nt":
                     self._run_tool("rabbitmqctl", "stop", f"--timeout={STOP_TIMEOUT:.0f}")
             self.process.terminate()
             with suppress(subprocess.TimeoutExpired):
