@@ -194,10 +194,13 @@ class KombuContract:
         arguments = {"x-delayed-type": "fanout"}
         client.channel.declare_exchange(name, "x-delayed-message", arguments=arguments)
         client.channel.bind_queue(peers.queue, name)
-        record = client.channel.properties({"headers": {"x-delay": 500}})
-        client.channel.publish(name, "", b"delayed", record)
-        start_time = time.monotonic()
+        long, short = (
+            client.channel.properties({"headers": {"x-delay": ms}}) for ms in (600_000, 500)
+        )
+        client.channel.publish(name, "", b"overtaken", long)
         client.publish(peers.queue, b"at once")
         assert next_delivery(client, peers.queue).message.body == b"at once"
+        start_time = time.monotonic()
+        client.channel.publish(name, "", b"delayed", short)
         assert next_delivery(client, peers.queue).message.body == b"delayed"
         assert time.monotonic() - start_time >= 0.4

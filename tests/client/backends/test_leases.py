@@ -176,12 +176,13 @@ def test_a_delayed_message_is_delivered_when_due(open_client: OpenClient) -> Non
     client.channel.call(ExchangeDeclare("later", "x-delayed-message", arguments=arguments))
     client.channel.call(QueueDeclare("q"))
     client.channel.call(QueueBind("q", "later"))
-    record = client.channel.properties({"headers": {"x-delay": 600}})
+    long, short = (client.channel.properties({"headers": {"x-delay": ms}}) for ms in (600_000, 600))
     client.channel.consume("q", client.deliveries.append)
-    start_time = time.monotonic()
-    client.channel.publish("later", "", b"delayed", record)
+    client.channel.publish("later", "", b"overtaken", long)
     client.publish("q", b"at once")
     assert next_delivery(client).message.body == b"at once"
+    start_time = time.monotonic()
+    client.channel.publish("later", "", b"delayed", short)
     assert next_delivery(client).message.body == b"delayed"
     assert time.monotonic() - start_time >= 0.5
 
