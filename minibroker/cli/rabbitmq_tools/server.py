@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import make_parser
+from ..rabbitmqadmin.notices import warn
 from ..terminal import escaping_output
 from .client import NodeClient
 from .errors import USAGE, Failure, NodeDown
@@ -38,7 +39,7 @@ def main(arguments: Sequence[str], directory: NodeDirectory, parent_pid: int | N
     for argument in filter(SETTINGS_FLAG.match, unknown):
         raise Failure(USAGE, f"MiniBroker's rabbitmq-server does not support {argument!r}")
     if unknown:  # RabbitMQ passes them to Erlang, which ignores most
-        print(f"Warning: these arguments have no effect: {' '.join(unknown)}", file=sys.stderr)
+        warn(f"these arguments have no effect: {' '.join(unknown)}")
     is_detached = any(each.endswith("-detached") for each in arguments)
     node = NodeClient(directory, None)
     if StartRequest(directory.path.parent).send():
@@ -71,7 +72,7 @@ def _serve(directory: NodeDirectory, parent_pid: int | None) -> int:
 def _move_stopped_state(directory: NodeDirectory, data: Path) -> None:
     """Make the state of a node that ran in memory the content of its new data directory."""
     if data.exists():
-        print(f"Warning: the node uses {data}, not the state of its last run.", file=sys.stderr)
+        warn(f"the node uses {data}, not the state of its last run.")
     else:
         data.parent.mkdir(parents=True, exist_ok=True)
         shutil.move(directory.stopped_state, data)
@@ -81,7 +82,7 @@ def _report_running(found: dict[str, Any], previous: PreviousRun | None) -> None
     print(f"Node {found['name']} is already running on port {found['port']}.", file=sys.stderr)
     changed = startup_variables().items() - previous["environment"].items() if previous else ()
     for name, _ in sorted(changed):
-        print(f"Warning: {name} has no effect on a running node.", file=sys.stderr)
+        warn(f"{name} has no effect on a running node.")
 
 
 def _use_running(node: NodeClient, is_detached: bool) -> int:
@@ -126,7 +127,7 @@ def _write_pid_file(pid: int) -> None:
             Path(path).parent.mkdir(parents=True, exist_ok=True)
             Path(path).write_text(str(pid), encoding="ascii")
         except OSError as error:  # usually a path inside the container
-            print(f"Warning: {path} cannot be written: {error.strerror}", file=sys.stderr)
+            warn(f"{path} cannot be written: {error.strerror}")
 
 
 def _previous_run(directory: NodeDirectory, parent_pid: int | None) -> PreviousRun | None:

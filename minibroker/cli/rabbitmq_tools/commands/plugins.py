@@ -13,6 +13,7 @@ from difflib import get_close_matches
 from functools import partial
 
 from ...rabbitmq_conf.plugins import PROVIDERS, SUPPORTED, unsupported_warning
+from ...rabbitmqadmin.notices import warn
 from ..command import Command, Context, Requires
 from ..errors import SOFTWARE, UNAVAILABLE, USAGE, Failure, NodeDown
 from ..plugin_table import read_plugins, with_dependencies, write_plugins
@@ -63,7 +64,7 @@ def _check_name(name: str) -> None:
 
 def _warn_if_unsupported(names: Collection[str]) -> None:
     if missing := [name for name in names if name not in SUPPORTED]:
-        print(f"Warning: {unsupported_warning(missing)}", file=sys.stderr)
+        warn(unsupported_warning(missing))
 
 
 def _disable(context: Context, *words: str) -> None:
