@@ -64,6 +64,10 @@ class ManagedNode:
             ) from None
         except OSError as error:
             raise self._unusable(error) from None
+        # In the container image, the data directory is a link into a volume that may be empty.
+        with suppress(OSError):  # opening the broker reports it
+            if (data := process.values["data"]) and Path(data).is_symlink():
+                Path(os.path.realpath(data)).mkdir(0o700)
         self._ports: Ports = {}
         """The ports that each service had when it was last open."""
         if previous and process.values["port"] in {0, *previous["ports"]["amqp"]}:

@@ -62,7 +62,7 @@ def _serve(directory: NodeDirectory, parent_pid: int | None) -> int:
     else:
         given = _default_options(directory, parent_pid) | variables
     if "data" in given and directory.stopped_state.exists():
-        _move_stopped_state(directory, Path(given["data"]))
+        _move_stopped_state(directory, Path(given["data"]).expanduser().resolve())
     options = make_parser().parse_args(["serve"])
     vars(options).update(given)
     with escaping_output():
@@ -145,6 +145,4 @@ def _default_options(directory: NodeDirectory, parent_pid: int | None) -> dict[s
         options["parent_pid"] = str(parent_pid)
     if not os.environ.get("MINIBROKER_CONFIG"):
         options["config"] = str(directory.config)
-    data = Path(os.environ.get("MINIBROKER_DATA") or directory.path / "data").expanduser()
-    # In the container image, the path is a link to a directory that may not exist yet.
-    return options | {"data": str(data.resolve() if data.is_symlink() else data)}
+    return options | {"data": os.environ.get("MINIBROKER_DATA") or str(directory.path / "data")}

@@ -11,6 +11,7 @@ import pytest
 
 from minibroker.server.port_reservations import CAN_LISTEN_ON_RESERVED_PORT
 
+from ...support.platforms import requires
 from ...support.ports import reserving
 from ...support.raw_client import RawClient, close_code
 
@@ -129,3 +130,11 @@ def test_a_stopped_application_exits_on_a_signal(tools):
     assert (status, "Traceback" in log) == (0, False)
     assert tools.run("shutdown").status == 69
     tools.ok("stop --idempotent")
+
+
+@requires("symbolic links for unprivileged users")
+def test_the_data_directory_may_be_a_link_into_an_empty_volume(tools, tmp_path):
+    (tmp_path / "mnesia").mkdir()
+    (tmp_path / "data").symlink_to("mnesia/minibroker")
+    tools.serve("--data", str(tmp_path / "data"))
+    assert any((tmp_path / "mnesia/minibroker").iterdir())
