@@ -115,17 +115,19 @@ class ManagedNode:
 
     def save_state(self) -> None:
         """Save an in-memory broker that `rabbitmq-server` may start again. Raises `OptionError`."""
-        broker, directory = self._process.broker, self._directory
-        has_parent = self._process.values["parent-pid"] is not None
-        may_restart = directory.options.exists() if has_parent else self._is_stop_requested
-        if broker.directory is not None or broker.closed or not may_restart:
+        if not self._must_save_state():
             return
         from .stopped_state import save  # noqa: PLC0415 -- takes 50 ms
 
         try:
-            save(broker, directory.stopped_state)
+            save(self._process.broker, self._directory.stopped_state)
         except (LogError, OSError) as error:
             raise OptionError(f"cannot save the node's state for a restart: {error}") from None
+
+    def _must_save_state(self) -> bool:
+        broker, has_parent = self._process.broker, self._process.values["parent-pid"] is not None
+        may_restart = self._directory.options.exists() if has_parent else self._is_stop_requested
+        return may_restart and broker.directory is None and not broker.closed
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -229,9 +231,11 @@ class ManagedNode:
         self._process.write_ready_file()
         return needs_restart
 
-    async def _stop(self, _: Request) -> None:
+    async def _stop(self, _: Request) -> bool:
+        """Begin the shutdown, and return whether it includes `save_state`."""
         self._is_stop_requested = True
         self._process.stop("rabbitmqctl", {})
+        return self._must_save_state()
 
     async def _stop_app(self, _: Request) -> None:
         if self._process.server is not None:

@@ -138,3 +138,9 @@ def test_the_data_directory_may_be_a_link_into_an_empty_volume(tools, tmp_path):
     (tmp_path / "data").symlink_to("mnesia/minibroker")
     tools.serve("--data", str(tmp_path / "data"))
     assert any((tmp_path / "mnesia/minibroker").iterdir())
+
+
+def test_stop_warns_if_the_state_cannot_be_saved(tools):
+    tools.serve()
+    (tools.directory / "node-rabbit" / "stopped.partial").touch()  # in the way of the directory
+    assert "will restart empty" in tools.run("stop").err

@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from ...rabbitmqadmin.notices import warn
 from ..command import Command, Context, Requires
 from ..errors import TIMED_OUT, UNAVAILABLE, USAGE, Failure, NodeDown
 
@@ -21,10 +22,16 @@ def _perform(operation: str, banner: str, context: Context) -> None:
     context.node.perform(operation)
 
 
+def _halt(context: Context) -> None:
+    saved = context.directory.stopped_state
+    if context.node.perform("stop", until_exit=True) and not saved.exists():
+        warn(f"the node will restart empty, because it could not write {saved}; is the disk full?")
+
+
 def _stop(context: Context, *_: str) -> None:
     context.out.banner(f"Stopping and halting node {context.node_name} ...")
     try:
-        context.node.perform("stop", until_exit=True)
+        _halt(context)
     except NodeDown:
         if "idempotent" not in context.options:
             raise
@@ -34,7 +41,7 @@ def _shutdown(context: Context) -> None:
     name, pid = context.node_name, context.node.description["pid"]
     context.out.banner(f"Shutting down RabbitMQ node {name} running at PID {pid}")
     context.out.banner(f"Waiting for PID {pid} to terminate")
-    context.node.perform("stop", until_exit=True)
+    _halt(context)
     context.out.banner(f"RabbitMQ node {name} running at PID {pid} successfully shut down")
 
 
