@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import ClassVar
 from urllib.parse import urlsplit
@@ -147,6 +149,22 @@ class MotoServer(BackendServer):
 
     def _url(self) -> str:
         return f"http://{self.host}:{self.port}"
+
+    def _await_ready(self, running: ServerProcess) -> None:
+        """Also wait for the reply to a first request, during which the emulators load their code.
+
+        On a busy machine, that request can take longer than a client's connect timeout.
+        """
+        super()._await_ready(running)
+        headers = {
+            "Content-Type": "application/x-amz-json-1.0",
+            "X-Amz-Target": "AmazonSQS.ListQueues",
+        }
+        with closing(HTTPConnection(self.host, self.port, timeout=START_TIMEOUT)) as connection:
+            connection.request("POST", "/", "{}", headers)
+            with connection.getresponse() as reply:
+                if reply.status != 200:
+                    raise RuntimeError(f"{self.kind} cannot list its queues: {reply.read()!r}")
 
 
 class MinistackServer(MotoServer):
