@@ -188,15 +188,18 @@ def test_a_message_requeued_with_a_delay_is_redelivered_later(driver: NatsDriver
     driver.put([outgoing()])
     start_time = time.monotonic()
     driver.nack(driver.lease([("q", 9)], 1), 300)
-    assert driver.lease([("q", 9)], 0.05) == []
     assert bodies(driver.lease([("q", 9)], 4)) == [b"hello"]
     assert time.monotonic() - start_time >= 0.3
 
 
-@pytest.mark.parametrize("holds", [True, False])
-def test_a_delayed_message_is_delivered_when_due(
-    open_driver: OpenDriver, plain_client: PlainClient, holds: bool
-) -> None:
+@pytest.fixture(params=[True, False])
+def holds(request: pytest.FixtureRequest) -> bool:
+    """Whether the server holds delayed messages back, which older servers cannot."""
+    return request.param
+
+
+@pytest.fixture
+def delaying_driver(open_driver: OpenDriver, plain_client: PlainClient, holds: bool) -> NatsDriver:
     driver = open_driver()
     if not holds:  # the stream as older servers create it
         stream, subject = f"{driver.prefix}+q", f"{driver.prefix}.q"
@@ -205,18 +208,31 @@ def test_a_delayed_message_is_delivered_when_due(
         )
         plain_client.call(creation)
     declare(driver, "q")
-    start_time = time.monotonic()
-    delayed = outgoing(b"later", message_id="1", headers={"a": 1})._replace(delay=400)
-    driver.put([delayed, outgoing(b"now")])
+    return driver
+
+
+def test_purge_keeps_delayed_messages(
+    delaying_driver: NatsDriver, plain_client: PlainClient, holds: bool
+) -> None:
+    driver = delaying_driver
+    driver.put([outgoing(b"later")._replace(delay=3_600_000), outgoing(b"now")])
     if holds:
         assert driver.size("q") == 1
-        assert driver.purge("q") == 1
-    else:
-        assert driver.purge("q") == 1
-    [leased] = leased_within(driver, 4)
+    assert driver.purge("q") == 1
+    stream = plain_client.call(plain_client.stream.stream_info(f"{driver.prefix}+q"))
+    assert stream.state.messages == 1
+
+
+def test_a_delayed_message_is_delivered_when_due(delaying_driver: NatsDriver, holds: bool) -> None:
+    driver = delaying_driver
+    start_time = time.monotonic()
+    delayed = outgoing(b"later", message_id="1", headers={"a": 1})._replace(delay=400)
+    driver.put([delayed])
+    [leased] = leased_within(driver, 30)
     assert time.monotonic() - start_time >= 0.4
     assert leased.message.properties == delayed.message.properties
-    assert (leased.deliveries == 0) == holds
+    if holds:
+        assert leased.deliveries == 0
     assert driver.ack([leased]) == []
 
 

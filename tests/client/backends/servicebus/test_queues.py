@@ -57,10 +57,15 @@ def test_a_message_requeued_with_a_delay_is_redelivered_later_and_keeps_its_coun
     expires = int(time.time() * 1000) + 60_000
     start_time = time.monotonic()
     driver.nack([leases[0]._replace(expires=expires)], 300)
-    assert driver.size("q") == 0
     [again] = driver.lease([("q", 1)], WAIT)
     assert time.monotonic() - start_time > 0.25
     assert (again.message.body, again.deliveries, again.expires) == (b"1", 2, expires)
+
+
+def test_a_message_requeued_with_a_delay_is_not_counted_as_ready(driver: ServiceBusDriver) -> None:
+    put(driver, b"1")
+    driver.nack(driver.lease([("q", 1)], WAIT), 3_600_000)
+    assert driver.size("q") == 0
 
 
 def test_a_message_that_cannot_be_rescheduled_is_requeued_immediately(
