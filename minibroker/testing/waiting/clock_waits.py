@@ -24,6 +24,7 @@ from .threads import (
     IDLE_IS_EXACT,
     StackPosition,
     busy_positions,
+    has_no_other_threads,
     has_unstarted_task,
     wait_until_idle,
 )
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 
 BUSY_THREAD_TIMEOUT = 0.25
 """Seconds that one `advance` waits for busy threads when no delivery is unacked."""
+SCHEDULING_TIMEOUT = 0.25
+"""Seconds for a seemingly idle consumer to get a CPU, where thread states are not available."""
 DRIVE_TIMEOUT = 0.25
 """Seconds for which `drive` is called before the clock first moves."""
 INITIAL_DELAY_FACTOR, MAX_INITIAL_DELAY = 0.5, 0.002
@@ -59,6 +62,8 @@ class ClockWaits:
         """
         self._skipped: dict[Channel, Entry] = {}
         """Channels that are not waited for until they have settled the given delivery."""
+        self._holding: set[Channel] = set()
+        """Channels that have held a delivery for the whole `SCHEDULING_TIMEOUT`."""
         self._checked_count: int | None = None
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
         self._external_timeout: float | None = None
@@ -95,7 +100,11 @@ class ClockWaits:
         held = self._held()
         if not held:
             self._idle_positions = busy_positions()
-        if idle and not self._is_in_progress(held) and not self._run_drive(Deadline(DRIVE_TIMEOUT)):
+        if (
+            idle
+            and not self._is_in_progress(held)
+            and not self._resumes(Deadline(DRIVE_TIMEOUT), held)
+        ):
             self._handled_count = self._broker.recorder.sent_to_clients
 
     def _after_step(self) -> bool:
@@ -148,7 +157,7 @@ class ClockWaits:
                 self._busy_timeout = 0.0  # the threads are busy with unrelated work
                 return
             if idle and not self._is_in_progress(held):
-                if not self._run_drive(deadline):
+                if not self._resumes(deadline, held):
                     return
                 held = self._held()
             if external := self._external(held):
@@ -192,6 +201,28 @@ class ClockWaits:
         if not wait_until_idle(self._busy_timeout):
             return True
         return bool(in_transit_to_servers(self._broker._hosted)) or self._held() != held
+
+    def _resumes(self, deadline: Deadline, held: dict[Channel, Entry]) -> bool:
+        """Give consumers that seem idle a chance to run. Return whether any made progress."""
+        return self._run_drive(deadline) or self._wait_for_scheduling(held)
+
+    def _wait_for_scheduling(self, held: dict[Channel, Entry]) -> bool:
+        """Wait briefly for one of the deliveries to be settled, and return whether it was.
+
+        Without thread states, a thread that is waiting for a CPU seems idle. A consumer that holds
+        its deliveries on purpose causes this wait only once.
+        """
+        if IDLE_IS_EXACT or held.keys() <= self._holding or has_no_other_threads():
+            return False
+        # Compare the tags, because a redelivery reuses the entry.
+        tags = {channel: entry.tag for channel, entry in held.items()}
+        deadline = Deadline(SCHEDULING_TIMEOUT)
+        while all(tag in channel._unacked for channel, tag in tags.items()):
+            if not deadline.remaining:
+                self._holding = {each for each in (*self._holding, *held) if not each.closed}
+                return False
+            self._settler.wait_for_change()
+        return True
 
     def _run_drive(self, deadline: Deadline) -> bool:
         """Call the clock's `drive` function until it has no effect. Return whether it had any."""

@@ -18,7 +18,7 @@ import pytest
 from minibroker import ManualClock
 from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
-from minibroker.testing.waiting import deadline
+from minibroker.testing.waiting import clock_waits, deadline
 
 from ...support.counting import calls
 from ...support.platforms import requires
@@ -107,6 +107,39 @@ def test_consumer_that_finishes_between_two_checks_is_waited_for(broker, monkeyp
         attempts = len(tries)
         may_finish.release(10)
     assert attempts == 6
+
+
+@pytest.mark.parametrize("first_queue", ["jobs", "wait"])
+def test_consumer_that_only_seems_idle_is_waited_for(broker, monkeypatch, first_queue):
+    """Outside Linux, a thread that waits for a CPU cannot be told from one that is asleep."""
+    tries, cpu = [], threading.Event()
+    start = broker.clock.now()
+
+    def fail(channel, method, body):
+        cpu.wait(100)
+        tries.append((broker.clock.now() - start) // 60_000)
+        channel.basic_reject(method.delivery_tag, False)
+
+    monkeypatch.setattr(clock_waits, "IDLE_IS_EXACT", False)
+    monkeypatch.setattr(clock_waits, "SCHEDULING_TIMEOUT", 100)
+    monkeypatch.setattr(broker.settler, "wait_for_change", cpu.set)
+    with blocking_worker(broker.url, "jobs", fail):
+        publish(broker, first_queue)
+        broker.clock.advance("3m")
+        cpu.set()
+    assert tries == ([0, 1, 2, 3] if first_queue == "jobs" else [1, 2, 3])
+
+
+def test_consumer_that_holds_its_deliveries_delays_the_clock_only_once(broker, monkeypatch):
+    monkeypatch.setattr(clock_waits, "IDLE_IS_EXACT", False)
+    monkeypatch.setattr(clock_waits, "SCHEDULING_TIMEOUT", 0)
+    with blocking_worker(broker.url, "jobs", lambda *_: None):
+        publish(broker, "wait")
+        broker.clock.advance("1m")
+        monkeypatch.delattr(clock_waits, "SCHEDULING_TIMEOUT")  # a second wait would fail
+        publish(broker, "wait")
+        broker.clock.advance("1m")
+        broker.assert_queue("jobs", unacked=2)
 
 
 def test_auto_ack_consumer_is_waited_for(broker: TestBroker) -> None:
