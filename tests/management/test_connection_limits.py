@@ -28,7 +28,6 @@ from minibroker.server.settings import ServerSettings
 from minibroker.wire import mqtt
 
 from ..support.installed import require_module
-from ..support.platforms import WINDOWS
 
 HANDSHAKE_TIMEOUT = 1000
 """The handshake timeout. Only `Port.advance` makes it expire."""
@@ -294,9 +293,8 @@ def test_only_one_connection_uses_the_reserved_descriptors(port, monkeypatch):
     assert read_to_end(silent) == b""
 
 
-@pytest.mark.skipif(WINDOWS, reason="uvloop does not support Windows")
 def test_the_port_works_in_an_application_that_uses_uvloop(broker, stack, monkeypatch):
-    monkeypatch.setattr(asyncio, "new_event_loop", require_module("uvloop").new_event_loop)
+    monkeypatch.setattr(asyncio, "new_event_loop", pytest.importorskip("uvloop").new_event_loop)
     port = Port(serve(broker, "127.0.0.1", 0, settings=SETTINGS), stack)
     request = head("POST /api/definitions", f"{LOGIN}Content-Length: 999999\r\n")
     assert status_of(port.connect(request + b"{}".ljust(999_999))) == 204

@@ -11,13 +11,13 @@ from pathlib import Path
 from typing import Annotated, Any
 from uuid import UUID
 
-import msgspec
 import pytest
 
 from minibroker_client.aio.workers.models import Model, to_plain
 from minibroker_client.exceptions import DecodeError, EncodeError
 from minibroker_client.serialization import dumps, loads, register_type, registry, typed_json
 
+msgspec = pytest.importorskip("msgspec")
 pydantic = pytest.importorskip("pydantic", exc_type=ImportError)  # Wine 8 cannot load it
 Field = pydantic.Field
 

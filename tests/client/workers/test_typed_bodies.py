@@ -52,7 +52,7 @@ def test_annotation_alone_converts_nothing(serve, rpc, gate):
 
 def test_invalid_body_is_dead_lettered_at_once_with_the_reason(serve, rpc, broker):
     serve(charge, body_type=Order, retries=3)
-    with pytest.raises(RemoteError, match=r"not a valid Order: .*amount") as caught:
+    with pytest.raises(RemoteError, match=r"(?s)not a valid Order: .*amount") as caught:
         rpc.call("jobs", {"amount": "many"})
     [dead] = broker.messages("jobs.dead")
     assert dead.headers["x-attempts"] == 1
