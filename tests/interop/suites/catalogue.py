@@ -118,6 +118,11 @@ def amqp_direct_url(rabbitmq_container):
                      host=rabbitmq_container.host, port=rabbitmq_container.ports["5672/tcp"])
 """
 
+# This test resets its flag after sending the task, so it fails if the worker sets the flag first.
+CELERY_RERUN = """
+pytest.mark.flaky(reruns=5)(test_task_replacement.test_replaced_task_nesting_level_0)
+"""
+
 NO_CONTAINER = """
 import os
 from types import SimpleNamespace
@@ -277,6 +282,7 @@ SUITES = (
             )
             for end in ("success", "failed")
         },
+        appended={"t/integration/test_tasks.py": CELERY_RERUN},
         slow=True,
     ),
     Suite(
