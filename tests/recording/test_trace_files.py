@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import stat
@@ -136,13 +137,18 @@ def test_full_disk_raises_and_the_written_part_stays_readable(path: Path) -> Non
     assert trace.torn == 3
 
 
-def test_file_is_closed_if_the_header_cannot_be_written(path: Path) -> None:
-    if not Path("/dev/full").exists():
-        pytest.skip("there is no /dev/full")
-    before = len(list(Path("/proc/self/fd").iterdir()))
+def test_file_is_closed_if_the_header_cannot_be_written(path: Path, monkeypatch) -> None:
+    files = []
+
+    class FullFile(FileIO):
+        def write(self, _):
+            files.append(self)
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("minibroker.recording.trace.FileIO", FullFile)
     with pytest.raises(OSError, match="No space left"):
-        TraceWriter("/dev/full", HEADER, overwrite=True)
-    assert len(list(Path("/proc/self/fd").iterdir())) == before
+        TraceWriter(path, HEADER)
+    assert [file.closed for file in files] == [True]
 
 
 def test_a_trace_may_have_been_saved_by_an_editor(path: Path) -> None:

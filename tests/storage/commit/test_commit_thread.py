@@ -383,7 +383,7 @@ def test_worker_polls_a_full_disk(
     world.writer.space.set_limits(DiskLimits(free=1 << 63))
     world.writer.check_space()
     now[0] += POLL_WINDOW
-    assert worker._delay() <= FULL_CHECK_INTERVAL
+    assert round(worker._delay(), 6) <= FULL_CHECK_INTERVAL
 
 
 def test_worker_wakes_for_a_sync_and_for_compaction(

@@ -183,8 +183,8 @@ def test_client_disconnecting_before_the_response_is_not_an_error(
     gone, seen = threading.Event(), threading.Event()
 
     def answer(method: str, path: str, fields: dict[str, object]) -> object:
-        gone.wait(20)
         seen.set()
+        gone.wait(20)
         return "x" * 10_000_000
 
     endpoint = Endpoint(answer)
@@ -193,8 +193,8 @@ def test_client_disconnecting_before_the_response_is_not_an_error(
     with socket.create_connection((parts.hostname, parts.port), timeout=20) as sock:
         sock.sendall(b"GET /a HTTP/1.1\r\nHost: %s\r\n\r\n" % parts.netloc.encode())
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        assert seen.wait(20)  # an earlier reset could discard the request
     gone.set()
-    assert seen.wait(20)
     for thread in threading.enumerate():
         if "process_request_thread" in thread.name:
             thread.join(20)
