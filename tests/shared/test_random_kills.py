@@ -15,6 +15,7 @@ import pytest
 from minibroker import Broker, shared
 from minibroker_client import Connection
 
+from ..support.platforms import WINE
 from ..support.waiting import TIMEOUT, wait_until
 from .processes import ENVIRONMENT, kill_broker, shared_files
 
@@ -104,4 +105,9 @@ def test_no_completed_put_or_ack_is_lost(directory, url, tmp_path, seed):
     # A message exists twice only if its put was interrupted by a broker's kill.
     copies = acked + left
     assert copies.total() - len(copies) <= len(PRODUCERS) * kills["broker"], "an ack was lost"
+    log = directory / "shared.log"
+    if WINE and log.exists():  # Wine can leave a killed client's socket for the broker to close
+        for line in log.read_text(encoding="utf-8").splitlines():
+            assert "reason 'shutdown'" in line or "missed heartbeats" in line
+        log.unlink()
     assert shared_files(directory) == ["shared.lock"]

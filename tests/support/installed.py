@@ -14,6 +14,8 @@ from typing import Any, NoReturn
 
 import pytest
 
+from .platforms import WINE
+
 EXTERNAL = Path(__file__).parents[2] / ".venv" / "external"
 """The directory that .ci/external-servers installs into."""
 
@@ -41,6 +43,8 @@ def require_command(name: str) -> str:
 
 def require_external(environment: str, pattern: str) -> Path:
     """Return the file that matches a glob pattern in an environment from .ci/external-servers."""
+    if WINE:
+        pytest.skip("the programs in .venv/external are built for Linux")
     directory = EXTERNAL / environment
     return next(directory.glob(pattern), None) or not_installed(
         directory, f".venv/external/{environment} (installed by .ci/external-servers)"

@@ -2,6 +2,7 @@
 
 import pickle
 import ssl
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,7 @@ from minibroker_client.exceptions import ConnectionForced, UsageWarning
 from minibroker_client.settings.options import BUILT_IN, OPTIONS
 from minibroker_client.settings.queries import SECRETS, options_for_urls
 
+from ...support.platforms import requires
 from ...support.servers.shared import shared_server
 from .runs import DATA_LOCATIONS
 
@@ -23,7 +25,8 @@ CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
 def url_for(scheme, query):
-    return f"file:unused?{query}" if scheme == "file" else f"{scheme}://localhost/?{query}"
+    base = Path("unused").absolute().as_uri() if scheme == "file" else f"{scheme}://localhost/"
+    return f"{base}?{query}"
 
 
 def address_of(connection):
@@ -78,7 +81,9 @@ def test_an_option_is_the_default_for_the_urls_that_omit_it():
         ("file:unused?ssl_ca_certs=ca.pem", {}, "ssl_ca_certs"),
         ("amqps://h?ssl=false", {}, "ssl"),
         ("amqp://h", {"ssl": True, "is_secure": False}, "ssl"),
-        ("redis+socket:///unused", {"ssl": True}, "ssl"),
+        pytest.param(
+            "redis+socket:///unused", {"ssl": True}, "ssl", marks=requires("Unix sockets")
+        ),
         ("azureservicebus://a:b@h?UseDevelopmentEmulator=true", {"ssl": True}, "ssl"),
         ("azureservicebus://a:b@h?ssl_cert_reqs=none", {}, "cert_reqs"),
         ("sqs://h?ssl_check_hostname=false", {}, "check_hostname"),
@@ -106,6 +111,7 @@ def test_an_option_without_effect_in_its_context_warns(url, options, name):
             create(url, transport_options=options)
 
 
+@requires("Unix sockets")
 def test_a_clone_for_another_url_is_checked_again():
     with pytest.warns(UsageWarning, match="'ssl' is ignored"):
         Connection("redis://h", ssl=True).clone(hostname="redis+socket:///unused")
