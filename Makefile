@@ -125,10 +125,10 @@ coverage: $(VENV)/dev.stamp $(VENV)/bench.stamp  ## Run the quick and integratio
 references: $(VENV)/dev.stamp  ## Regenerate the settings, arguments and options pages
 	$(PY) tests/checks/references.py --write
 
-semantics: $(VENV)/run.stamp  ## Regenerate docs/semantics.md and its coverage page
+semantics: $(VENV)/run.stamp  ## Regenerate docs/reference/semantics.md and its coverage page
 	$(PY) tests/checks/semantics_coverage.py --write
 
-names: $(VENV)/test.stamp  ## Regenerate docs/kombu-names.md
+names: $(VENV)/test.stamp  ## Regenerate docs/reference/kombu-names.md
 	$(PY) tests/checks/kombu_names.py --write
 
 screenshots: $(VENV)/interop.stamp  ## Regenerate the screenshots of the web UI in docs/images

@@ -1,8 +1,8 @@
 """The MiniBroker client: a Kombu-compatible API for in-process and remote brokers.
 
 This package exports the most commonly used names. Its modules are named as in Kombu
-(`minibroker_client.pools`, `minibroker_client.mixins` and so on). docs/kombu-names.md maps every
-Kombu name to its equivalent.
+(`minibroker_client.pools`, `minibroker_client.mixins` and so on). docs/reference/kombu-names.md
+maps every Kombu name to its equivalent.
 
 PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported before pytest started.
 """

@@ -87,10 +87,10 @@ class Connection:
         ssl: `True` to use TLS, or a dict of TLS settings such as `ca_certs`.
         transport: The URL scheme to use if `hostname` has none. Defaults to `amqp`.
         connect_timeout: The timeout for one connection attempt, in seconds.
-        transport_options: See docs/transport-options.md. On every transport, `confirm_publish`
-            enables publisher confirms, and `max_retries`, `interval_start`, `interval_step`,
-            `interval_max`, `connect_retries_timeout`, `errback` and `callback` control connection
-            retries.
+        transport_options: See docs/reference/transport-options.md. On every transport,
+            `confirm_publish` enables publisher confirms, and `max_retries`, `interval_start`,
+            `interval_step`, `interval_max`, `connect_retries_timeout`, `errback` and `callback`
+            control connection retries.
         heartbeat: The heartbeat interval, in seconds. `None` accepts the broker's proposal and 0
             disables heartbeats.
         failover_strategy: `"round-robin"`, `"shuffle"`, or a function that takes the list of URLs
@@ -346,7 +346,8 @@ class Connection:
 
         Use this instead of `drain_events`. Callbacks run in the thread that calls
         `Watcher.dispatch`. With the transport option `recover`, the watcher reconnects in the
-        background. Closing the connection stops the watcher. See docs/embedding.md for Qt and Tk.
+        background. Closing the connection stops the watcher. See docs/embedding/gui.md for Qt and
+        Tk.
 
         Args:
             schedule: A thread-safe function that makes the event loop call its argument soon, such

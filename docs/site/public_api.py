@@ -1,8 +1,8 @@
 """A Sphinx extension that limits autodoc to the supported API and checks that none is missing.
 
-A name is public if it is in the `__all__` of a module that docs/reference lists. A class shows its
-methods and documented attributes, except those in internal.toml. It also shows the members that it
-inherits from this project's undocumented classes.
+A name is public if it is in the `__all__` of a module that docs/reference/api lists. A class shows
+its methods and documented attributes, except those in internal.toml. It also shows the members that
+it inherits from this project's undocumented classes.
 """
 
 import inspect
@@ -38,7 +38,7 @@ logger = getLogger(__name__)
 
 def listed_objects() -> Iterator[tuple[str, Any]]:
     """Yield the full name and the value of each object that the reference must contain."""
-    for page in sorted(HERE.parent.glob("reference/*.md")):
+    for page in sorted(HERE.parent.glob("reference/api/*.md")):
         for kind, name in DIRECTIVE.findall(page.read_text("utf-8")):
             listed = resolve_name(name)
             if kind == "class":
@@ -150,7 +150,9 @@ def qualify_types(_app: Sphinx, page: nodes.document) -> None:
 def check_reference(_app: Sphinx, env: BuildEnvironment) -> None:
     """Warn about public names that the reference lacks, and about stale internal names."""
     for name in sorted(PUBLIC.keys() - env.domains.python_domain.objects.keys()):
-        logger.warning("%s is missing from docs/reference; a constant may need `autodata`", name)
+        logger.warning(
+            "%s is missing from docs/reference/api; a constant may need `autodata`", name
+        )
     # A renamed internal member would otherwise appear in the reference under its new name.
     for owner, names in INTERNAL.items():
         for name in sorted(names.difference({"*"}, dir(owner), *map(own_members, owner.__mro__))):

@@ -98,11 +98,11 @@ class Broker:
         fsync: The guarantee that a publisher confirm gives when `data` is set. With "always", the
             message is on disk. With an interval such as "interval:100ms", it has been written to
             the operating system and is synced within that interval. With "never", it has only been
-            written to the operating system. See docs/durability.md.
+            written to the operating system. See docs/embedding/durability.md.
         compress: "lz4" to compress stored message bodies of 1 KiB or more.
         segment_size: The size, in bytes, of each segment file in the data directory.
         history: The number of recent messages to keep in memory with their journeys, for the web
-            UI and `minibroker tail`. 0 disables the history. See docs/message-history.md.
+            UI and `minibroker tail`. 0 disables the history. See docs/server/message-history.md.
         disk_limit: The maximum size of the data directory, in bytes or as a string such as "500MB".
             Publishers are blocked before it is exceeded, as on a full disk.
         disk_free_limit: Publishers are blocked while the data directory's disk has less free space

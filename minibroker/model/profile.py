@@ -1,8 +1,8 @@
 """Profiles: a table of the differences between RabbitMQ versions.
 
 No other code in the broker checks a version number. Every rule that changed between versions is a
-field here. Numbers in parentheses refer to the rules in docs/semantics.md; the other source is
-RabbitMQ's code (`deps/rabbit/src`).
+field here. Numbers in parentheses refer to the rules in docs/reference/semantics.md; the other
+source is RabbitMQ's code (`deps/rabbit/src`).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Profile:
 
     Profiles are immutable and can be shared between threads. To build a custom profile, call
     `dataclasses.replace` on one from `PROFILES`. The constructor takes each attribute as a keyword
-    argument. Numbers in parentheses refer to the rules in docs/semantics.md.
+    argument. Numbers in parentheses refer to the rules in docs/reference/semantics.md.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""The codec of MiniBroker's native protocol. Source: docs/native-protocol.md.
+"""The codec of MiniBroker's native protocol. Source: docs/reference/native-protocol.md.
 
 A frame is a four-byte size followed by one msgpack array. Types that msgpack lacks are sent as an
 extension that contains the AMQP encoding of the field. A timestamp, a decimal or a 16-bit integer

@@ -1,4 +1,4 @@
-"""Generates docs/kombu-names.md, which maps Kombu's public names to the client's.
+"""Generates docs/reference/kombu-names.md, which maps Kombu's public names to the client's.
 
 The names are read from the installed Kombu and looked up in `minibroker_client`. kombu_names.toml
 supplies the replacements and explanations that cannot be derived from the code. `python
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 __all__ = ["PAGE", "page", "problems"]
 
-PAGE = "docs/kombu-names.md"
+PAGE = "docs/reference/kombu-names.md"
 ANSWERS = Path(__file__).with_name("kombu_names.toml")
 OURS = "minibroker_client"
 SAME = "same name"

@@ -44,13 +44,14 @@ BRIDGES = {"source": "from", "target": "to"}
 """The link settings that have a different name in a configuration file."""
 TRANSPORTS = """
 Pass these options as `transport_options={…}` to `Connection`, `aio.connect`, `Worker` or
-`RpcClient`, as the `source_options` and `target_options` of a [bridge](bridges.md) link, or
-[in the URL](#options-in-urls).
+`RpcClient`, as the `source_options` and `target_options` of a [bridge](../embedding/bridges.md)
+link, or [in the URL](#options-in-urls).
 
 Each transport reads only its own options, so one dict can hold the options for several backends. An
-option that no transport uses causes a `UsageWarning`. A [custom transport](howto-transport.md) can
-define its own options. Numbers and booleans may be given as strings, such as `"30"` or `"true"`, so
-that values can come directly from environment variables.
+option that no transport uses causes a `UsageWarning`. A [custom
+transport](../backends/writing-a-transport.md) can define its own options. Numbers and booleans may
+be given as strings, such as `"30"` or `"true"`, so that values can come directly from environment
+variables.
 
 ## Options
 """
@@ -123,7 +124,7 @@ Each option can be set in three places, listed here from highest to lowest prece
 
 In the environment and in the file, set an option that takes no value to `yes` or `no`. In the
 environment, separate multiple users or virtual hosts with commas. Paths may begin with `~`. See
-[`minibroker serve`](serve.md) for examples.
+[`minibroker serve`](../server/running.md) for examples.
 """
 TABLES = """
 ### Listeners and users
@@ -142,7 +143,7 @@ LINKS = """
 
 Define a link as a `[[link]]` table in the file given to `minibroker bridge --config`, or pass the
 same settings as arguments to `BridgeLink`. In Python, `from` and `to` are named `source` and
-`target`. Times are in seconds. See [Bridges](bridges.md) for examples.
+`target`. Times are in seconds. See [Bridges](../embedding/bridges.md) for examples.
 """
 ARGUMENTS = """
 Each argument applies to the queue types listed for it. Using it with another queue type, or with an
@@ -293,11 +294,11 @@ def _table(heads: str, rows: Iterable[Iterable[str]]) -> str:
 def pages() -> dict[str, str]:
     """Return the expected contents of each page, keyed by its path."""
     return {
-        "docs/arguments.md": arguments(),
-        "docs/settings.md": settings(),
-        "docs/testing-reference.md": _head("Test kit reference", "tables in the source")
+        "docs/reference/arguments.md": arguments(),
+        "docs/reference/settings.md": settings(),
+        "docs/reference/test-kit.md": _head("Test kit reference", "tables in the source")
         + testing_tables(_table),
-        "docs/transport-options.md": transport_options(),
+        "docs/reference/transport-options.md": transport_options(),
     }
 
 

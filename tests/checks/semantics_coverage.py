@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 __all__ = ["LINES", "pages", "problems"]
 
-RULES_PAGE = "docs/semantics.md"
-TESTS_PAGE = "docs/semantics-coverage.md"
+RULES_PAGE = "docs/reference/semantics.md"
+TESTS_PAGE = "docs/reference/semantics-coverage.md"
 LINES = Path(__file__).with_name("semantics_lines.toml")
 
 RULES_START = """\
@@ -33,7 +33,7 @@ RULES_START = """\
 # Broker semantics
 
 This page lists the broker's behaviour as numbered rules. MiniBroker behaves like RabbitMQ, apart
-from the [documented differences](embedding.md#differences-from-rabbitmq). Where RabbitMQ versions
+from the [documented differences](../differences-from-rabbitmq.md#broker). Where RabbitMQ versions
 differ, such as 3.13 and 4.3, the broker follows its [profile](amqp-coverage.md#versions).
 
 Three-digit numbers such as 406 are AMQP [reply codes](amqp-coverage.md#errors); in parentheses,

@@ -1,4 +1,4 @@
-"""The generator and check for docs/amqp-coverage.md."""
+"""The generator and check for docs/reference/amqp-coverage.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The generator and check for docs/kombu-names.md."""
+"""The generator and check for docs/reference/kombu-names.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Generates docs/testing-reference.md from the tables in the test kit's source."""
+"""Generates docs/reference/test-kit.md from the tables in the test kit's source."""
 
 from __future__ import annotations
 
@@ -17,22 +17,23 @@ __all__ = ["testing_tables"]
 PAGE = """
 ## Lint rules
 
-[`broker.lint()`](explain-journey-lint.md#lint) checks these rules
+[`broker.lint()`](../testing/diagnostics.md#lint) checks these rules
 by default:
 {rules}
 These rules are checked only if you list them in `also`:
 {optional}
 ## HTTP routes
 
-These are the routes of the control API of [`minibroker serve --test`](testing-other-languages.md).
-Most routes accept a `vhost` field, which defaults to `/`. A message body is given in one of three
-fields: `body` (a string), `body_base64` (bytes) or `body_json` (any JSON value). Assertions compare
-`body_json` with the decoded message body, and the other two with its bytes.
+These are the routes of the control API of [`minibroker serve
+--test`](../testing/other-languages.md). Most routes accept a `vhost` field, which defaults to `/`.
+A message body is given in one of three fields: `body` (a string), `body_base64` (bytes) or
+`body_json` (any JSON value). Assertions compare `body_json` with the decoded message body, and the
+other two with its bytes.
 {routes}
 ## Trace events
 
-Each line of [a trace](record-and-replay.md#trace-format) has the keys {shared}, plus the keys of
-its event type:
+Each line of [a trace](../testing/record-and-replay.md#trace-format) has the keys {shared}, plus the
+keys of its event type:
 {events}"""
 UNWRITTEN = {"properties", "body"}
 """The fields that a trace stores only for `published` events."""

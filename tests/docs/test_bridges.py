@@ -1,4 +1,4 @@
-"""The example in docs/bridges.md works with each kind of broker, and its TOML is current."""
+"""The example in docs/embedding/bridges.md works with each broker, and its TOML is current."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "bridges.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/embedding/bridges.md").read_text(encoding="utf-8")
 (FORWARD,) = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 URL_LINE = 'CENTRAL = "memory://central"'
 TRANSPORTS = ["memory", "file", "minibroker-native", "amqp", "rabbitmq"]

@@ -1,4 +1,4 @@
-"""Runs the FastStream example from docs/coming-from.md against a minimal application."""
+"""Runs the FastStream example from docs/testing/migrating.md against a minimal application."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from .test_examples import check_installed
 
 pytest_plugins = ["pytester"]
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "coming-from.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/testing/migrating.md"
 BLOCK = re.compile(r"^```python\n(from faststream.*?)^```$", re.DOTALL | re.MULTILINE)
 SHOP = """
 from faststream.rabbit import RabbitRouter

@@ -48,7 +48,7 @@ def test_the_documented_management_commands_succeed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     pytest.importorskip("starlette")
-    page = (ROOT / "docs/management.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/server/command-line.md").read_text(encoding="utf-8")
     section = page.split("## Command line\n")[1].split("\n## ")[0]
     with Broker(history=100) as broker, broker.connect() as connection:
         channel = connection.channel()
@@ -67,7 +67,7 @@ def test_the_documented_management_commands_succeed(
 
 def test_the_api_responds_at_the_documented_path() -> None:
     pytest.importorskip("starlette")
-    page = (ROOT / "docs/management.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/server/http-api.md").read_text(encoding="utf-8")
     (user, path) = re.findall(r"^curl -u (\S+) http://localhost:15672(\S+)", page, re.MULTILINE)[0]
     with Broker() as broker, broker.listen(port=0, management=0) as server:
         request = Request(f"{server.management_url}{path}")
@@ -78,7 +78,7 @@ def test_the_api_responds_at_the_documented_path() -> None:
 
 def test_the_prometheus_example_targets_the_metrics_port() -> None:
     yaml = pytest.importorskip("yaml")
-    page = (ROOT / "docs/management.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/server/metrics.md").read_text(encoding="utf-8")
     (block,) = re.findall(r"^```yaml\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     (job,) = yaml.safe_load(block)["scrape_configs"]
     port = signature(serve_metrics).parameters["port"].default
@@ -86,7 +86,7 @@ def test_the_prometheus_example_targets_the_metrics_port() -> None:
 
 
 def test_the_server_configuration_example_is_valid(tmp_path: Path) -> None:
-    (text,) = TOML.findall((ROOT / "docs/serve.md").read_text(encoding="utf-8"))
+    (text,) = TOML.findall((ROOT / "docs/server/configuration.md").read_text(encoding="utf-8"))
     (tmp_path / "broker.toml").write_text(text, encoding="utf-8")
     values = collect({"config": str(tmp_path / "broker.toml")}, {})
     assert [user["name"] for user in values["users"]] == ["ann", "till-7"]

@@ -1,4 +1,4 @@
-"""Runs the Qt and Tk programs of docs/embedding.md with the real toolkits."""
+"""Runs the Qt and Tk programs of docs/embedding/gui.md with the real toolkits."""
 
 from __future__ import annotations
 
@@ -68,8 +68,8 @@ root.after_idle(publisher.start)
 
 def recipe(toolkit: str, url: str) -> str:
     """Return the guide's program for a toolkit, with the driver before its `with` statement."""
-    page = (ROOT / "docs/embedding.md").read_text(encoding="utf-8")
-    programs = ["\n".join(group[0].code) for group in blocks_of("embedding.md", page)]
+    page = (ROOT / "docs/embedding/gui.md").read_text(encoding="utf-8")
+    programs = ["\n".join(group[0].code) for group in blocks_of("gui.md", page)]
     (program,) = [each for each in programs if toolkit in each]
     assert GUIDE_URL in program
     setup, rest = program.replace(GUIDE_URL, url).split("\nwith Connection")

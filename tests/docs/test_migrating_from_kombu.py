@@ -1,4 +1,4 @@
-"""Runs the program in docs/migrating-from-kombu.md against Celery and Kombu."""
+"""Runs the program in docs/client/migrating-from-kombu.md against Celery and Kombu."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ..client.backends.namespaces import KINDS
 from ..support.installed import require_module
 from ..support.servers.shared import shared_server
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "migrating-from-kombu.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/client/migrating-from-kombu.md"
 (PROGRAM,) = re.findall(
     r"^```python\n(.*?)^```$", PAGE.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE
 )

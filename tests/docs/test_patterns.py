@@ -1,4 +1,4 @@
-"""Runs the programs in docs/patterns.md on every transport, changing only the URL."""
+"""Runs the programs in docs/client/patterns.md on every transport, changing only the URL."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "patterns.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/client/patterns.md"
 PROGRAMS = dict(
     re.findall(
         r"^## ([^\n]+)\n.*?^```python\n(.*?)^```$",

@@ -30,7 +30,8 @@ def suites() -> dict[str, str]:
         for group in blocks_of(path.name, path.read_text(encoding="utf-8")):
             code = "\n".join(line for block in group for line in block.code)
             if all(block.run for block in group) and fixture_tests(code):
-                found[f"test_{path.stem.replace('-', '_')}_{group[0].line}"] = code
+                page = re.sub(r"\W", "_", f"{path.parent.name}/{path.stem}")
+                found[f"test_{page}_{group[0].line}"] = code
     return found
 
 

@@ -1,4 +1,4 @@
-"""Runs the pytest-rabbitmq recipe of docs/run.md with the real plugin."""
+"""Runs the pytest-rabbitmq recipe of docs/testing/replacing-rabbitmq.md with the real plugin."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ def test_the_plugin_has_deleted_the_queue(second, second_proc):
 
 @pytest.mark.integration
 def test_the_fixtures_and_factories_of_pytest_rabbitmq_run_on_the_stand_ins(tmp_path):
-    section = (ROOT / "docs/run.md").read_text(encoding="utf-8").split("## pytest-rabbitmq")[1]
+    section = (
+        (ROOT / "docs/testing/replacing-rabbitmq.md")
+        .read_text(encoding="utf-8")
+        .split("## pytest-rabbitmq")[1]
+    )
     (words,) = commands(section)
     (block,) = re.findall(r"^```python\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
     (tmp_path / "test_recipe.py").write_text(block + CLEANUP_TEST)

@@ -1,4 +1,4 @@
-"""Runs the programs in docs/testing-other-languages.md, and checks that its routes exist."""
+"""Runs the programs in docs/testing/other-languages.md, and checks that its routes exist."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 pytestmark = pytest.mark.integration
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "testing-other-languages.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/testing/other-languages.md"
 FILES = re.compile(r"^```(?:js|ruby|go) (\S+)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 

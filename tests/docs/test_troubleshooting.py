@@ -12,7 +12,7 @@ import minibroker
 import minibroker_client
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/troubleshooting.md").read_text(encoding="utf-8")
 QUOTED = [
     text
     for line in re.findall(r"^### (.*)$", PAGE, re.MULTILINE)

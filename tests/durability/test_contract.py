@@ -1,4 +1,4 @@
-"""The promises of docs/durability.md, for every way to open a data directory.
+"""The promises of docs/embedding/durability.md, for every way to open a data directory.
 
 Power failures need a simulated disk, so `tests/scenarios` tests them for the storage layer.
 """

@@ -1,4 +1,4 @@
-"""The files in examples/device work as docs/bridges.md describes."""
+"""The files in examples/device work as docs/embedding/bridges.md describes."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
 
     With the transport option `buffer`, messages are stored until the broker confirms them, and
     are sent in the background after an outage. Connecting, opening a channel, declaring and
-    publishing then succeed while the broker is unreachable. See "Outbox" in docs/client.md.
+    publishing then succeed while the broker is unreachable. See docs/client/outbox.md.
 
     Args:
         hostname: A broker URL; several URLs (a list, or a string separated by `;`), of which the
@@ -54,7 +54,7 @@ def connect(  # noqa: PLR0913 -- as minibroker_client.Connection
             for a shared data directory.
         accept: The content types or serializer names that messages may decode. By default,
             everything except pickle and YAML is decoded.
-        transport_options: See docs/transport-options.md. The retry options, such as
+        transport_options: See docs/reference/transport-options.md. The retry options, such as
             `max_retries`, control reconnecting. The first connection tries each URL once.
 
     Returns:

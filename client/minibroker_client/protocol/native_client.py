@@ -1,7 +1,7 @@
 """The client side of the native protocol: batched publishes, acks, credit and input parsing.
 
 Consecutive publishes on a channel in confirm mode are combined into one frame. Source:
-docs/native-protocol.md.
+docs/reference/native-protocol.md.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The tables of `transport_options`: the meaning of each option and the transports that use it.
 
-The tables drive the warnings about ignored options and generate docs/transport-options.md. They
-include Kombu's options, which either work as in Kombu or are listed with the reason why they are
-ignored.
+The tables drive the warnings about ignored options and generate
+docs/reference/transport-options.md. They include Kombu's options, which either work as in Kombu or
+are listed with the reason why they are ignored.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ _MODULES = {
 }
 TRANSPORT_ALIASES = _MODULES
 """Kombu's name for the scheme table. Its values are modules with a `transport` attribute; see
-docs/howto-transport.md.
+docs/backends/writing-a-transport.md.
 """
 _SCHEME_SYNONYMS = {"librabbitmq": "amqp", "pyamqp": "amqp"}
 """The library names that Kombu and Celery accept as synonyms for `amqp`."""
@@ -108,7 +108,8 @@ def get_transport(scheme: str) -> Transport:
     """
     if is_end(scheme):
         raise ValueError(
-            f"{scheme}:// can only be the source or target of a bridge, see docs/bridges.md"
+            f"{scheme}:// can only be the source or target of a bridge, "
+            "see docs/embedding/bridges.md"
         )
     module = _MODULES.get(scheme)
     if module is None and scheme in _installed():

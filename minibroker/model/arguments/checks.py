@@ -2,8 +2,8 @@
 
 Each validator returns None for a valid value, and otherwise the reason as an Erlang term. Order and
 wording follow RabbitMQ's `rabbit_amqqueue` (`declare_args`, `consume_args`) and
-`rabbit_misc:check_expiry`. The validators' docstrings appear in docs/arguments.md as the accepted
-values, so they are noun phrases.
+`rabbit_misc:check_expiry`. The validators' docstrings appear in docs/reference/arguments.md as the
+accepted values, so they are noun phrases.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The table of queue and consumer arguments: queue types, valid values and effects.
 
 Declarations, policies and profiles read this table. The client uses it to detect misspelled names,
-and docs/arguments.md is generated from it.
+and docs/reference/arguments.md is generated from it.
 """
 
 from __future__ import annotations

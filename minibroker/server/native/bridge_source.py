@@ -1,7 +1,7 @@
 """Serves a native protocol connection from which a bridge consumes.
 
 These subclasses are chosen at login, so other connections pay nothing for them. Source:
-docs/native-protocol.md, "Bridge sources".
+docs/reference/native-protocol.md, "Bridge sources".
 """
 
 from __future__ import annotations

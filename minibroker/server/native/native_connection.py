@@ -1,7 +1,7 @@
 """One native protocol client connection, without I/O.
 
 Methods, channels and errors are shared with AMQP 0-9-1 in `server.channels`. This package adds the
-framing, the handshake, batches and credit. Source: docs/native-protocol.md.
+framing, the handshake, batches and credit. Source: docs/reference/native-protocol.md.
 """
 
 from __future__ import annotations

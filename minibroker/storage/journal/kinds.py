@@ -1,6 +1,6 @@
 """The record kinds used in the log and in checkpoints. A kind's number is never reused.
 
-docs/log-format.md specifies the contents of each kind.
+docs/reference/log-format.md specifies the contents of each kind.
 """
 
 from __future__ import annotations

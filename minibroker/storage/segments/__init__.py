@@ -1,7 +1,7 @@
 """An append-only log of byte records, stored as segment files in one directory.
 
 - `filesystem` defines the five operations through which all file access goes.
-- `record`, `frame` and `segment` define the formats, which docs/log-format.md specifies.
+- `record`, `frame` and `segment` define the formats, which docs/reference/log-format.md specifies.
 - `log` appends and reads records, and `recovery` opens an existing log.
 - `rewrite` reclaims disk space, and `space` sizes the segments and the disk reserve.
 - `lock` gives one process exclusive use of the directory.

@@ -1,6 +1,6 @@
 """The HTTP control API that tests in other languages use to drive a test broker.
 
-`serve_control` starts it; see docs/testing-other-languages.md.
+`serve_control` starts it; see docs/testing/other-languages.md.
 """
 
 from __future__ import annotations

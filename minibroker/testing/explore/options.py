@@ -21,7 +21,7 @@ LISTS = ("exclude_connections", "exclude_queues", "exclude_faults", "include_con
 
 @dataclass(slots=True, kw_only=True)
 class Options:
-    """The settings for exploring one test. docs/fault-exploration.md describes them."""
+    """The settings for exploring one test. docs/testing/fault-exploration.md describes them."""
 
     exclude_connections: Collection[str] = ()
     exclude_queues: Collection[str] = ()

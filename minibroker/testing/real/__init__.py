@@ -1,4 +1,4 @@
-"""Runs the pytest fixtures against a real broker; see docs/testing-on-a-real-broker.md."""
+"""Runs the pytest fixtures against a real broker; see docs/testing/real-broker.md."""
 
 from __future__ import annotations
 

@@ -38,13 +38,13 @@ __all__ = [
     "howto_driver",
 ]  # fmt: skip
 
-HOWTO = Path(__file__).resolve().parents[3] / "docs" / "howto-transport.md"
+HOWTO = Path(__file__).resolve().parents[3] / "docs/backends/writing-a-transport.md"
 _ALL = ["redis", "valkey", "moto", "ministack", "mongodb", "nats", "azureservicebus"]
 KINDS = [
     kind for kind in _ALL if kind in os.environ.get("MINIBROKER_TEST_SYSTEMS", kind).split(",")
 ]
 """The server kinds to test: all, or the comma-separated list in MINIBROKER_TEST_SYSTEMS."""
-HOWTO_KIND = "docs/howto-transport.md"
+HOWTO_KIND = "docs/backends/writing-a-transport.md"
 """The documentation's example driver, which needs no server."""
 SHORT = 2
 """The shortest lease that all backends support, in seconds."""

@@ -1,4 +1,7 @@
-"""The examples in `docs/howto-transport.md` work. The contract suite also runs its driver."""
+"""The examples in `docs/backends/writing-a-transport.md` work.
+
+The contract suite also runs its driver.
+"""
 
 from __future__ import annotations
 

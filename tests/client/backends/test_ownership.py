@@ -90,7 +90,7 @@ def test_a_cancelled_consumers_undelivered_messages_keep_their_position(
     each_kind: str, open_client: OpenClient, filled: TransportClient
 ) -> None:
     if each_kind in UNORDERED:
-        pytest.skip("see docs/transports.md")
+        pytest.skip("this backend does not preserve the order")
     tag = filled.channel.consume("q", filled.deliveries.append)
     filled.drain_until(lambda: len(filled.deliveries) == 2)
     received = [each.tag for each in filled.channel.cancel(tag)]

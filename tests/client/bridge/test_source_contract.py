@@ -1,4 +1,4 @@
-"""The promises of docs/bridges.md hold for every way to reach a MiniBroker queue."""
+"""The promises of docs/embedding/bridges.md hold for every way to reach a MiniBroker queue."""
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@
 `make test` runs every test on `QUICK_TRANSPORTS`, and the tests marked `core` on all transports
 that need no server. `make test-all` adds the other rows. The backends' servers are slow, so they
 only run the `core` tests and the tests that name them in `also_on`. The driver in
-docs/howto-transport.md shares their client code and runs every test.
+docs/backends/writing-a-transport.md shares their client code and runs every test.
 """
 
 from __future__ import annotations

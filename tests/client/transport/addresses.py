@@ -71,7 +71,7 @@ def external(kind: str) -> Callable[[], Iterator[Address]]:
 
 
 def from_environment() -> Iterator[Address]:
-    """Yield an address for the transport in the environment. See docs/howto-transport.md."""
+    """Yield the address that the environment names. See docs/backends/writing-a-transport.md."""
     url = os.environ["MINIBROKER_TEST_URL"]
     register(urlsplit(url).scheme, os.environ["MINIBROKER_TEST_TRANSPORT"])
     yield address_of(url, OPTIONS)
@@ -87,7 +87,7 @@ TRANSPORTS: dict[str, Callable[[], Iterator[Address]]] = {
     "minibroker://": native_to_minibroker,
     "rabbitmq": amqp_to_rabbitmq,
     "the released interface": released_interface,
-    "docs/howto-transport.md": documentation_driver,
+    "docs/backends/writing-a-transport.md": documentation_driver,
     **{kind: external(kind) for kind in KINDS},
     **YOURS,
 }

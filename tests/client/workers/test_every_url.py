@@ -256,7 +256,7 @@ def test_examples_answer_calls_and_exit_on_sigterm(url, tmp_path):
 def test_client_guide_starts_with_the_order_service():
     source = (EXAMPLES / "order_service.py").read_text()
     assert len(source.splitlines()) <= 25
-    guide = (EXAMPLES.parent / "docs" / "client.md").read_text(encoding="utf-8")
+    guide = (EXAMPLES.parent / "docs/client/basics.md").read_text(encoding="utf-8")
     assert guide.split("```")[1] == f"python\n{source}"
 
 

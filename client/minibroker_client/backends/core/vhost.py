@@ -1,8 +1,8 @@
 """A virtual host whose queues and topology are stored in a backend.
 
 All rules come from the broker's model. This subclass also writes each change to the backend as a
-topology entry, and applies the entries written by other clients. `docs/transports.md` lists the
-unsupported features.
+topology entry, and applies the entries written by other clients. docs/differences-from-rabbitmq.md
+lists the unsupported features.
 """
 
 from __future__ import annotations

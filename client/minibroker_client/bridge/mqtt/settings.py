@@ -25,7 +25,7 @@ from ..link import END_OPTION, BridgeLink
 from .conversion import FOREVER, filter_of, topic_of
 
 MQTT5, MQTT3 = "5", "3.1.1"
-BRIDGE_ONLY = "can only be the source or target of a bridge, see docs/bridges.md"
+BRIDGE_ONLY = "can only be the source or target of a bridge, see docs/embedding/bridges.md"
 MAX_WINDOW = 65535
 """The maximum number of unacked messages in each direction."""
 EXCHANGES = frozenset({"", "amq.topic"})

@@ -1,4 +1,4 @@
-"""Faults as pika sees them, and the fate of the message: the tables in docs/faults.md."""
+"""Checks the tables in docs/testing/fault-injection.md with pika."""
 
 from __future__ import annotations
 
