@@ -253,11 +253,11 @@ def test_examples_answer_calls_and_exit_on_sigterm(url, tmp_path):
         assert [each.process.wait(TIMEOUT) for each in servers] == [0, 0]
 
 
-def test_client_guide_starts_with_the_order_service():
+def test_worker_guide_shows_the_order_service():
     source = (EXAMPLES / "order_service.py").read_text()
     assert len(source.splitlines()) <= 25
-    guide = (EXAMPLES.parent / "docs/client/basics.md").read_text(encoding="utf-8")
-    assert guide.split("```")[1] == f"python\n{source}"
+    guide = (EXAMPLES.parent / "docs/client/workers.md").read_text(encoding="utf-8")
+    assert f"python\n{source}" in guide.split("```")
 
 
 @pytest.mark.integration
