@@ -87,10 +87,10 @@ def test_a_container_that_is_not_started_says_so():
 
 @integration
 def test_the_documented_example_runs():
-    page = (Path(__file__).parents[1] / "docs/testing/replacing-rabbitmq.md").read_text(
-        encoding="utf-8"
+    page = (Path(__file__).parents[1] / "docs/testing/migrating.md").read_text(encoding="utf-8")
+    (block,) = re.findall(
+        r"^```python\n(import pika\nfrom minibroker.*?)^```$", page, re.DOTALL | re.MULTILINE
     )
-    (block,) = re.findall(r"^```python\n(import pika.*?)^```$", page, re.DOTALL | re.MULTILINE)
     names = {}
     exec(block, names)
     assert names["rabbitmq"].status == "not_started"

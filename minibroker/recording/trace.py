@@ -1,4 +1,4 @@
-"""Reads and writes traces: one JSON line per event. See docs/testing/record-and-replay.md.
+"""Reads and writes traces: one JSON line per event. See docs/reference/trace-format.md.
 
 A line holds the whole event, except that content is not duplicated: deliveries and returns refer to
 the published message by exchange, routing key, size and message id. A file that was truncated by a

@@ -32,7 +32,7 @@ other two with its bytes.
 {routes}
 ## Trace events
 
-Each line of [a trace](../testing/record-and-replay.md#trace-format) has the keys {shared}, plus the
+Each line of [a trace](trace-format.md) has the keys {shared}, plus the
 keys of its event type:
 {events}"""
 UNWRITTEN = {"properties", "body"}

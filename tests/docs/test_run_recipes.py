@@ -1,4 +1,4 @@
-"""Runs the pytest-rabbitmq recipe of docs/testing/replacing-rabbitmq.md with the real plugin."""
+"""Runs the pytest-rabbitmq recipe of docs/testing/migrating.md with the real plugin."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ def test_the_plugin_has_deleted_the_queue(second, second_proc):
 @pytest.mark.integration
 def test_the_fixtures_and_factories_of_pytest_rabbitmq_run_on_the_stand_ins(tmp_path):
     section = (
-        (ROOT / "docs/testing/replacing-rabbitmq.md")
+        (ROOT / "docs/testing/migrating.md")
         .read_text(encoding="utf-8")
         .split("## pytest-rabbitmq")[1]
+        .split("\n### ")[0]
     )
     (words,) = commands(section)
     (block,) = re.findall(r"^```python\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
