@@ -49,7 +49,7 @@ def test_the_documented_management_commands_succeed(
 ) -> None:
     pytest.importorskip("starlette")
     page = (ROOT / "docs/server/command-line.md").read_text(encoding="utf-8")
-    section = page.split("## Command line\n")[1].split("\n## ")[0]
+    section = page.split("## Commands\n")[1].split("\n## ")[0]
     with Broker(history=100) as broker, broker.connect() as connection:
         channel = connection.channel()
         for name in ("other", "dead", "order"):
