@@ -35,6 +35,7 @@ from ..model.arguments import QueueKind
 from ..model.broker_model import BrokerModel
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.declare import check_name, encode_utf8
+from ..model.inactive import plugin_parameter_warning, plugin_warnings
 from ..model.limits import check_limit
 from ..model.locks import InheritedLock
 from ..model.parameters import INTERNAL_COMPONENTS, METADATA, PROTECTED, USER_LIMITS, vhost_of
@@ -248,6 +249,8 @@ class Broker:
             self.closed = True
             raise
         self._durability = durability
+        for warning in plugin_warnings(self._model):
+            logger.warning("%s", warning)
         if isinstance(self.clock, ManualClock):
             return  # With a manual clock, there is no commit thread.
         try:
@@ -1016,6 +1019,8 @@ class Broker:
     ) -> None:
         """Set or remove a runtime parameter. The broker stores the value but does not act on it.
 
+        A parameter of a RabbitMQ plugin, such as a shovel, is logged as having no effect.
+
         Args:
             component: The component that the parameter belongs to, such as "shovel". Empty for the
                 broker's own global parameters.
@@ -1029,6 +1034,14 @@ class Broker:
             TypeError: The value has a type that cannot be stored.
             ValueError: The value cannot be stored, such as NaN or an integer of more than 64 bits.
         """
+        self._store_parameter(component, name, value, vhost=vhost)
+        if value is not None and (warning := plugin_parameter_warning(vhost, component, name)):
+            logger.warning("%s", warning)
+
+    def _store_parameter(
+        self, component: str, name: str, value: object, *, vhost: str | None
+    ) -> None:
+        """Validate and store a parameter, without logging that it is inactive."""
         encode_utf8("the parameter component", component)
         encode_utf8("the parameter name", name)
         check_json({"value": value}, MAX_DEPTH)

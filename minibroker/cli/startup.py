@@ -10,6 +10,7 @@ from typing import Any
 
 from ..broker.broker import Broker
 from ..management.inactive import log_warnings, stored_warnings
+from ..model.inactive import plugin_warnings
 from .accounts import (
     Account,
     accounts_of,
@@ -28,6 +29,7 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
     """Apply the collected options to a broker that has just been opened. Raises `OptionError`."""
     users, default_user = broker.users, values["default-user"]
     earlier_users = set(users.by_name)
+    logged_on_opening = set(plugin_warnings(broker._model))
     users.loopback = values["loopback-users"]
     if default_user is not None:
         users.implicit_guest, users.guest_returns = default_user.is_implicit, False
@@ -60,7 +62,7 @@ def prepare(broker: Broker, values: Mapping[str, Any]) -> None:
         add_other_vhosts(broker, default_user)
     apply_accounts(broker, accounts)
     log_stored_users(broker, accounts, earlier_users, values["data"])
-    log_warnings(stored_warnings(broker))
+    log_warnings(each for each in stored_warnings(broker) if each not in logged_on_opening)
     if not users.by_name and not users.implicit_guest:
         logger.warning(
             "no client can log in: as on RabbitMQ, no default user is created if definitions are "

@@ -128,8 +128,10 @@ class VHostAdministration(Protocol):
         """Delete a policy, and return whether it existed."""
         ...
 
-    def set_parameter(self, component: str, name: str, value: object, *, vhost: str | None) -> None:
-        """Set or remove a runtime parameter."""
+    def _store_parameter(
+        self, component: str, name: str, value: object, *, vhost: str | None
+    ) -> None:
+        """Set or remove a runtime parameter, without logging that it is inactive."""
 
     def parameters(
         self, component: str | None = ..., *, vhost: str | None

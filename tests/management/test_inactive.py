@@ -44,6 +44,32 @@ def test_inactive_settings_survive_a_restart_and_are_exported_unchanged(tmp_path
     assert exported["policies"][0]["definition"] == POLICY["definition"]
 
 
+def test_opening_a_data_directory_logs_the_settings_of_rabbitmq_plugins(tmp_path, caplog):
+    with Broker(data=tmp_path) as broker:
+        inactive = import_definitions(broker, DEFINITIONS, log_inactive=False).inactive
+    Broker(data=tmp_path).close()
+    assert sorted(caplog.messages) == sorted(each for each in inactive if "third-party" not in each)
+
+
+@pytest.mark.parametrize(
+    ("component", "name", "vhost", "warnings"),
+    [
+        ("shovel", "forward", "/", 1),
+        ("federation-upstream", "up", "/", 1),
+        ("", "mqtt_default_vhosts", None, 1),
+        ("", "cluster_name", None, 0),
+        ("notes", "owner", "/", 0),
+    ],
+)
+def test_set_parameter_logs_a_setting_of_a_rabbitmq_plugin(
+    broker, caplog, component, name, vhost, warnings
+):
+    broker.set_parameter(component, name, {"uri": URI}, vhost=vhost)
+    broker.set_parameter(component, name, None, vhost=vhost)
+    assert caplog.text.count("has no effect") == warnings
+    assert "secret" not in caplog.text
+
+
 def test_the_api_accepts_a_shovel_and_lists_it_as_terminated(api, caplog):
     path, value = "/parameters/shovel/%2F/%E2%82%AC%0D%0A", {"src-uri": URI}
     response = api("PUT", path, {"value": value})

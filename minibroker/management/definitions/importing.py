@@ -24,13 +24,14 @@ from ...model.commits import AtomicJob
 from ...model.connection import Connection
 from ...model.declare import RESERVED_PREFIX
 from ...model.exchanges import Binding, Destination, Exchange, ExchangeDeclaration
+from ...model.inactive import global_parameter_warning, parameter_warning, policy_warning
 from ...model.parameters import INTERNAL_COMPONENTS, PROTECTED
 from ...model.policy import Policy
 from ...model.queues import BaseQueue
 from ...model.users import GUEST
 from ...model.vhost import VHost
 from ..from_json import JsonObject
-from ..inactive import global_parameter_warning, log_warnings, parameter_warning, policy_warning
+from ..inactive import log_warnings
 from ..managed_broker import ManagedBroker
 from ..to_json import VERBS
 from .changes import SECTIONS, Changes, difference
@@ -292,7 +293,7 @@ class _Importer:
         )
 
     def _global_parameter(self, item: JsonObject) -> None:
-        self.broker.set_parameter("", item.text("name"), item.fields.get("value"), vhost=None)
+        self.broker._store_parameter("", item.text("name"), item.fields.get("value"), vhost=None)
         self._warn(global_parameter_warning(item.text("name")))
 
     # -- Objects in a virtual host
@@ -341,7 +342,7 @@ class _Importer:
         elif component in INTERNAL_COMPONENTS:
             raise ValueError(f"component {component!r} is reserved for the broker's own use")
         else:
-            self.broker.set_parameter(component, name, item.fields.get("value"), vhost=vhost)
+            self.broker._store_parameter(component, name, item.fields.get("value"), vhost=vhost)
             self._warn(parameter_warning(component, name, vhost))
 
     def _exchange(self, item: JsonObject) -> None:

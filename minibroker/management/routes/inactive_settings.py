@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from ...common.unix_time import utc_datetime
-from ..inactive import log_warnings, parameter_warning, policy_warning, stored_warnings
+from ...model.inactive import parameter_warning, policy_warning
+from ..inactive import log_warnings, stored_warnings
 from ..lists import listed
 from ..request import ApiRequest, ApiResponse, Resource, put_response
 from ..to_json import Row

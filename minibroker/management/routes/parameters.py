@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from ...common.json_values import kind_of
+from ...model.inactive import PLUGIN_COMPONENTS, global_parameter_warning, parameter_warning
 from ..errors import bad_request, or_not_found
-from ..inactive import PLUGIN_COMPONENTS, global_parameter_warning, marked, parameter_warning
+from ..inactive import marked
 from ..lists import detailed, listed
 from ..request import ApiRequest, Resource, put_response
 from ..to_json import VHOST_LIMITS, Row, parameter_rows
@@ -43,7 +44,7 @@ def _put_parameter(request: ApiRequest) -> object:
     value = request.body.fields["value"]
     if not isinstance(value, dict | list):
         raise bad_request(f"value: expected an object or a list, not {kind_of(value)}")
-    request.broker.set_parameter(component, name, value, vhost=vhost)
+    request.broker._store_parameter(component, name, value, vhost=vhost)
     return put_response_with_warning(existed, parameter_warning(component, name, vhost))
 
 
@@ -69,7 +70,7 @@ def _delete_parameter(request: ApiRequest) -> None:
     elif row["component"] == "operator_policy":
         request.broker.delete_policy(row["name"], vhost=vhost.name, operator=True)
     else:
-        request.broker.set_parameter(row["component"], row["name"], None, vhost=vhost.name)
+        request.broker._store_parameter(row["component"], row["name"], None, vhost=vhost.name)
 
 
 # -- Global parameters
@@ -95,14 +96,14 @@ def _put_global(request: ApiRequest) -> object:
     request.body.ensure_keys("value")
     name = request.names["name"]
     existed = name in _globals(request)
-    request.broker.set_parameter("", name, request.body.fields["value"], vhost=None)
+    request.broker._store_parameter("", name, request.body.fields["value"], vhost=None)
     return put_response_with_warning(existed, global_parameter_warning(name))
 
 
 def _delete_global(request: ApiRequest) -> None:
     if request.names["name"] != "cluster_name":  # released versions always accept its deletion
         _global_parameter(request)  # raises 404 if it does not exist
-    request.broker.set_parameter("", request.names["name"], None, vhost=None)
+    request.broker._store_parameter("", request.names["name"], None, vhost=None)
 
 
 def _cluster_name(request: ApiRequest) -> object:
@@ -111,7 +112,7 @@ def _cluster_name(request: ApiRequest) -> object:
 
 def _rename_cluster(request: ApiRequest) -> None:
     request.login.ensure("administrator")
-    request.broker.set_parameter("", "cluster_name", request.body.text("name"), vhost=None)
+    request.broker._store_parameter("", "cluster_name", request.body.text("name"), vhost=None)
 
 
 PARAMETER = {"GET": _parameter, "PUT": _put_parameter, "DELETE": _delete_parameter}

@@ -5,9 +5,10 @@ from __future__ import annotations
 from functools import partial
 
 from ...common.time_slices import run_in_slices
+from ...model.inactive import policy_warning
 from ..errors import bad_request, not_found, or_not_found
 from ..from_json import wrong_type
-from ..inactive import marked, policy_warning
+from ..inactive import marked
 from ..lists import detailed, listed
 from ..login import Tag
 from ..request import ApiRequest, Resource

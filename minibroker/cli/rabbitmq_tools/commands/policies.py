@@ -127,7 +127,7 @@ def _federation_status(context: Context) -> None:
 
 
 def _why_inactive(component: str) -> str:
-    from ....management.inactive import PLUGIN_COMPONENTS  # noqa: PLC0415 -- slow to import
+    from ....model.inactive import PLUGIN_COMPONENTS  # noqa: PLC0415 -- slow to import
 
     return PLUGIN_COMPONENTS[component]
 
