@@ -136,8 +136,10 @@ class MqttClient:
         self.confirms = PublishTracker()
         self.refusals: dict[int, str] = {}
         """The reason for each permanent rejection, by sequence number."""
-        self.unanswered: dict[int, tuple[int, str]] = {}
-        """The sequence number and topic of each unconfirmed publish, by packet identifier."""
+        self.unanswered: dict[int, tuple[int, str, bool]] = {}
+        """The sequence number, topic and retain flag of each unconfirmed publish, by packet ID."""
+        self.discarded_topic = ""
+        """The topic of the first message that the server discarded for lack of subscribers."""
         self.limits: dict[str, Any] = {}
         """The server's CONNACK properties, by name. A missing property means no limit."""
         self.session_present = False
@@ -333,12 +335,7 @@ class MqttClient:
                 self._backlog_size = before + packet.left + MESSAGE_OVERHEAD
                 self.messages.append(mqtt.read_publish(packet, flags, self.is_mqtt5))
             case mqtt.PUBACK:
-                number, topic = self.unanswered.pop(packet.number(), (0, ""))
-                reason = self._reason(packet)
-                if number:  # otherwise it matches no outstanding publish
-                    self.confirms.record_confirm(number, False, reason < FAILURE)
-                    if reason in PERMANENT_FAILURES:
-                        self.refusals[number] = f"topic {topic!r}: {self._last_reason}"
+                self._on_puback(packet)
             case mqtt.CONNACK:
                 self.session_present = bool(packet.byte() & 1)
                 self._connack = self._reason(packet)
@@ -349,6 +346,16 @@ class MqttClient:
                 self._last_reason = _describe_reason(self._suback, properties)
             case mqtt.DISCONNECT:
                 self._on_disconnect(self._reason(packet))
+
+    def _on_puback(self, packet: mqtt.Reader) -> None:
+        number, topic, retained = self.unanswered.pop(packet.number(), (0, "", False))
+        reason = self._reason(packet)
+        if number:  # otherwise it matches no outstanding publish
+            self.confirms.record_confirm(number, False, reason < FAILURE)
+            if reason in PERMANENT_FAILURES:
+                self.refusals[number] = f"topic {topic!r}: {self._last_reason}"
+            elif reason == Reason.NO_MATCHING_SUBSCRIBERS and not retained:
+                self.discarded_topic = self.discarded_topic or topic
 
     def _reason(self, packet: mqtt.Reader) -> int:
         """Read and return a packet's reason code, and update `_last_reason`.
@@ -441,7 +448,7 @@ class MqttClient:
             )
         number = self.confirms.last + 1
         self.confirms.published(number)
-        self.unanswered[identifier] = number, topic
+        self.unanswered[identifier] = number, topic, retain
         self._waiting.append(packet)
         self._publish_waiting()
         return number

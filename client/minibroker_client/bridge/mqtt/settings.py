@@ -48,6 +48,8 @@ class Settings:
     """Whether to fall back to MQTT 3.1.1 if the server does not support MQTT 5."""
     retain: bool = False
     """Whether to set the retain flag on all published messages."""
+    drops_unroutable: bool = False
+    """Whether the link accepts that the server discards messages without subscribers."""
     state_expiry: int = FOREVER
     """The session expiry interval of a source, in seconds. MQTT 5 only."""
     window: int = MAX_WINDOW
@@ -120,7 +122,8 @@ def _target(link: BridgeLink, read: dict[str, Any]) -> Settings:
         raise ValueError(
             f"confirm_window must be at most {MAX_WINDOW} for MQTT, got {link.confirm_window}"
         )
-    return Settings(side="to", window=link.confirm_window, **{"client_id": "", **read})
+    values = {"client_id": "", "drops_unroutable": link.unroutable == "drop", **read}
+    return Settings(side="to", window=link.confirm_window, **values)
 
 
 def _reject_mqtt3(link: BridgeLink) -> None:

@@ -138,6 +138,23 @@ def test_server_limits_below_the_requested_values_are_logged_once(
         assert sum(text in each for each in logged) == 1
 
 
+@pytest.mark.parametrize(
+    ("settings", "warnings"),
+    [
+        ({}, 1),
+        ({"unroutable": "dead-letter"}, 1),
+        ({"unroutable": "drop"}, 0),
+        ({"target_options": {"retain": True}}, 0),
+    ],
+)
+def test_messages_without_subscribers_are_logged_once(near, caplog, settings, warnings):
+    publish_keys(near, "subscribed", "a", "b")
+    server = MqttServer(puback_codes={"a": 0x10, "b": 0x10})
+    with server, Bridge(up(near, server, **settings)) as bridge:
+        wait_until(lambda: bridge.health()["up"].forwarded == 3)
+    assert caplog.text.count("no subscribers") == caplog.text.count("topic 'a'") == warnings
+
+
 def test_a_lost_session_is_logged(far: BrokerEnd, caplog: pytest.LogCaptureFixture) -> None:
     with MqttServer() as server, Bridge(down(far, server)):
         wait_until(lambda: len(server.filters) == 1)
