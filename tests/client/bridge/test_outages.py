@@ -282,20 +282,20 @@ def test_a_priority_message_overtakes_a_backlog_on_a_slow_network(
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("count", "size"), [(5000, 100), (5, 1 << 20), (5, 12 << 20)])
-def test_stopping_takes_under_five_seconds_on_a_slow_network(
+def test_stopping_does_not_wait_for_a_slow_network(
     near: BrokerEnd, throttled_proxy: ThrottledProxy, link: MakeLink, count: int, size: int
 ) -> None:
     near.publish(*[b"x" * size] * count)
     forwarder = Forwarder(link(target=throttled_proxy.url()))
     thread = threading.Thread(target=forwarder.run)
     thread.start()
-    wait_until(lambda: near.count() < count)
-    thread.join(1)
-    begun = time.monotonic()
+    wait_until(lambda: forwarder._held.sent)
     forwarder.stop()
     thread.join(60)
-    assert time.monotonic() - begun < 5
-    assert near.count() + forwarder.health().forwarded == count
+    assert not thread.is_alive()
+    forwarded = forwarder.health().forwarded
+    assert forwarded < count // 5  # less than one confirm window, and no large message
+    assert near.count() + forwarded == count
 
 
 def test_a_hanging_call_does_not_block_stopping(
