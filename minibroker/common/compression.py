@@ -13,6 +13,8 @@ from functools import partial
 from importlib import import_module
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
+from .extras import install_command
+
 Functions: TypeAlias = tuple[Callable[[Any], bytes], Callable[[Any, int], bytes]]
 """A codec's `compress(body)` and `decompress(body, max_size)` functions."""
 
@@ -167,7 +169,7 @@ def _import_first(names: tuple[str, ...], extra: str) -> Any:
     for name in names:
         with suppress(ImportError):
             return import_module(name)
-    hint = f'pip install "minibroker[{extra}]"' if extra else "use a Python build that includes it"
+    hint = install_command(extra) if extra else "use a Python build that includes it"
     raise CodecNotInstalled(f"the package {names[-1]} is missing: {hint}")
 
 
@@ -207,7 +209,7 @@ def _load_brotli() -> Functions:
     brotli = _import_first(("brotli",), "brotli")
     if not hasattr(brotli.Decompressor, "can_accept_more_data"):
         raise CodecNotInstalled(
-            'brotli older than 1.2 cannot limit its output: pip install "minibroker[brotli]"'
+            f"brotli older than 1.2 cannot limit its output: {install_command('brotli')}"
         )
     return brotli.compress, partial(_brotli_decode, brotli.Decompressor)
 

@@ -16,6 +16,7 @@ from dataclasses import replace
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Self
 
+from ..common.extras import install_command
 from ..common.forks import on_fork
 from ..common.real_time import new_event_loop
 from ..server.served_broker import ServedBroker
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 BEAT_INTERVAL = 5.0
 """Seconds between calls of `beat`."""
-NOT_INSTALLED = "the HTTP API requires the `management` extra: pip install 'minibroker[management]'"
+NOT_INSTALLED = f"the HTTP API requires the `management` extra: {install_command('management')}"
 
 
 def ensure_installed() -> None:

@@ -44,7 +44,7 @@ def new_event_loop(
         import uvloop as installed  # noqa: PLC0415 -- an optional dependency
     except ImportError:
         if uvloop:
-            raise ImportError("uvloop is not installed: pip install 'minibroker[speed]'") from None
+            raise ImportError("uvloop is not installed: pip install uvloop") from None
         return real_time.new_event_loop()
     loop: asyncio.AbstractEventLoop = installed.new_event_loop()
     return loop

@@ -1,7 +1,7 @@
 """Checks that the source tree does not depend on a particular machine or network.
 
-The check rejects machine-specific absolute paths, package index options, and URLs whose host is not
-in `HOSTS`.
+The check rejects machine-specific absolute paths, package index options, URLs whose host is not in
+`HOSTS`, and commands or dependency lists that would fetch MiniBroker from PyPI, where it is not.
 """
 
 from __future__ import annotations
@@ -20,6 +20,11 @@ __all__ = ["problems"]
 # not match its own source. Bitnami's folder is the same in every container of that image.
 MACHINE_PATH = re.compile(r"(?<![\w./~$}])/(home|root|Users|work|opt(?!/bitnami/)|mnt)" + r"/[\w.]")
 INDEX_OPTION = re.compile(r"--(extra-)?index" + r"-url|--find" + r"-links|\bindex" + r"-url\s*=")
+# The name as a requirement: not a part of a path, and not followed by `@` and a URL.
+FROM_PYPI = re.compile(
+    r"(pipx? install|pipx run|uv add|uv tool install|uvx|poetry add|^(dependencies|dev) =)[^`#&;]*"
+    r"""[ "']minibroker(\[[^]]*\])?+(?![\w./-]| ?@)"""
+)
 URL = re.compile(r"https?://(?:[^\s/@]*@)?([A-Za-z0-9.-]+\.[A-Za-z]{2,})")
 
 HOSTS = frozenset(
@@ -79,5 +84,7 @@ def _in_line(line: str) -> list[str]:
         found.append(f"machine-specific path: {line[match.start() :][:40].split(maxsplit=1)[0]}")
     if INDEX_OPTION.search(line):
         found.append("package index option; configure the index on the machine instead")
+    if FROM_PYPI.search(line):
+        found.append("MiniBroker is not on PyPI; install it from a checkout, a wheel or a git URL")
     found += [f"{host} is not an allowed host" for host in URL.findall(line) if host not in HOSTS]
     return found

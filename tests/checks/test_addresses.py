@@ -59,3 +59,21 @@ def test_binary_files_are_skipped(tmp_path: Path) -> None:
 def test_a_binary_file_without_a_suffix_is_no_problem(tmp_path: Path) -> None:
     (tmp_path / ".coverage").write_bytes(bytes(range(256)))
     assert problems(tmp_path) == []
+
+
+@pytest.mark.parametrize(
+    ("line", "count"),
+    [
+        ("pip install {}", 1),
+        ("pip install pytest '{}[redis]'", 1),
+        ("uv add {}>=0.3", 1),
+        ('dev = ["{}", "pytest"]', 1),
+        ("pip install ../{}", 0),
+        ("pip install {}-0.3.0-py3-none-any.whl", 0),
+        ("pip install '{}[redis] @ git+https://example.com/a.git'", 0),
+        ("pip install . && {} serve", 0),
+    ],
+)
+def test_installing_by_name_is_a_problem(tmp_path, plant, line, count):
+    plant("docs/a.md", line.format("minibroker"))
+    assert len(problems(tmp_path)) == count

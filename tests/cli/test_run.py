@@ -261,7 +261,7 @@ def test_without_the_management_extra_the_command_runs_after_a_hint(tmp_path):
     path = os.pathsep.join([str(tmp_path), environment()["PYTHONPATH"]])
     done = run(*python(CONNECT), variables={"PYTHONPATH": path})
     assert done.returncode == 0
-    assert "pip install 'minibroker[management]'" in done.stderr
+    assert "`management` extra: pip install" in done.stderr
 
 
 @posix

@@ -114,7 +114,7 @@ def test_without_the_management_extra_a_command_says_how_to_install_it(
 ):
     monkeypatch.setitem(sys.modules, "starlette", None)
     assert main([command, f"--url=http://{unused_address}"]) == 2
-    assert "pip install 'minibroker[management]'" in capsys.readouterr().err
+    assert "`management` extra: pip install" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "ascii"])

@@ -321,9 +321,9 @@ def test_an_unknown_compression_is_named_in_the_error() -> None:
         (
             codecs._load_zstd,
             ["compression.zstd", "backports.zstd", "zstandard"],
-            r'zstandard is missing: pip install "minibroker\[zstd\]"',
+            r'zstandard is missing: pip install "zstandard>=',
         ),
-        (codecs._load_brotli, ["brotli"], r'pip install "minibroker\[brotli\]"'),
+        (codecs._load_brotli, ["brotli"], r'pip install "brotli>='),
         (codecs._load_lzma, ["lzma"], "lzma is missing: use a Python build that includes it"),
     ],
 )

@@ -50,7 +50,7 @@ def test_requiring_a_missing_uvloop_gives_installation_instructions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
-    with pytest.raises(ImportError, match=r"pip install 'minibroker\[speed\]'"):
+    with pytest.raises(ImportError, match="pip install uvloop"):
         new_event_loop(uvloop=True)
 
 

@@ -62,7 +62,7 @@ class Brokers:
         `history` is false. With `api`, the server announces its `management_url`.
         """
         if loop == "uvloop" and find_spec("uvloop") is None:
-            _missing("uvloop is not installed: pip install 'minibroker[speed]'")
+            _missing("uvloop is not installed: pip install uvloop")
         name = f"minibroker-{loop}-{durable}-{history}-{api}"
         options = ["--log-level", "error"]
         if loop:

@@ -18,6 +18,8 @@ from functools import cache
 from importlib import import_module
 from typing import Any
 
+from minibroker.common.extras import install_command
+
 from ..exceptions import SerializerNotInstalled
 from . import typed_json
 from .serializers import SerializerRegistry, type_for
@@ -42,32 +44,32 @@ __all__ = [
 
 
 @cache
-def _package(name: str, requirement: str) -> Any:
+def _package(name: str) -> Any:
     try:
         return import_module(name)
     except ImportError as exc:
-        hint = f'pip install "{requirement}"'
+        hint = install_command(name)
         raise SerializerNotInstalled(f"the package {name} is missing: {hint}") from exc
 
 
 def _msgpack_encode(data: Any) -> bytes:
-    packed: bytes = _package("msgpack", "minibroker").packb(data, use_bin_type=True)
+    packed: bytes = _package("msgpack").packb(data, use_bin_type=True)
     return packed
 
 
 def _msgpack_decode(data: Any) -> Any:
-    return _package("msgpack", "minibroker").unpackb(data, raw=False)
+    return _package("msgpack").unpackb(data, raw=False)
 
 
 def _yaml_encode(data: Any) -> str:
-    text: str = _package("yaml", "minibroker[yaml]").safe_dump(data)
+    text: str = _package("yaml").safe_dump(data)
     return text
 
 
 def _yaml_decode(data: Any) -> Any:
     # PyYAML treats anything other than str and bytes as a file object.
     text = data if isinstance(data, (str, bytes)) else bytes(data)
-    return _package("yaml", "minibroker[yaml]").safe_load(text)
+    return _package("yaml").safe_load(text)
 
 
 registry = SerializerRegistry("kombu.serializers")

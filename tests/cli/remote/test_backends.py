@@ -430,7 +430,7 @@ def test_an_unreachable_backend_is_one_line_without_the_password(kind, capsys, u
         ("purge a --option=prefx=shop", "did you mean 'prefix'"),
         ("purge a --option=region=eu", "redis:// has no transport option 'region'"),
         ("purge a --option=priority_steps=3", "requires a JSON object or list"),
-        ("queues", "pip install 'minibroker[redis]'"),
+        ("queues", 'pip install "redis>='),
     ],
 )
 def test_usage_errors(words, error, capsys, monkeypatch, unused_address):

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 def test_a_missing_package_gives_installation_advice() -> None:
     with pytest.raises(ImportError) as caught:
-        import_optional("minibroker_not_there.errors", "extra")
+        import_optional("minibroker_not_there.errors", "sqs")
     assert str(caught.value) == (
-        "this URL requires the package minibroker_not_there: pip install 'minibroker[extra]'"
+        'this URL requires the package minibroker_not_there: pip install "boto3>=1.36"'
     )
 
 

@@ -232,7 +232,7 @@ def test_a_value_that_cannot_be_encoded_names_its_type_and_the_format(
 
 @pytest.mark.parametrize(
     ("name", "package", "hint"),
-    [("yaml", "yaml", r"minibroker\[yaml\]"), ("msgpack", "msgpack", "minibroker")],
+    [("yaml", "yaml", "PyYAML>=.*"), ("msgpack", "msgpack", "msgpack")],
 )
 def test_a_missing_package_error_includes_the_install_command(
     monkeypatch: pytest.MonkeyPatch, name: str, package: str, hint: str

@@ -10,6 +10,8 @@ from importlib import import_module
 from operator import attrgetter
 from typing import Any, TypeVar
 
+from minibroker.common.extras import install_command
+
 from ...transport.base import Address
 from ...transport.dialling import tls_files
 from .driver import Driver, Leased
@@ -19,12 +21,12 @@ K = TypeVar("K")
 
 
 def import_optional(module: str, extra: str) -> Any:
-    """Import a driver's library, or raise an `ImportError` that names the extra to install."""
+    """Import a driver's library, or raise an `ImportError` that says how to install it."""
     try:
         return import_module(module)
     except ImportError as error:
         package = module.partition(".")[0]
-        how = f"pip install 'minibroker[{extra}]'"
+        how = install_command(extra)
         if getattr(sys, "frozen", False):
             how = f"rebuild this program in an environment that has it ({how})"
         raise ImportError(f"this URL requires the package {package}: {how}") from error

@@ -153,5 +153,5 @@ def test_a_misplaced_seed_is_rejected_without_revealing_it(
 
 def test_a_missing_nkeys_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "nkeys", None)
-    with pytest.raises(ImportError, match=r"package nkeys: pip install 'minibroker\[nats\]'"):
+    with pytest.raises(ImportError, match=r"package nkeys: pip install .*nkeys>="):
         NatsDriver(address_at(UNUSED_PORT, nkeys_seed_str=SEED))

@@ -1,0 +1,25 @@
+"""Installation commands for the error messages about missing optional packages.
+
+MiniBroker is not on PyPI, so a command with its name could install an unrelated package. The
+commands name the extra's own packages instead.
+"""
+
+from __future__ import annotations
+
+REQUIREMENTS = {
+    "azure": ("azure-identity>=1.15", "azure-servicebus>=7.15,<8"),
+    "brotli": ("brotli>=1.2",),
+    "management": ("anyio>=4", "starlette>=0.40", "uvicorn>=0.30", "wsproto>=1.2"),
+    "mongodb": ("pymongo>=4.10",),
+    "nats": ("nats-py>=2.13", "nkeys>=0.2.1"),
+    "redis": ("redis>=5.1",),
+    "sqs": ("boto3>=1.36",),
+    "yaml": ("PyYAML>=6.0.1",),
+    "zstd": ("zstandard>=0.22",),
+}
+"""Copied from pyproject.toml, because a frozen program has no package metadata."""
+
+
+def install_command(name: str) -> str:
+    """Return the pip command that installs an extra's packages, or else the package `name`."""
+    return " ".join(["pip install", *(f'"{each}"' for each in REQUIREMENTS.get(name, [name]))])
