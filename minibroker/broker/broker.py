@@ -366,7 +366,7 @@ class Broker:
                 addresses.
             port: The TCP port. 0 picks a free port, which is shown in the server's `url`.
             unix: The path of a Unix socket to use instead of `host` and `port`.
-            tls: A server-side SSL context. See `minibroker.server.tls`.
+            tls: A server-side SSL context for `port` and `mqtt`. See `minibroker.server.tls`.
             settings: Protocol limits, heartbeats and timeouts.
             management: A port on the same host for the web UI and RabbitMQ's HTTP API. 0 picks a
                 free port, which is shown in the server's `management_url`. Requires the
@@ -385,6 +385,7 @@ class Broker:
         from ..server.hosting import Address, HostedServer  # noqa: PLC0415 -- loads asyncio
 
         self._ensure_open()
+        _warn_of_unused_tls(tls, unix, mqtt, management)
         server = HostedServer(self, Address(host, port, unix, tls, mqtt), settings)
         self.on_close(server.close)
         if management is not None:
@@ -417,7 +418,7 @@ class Broker:
                 addresses.
             port: The TCP port. 0 picks a free port, which is shown in the server's `url`.
             unix: The path of a Unix socket to use instead of `host` and `port`.
-            tls: A server-side SSL context. See `minibroker.server.tls`.
+            tls: A server-side SSL context for `port` and `mqtt`. See `minibroker.server.tls`.
             settings: Protocol limits, heartbeats and timeouts.
             mqtt: A port on the same host for MQTT clients. 0 picks a free port.
 
@@ -431,6 +432,7 @@ class Broker:
         from ..server.hosting import Address, Serving  # noqa: PLC0415 -- loads asyncio
 
         self._ensure_open()
+        _warn_of_unused_tls(tls, unix, mqtt)
         return Serving(self, Address(host, port, unix, tls, mqtt), settings)
 
     def share(
@@ -1351,6 +1353,20 @@ def _check_number(name: str, value: object, unit: str) -> None:
     """Reject a non-numeric setting now, instead of failing later when memory or disk is full."""
     if not isinstance(value, Number | None):
         raise TypeError(f"{name} must be a number of {unit}, not {value!r}")
+
+
+def _warn_of_unused_tls(
+    tls: ssl.SSLContext | None, unix: str | None, mqtt: int | None, management: int | None = None
+) -> None:
+    if tls is None:
+        return
+    if unix is not None and mqtt is None:
+        warn_user("tls does not apply to a Unix socket; remove it, or listen on a TCP port")
+    if management is not None:
+        warn_user(
+            "tls does not apply to the management port, which serves unencrypted HTTP; start it "
+            "with minibroker.management.serve(broker, host, port, tls=...) instead"
+        )
 
 
 def _check_history(count: object) -> None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import threading
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from minibroker import Broker
+from minibroker.common.advice import UsageWarning
 from minibroker.errors import ConnectionForced
 from minibroker.server import HostedServer, ServerSettings
 from minibroker.server.amqp import AMQPConnection
@@ -122,6 +124,18 @@ def test_a_unix_socket_is_removed_when_the_server_closes(
     with broker.listen(unix=str(path)) as server:
         path.unlink()  # simulates removal by another process
     assert_not_listening(server.url)
+
+
+@pytest.mark.parametrize("method", ["listen", "serve"])
+def test_tls_on_a_unix_socket_warns(broker: Broker, short_tmp_path: Path, method: str) -> None:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with pytest.raises(UsageWarning, match="tls does not apply to a Unix socket"):
+        getattr(broker, method)(unix=str(short_tmp_path / "s"), tls=context)
+
+
+def test_tls_with_an_unencrypted_management_port_warns(broker: Broker) -> None:
+    with pytest.raises(UsageWarning, match="tls does not apply to the management port"):
+        broker.listen(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), management=0)
 
 
 def test_a_port_in_use_raises_in_the_calling_thread(broker: Broker) -> None:
