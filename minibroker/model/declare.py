@@ -210,8 +210,24 @@ class Declarations:
             connection.access.check("write", "exchange", settings.dead_letter_exchange)
         check_queue_limits(self.vhost, name)
         self._check_memory(f"queue '{name}'")
+        self._warn_of_negative_delivery_limit(declaration)
         stored = replace(declaration, arguments=copy_table(declaration.arguments))
         return self.vhost.add_queue(stored, settings, connection if declaration.exclusive else None)
+
+    def _warn_of_negative_delivery_limit(self, declaration: QueueDeclaration) -> None:
+        arguments = declaration.arguments
+        limit, is_quorum = (
+            arguments.get("x-delivery-limit"),
+            arguments.get("x-queue-type") == "quorum",
+        )
+        # RabbitMQ 4.0 introduced -1 together with the default limit that it disables.
+        is_unsupported = self.vhost.profile.quorum_delivery_limit is None
+        if is_quorum and is_unsupported and isinstance(limit, int) and limit < 0:
+            self.vhost.broker.on_warning(
+                f"queue {declaration.name!r} in vhost {self.vhost.name!r}: a negative "
+                "x-delivery-limit means no limit in MiniBroker, but RabbitMQ 3 drops or "
+                "dead-letters a message at its first requeue. Omit the argument for RabbitMQ 3"
+            )
 
     def delete_queue(
         self, name: str, connection: Connection, if_unused: bool, if_empty: bool
