@@ -194,7 +194,9 @@ def test_only_a_link_can_connect(mosquitto: UnboundedMosquitto) -> None:
             use(address(mosquitto.url))
 
 
-BRIDGE_ONLY_ERROR = r"mqtts?:// can only be the source or target of a bridge, see docs/bridges\.md"
+BRIDGE_ONLY_ERROR = (
+    r"mqtts?:// can only be the source or target of a bridge, see docs/embedding/bridges\.md"
+)
 
 
 @pytest.mark.parametrize("scheme", ["mqtt", "mqtts"])

@@ -135,5 +135,7 @@ def test_bidirectional_links_require_mqtt_5() -> None:
 
 
 def test_a_connection_without_a_link_is_rejected() -> None:
-    with pytest.raises(ValueError, match=r"source or target of a bridge, see docs/bridges\.md"):
+    with pytest.raises(
+        ValueError, match=r"source or target of a bridge, see docs/embedding/bridges\.md"
+    ):
         settings_of(address(URL))
