@@ -3,6 +3,8 @@
 The client writes them, and the broker's message history reads them.
 """
 
+import re
+
 RETRY_COUNT, ATTEMPTS = "x-retry-count", "x-attempts"
 ORIGINAL_QUEUE = "x-original-queue"
 ORIGINAL_EXCHANGE, ORIGINAL_KEY = "x-original-exchange", "x-original-routing-key"
@@ -13,3 +15,12 @@ CRASH_COUNT = "x-crash-count"
 """Marks the record that a worker publishes in case a redelivered message crashes it."""
 DEAD_SUFFIX, RETRY_INFIX = ".dead", ".retry."
 """These follow the work queue's name in the names of its dead-letter queue and delay queues."""
+
+DELAY_STAGE = re.compile(r"\.delay(?:\.p\d+)?\.(?:\d+m?s|due)$")
+DELAY_ROUTE = re.compile(r"start(?:\.\d+m?s)+\.due")
+"""The queue names and the routing key of `RpcClient.send` with a delay."""
+
+
+def is_delay_stage(queue: str, routing_key: str) -> bool:
+    """Return whether a message is in a queue because it was sent with a delay."""
+    return bool(DELAY_ROUTE.fullmatch(routing_key) and DELAY_STAGE.search(queue))

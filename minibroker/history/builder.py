@@ -431,7 +431,7 @@ class TrailBuilder:
         death.to = tuple(name for name in route or () if name not in death.cycle)
         if ends_retry_delay(death):
             text, targets = _with_destination(
-                "released after the retry delay", letter, route and death.to
+                "released after the delay", letter, route and death.to
             )
             self.store.add(trail, Step(time, "released", text, targets=targets))
             return

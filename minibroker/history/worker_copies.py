@@ -21,6 +21,7 @@ from ..common.worker_headers import (
     ORIGINAL_QUEUE,
     RETRY_COUNT,
     RETRY_INFIX,
+    is_delay_stage,
 )
 from ..model.dead_letter import DEATH_HEADER_PREFIXES
 from ..model.message import Message
@@ -69,8 +70,12 @@ def worker_copy(message: Message) -> WorkerCopy | None:
 
 
 def ends_retry_delay(death: DeathRecord) -> bool:
-    """Return whether a death only returns a worker's retry from its delay queue."""
-    if death.reason != "expired" or RETRY_INFIX not in death.queue or death.letter is None:
+    """Return whether a death only releases a worker's retry or delayed job from a delay queue."""
+    if death.reason != "expired" or death.letter is None:
+        return False
+    if is_delay_stage(death.queue, death.message.routing_key):
+        return True
+    if RETRY_INFIX not in death.queue:
         return False
     queue = death.letter.headers.get(ORIGINAL_QUEUE)
     return isinstance(queue, str) and death.queue.startswith(queue + RETRY_INFIX)

@@ -1,10 +1,11 @@
-"""Reads how Celery tasks ended from `rpc://` results and from task events.
+"""Reads how Celery tasks ended from `rpc://` results and task events, and Dramatiq's retries.
 
 Source: Celery's documentation, "Monitoring and Management Guide" (event reference).
 """
 
 from __future__ import annotations
 
+from itertools import dropwhile
 from typing import Any
 
 from ..history.records import Failure, TaskReport
@@ -43,6 +44,16 @@ def carried_failure(message: Message) -> Failure | None:
     """Return the exception in a worker's headers, or in the body of a Celery result."""
     result = _read_result(message)
     return result.failure if result else failure_in(message.headers)
+
+
+def previous_failure(message: Message) -> Failure | None:
+    """Return the exception of the attempt before a Dramatiq retry."""
+    match parsed_body(for_reading(message.properties), message.body, MAX_BODY):
+        case {"actor_name": str(), "options": {"traceback": str(trace)}}:
+            last_frame = trace.rpartition('\n  File "')[2].splitlines()
+            lines = dropwhile(lambda line: line.startswith(" "), last_frame[1:])
+            return _failure("\n".join(lines) or "see the traceback", trace)
+    return None
 
 
 def failure_row(failure: Failure | None, with_traceback: bool) -> Row:

@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..common.unix_time import utc_datetime
+from ..common.worker_headers import is_delay_stage
 from ..errors import ResourceError
 from ..wire.fields import FieldValue, Table, sorted_table
 from ..wire.properties import Properties
@@ -344,8 +345,15 @@ class Origin(NamedTuple):
 
 
 def origin_of(message: Message) -> Origin | None:
-    """Return the origin of a dead letter, or None if the message was never dead-lettered."""
-    deaths = message.deaths or _read_deaths(message.headers.get("x-death"))
+    """Return the origin of a dead letter, or None if the message was never dead-lettered.
+
+    The stages of a job's delay do not count: a message that is sent straight to one is dropped.
+    """
+    deaths = [
+        death
+        for death in message.deaths or _read_deaths(message.headers.get("x-death"))
+        if not any(is_delay_stage(death.queue, key) for key in death.routing_keys)
+    ]
     if not deaths:
         return None
     # A repeated death moves to the front, so only the headers identify the first one.

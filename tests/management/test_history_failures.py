@@ -1,5 +1,7 @@
 """Failed work and Celery's control traffic in the message history."""
 
+import json
+
 import pytest
 
 from minibroker import Broker, Properties
@@ -154,6 +156,22 @@ def test_tail_prints_the_exception_or_that_the_result_is_unknown(url, celery, ca
     assert "[result unknown]" in unknown
 
 
+# -- Dramatiq
+
+
+@pytest.mark.parametrize("exception", ["KeyError: 7", "ValidationError: 1 error\nid\n  missing"])
+def test_a_dramatiq_retry_reports_the_exception_of_the_previous_attempt(api, channel, exception):
+    trace = f'Traceback (most recent call last):\n  File "a.py", line 1\n    f()\n{exception}\n'
+    retry = {"retries": 1, "traceback": trace}
+    for queue, options in ("default", {}), ("default.DQ", retry), ("default", retry):
+        task = {"actor_name": "f", "args": ["x" * 2000], "options": options, "message_id": "a"}
+        channel.declare_queue(queue, durable=True)
+        channel.publish("", queue, json.dumps(task).encode())
+        channel.get(queue, no_ack=True)
+    assert results(api, "queue=default") == [("retried", exception), ("acked", None)]
+    assert api.get("/history/%2F/1")["failure"]["traceback"] == trace
+
+
 # -- Unusual copies of a Worker; tests/client/workers/test_journeys.py has the usual ones
 
 ORIGIN = {"x-original-queue": "jobs", "x-original-exchange": "", "x-original-routing-key": "jobs"}
@@ -238,3 +256,10 @@ def test_the_exception_requires_permission_to_read_the_dead_letter(broker, as_us
     channel.ack(1)
     assert results(ann, "") == [("failed", None)]
     assert "KeyError" not in str(ann.get("/history/%2F/1"))
+
+
+def test_an_application_queue_named_like_a_delay_stage_has_dead_letters(api, channel, send):
+    target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "jobs.dead"}
+    channel.declare_queue("jobs.delay.2s", durable=True, arguments={"x-message-ttl": 0, **target})
+    send("jobs.delay.2s")
+    assert results(api, "") == [("dead-lettered", None)]

@@ -4,6 +4,7 @@ This runs when the history is read, once per message, and parses bodies without 
 
 Each attempt of a task is a message with the same task ID. Celery publishes the next attempt before
 it reports a retry, and sends events in batches, so a retry's report belongs to an earlier attempt.
+Dramatiq has no reports, but its next attempt carries the traceback of the previous one.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from itertools import islice
 from operator import attrgetter
 
 from ...history import MessageHistory, Trail
-from ...history.records import TaskReport
+from ...history.records import Failure, TaskReport
 from ...model.message import Message
 from ...wire.amqp.encoded_properties import for_reading
-from ..task_reports import reports_in
+from ..task_reports import previous_failure, reports_in
 from ..tasks import MARKER_RANGE, task_of
 
 MAX_ATTEMPTS = 50
@@ -34,19 +35,21 @@ def attach_reports(history: MessageHistory, trails: list[Trail]) -> None:
     for trail in trails[start:]:
         task = _task(trail.message)
         reports = reports_in(trail.message) if trail.published and not task else []
+        failure = previous_failure(trail.message) if task and task[1] else None
         if task or reports:
             with history.lock:
                 if trail.number > history.examined and trail.stored:  # readers run concurrently
                     history.examined = trail.number
-                    _apply(history, trail, task, reports)
+                    _apply(history, trail, task, reports, failure)
     if trails:
         with history.lock:
             history.examined = max(history.examined, trails[-1].number)
 
 
 def _task(message: Message) -> tuple[str, int] | None:
-    """Return the ID and the retry count of a Celery task."""
-    encoded, in_body = message.properties.encoded, b"retries" in message.body[:MARKER_RANGE]
+    """Return the ID and the retry count of a Celery or Dramatiq task."""
+    encoded, start = message.properties.encoded, message.body[:MARKER_RANGE]
+    in_body = b"retries" in start or b"actor_name" in start
     if encoded and b"task" not in encoded and not in_body:
         return None
     properties = for_reading(message.properties)
@@ -54,18 +57,23 @@ def _task(message: Message) -> tuple[str, int] | None:
     if not in_headers and not in_body:
         return None
     task = task_of(properties, b"" if in_headers else message.body)
-    return (task["id"], task["retries"]) if task and task["framework"] == "celery" else None
+    return (task["id"], task["retries"]) if task and task["id"] is not None else None
 
 
 def _apply(
-    history: MessageHistory, trail: Trail, task: tuple[str, int] | None, reports: list[TaskReport]
+    history: MessageHistory,
+    trail: Trail,
+    task: tuple[str, int] | None,
+    reports: list[TaskReport],
+    failure: Failure | None,
 ) -> None:
     if task is not None:
         task_id, retries = task
         previous = next(_attempts(history, trail, task_id), None)
         history.index.add(("task", trail.vhost, task_id), trail)
         if previous and trail.published and _task(previous.message) == (task_id, retries - 1):
-            history.add_report(previous, TaskReport(task_id, "retried", NEXT_ATTEMPT, None), trail)
+            retry = TaskReport(task_id, "retried", NEXT_ATTEMPT, failure)
+            history.add_report(previous, retry, trail)
     for report in reports:
         attempts = _attempts(history, trail, report.task_id)
         if report.state == "retried":

@@ -9,6 +9,7 @@ An ack is no success if a `Worker` has replaced the message, or if Celery has re
 
 from __future__ import annotations
 
+from ...common.worker_headers import is_delay_stage
 from ...history import Trail
 from ...history.worker_copies import ends_retry_delay
 from .visibility import Journey, Viewer, first_queues
@@ -88,10 +89,8 @@ def _states(trail: Trail, viewer: Viewer, past: dict[str, None]) -> dict[str, st
         past |= {STATE_AFTER[what]: None for what in omitted if what in STATE_AFTER}
     if is_dead_letter:
         _mark_dead_letter(trail, states)
-    elif trail.copy is not None:
-        target = trail.message.routing_key
-        if target != trail.copy.queue and states.get(target) == "ready":
-            states[target] = "delayed"
+    else:
+        _mark_delayed(trail, states)
     if trail.reports:
         _apply_reports(trail, viewer, states, past)
     sent = trail.published or trail.death
@@ -155,6 +154,15 @@ def _mark_dead_letter(trail: Trail, states: dict[str, str]) -> None:
         is_parked = bool(failed_in) and queue not in failed_in
         if state in {"ready", "requeued"} or (is_parked and state in {"unacked", "acked"}):
             states[queue] = "dead-lettered"
+
+
+def _mark_delayed(trail: Trail, states: dict[str, str]) -> None:
+    """Report a worker's retry or delayed job as delayed while it waits in a delay queue."""
+    key = trail.message.routing_key
+    is_retry = trail.copy is not None and key != trail.copy.queue
+    for queue, state in states.items():
+        if state == "ready" and (queue == key if is_retry else is_delay_stage(queue, key)):
+            states[queue] = "delayed"
 
 
 def _waits_in_stream(viewer: Viewer, queue: str, state: str) -> bool:

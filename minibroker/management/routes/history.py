@@ -13,6 +13,7 @@ from ...common.control_traffic import is_control_exchange
 from ...errors import NotAllowed
 from ...history import MessageHistory, Step, Trail
 from ...history.trail import STEPS_KEPT_PER_END
+from ...history.worker_copies import ends_retry_delay
 from ..errors import ApiError, bad_request, not_authorised
 from ..from_json import is_number
 from ..journeys.celery_tasks import attach_reports
@@ -229,7 +230,11 @@ def _details(request: ApiRequest) -> object:
 
 def _resend_target(journey: Journey) -> Row:
     """Return the queue where the message first died, or else its exchange and routing key."""
-    letters = [each for each in journey.trails if each.death or each.copy]
+    letters = [
+        each
+        for each in journey.trails
+        if each.copy or (each.death and not ends_retry_delay(each.death))
+    ]
     trail = min(letters, key=lambda it: it.number, default=journey.first)
     if trail.copy is not None:
         queue = trail.copy.queue

@@ -11,7 +11,7 @@ from minibroker.__main__ import main
 from minibroker.management import serve as serve_api
 from minibroker.testing.control import Target, serve_control
 from minibroker.testing.real import RealBroker, RealServer
-from minibroker_client import Queue, Worker
+from minibroker_client import Queue, RpcClient, Worker
 
 from ...management.api_client import ApiClient
 from ...support.waiting import TIMEOUT, wait_until
@@ -67,6 +67,40 @@ def test_each_message_has_one_journey(flavour, queue_type, transport, message_id
         assert failures == [f"failed in attempt {number}: {EXCEPTION}" for number in (1, 2, 3)]
         assert found["failure"]["traceback"].endswith(f"\n{EXCEPTION}\n")
         assert (found["outcome"], found["resend_target"]["queue"]) == ("dead-lettered", "jobs")
+
+
+@pytest.mark.parametrize("priority", [0, 5])
+def test_a_delayed_job_is_not_a_dead_letter(priority):
+    clock = ManualClock()
+    with Broker(clock=clock, history=100) as broker:
+        api = ApiClient(serve_api(broker, port=0).url)
+        channel = broker.connect().channel()
+        channel.declare_queue("jobs", durable=True)
+        with RpcClient(broker) as client:
+            client.send("jobs", "good", delay=10, priority=priority)
+        for seconds, outcome in (0, "delayed"), (2, "delayed"), (9, "ready"):
+            clock.advance(seconds)
+            (row,) = api.get("/history")["messages"]
+            assert row["outcomes"] == [outcome]
+        api("POST", f"/history/%2F/{row['id']}/resend", {})
+        clock.advance(11)
+        assert api.get("/queues/%2F/jobs")["messages"] == 2
+
+
+@pytest.mark.parametrize("path", ["/queues/%2F/dead/requeue", "/history/%2F/1/resend"])
+def test_a_rejected_delayed_job_returns_to_its_work_queue(path):
+    clock = ManualClock()
+    with Broker(clock=clock, history=100) as broker:
+        channel = broker.connect().channel()
+        channel.declare_queue("dead", durable=True)
+        target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
+        with RpcClient(broker) as client:
+            client.send(Queue("jobs", queue_arguments=target), "bad", delay=10)
+        clock.advance(11)
+        channel.get("jobs")
+        channel.reject(1, requeue=False)
+        assert ApiClient(serve_api(broker, port=0).url)("POST", path, {}).status == 200
+        assert channel.get("jobs") is not None
 
 
 def assert_two_dead_letters(broker):
