@@ -39,7 +39,7 @@ from .request import ApiRequest, ApiResponse, Handler, Resource
 from .request_body import MAX_ANONYMOUS_BODY, BodyReader, has_body, read_body
 from .routes import metrics, queues
 from .routes.event_stream import event_stream
-from .routes.mqtt_websocket import MQTTWebSocket, subprotocol_of
+from .routes.mqtt_websocket import MQTTWebSocket, subprotocol_of, wrong_path_route
 from .routes.ui_files import allows_auto_login, reference, ui_routes
 
 COMPRESSION_LEVEL = 1
@@ -90,6 +90,7 @@ def make(
         WebSocketRoute("/ws", mqtt),
         *api,
         *(_route("", endpoint(each)) for each in root_resources),
+        wrong_path_route("/ws"),
     ]
     app = Starlette(
         routes=routes,
@@ -131,7 +132,7 @@ def _test_control_resources(control: Control) -> list[Resource]:
 def mount_under(prefix: str, app: Starlette) -> Starlette:
     """Mount an application under a path prefix, and redirect `/` to it."""
     root = Route("/", lambda _: RedirectResponse(f"{prefix}/"))
-    return Starlette(routes=[root, Mount(prefix, app)])
+    return Starlette(routes=[root, Mount(prefix, app), wrong_path_route(f"{prefix}/ws")])
 
 
 def _get(api: Sequence[Route], request: Request) -> Response:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from http.client import HTTPResponse
 from queue import Queue
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -165,3 +166,26 @@ def test_its_own_port_accepts_any_origin_but_guest_only_from_a_local_page(origin
             client.disconnect()
             client.loop_stop()
             broker.users.loopback = frozenset()
+
+
+@pytest.mark.parametrize(
+    ("start", "options", "wrong", "right"),
+    [
+        (serve, {}, "/mqtt", "/ws"),
+        (serve, {"prefix": "/rabbit"}, "/ws", "/rabbit/ws"),
+        (serve, {"prefix": "/rabbit"}, "/rabbit/mqtt", "/rabbit/ws"),
+        (serve_web_mqtt, {}, "/", "/ws"),
+        (serve_web_mqtt, {"path": "/mqtt"}, "/ws", "/mqtt"),
+    ],
+)
+def test_a_wrong_path_is_answered_with_the_right_one(start, options, wrong, right, caplog):
+    require_module("wsproto")
+    request = UPGRADE_REQUEST.format(host="localhost", more=MQTT_SUBPROTOCOL).replace("/ws", wrong)
+    with Broker() as broker:
+        own = "127.0.0.1", urlsplit(start(broker, "127.0.0.1", 0, **options).url).port
+        with socket.create_connection(own, TIMEOUT) as client, HTTPResponse(client) as response:
+            client.sendall(request.encode())
+            response.begin()
+            assert response.status == 404
+            assert f"the path {right}" in response.read().decode()
+    assert f"the path {right}" in caplog.text

@@ -38,6 +38,26 @@ def subprotocol_of(socket: WebSocket) -> str:
     raise bad_request("the WebSocket subprotocol must be `mqtt`")
 
 
+def wrong_path_route(path: str) -> WebSocketRoute:
+    """Return a fallback route that rejects every WebSocket, and names the MQTT path."""
+
+    async def reject(socket: WebSocket) -> None:
+        reason = f"MQTT over WebSocket uses the path {socket.scope.get('root_path', '')}{path}"
+        # MQTT libraries and browsers do not show the response to a failed handshake.
+        if any(each in SUBPROTOCOLS for each in socket.scope["subprotocols"]):
+            log_event(
+                _name_of(socket), "closing", {"path": socket.scope["path"][:200], "reason": reason}
+            )
+        await socket.send_denial_response(PlainTextResponse(reason, 404))
+
+    return WebSocketRoute("/{other:path}", reject)
+
+
+def _name_of(socket: WebSocket) -> str:
+    client = socket.client
+    return "unix" if client is None else f"{client.host}:{client.port}"
+
+
 def app(broker: ServedBroker, settings: ServerSettings, path: str) -> Starlette:
     """Build the application for a port that serves only MQTT, to pages of any origin."""
 
@@ -52,7 +72,7 @@ def app(broker: ServedBroker, settings: ServerSettings, path: str) -> Starlette:
             await socket.accept(subprotocol)
             await MQTTWebSocket(broker, settings, socket, may_be_local).serve()
 
-    return Starlette(routes=[WebSocketRoute(path, mqtt)])
+    return Starlette(routes=[WebSocketRoute(path, mqtt), wrong_path_route(path)])
 
 
 class MQTTWebSocket:
@@ -75,7 +95,7 @@ class MQTTWebSocket:
             own_address=None if own is None or own[1] is None else (own[0], own[1]),
             cipher=cipher_of(socket.scope),
         )
-        self._name = "unix" if client is None else f"{client.host}:{client.port}"
+        self._name = _name_of(socket)
         self._write_pending = asyncio.Event()
         """Set when there may be data to write."""
         self._readable = asyncio.Event()
