@@ -46,6 +46,7 @@ class PendingLogins:
         """Use `time` to get the current time in seconds."""
         self._time = time
         self._clients: dict[Hashable, tuple[float, Callable[[], object]]] = {}
+        self._has_warned = False
 
     def __len__(self) -> int:
         return len(self._clients)
@@ -61,6 +62,17 @@ class PendingLogins:
     def make_room(self) -> bool:
         """Drop overdue clients if the limit is reached; return whether another client fits."""
         return len(self) < MAX_PENDING_LOGINS or self.drop_oldest()
+
+    def make_room_or_warn(self) -> None:
+        """Make room for a client that cannot be made to wait, and warn once if there is none."""
+        if not self.make_room() and not self._has_warned:
+            self._has_warned = True
+            logger.warning(
+                "%d clients have not logged in yet, and this event loop cannot make new clients "
+                "wait, so the limit is exceeded; if these clients are unexpected, restrict access "
+                "to the port",
+                len(self),
+            )
 
     def drop_oldest(self) -> bool:
         """Drop a batch of the clients whose grace period is over; return whether there were any."""

@@ -245,7 +245,7 @@ class Server:
         except NotImplementedError:  # pragma: no cover -- Windows
 
             def admit() -> _Socket:
-                self._pending_logins.make_room()  # asyncio's server cannot pause if there is none
+                self._pending_logins.make_room_or_warn()  # asyncio's server cannot pause
                 return connect()
 
             server = await self.loop.create_server(

@@ -194,6 +194,15 @@ def test_silent_clients_are_dropped_when_descriptors_run_out(frozen_broker, serv
             assert silent.receive() == b""
 
 
+def test_exceeding_the_limit_is_logged_once_where_accepting_cannot_pause(monkeypatch, caplog):
+    monkeypatch.setattr(accepting, "MAX_PENDING_LOGINS", 1)
+    pending = PendingLogins(lambda: 0.0)
+    for client, warnings in enumerate([0, 1, 1]):
+        pending.make_room_or_warn()
+        pending.add(client, lambda: None)
+        assert caplog.text.count("have not logged in") == warnings
+
+
 def test_only_clients_past_their_grace_period_are_dropped():
     now, dropped = 0.0, []
     pending = PendingLogins(lambda: now)
