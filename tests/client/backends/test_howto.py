@@ -19,7 +19,7 @@ from minibroker_client.transport import register
 
 from .namespaces import HOWTO
 
-ROOT = HOWTO.parents[1]
+ROOT = HOWTO.parents[2]
 BLOCKS = re.findall(
     r"^```python\n(.*?)^```$", HOWTO.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE
 )
