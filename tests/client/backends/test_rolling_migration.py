@@ -10,7 +10,7 @@ from datetime import datetime
 import pytest
 
 import minibroker_client as ours
-from minibroker_client.backends.core import foreign_queues
+from minibroker_client.backends.core import foreign_queues, kombu_traffic
 from minibroker_client.exceptions import MessageReturned, NotFound
 
 from ...support.installed import require_module
@@ -338,3 +338,49 @@ def test_without_the_envelope_a_consumer_warns_about_kombus_backlog(system, read
         read(connection, connection.SimpleQueue(name).queue)
     [warning] = [text for text in caplog.messages if 'envelope="kombu"' in text]
     assert "'backlog'" in warning
+
+
+@with_binding_tables
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+def test_a_consumer_restores_its_binding_in_kombus_table(system, kind, monkeypatch, caplog):
+    monkeypatch.setattr(kombu_traffic, "BINDING_CHECK_INTERVAL", 0)
+    connection = system.connect()
+    _, bodies = consume(connection, ours.Queue("jobs", ours.Exchange("work", kind), "job"))
+    remote = remote_of(connection)
+    [row] = remote.driver.peers.bindings("work")
+    remote.driver.peers.set_binding(row, False)
+    for expected in ([], [row]):  # the first check could overlap another client's unbind
+        remote.kombu.poll(at_once=True)
+        assert remote.driver.peers.bindings("work") == expected
+    system.connect(kombu).Producer(exchange=kombu.Exchange("work", kind)).publish(1, "job")
+    drain_until(connection, lambda: bodies == [1])
+    assert "restored the binding of queue 'jobs'" in caplog.text
+
+    system.connect().default_channel.queue_unbind("jobs", "work", "job")
+    for _ in range(3):
+        remote.kombu.poll(at_once=True)
+    assert remote.driver.peers.bindings("work") == []
+
+
+@with_binding_tables
+@pytest.mark.parametrize("subscriber", [kombu, ours])
+def test_a_delayed_broadcast_warns_if_kombu_has_a_subscriber(system, subscriber, caplog):
+    queue = subscriber.Queue("reader", subscriber.Exchange("news", "fanout"))
+    queue(system.connect(subscriber).default_channel).declare()
+    producer = system.connect().Producer(exchange=ours.Exchange("news", "fanout"))
+    producer.publish(1)
+    assert "without their delay" not in caplog.text
+    producer.publish(2, DelaySeconds=60)
+    assert ("without their delay" in caplog.text) == (subscriber is kombu)
+
+
+@with_binding_tables
+@pytest.mark.parametrize("publisher", [kombu, ours])
+def test_a_broadcast_that_kombu_would_filter_out_causes_a_warning(system, publisher, caplog):
+    connection = system.connect()
+    _, bodies = consume(connection, ours.Queue("reader", ours.Exchange("news", "fanout"), "eu.*"))
+    producer = system.connect(publisher).Producer(exchange=publisher.Exchange("news", "fanout"))
+    for key, warns in [("eu.fr", False), ("us.ny", system.kind == "redis")]:
+        producer.publish(key, key)
+        drain_until(connection, lambda key=key: key in bodies)
+        assert ("use a topic exchange" in caplog.text) == warns

@@ -247,16 +247,19 @@ class KombuTopology:
             self._exchange_types[parsed[1]] = str(typed_json.decode(value).get("type"))
 
     def _mirror_binding(self, key: str, exists: bool) -> None:
-        """Add or remove a binding's row in Kombu's table, if Kombu supports its type."""
+        if row := self.row_of(key):
+            self._set_binding(row, exists)
+
+    def row_of(self, key: str) -> KombuBinding | None:
+        """Return an entry's row in Kombu's table, if it is a binding that Kombu supports."""
         parsed = parse_key(key)
         if not isinstance(parsed, BindingEntry) or parsed.to_exchange:
-            return
+            return None
         kind = self._exchange_types.get(parsed.source)
-        if kind in PREDECLARED_EXCHANGES.values():
-            pattern = topic_pattern(parsed.routing_key) if kind == "topic" else ""
-            self._set_binding(
-                KombuBinding(parsed.source, parsed.routing_key, pattern, parsed.destination), exists
-            )
+        if kind not in PREDECLARED_EXCHANGES.values():
+            return None
+        pattern = topic_pattern(parsed.routing_key) if kind == "topic" else ""
+        return KombuBinding(parsed.source, parsed.routing_key, pattern, parsed.destination)
 
 
 def topic_pattern(routing_key: str) -> str:

@@ -32,6 +32,8 @@ class KombuPeers:
     """Whether `has_queue` can be true without the envelope."""
     has_implicit_queues = False
     """Whether Kombu stores nothing for an empty queue, so that any name may have a consumer."""
+    filters_broadcasts = False
+    """Whether Kombu uses the routing key of a fanout binding as a glob pattern."""
 
     def has_unread_backlog(self, queue: str) -> bool:
         """Return whether Kombu has messages for a queue that only the envelope can reach."""

@@ -36,7 +36,7 @@ class KombuKeys(KombuPeers):
         database = str(master.pool.connection_kwargs.get("db") or 0)
         prefix = (prefix if isinstance(prefix, str) else "/{db}.").replace("{db}", database)
         self._channel_prefix = self._names.prefix + prefix
-        self._appends_routing_key = options.get("fanout_patterns", True)
+        self.filters_broadcasts = bool(options.get("fanout_patterns", True))
         self._subscriber: Any = None
         """The socket that is subscribed to the channels of `_exchanges`."""
         self._exchanges: set[str] = set()
@@ -82,7 +82,7 @@ class KombuKeys(KombuPeers):
     def broadcast(self, message: Message, envelope: str) -> None:
         """Publish to the exchange's channel."""
         channel = self._channel_prefix + message.exchange
-        if message.routing_key and self._appends_routing_key:
+        if message.routing_key and self.filters_broadcasts:
             channel += f"/{message.routing_key}"
         self._call(self._master.client.publish, channel, envelope)
 
