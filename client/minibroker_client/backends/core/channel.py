@@ -255,7 +255,8 @@ class RemoteChannel(MemoryChannel):
             remote.vhost.delay = 0
         end = len(remote.writes.puts)
         if end > first:
-            remote.writes.publishes.append(PendingPublish(self.inner, number, first, end))
+            publish = PendingPublish(self.inner, number, first, end, message[4])
+            remote.writes.publishes.append(publish)
         return number
 
     def _publish_until(self, deadline: Deadline, message: PublishArguments) -> int:

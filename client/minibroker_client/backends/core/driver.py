@@ -164,12 +164,15 @@ class Put:
     Args:
         version: The current topology version, if the backend returned it with the write.
         refused: The messages that the backend rejected.
+        deleted_queues: The queues that accepted messages although they had been deleted.
     """
 
     version: object = None
     """The current `TopologyStore.version`, or `None` if reading it would cost another call."""
     refused: list[Refused] = field(default_factory=list)
     """The rejected messages. All other messages of the batch are stored."""
+    deleted_queues: Sequence[str] = ()
+    """The queues that were deleted before the write. Their mandatory messages are returned."""
 
 
 class Expired(NamedTuple):

@@ -45,6 +45,7 @@ class PendingPublish(NamedTuple):
     """The publish sequence number for the confirm, or 0 without confirms."""
     first: int
     end: int
+    mandatory: bool
 
 
 class BatchingChannel(Channel):
@@ -201,6 +202,8 @@ class WriteBatch:
             raise
         self._put_at = time.monotonic()
         self._put_into_new_queues(puts, answer)
+        if answer.deleted_queues:
+            self._return_unroutable(puts, publishes, answer)
         refused_by_index = {each.place: each for each in answer.refused}
         refused: list[Refused] = []
         for each in publishes:
@@ -218,12 +221,24 @@ class WriteBatch:
             handle_refusals(self._connection, letters, by_put)
         return refused
 
+    def _return_unroutable(
+        self, puts: list[Outgoing], publishes: list[PendingPublish], answer: Put
+    ) -> None:
+        """Return the mandatory messages whose queues other clients had deleted."""
+        for each in publishes:
+            copies = puts[each.first : each.end]
+            if (
+                each.mandatory
+                and all(copy.queue in answer.deleted_queues for copy in copies)
+                and not self._connection.topology.routes(copies[0].message)
+            ):
+                each.channel._enqueue_or_return(copies[0].message, (), mandatory=True)
+
     def _restore_pending_puts(self, puts: list[Outgoing], publishes: list[PendingPublish]) -> None:
         """Put a failed batch back in front of newer publishes, for the next `flush` to retry."""
         count = len(puts)
         since = [
-            PendingPublish(*each[:2], each.first + count, each.end + count)
-            for each in self.publishes
+            each._replace(first=each.first + count, end=each.end + count) for each in self.publishes
         ]
         self.publishes = [*publishes, *since]
         self.puts[:0] = puts

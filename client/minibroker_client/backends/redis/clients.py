@@ -7,15 +7,23 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from minibroker.common.unix_sockets import require_unix_sockets
+
 from ...transport.base import Address
 from ...transport.dialling import tls_files
 from ..core.driver import DriverError
 from .commands import map_items
+from .discovery import Node
 from .errors import is_denied, is_full, rejects_all_writes
 
 logger = logging.getLogger("minibroker_client.remote.redis.clients")
 PORT = 6379
 SOCKET_TIMEOUT = 10
+EVICTS_QUEUES = (
+    "Redis at %s:%s has maxmemory-policy %s, so it deletes queues and their messages when it is "
+    "full: set the policy to noeviction"
+)
+_evicting_servers: set[Node] = set()
 
 
 @dataclass(slots=True)
@@ -49,6 +57,7 @@ def create_client(redis: Any, address: Address, reply_timeout: float | None = No
         **_credentials(address),
     }
     if host.startswith("/"):
+        require_unix_sockets()
         return redis.Redis(unix_socket_path=host, **settings)
     settings |= {"socket_connect_timeout": address.connect_timeout, **_ssl(address)}
     return redis.Redis(host=host, port=address.port or PORT, **settings)
@@ -77,6 +86,18 @@ def server_properties(redis: Any, client: Any) -> dict[str, Any]:
 
 def _decoded(value: Any) -> Any:
     return value.decode(errors="replace") if isinstance(value, bytes) else value
+
+
+def warn_about_eviction(redis: Any, client: Any, node: Node) -> None:
+    """Log a warning, once per server, if it evicts keys that have no TTL."""
+    try:
+        memory = client.info("memory")
+    except redis.ResponseError:  # INFO is optional
+        return
+    policy = str(memory.get("maxmemory_policy"))
+    if memory.get("maxmemory") and policy.startswith("allkeys") and node not in _evicting_servers:
+        _evicting_servers.add(node)
+        logger.warning(EVICTS_QUEUES, *node, policy)
 
 
 def check_writable(redis: Any, client: Any, topology_key: str, role: str | None) -> None:

@@ -43,7 +43,7 @@ def choose_layout(queue: QueueInfo, prefix: str) -> Layout:
 class Layout(ABC):
     """The keys and encoding of one queue. `scripts` has the Lua script for each operation."""
 
-    scripts: ClassVar[dict[str, str]]
+    scripts: dict[str, str]
     key_suffixes: ClassVar[tuple[str, ...]]
 
     def __init__(self, queue: str, prefix: str) -> None:

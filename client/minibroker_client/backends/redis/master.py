@@ -15,7 +15,7 @@ from typing import Any
 from ...transport.base import Address
 from ..core.driver import DriverError
 from ..core.shared import tls_options
-from .clients import PORT, check_writable, create_client, server_properties
+from .clients import PORT, check_writable, create_client, server_properties, warn_about_eviction
 from .cluster import cluster_nodes, slot_owner, with_hash_tag
 from .commands import Command
 from .discovery import KnownNodes, Node
@@ -73,6 +73,7 @@ class Master:
         # A frozen server still accepts connections, so `connect_timeout` also covers a reply.
         with closing(create_client(redis, address, address.connect_timeout)) as client:
             server = server_properties(redis, client)
+            warn_about_eviction(redis, client, node)
             if server.get("mode") == "cluster":
                 self.is_cluster, self.prefix = True, with_hash_tag(self.prefix)
                 owner = slot_owner(redis, client, f"{self.prefix}:version", node)

@@ -39,7 +39,7 @@ from .layouts import Layout, StreamLayout, choose_layout
 from .master import Master
 from .puts import MessageWriter
 from .registry import RedisRegistry
-from .scripts import WAKE, pack_tokens
+from .scripts import WAKE, pack_tokens, with_denied_commands
 from .topology_hash import TopologyHash
 
 logger = logging.getLogger("minibroker_client.remote.redis.redis_driver")
@@ -87,6 +87,7 @@ class RedisDriver:
         self._orphaned: set[str] = set()
         """The queues whose keys this client has written after another client deleted the queue."""
         self._put_version = b""
+        self._scripts_check_acl = False
         self._busiest_key = b""
         """The first key of the queue that had the latest message."""
         self._master = master = Master(self.redis, address, self.prefix)
@@ -196,10 +197,14 @@ class RedisDriver:
         version = known.counter
         if probed and not known.matches(*probed):
             version = self._hash.catch_up()
+        deleted: Sequence[str] = ()
         if version != self._put_version:
             self._put_version = version
             queues = {each.queue for each in batch}
             self._orphaned.update(each for each in queues if not self._is_declared(each))
+            if self.names is None:  # Kombu's lists need no declaration
+                is_current = bool(probed) and probed[0] == self._hash.checkpoint.counter
+                deleted = self._deleted_before(batch, answers, is_current)
         if unstored := [index for index, answer in enumerate(answers) if answer is None]:
             again = [batch[index] for index in unstored]
             for queue in {each.queue for each in again}:
@@ -207,7 +212,20 @@ class RedisDriver:
             for index, answer in zip(unstored, self._call(store, again, []), strict=True):
                 answers[index] = answer
         failed = [each for each in enumerate(answers) if isinstance(each[1], Exception)]
-        return Put(version, [self._writer.refusal(index, error) for index, error in failed])
+        refused = [self._writer.refusal(index, error) for index, error in failed]
+        return Put(version, refused, deleted)
+
+    def _deleted_before(
+        self, batch: Sequence[Outgoing], answers: list[Any], is_current: bool
+    ) -> list[str]:
+        """Return the queues that were already deleted when a batch was written.
+
+        Unless the write's topology `is_current`, a queue may have delivered its message and been
+        deleted afterwards. Only a missing stream then proves the order.
+        """
+        pairs = zip(batch, answers, strict=True)
+        queues = {each.queue for each, answer in pairs if is_current or answer is None}
+        return [queue for queue in queues if not self._is_declared(queue)]
 
     def lease(self, wanted: Sequence[tuple[str, int]], wait: float) -> list[Leased]:
         """Lease ready messages, or block in the server until some may be ready.
@@ -280,7 +298,9 @@ class RedisDriver:
 
         Periodically, and in each expiry sweep, it also reclaims expired leases.
         """
-        if not layout.last_expiry_check:  # killed processes leave their consumers behind
+        if not layout.last_expiry_check:
+            self._find_denied_commands(layout)
+            # Killed processes leave their consumers behind.
             self._delete_idle_consumers(layout, "", IDLE_CONSUMER_TIMEOUT_MS)
         now = time.monotonic()
         reclaims = (
@@ -297,6 +317,15 @@ class RedisDriver:
             return reply
         self._hash.catch_up()
         return self._run_script(layout, "take", *arguments)
+
+    def _find_denied_commands(self, layout: Layout) -> None:
+        """Give a layout's scripts the commands that the ACL forbids, if they cannot query it."""
+        if self._scripts_check_acl:
+            return
+        denied = self._run_script(layout, "find_denied")
+        self._scripts_check_acl = denied is None
+        if denied:
+            layout.scripts = with_denied_commands(layout.scripts, denied.decode())
 
     def _delete_idle_consumers(self, layout: Layout, consumer: str, idle: int) -> None:
         """Delete a group consumer that has no pending entries and was idle for `idle` ms.

@@ -10,6 +10,7 @@ a full server can still be drained. Source: redis.io, "Scripting with Lua" and "
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import cast
 
@@ -57,12 +58,16 @@ _COMMON = """
 -- A reply exceeds this size by at most a few messages: 100 MiB would take the server seconds.
 local room = 8388608
 -- Redis does not roll back a failed script, so check the ACL before a message leaves its key. Each
--- item of `commands` is a name and its number of arguments after the key. Requires Redis 7.
+-- item of `commands` is a name and its number of arguments after the key.
+-- Redis 6.2 cannot query the ACL, so `with_denied_commands` fills in `denied` there.
+local denied = ''
+local may_run = redis.acl_check_cmd
+    or denied ~= '' and function(name) return not string.find(denied, ' ' .. name .. ' ') end
 local permitted = {}
 local function requires(commands)
-    if permitted[commands] or not redis.acl_check_cmd then return end
+    if permitted[commands] or not may_run then return end
     for name, count in string.gmatch(commands, '(%u+)/(%d)') do
-        if not redis.acl_check_cmd(name, KEYS[1], unpack({'0', '0', '0', '0'}, 1, count + 0)) then
+        if not may_run(name, KEYS[1], unpack({'0', '0', '0', '0'}, 1, count + 0)) then
             error({err = 'NOPERM consuming from this queue requires the command ' .. name})
         end
     end
@@ -102,6 +107,21 @@ end
 
 WAKE = _COMMON + "for _, key in ipairs(KEYS) do wake(key) end"
 
+# Tries `commands` on a temporary key, and replies with the forbidden ones between spaces, or with
+# nil if scripts can query the ACL. Redis offers only the error's text to recognize a denial.
+_FIND_DENIED = """
+if redis.acl_check_cmd then return end
+local key, denied = KEYS[#KEYS] .. ':probe', ''
+for name, count in string.gmatch(commands, '(%u+)/(%d)') do
+    local reply = redis.pcall(name, key, unpack({'0', '0', '0', '0'}, 1, count + 0))
+    if type(reply) == 'table' and string.find(reply.err or '', "can't run this command") then
+        denied = denied .. ' ' .. name .. ' '
+    end
+    redis.pcall('DEL', key)
+end
+return denied
+"""
+
 # Acks one stream entry, and appends 1 to a key, or 0 if the lease was lost. It is sent with every
 # call, so it is short. KEYS: stream, outcomes. ARGV: the token, as "ID count owner". A lost lease
 # acks the ID 0-0, so that a full server accepts the APPEND.
@@ -129,9 +149,19 @@ def build_scripts(functions: str, steps: dict[str, str]) -> dict[str, str]:
     and the next expiry time. If the topology checkpoint is outdated, the reply is nil.
     """
     steps = {"size": "return size()", **steps, "take": _BEGIN_TAKE + steps["take"]}
-    return {
+    scripts = {
         name: ("" if name == "ack" else NOW) + _COMMON + functions + step
         for name, step in steps.items()
+    }
+    required = " ".join(sorted(set(re.findall(r"[A-Z]+/\d", scripts["take"]))))
+    return {**scripts, "find_denied": f"local commands = '{required}'{_FIND_DENIED}"}
+
+
+def with_denied_commands(scripts: dict[str, str], denied: str) -> dict[str, str]:
+    """Return scripts that fail before they need a command from the reply of `find_denied`."""
+    return {
+        name: source.replace("local denied = ''", f"local denied = '{denied}'")
+        for name, source in scripts.items()
     }
 
 

@@ -66,7 +66,18 @@ def test_a_message_for_an_unusable_key_is_rejected_and_the_others_are_stored(
 
 
 @pytest.mark.parametrize("layout", ["stream", "sorted", "kombu"])
-def test_a_consumer_that_lacks_a_command_loses_no_message(open_driver, address, layout):
+@pytest.mark.parametrize("as_redis_6", [False, True])
+def test_a_consumer_that_lacks_a_command_loses_no_message(
+    open_driver, address, layout, as_redis_6, monkeypatch
+):
+    if as_redis_6:  # its scripts cannot query the ACL
+        client_type = open_driver().redis.Redis
+        register = client_type.register_script
+        monkeypatch.setattr(
+            client_type,
+            "register_script",
+            lambda self, source: register(self, source.replace("redis.acl_check_cmd", "(nil)")),
+        )
     kombu = {"envelope": "kombu", "global_keyprefix": f"{address.options['prefix']}:"}
     options = kombu if layout == "kombu" else {}
     queue = QueueInfo("q", {} if options else {"x-redis-layout": layout})
