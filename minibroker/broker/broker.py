@@ -516,6 +516,7 @@ class Broker:
         with self._lock:
             host, access = self._admit(vhost, user, client_id)
             connection = Connection(host, user, access, served)
+            connection._client_id = client_id
             self._register(connection)
             return connection
 
@@ -805,7 +806,7 @@ class Broker:
         read: str = ".*",
         topics: Iterable[TopicPermissions] = (),
     ) -> None:
-        """Set a user's permissions in a virtual host. They apply to new connections.
+        """Set a user's permissions in a virtual host. They also apply to open connections.
 
         `configure`, `write` and `read` are regular expressions that match queue and exchange names.
         See `Permissions`.
@@ -835,6 +836,7 @@ class Broker:
             account = self.users.get(user)
             account.permissions[vhost] = permissions
             account.topics[vhost] = allowed
+            self._model.apply_permissions(user, vhost)
             self._persist(record)
 
     def set_topic_permissions(
@@ -892,10 +894,13 @@ class Broker:
             user, vhost, account.permissions.get(vhost), topics
         )
         account.topics[vhost] = topics
+        self._model.apply_permissions(user, vhost)
         self._persist(record)
 
     def clear_permissions(self, user: str, vhost: str = "/") -> None:
-        """Revoke all of a user's permissions in a virtual host. This applies to new connections.
+        """Revoke all of a user's permissions in a virtual host.
+
+        Open connections stay open and their consumers continue, but other operations are refused.
 
         Args:
             user: The user name.
@@ -910,6 +915,7 @@ class Broker:
             account = self.users.get(user)
             account.permissions.pop(vhost, None)
             account.topics.pop(vhost, None)
+            self._model.apply_permissions(user, vhost)
             self._persist(journal_records.make_record(kinds.PERMISSIONS_CLEARED, user, vhost))
 
     # -- Policies
