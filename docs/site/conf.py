@@ -22,6 +22,7 @@ extensions = [
     "sphinx_copybutton",
     "navigation",
     "public_api",
+    "search_index",
 ]
 
 root_doc = "README"
@@ -57,10 +58,15 @@ html_theme_options = {
 }
 html_copy_source = False
 html_show_copyright = False
-# The Makefile installs Mermaid into the virtual environment.
-html_static_path = ["static", f"{sys.prefix}/node_modules/@mermaid-js/tiny/dist/mermaid.tiny.js"]
+templates_path = ["templates"]
+# The Makefile installs Mermaid and MiniSearch into the virtual environment.
+html_static_path = [
+    "static",
+    f"{sys.prefix}/node_modules/@mermaid-js/tiny/dist/mermaid.tiny.js",
+    f"{sys.prefix}/node_modules/minisearch/dist/umd/index.js",
+]
 html_css_files = ["site.css"]
-html_js_files = [(name, {"defer": "defer"}) for name in ("diagrams.js", "search.js")]
+html_js_files = [("diagrams.js", {"defer": "defer"})]
 copybutton_exclude = ".gp, .go"  # prompts and output
 
 

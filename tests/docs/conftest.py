@@ -2,6 +2,12 @@ import pytest
 
 from minibroker.model.profile import DEFAULT, PROFILES
 
+from ..management.web_ui.browser import (  # noqa: F401 -- fixtures and their hook
+    chromium,
+    open_page,
+    pytest_runtest_teardown,
+)
+
 
 @pytest.fixture(
     params=[
