@@ -26,7 +26,7 @@ def requirements(folder: Path) -> list[Requirement]:
     """Return a project's runtime and test requirements."""
     settings = tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))
     texts = settings["project"]["dependencies"] + settings["dependency-groups"]["dev"]
-    return [Requirement(text) for text in texts]
+    return [Requirement(text) for text in [*texts, "minibroker"]]  # not listed: not on PyPI
 
 
 def is_installed(requirement: Requirement) -> bool:
