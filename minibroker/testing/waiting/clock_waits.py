@@ -11,6 +11,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from types import FrameType
 from typing import TYPE_CHECKING
 
 from ...common.advice import caller_location, warn_at
@@ -19,13 +20,14 @@ from ...model.channel import Channel
 from ...model.queues import Entry
 from .deadline import Deadline
 from .in_transit import in_transit_to_servers, is_in_transit_to_clients
-from .settling import blocked_loop_hint
+from .settling import blocked_loop_hint, matches_any
 from .threads import (
     IDLE_IS_EXACT,
     StackPosition,
     busy_positions,
     has_no_other_threads,
     has_unstarted_task,
+    running_callbacks,
     wait_until_idle,
 )
 from .unread_bytes import external_connections, unread_by_clients
@@ -62,8 +64,10 @@ class ClockWaits:
         """
         self._skipped: dict[Channel, Entry] = {}
         """Channels that are not waited for until they have settled the given delivery."""
-        self._holding: set[Channel] = set()
-        """Channels that have held a delivery for the whole `SCHEDULING_TIMEOUT`."""
+        self._holding: dict[Channel, int] = {}
+        """The tag of a delivery that each channel has held for the whole `SCHEDULING_TIMEOUT`."""
+        self._skipped_callbacks: set[FrameType] = set()
+        """The running callbacks that have exceeded the timeout."""
         self._checked_count: int | None = None
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
         self._external_timeout: float | None = None
@@ -102,6 +106,7 @@ class ClockWaits:
             self._idle_positions = busy_positions()
         if (
             idle
+            and not self._auto_ack_callbacks(idle)
             and not self._is_in_progress(held)
             and not self._resumes(Deadline(DRIVE_TIMEOUT), held)
         ):
@@ -152,6 +157,8 @@ class ClockWaits:
             self._initial_delay = min(
                 INITIAL_DELAY_FACTOR * (monotonic() - began), MAX_INITIAL_DELAY
             )
+            if deadline.remaining and self._wait_for_callbacks(deadline, idle):
+                continue
             held = self._held()
             if not idle and not held:
                 self._busy_timeout = 0.0  # the threads are busy with unrelated work
@@ -167,6 +174,48 @@ class ClockWaits:
                 self._skip_with_warning(held)
                 return
             self._settler.wait_for_change()
+
+    def _wait_for_callbacks(self, deadline: Deadline, idle: bool) -> bool:
+        """Wait until the running callbacks have returned. Return whether there were any."""
+        running = self._auto_ack_callbacks(idle)
+        if not running:
+            return False
+        while running and deadline.remaining:
+            self._settler.wait_for_change()
+            running &= running_callbacks()
+        if running:
+            self._skipped_callbacks |= running
+            names = ", ".join(sorted({each.f_code.co_qualname for each in running}))
+            self._warn(
+                f"the clock stopped waiting for callbacks that are still running: {names}\n  "
+                "increase the timeout, or use ignore_unacked for the queues of auto-ack consumers "
+                "that block on purpose"
+            )
+        return True
+
+    def _auto_ack_callbacks(self, idle: bool) -> set[FrameType]:
+        """Return the running callbacks if a consumer uses auto-ack, and so holds no delivery."""
+        if has_no_other_threads() or not self._has_auto_ack_consumer():
+            return set()
+        running = running_callbacks()
+        if idle and not running:  # one may have returned since the threads were found idle
+            wait_until_idle(self._busy_timeout)
+            running = running_callbacks()
+        self._skipped_callbacks &= running
+        return running - self._skipped_callbacks
+
+    def _has_auto_ack_consumer(self) -> bool:
+        ignored = self._settler.ignored_queues
+        with self._broker._model.lock:
+            return any(
+                consumer.no_ack
+                and (vhost.name, consumer.queue.name) in self._broker.recorder.read
+                and not matches_any(consumer.queue.name, ignored.get(vhost.name, ()))
+                for vhost in self._broker.vhosts.values()
+                for connection in vhost.connections
+                for channel in connection.channels
+                for consumer in channel.consumers.values()
+            )
 
     def _held(self) -> dict[Channel, Entry]:
         """Return the channels to wait for, each with one of its unacked deliveries."""
@@ -212,14 +261,16 @@ class ClockWaits:
         Without thread states, a thread that is waiting for a CPU seems idle. A consumer that holds
         its deliveries on purpose causes this wait only once.
         """
-        if IDLE_IS_EXACT or held.keys() <= self._holding or has_no_other_threads():
+        if IDLE_IS_EXACT or has_no_other_threads():
             return False
         # Compare the tags, because a redelivery reuses the entry.
         tags = {channel: entry.tag for channel, entry in held.items()}
+        if all(self._holding.get(each) in each._unacked for each in held):
+            return False
         deadline = Deadline(SCHEDULING_TIMEOUT)
         while all(tag in channel._unacked for channel, tag in tags.items()):
             if not deadline.remaining:
-                self._holding = {each for each in (*self._holding, *held) if not each.closed}
+                self._holding = tags
                 return False
             self._settler.wait_for_change()
         return True

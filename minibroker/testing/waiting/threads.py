@@ -16,6 +16,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator
+from itertools import pairwise
 from pathlib import Path
 from types import FrameType
 from typing import Any, TypeAlias
@@ -178,6 +179,10 @@ CLIENT_PACKAGES = frozenset({
     "taskiq_aio_pika", "uvicorn", "vine", "werkzeug",
 })  # fmt: skip
 """Client and server packages in which a sleeping thread is waiting for work."""
+AMQP_CLIENTS = frozenset({
+    "aio_pika", "aiormq", "amqp", "amqpstorm", "kombu", "minibroker_client", "pika",
+})  # fmt: skip
+"""The packages that pass deliveries to callbacks."""
 
 
 def busy_positions() -> set[StackPosition]:
@@ -185,7 +190,28 @@ def busy_positions() -> set[StackPosition]:
 
     Call this only when all other threads are idle.
     """
+    return {
+        (number, tuple((id(each.f_code), each.f_lasti) for each in frames))
+        for number, frames in _user_stacks()
+    }
+
+
+def running_callbacks() -> set[FrameType]:
+    """Return the frame of each user function that an AMQP client has called in another thread."""
     found = set()
+    for _, frames in _user_stacks():
+        outside = [each for each in frames if _package_of(each) not in SYSTEM_PACKAGES]
+        for called, caller in pairwise(outside):
+            # A `Worker` holds a delivery while its handler runs, and is waited for that way.
+            if _package_of(caller) in AMQP_CLIENTS and ".workers." not in module_of(caller):
+                found.add(called)
+            if _package_of(caller) in CLIENT_PACKAGES:
+                break
+    return found
+
+
+def _user_stacks() -> Iterator[tuple[int, list[FrameType]]]:
+    """Yield the ID and the frames of each other thread or task that is in user code."""
     own = threading.get_ident()
     for thread, frame in current_frames().items():
         if thread == own:
@@ -193,10 +219,11 @@ def busy_positions() -> set[StackPosition]:
         stack = list(callers(frame))
         loop = next(filter(None, map(_loop_of, stack)), None)
         stacks = {thread: stack} if loop is None else _tasks(loop)
-        for number, frames in stacks.items():
-            if _is_in_user_code(frames):
-                found.add((number, tuple((id(each.f_code), each.f_lasti) for each in frames)))
-    return found
+        yield from (each for each in stacks.items() if _is_in_user_code(each[1]))
+
+
+def _package_of(frame: FrameType) -> str:
+    return module_of(frame).partition(".")[0]
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
@@ -248,7 +275,13 @@ def _loop_of(frame: FrameType) -> asyncio.AbstractEventLoop | None:
 
 
 def _tasks(loop: asyncio.AbstractEventLoop) -> dict[int, list[FrameType]]:
-    return {id(task): _coroutine_stack(task.get_coro()) for task in asyncio.all_tasks(loop)}
+    tasks = asyncio.all_tasks(loop)
+    stacks = {id(task): _coroutine_stack(task.get_coro()) for task in tasks}
+    for task in tasks:  # aio-pika runs a callback in a separate task, which its caller awaits
+        frames, awaited = stacks[id(task)], id(getattr(task, "_fut_waiter", None))
+        if frames and module_of(frames[0]) == "aio_pika.queue" and stacks.get(awaited):
+            stacks[awaited].append(frames[0])
+    return stacks
 
 
 def _coroutine_stack(coroutine: Any) -> list[FrameType]:

@@ -8,7 +8,8 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from queue import SimpleQueue
 from typing import Any
 
 import aio_pika
@@ -19,10 +20,11 @@ from minibroker import ManualClock
 from minibroker.common.advice import UsageWarning
 from minibroker.testing import TestBroker
 from minibroker.testing.waiting import clock_waits, deadline
+from minibroker_client import Connection, Queue
 
 from ...support.counting import calls
 from ...support.platforms import requires
-from ...support.waiting import async_wait_until
+from ...support.waiting import async_wait_until, wait_until
 
 
 def dead_letters_to(queue: str) -> dict[str, str]:
@@ -140,6 +142,92 @@ def test_consumer_that_holds_its_deliveries_delays_the_clock_only_once(broker, m
         publish(broker, "wait")
         broker.clock.advance("1m")
         broker.assert_queue("jobs", unacked=2)
+
+
+def test_consumer_is_waited_for_again_after_it_has_settled_a_held_delivery(broker, monkeypatch):
+    tries, cpu = [], threading.Semaphore(0)
+
+    def fail(channel, method, body):
+        cpu.acquire(timeout=100)
+        tries.append(body)
+        channel.basic_reject(method.delivery_tag, False)
+
+    monkeypatch.setattr(clock_waits, "IDLE_IS_EXACT", False)
+    monkeypatch.setattr(clock_waits, "SCHEDULING_TIMEOUT", 0)
+    with blocking_worker(broker.url, "jobs", fail):
+        publish(broker, "jobs")
+        broker.clock.advance("1s")
+        cpu.release()
+        broker.settle(60)
+        monkeypatch.setattr(clock_waits, "SCHEDULING_TIMEOUT", 100)
+        monkeypatch.setattr(broker.settler, "wait_for_change", cpu.release)
+        broker.clock.advance("2m")
+        attempts = len(tries)
+        cpu.release(10)
+    assert attempts == 3
+
+
+def auto_ack_with_pika(url, handle):
+    with pika.BlockingConnection(pika.URLParameters(url)) as connection:
+        channel = connection.channel()
+        channel.basic_consume("jobs", handle, auto_ack=True)
+        channel.start_consuming()
+
+
+def auto_ack_with_our_client(url, handle):
+    with Connection(url) as connection:
+        connection.Consumer(
+            [Queue("jobs", no_declare=True)], callbacks=[handle], no_ack=True
+        ).consume()
+        while True:
+            connection.drain_events()
+
+
+async def auto_ack_with_aio_pika(url, handle):
+    async def on_message(_):
+        await asyncio.to_thread(handle)
+
+    async with await aio_pika.connect(url) as connection:
+        queue = await (await connection.channel()).get_queue("jobs")
+        await queue.consume(on_message, no_ack=True)
+        await asyncio.Future()
+
+
+@pytest.mark.parametrize(
+    "consume", [auto_ack_with_pika, auto_ack_with_our_client, auto_ack_with_aio_pika]
+)
+def test_blocked_auto_ack_callback_is_waited_for_once_or_named(broker, monkeypatch, consume):
+    started, service, ends = threading.Semaphore(0), SimpleQueue(), []
+    start = broker.clock.now()
+
+    def handle(*_):
+        started.release()
+        service.get(timeout=100)  # blocks in this frame, like a call to an external service
+        ends.append(broker.clock.now() - start)
+
+    def respond():
+        if not ends:
+            service.put(None)
+            wait_until(lambda: ends)
+
+    with broker.consumers() as run:
+        run(consume, broker.url, handle)
+        with monkeypatch.context() as patch, ExitStack() as cleanup:
+            cleanup.callback(service.put, None)
+            patch.setattr(broker.settler, "wait_for_change", respond)
+            publish(broker, "jobs")
+            assert started.acquire(timeout=100)
+            broker.clock.advance("1m")
+            assert ends == [0]
+
+            publish(broker, "jobs")
+            assert started.acquire(timeout=100)
+            patch.setattr(deadline, "_default_timeout", [0.05])
+            with pytest.warns(UsageWarning, match="still running: .*(handle|on_message)") as caught:
+                broker.clock.advance("1m")
+            patch.setattr(broker.settler, "wait_for_change", pytest.fail)  # must not wait again
+            broker.clock.advance("1m")
+            assert [each.filename for each in caught] == [__file__]
 
 
 def test_auto_ack_consumer_is_waited_for(broker: TestBroker) -> None:
