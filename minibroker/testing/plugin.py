@@ -264,7 +264,10 @@ def _uses_real_broker(config: pytest.Config) -> bool:
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Check a test's `broker` markers against the shared broker, once its fixtures are set up."""
+    """Check that the markers and options apply to a test's broker, once its fixtures are set up."""
+    cases, case = sys.modules.get("minibroker.testing.unittest_cases"), getattr(item, "cls", None)
+    if cases is not None and case is not None and issubclass(case, cases.BrokerTestCase):
+        cases.warn_about_ignored_options(case, item.config.getoption, item.location[0])
     if IS_SUPPORTED and SHARED in item.config.stash:
         item.config.stash[SHARED].check_markers(item)
 

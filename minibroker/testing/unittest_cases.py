@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import unittest
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, ClassVar
 
 from minibroker_client import Connection
 
 from ..clock import ManualClock
+from ..common.advice import warn_at
 from .consumers import Consumers
 from .kit_broker import TestBroker
 
@@ -74,3 +75,16 @@ class BrokerTestCase(unittest.TestCase):
 
 class AsyncBrokerTestCase(BrokerTestCase, unittest.IsolatedAsyncioTestCase):
     """A `BrokerTestCase` whose test methods can be coroutines."""
+
+
+def warn_about_ignored_options(
+    case: type[BrokerTestCase], get_option: Callable[[str], object], file: str
+) -> None:
+    """Warn about each pytest command-line option that does not reach a test case's broker."""
+    for name in ("profile", "clock", "strict", "lint", "real"):
+        option = f"--minibroker-{name}"
+        if not get_option(option) or name in case.broker_settings:
+            continue
+        remedy = "" if name in {"lint", "real"} else f"set {name!r} in broker_settings, or "
+        text = f"{option} has no effect on {case.__name__}, which creates its own TestBroker"
+        warn_at(f"{text}: {remedy}use the `broker` fixture", (file, 1))

@@ -118,3 +118,23 @@ def test_run_wide_redirect_is_rejected_with_a_real_broker(project):
     result.stderr.fnmatch_lines(
         ["*minibroker_localhost cannot be combined with --minibroker-real*"]
     )
+
+
+def test_option_that_a_unittest_case_ignores_causes_a_warning(project):
+    tests = """
+        from minibroker.testing import BrokerTestCase
+
+        class Plain(BrokerTestCase):
+            def test_broker(self):
+                assert not self.broker.strict
+
+        class Strict(BrokerTestCase):
+            broker_settings = {"strict": True}
+
+            def test_broker(self):
+                assert self.broker.strict
+    """
+    project.run(tests).assert_outcomes(passed=2, warnings=0)
+    result = project.run(tests, "--minibroker-strict")
+    result.assert_outcomes(passed=2, warnings=1)
+    result.stdout.fnmatch_lines(["*--minibroker-strict has no effect on Plain*broker_settings*"])

@@ -20,6 +20,7 @@ from .skips import OPTION, RealClock, skip
 WORKER_PLACEHOLDER = "{worker}"
 """The placeholder in the URL for the pytest-xdist worker name: `gw0`, `gw1`, ..."""
 SERVER = pytest.StashKey[RealServer]()
+IGNORED_OPTIONS = tuple(f"--minibroker-{each}" for each in ("profile", "clock", "lint", "strict"))
 ALLOWED_MARKER_SETTINGS = {"clock", "plugins", "strict"}
 """The settings of the `broker` marker that do not prevent running on a real broker."""
 
@@ -35,7 +36,10 @@ def connect_server(config: pytest.Config) -> None:
 def report_header(config: pytest.Config) -> str:
     """Return the line in pytest's report header that names the broker."""
     server = _server(config)
-    return f"minibroker: running tests on {server.product}, {server.url}"
+    header = f"minibroker: running tests on {server.product}, {server.url}"
+    if ignored := ", ".join(filter(config.getoption, IGNORED_OPTIONS)):
+        header += f"\nminibroker: ignored on a real broker: {ignored}"
+    return header
 
 
 def _server(config: pytest.Config) -> RealServer:

@@ -58,6 +58,7 @@ def test_the_same_tests_run_and_each_finds_the_broker_empty(
         "--minibroker-lint",
     )
     result.assert_outcomes(passed=4)
+    result.stdout.fnmatch_lines(["*ignored on a real*--minibroker-profile, --minibroker-lint"])
 
 
 def test_topology_is_declared_before_each_test_and_not_in_its_history(
