@@ -15,7 +15,15 @@ from ..history.worker_copies import ends_retry_delay
 from ..wire.properties import FIELDS, Properties
 from .formatting import numbered_lines, pluralize
 from .matching import ANYTHING, difference, matches, mismatched_keys
-from .negative import Names, body_problems, dead_letter_problems, publish_problems, type_problems
+from .negative import (
+    UNDECODED_JSON,
+    FindProblems,
+    Names,
+    body_problems,
+    dead_letter_problems,
+    publish_problems,
+    type_problems,
+)
 from .waiting.deadline import Deadline
 from .watching.bodies import decoded, decompressed
 from .watching.messages import DeadMessage, MessageView, PublishedMessage, QueuedMessage
@@ -100,6 +108,13 @@ class Assertions(ABC):
                 raise AssertionError(text)
             self._warn(text)
 
+    def _check_names_later(self, criteria: Mapping[str, object], find: FindProblems) -> None:  # noqa: B027 -- optional hook
+        """Warn at the end of the test if `find` then has a problem with an empty query."""
+
+    def _warn_about_query(self, criteria: Mapping[str, object], problems: Iterable[str]) -> None:
+        if text := empty_query_warning(criteria, problems):
+            self._warn(text)
+
     def _wait_until(self, condition: Callable[[], bool]) -> None:  # noqa: B027 -- optional hook
         """Wait briefly until `condition` is true. Overridden for brokers that lag
         behind clients.
@@ -120,7 +135,8 @@ class Assertions(ABC):
         Each criterion can be a value, an object that compares equal (such as `unittest.mock.ANY` or
         `pytest.approx`) or a predicate. Dead letters do not count as published; see
         `assert_dead_lettered`. Emits a warning if old messages have been discarded from the
-        broker's history, because the result may then be incomplete.
+        broker's history, because the result may then be incomplete. Criteria that can never match,
+        such as a misspelled exchange, cause a warning by the end of the test.
 
         Args:
             exchange: The exchange name; `""` is the default exchange.
@@ -137,13 +153,31 @@ class Assertions(ABC):
             TypeError: A property name is unknown, or `headers` is not a mapping.
         """
         criteria = build_criteria(exchange, routing_key, body, headers, properties)
-        found = self._matching_published(criteria)
-        names = self._names() if isinstance(exchange, str) and not found else None
+        everything = self._all_published()
+        found = [each for each in everything if not _mismatched_fields(criteria, each)]
+        if not found:
+            self._check_empty_published(criteria, everything)
+        _warn_about_gap(self._history_gap())
+        return found
+
+    def _check_empty_published(
+        self, criteria: Mapping[str, object], everything: Sequence[PublishedMessage]
+    ) -> None:
+        exchange, body = criteria["exchange"], criteria["body"]
+        names = self._names() if isinstance(exchange, str) else None
         # Any other unknown exchange may be one that a polling test is waiting for.
         if names and exchange in names.queues and exchange not in names.exchanges:
             self._warn(next(publish_problems(criteria, names, ())))
-        _warn_about_gap(self._history_gap())
-        return found
+        else:
+            self._check_names_later(criteria, publish_problems)
+        problems = list(type_problems(criteria, everything))
+        others = {**criteria, "body": ANYTHING}
+        if any(
+            _matches_untyped_json(body, each) and not _mismatched_fields(others, each)
+            for each in everything
+        ):
+            problems.append(UNDECODED_JSON)
+        self._warn_about_query(criteria, problems)
 
     def _matching_published(self, criteria: Mapping[str, object]) -> list[PublishedMessage]:
         return [each for each in self._all_published() if not _mismatched_fields(criteria, each)]
@@ -363,10 +397,11 @@ class Assertions(ABC):
 
         The result includes messages that were dropped because their queue had no dead-letter
         exchange. Emits a warning if old messages have been discarded from the broker's history,
-        because the result may then be incomplete.
+        because the result may then be incomplete. A queue that has not existed by the end of the
+        test also causes a warning.
 
-        A `Worker`'s dead letters have the reason `"rejected"`. Its retries, which expire from delay
-        queues, are included only if `queue`, `reason` or `to` selects them.
+        A `Worker`'s dead letters have the reason `"rejected"`. Its retries and delayed jobs, which
+        expire from delay queues, are included only if `queue`, `reason` or `to` selects them.
 
         Args:
             queue: The queue that the message left.
@@ -381,7 +416,12 @@ class Assertions(ABC):
             ValueError: `reason` is an unknown string.
         """
         _warn_about_gap(self._history_gap())
-        return self._matching_dead_letters(queue, reason, body, to)
+        found = self._matching_dead_letters(queue, reason, body, to)
+        if not found:
+            criteria = {"queue": queue, "body": body, "to": ANYTHING if to is None else to}
+            self._warn_about_query(criteria, type_problems(criteria, ()))
+            self._check_names_later(criteria, lambda it, names, _: dead_letter_problems(it, names))
+        return found
 
     def _matching_dead_letters(
         self, queue: object, reason: object, body: object, to: str | None
@@ -412,7 +452,7 @@ class Assertions(ABC):
         """Assert that a matching message was dead-lettered by its queue or by a `Worker`.
 
         A message that was dropped because there was no dead-letter exchange does not count.
-        Neither does a `Worker`'s retry, unless `queue`, `reason` or `to` selects it.
+        Neither does a `Worker`'s retry or delayed job, unless `queue`, `reason` or `to` selects it.
 
         Args:
             queue: The queue that the message left.
@@ -647,6 +687,12 @@ def describe_criteria(fields: Mapping[str, object]) -> str:
     """Format criteria for use in a sentence: " with routing_key='a' and body={...}"."""
     criteria = [f"{name}={value!r}" for name, value in fields.items() if value is not ANYTHING]
     return f" with {' and '.join(criteria)}" if criteria else ""
+
+
+def empty_query_warning(criteria: Mapping[str, object], problems: Iterable[str]) -> str:
+    """Return the warning for the first of a query's problems, or "" if it has none."""
+    problem = next(iter(problems), "")
+    return problem and f"the query{describe_criteria(criteria)} could not match: {problem}"
 
 
 def missing_queue_message(name: str, known: Iterable[str], label: str = "existing queues") -> str:

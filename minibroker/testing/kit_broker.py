@@ -26,6 +26,7 @@ from ..server.settings import ServerSettings
 from ..storage.segments import FileSystem
 from .closing import close_all
 from .consumers.acks import restore_acks
+from .empty_queries import EmptyQueries
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
 from .faults.faults import RefusingUsers
@@ -154,6 +155,7 @@ class TestBroker(Broker, VHostInspector):
 
     def _prepare(self) -> None:
         self.recorder = Recorder(self.clock.now, self._lock)
+        self._empty_queries = EmptyQueries(self, self.recorder)
         self._message_history = self.recorder
         self.lifecycle_lock = threading.RLock()
         """Held while the broker is being killed or restarted, or its server is starting."""
@@ -449,6 +451,7 @@ class TestBroker(Broker, VHostInspector):
             self.faults.deferred.finish_all()
         if self.killed:
             self.restart()
+        self._empty_queries.report()
         unused = self.faults._take_unused()
         with self._lock, self.recorder.paused():
             self.faults.clear()
@@ -483,6 +486,7 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
+        self._empty_queries.report()
         self.faults._postponed.close()
         self.faults.deferred.discard_all()
         if self._clock_waits is not None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Self
 from urllib.parse import quote
@@ -16,10 +16,11 @@ from ..wire.fields import Table
 from ..wire.properties import PLAIN, Properties
 from .assertions import Assertions, QueueState, build_criteria, missing_queue_message
 from .consumers import Consumers, VHostClients
+from .empty_queries import names_in
 from .faults import Faults
 from .lint import Finding, lint
 from .matching import ANYTHING, matches, require_list
-from .negative import Names
+from .negative import FindProblems, Names, type_problems
 from .reports import Journey, journeys, summary
 from .waiting.settling import SettleRequest, checked_patterns, matches_any
 from .watching import SentError
@@ -79,15 +80,10 @@ class VHostInspector(Assertions):
 
     def _names(self) -> Names:
         with self._current() as vhost:
-            recorder = self._broker.recorder
-            known = {"exchange": set(vhost.exchanges), "queue": set(vhost.queues)}
-            for where, kind, name in recorder.declared:
-                if where == vhost.name:
-                    known[kind].add(name)
-            known["exchange"].update(each.exchange for each in recorder.publications(vhost.name))
-            for each in recorder.dead_letters(vhost.name):
-                known["queue"].update([each.queue, *each.to])
-            return Names(known["exchange"], known["queue"])
+            return names_in(vhost, self._broker.recorder)
+
+    def _check_names_later(self, criteria: Mapping[str, object], find: FindProblems) -> None:
+        self._broker._empty_queries.add(self._vhost_name, criteria, find)
 
     @property
     def _is_strict(self) -> bool:
@@ -280,6 +276,7 @@ class VHostInspector(Assertions):
         self._purge()
         self.settle(timeout, wait_for_reconnect=False)
         self._purge()  # consumers may have published while they finished
+        broker._empty_queries.report(self._vhost_name)
         broker.faults._forget(self._vhost_name)
         with broker._model.lock:
             broker.recorder.forget(self._vhost_name)
@@ -309,6 +306,7 @@ class VHostInspector(Assertions):
             Objects with the attributes `code`, `text` and `to` (the channel or connection that
             received the error).
         """
+        self._warn_about_query({"code": code}, type_problems({"code": code}, ()))
         with self._current() as vhost:
             sent = self._broker.recorder.errors.for_vhost(vhost.name)
             found = [each for each in sent if matches(code, each.code)]
@@ -426,6 +424,7 @@ class TestVHost(VHostInspector):
 
     def close(self) -> None:
         """Delete the virtual host and its contents, and close its connections."""
+        self.broker._empty_queries.report(self.name)
         self.faults.clear(self.name)
         with self.broker._model.lock:
             self.faults.lost_consumers.clear(self.name)

@@ -1,10 +1,10 @@
-"""Finds the reasons why a negative assertion could never fail, and so proves nothing."""
+"""Finds the reasons why a negative assertion or a query could never match."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
 
 from ..common.advice import did_you_mean
 from .matching import ANYTHING
@@ -14,7 +14,11 @@ TEXT_FIELDS = (
     "exchange", "routing_key", "queue", "to", "app_id", "content_encoding", "content_type",
     "correlation_id", "expiration", "message_id", "reply_to", "type", "user_id",
 )  # fmt: skip
-NUMBER_FIELDS = ("delivery_mode", "priority")
+NUMBER_FIELDS = ("delivery_mode", "priority", "code")
+UNDECODED_JSON = (
+    "a message has this JSON body, but is not decoded: publish it with "
+    "content_type='application/json', or compare the bytes"
+)
 
 
 class Names(NamedTuple):
@@ -22,6 +26,12 @@ class Names(NamedTuple):
 
     exchanges: Collection[str]
     queues: Collection[str]
+
+
+FindProblems: TypeAlias = Callable[
+    [Mapping[str, object], Names, Sequence[PublishedMessage]], Iterator[str]
+]
+"""Describes the problems of criteria, given a virtual host's names and published messages."""
 
 
 def type_problems(criteria: Mapping[str, object], seen: Sequence[MessageView]) -> Iterator[str]:

@@ -29,8 +29,9 @@ QUEUE_FIELDS = ("vhost", "name", "ready", "unacked", "consumers", "bodies", "wit
 
 
 def _published(target: Target, request: Request) -> object:
-    found = target.at(request.vhost).published(**_message_criteria(request))
-    return {"published": [views.published_view(each) for each in found]}
+    vhost, reply = _collecting_warning(target, request)
+    found = vhost.published(**_message_criteria(request))
+    return {"published": [views.published_view(each) for each in found], **reply}
 
 
 def _message_criteria(request: Request) -> dict[str, Any]:
@@ -54,12 +55,9 @@ def _body_criteria(request: Request) -> dict[str, Any]:
 
 
 def _dead_letters(target: Target, request: Request) -> object:
-    test_vhost, criteria = target.at(request.vhost), _dead_letter_criteria(request)
-    return {
-        "dead_letters": [
-            views.dead_letter_view(each) for each in test_vhost.dead_letters(**criteria)
-        ]
-    }
+    vhost, reply = _collecting_warning(target, request)
+    found = vhost.dead_letters(**_dead_letter_criteria(request))
+    return {"dead_letters": [views.dead_letter_view(each) for each in found], **reply}
 
 
 def _dead_letter_criteria(request: Request) -> dict[str, Any]:
@@ -78,6 +76,10 @@ def _collecting_warning(target: Target, request: Request) -> tuple[TestVHost, di
     vhost: Any = target.at(request.vhost)  # a new object for each request
     reply: dict[str, str] = {}
     vhost._warn = partial(reply.setdefault, "warning")
+    # The end of the test is unknown here, so the names are checked at once.
+    vhost._check_names_later = lambda criteria, find: vhost._warn_about_query(
+        criteria, find(criteria, vhost._names(), vhost._all_published())
+    )
     return vhost, reply
 
 

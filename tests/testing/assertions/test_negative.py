@@ -58,7 +58,6 @@ def test_query_warns_about_a_queue_in_place_of_the_exchange(broker):
     with pytest.warns(UsageWarning, match="'refunds' is a queue") as warned:
         assert not broker.published("refunds")
     assert [each.filename for each in warned] == [__file__]
-    assert not broker.published("an exchange that a polling test is waiting for")
 
 
 def test_criteria_that_could_have_matched_are_accepted(broker, channel):

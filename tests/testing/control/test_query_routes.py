@@ -242,3 +242,9 @@ def test_negative_assertion_that_can_never_match_has_a_warning(api: ControlClien
     assert "warning" not in api.post("/assert/not_published", exchange="amq.topic", within=0.01)
     reply = api.post("/assert/not_published", exchange="amq.topik")
     assert reply["warning"].endswith("did you mean 'amq.topic'?")
+
+
+def test_query_for_a_name_that_has_not_existed_has_a_warning(api: ControlClient) -> None:
+    assert "warning" not in api.get("/published?exchange=amq.topic")
+    assert "did you mean 'amq.topic'" in api.get("/published?exchange=amq.topik")["warning"]
+    assert "no queue 'ordres'" in api.get("/dead_letters?queue=ordres")["warning"]
