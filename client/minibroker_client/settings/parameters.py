@@ -289,11 +289,17 @@ def parse_url(url: str) -> dict[str, Any]:
         "virtual_host": parts.vhost or None,
     }
     if socket in _SOCKETS:
-        found |= {"hostname": absolute_path(parts.host + parts.path), "virtual_host": None}
+        found |= {"hostname": _socket_path(parts.host + parts.path), "virtual_host": None}
         specified = {_SOCKETS_QUERY[name]: value for name, value in query if name in _SOCKETS_QUERY}
         found |= {name: value or None for name, value in specified.items()}
         query = [(name, value) for name, value in query if name not in _SOCKETS_QUERY]
     return found | _read_query(scheme_of(scheme), query)
+
+
+def _socket_path(name: str) -> str:
+    """Return a path with the leading slash that distinguishes it from a host, also on Windows."""
+    path = name if name.startswith("/") else absolute_path(name)
+    return path and "/" + path.removeprefix("/")
 
 
 def _read_query(scheme: str, query: list[tuple[str, str]]) -> dict[str, Any]:

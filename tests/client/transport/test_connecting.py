@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from minibroker_client import Connection, aio
+from minibroker_client.exceptions import OperationalError, RecoverableConnectionError
 from minibroker_client.transport.base import Address
 from minibroker_client.transport.dialling import (
     dial,
@@ -44,6 +45,27 @@ def test_a_unix_socket_is_dialled_by_its_path(short_tmp_path: Path) -> None:
         dial(Address("amqp", path), 5672, tls=False).close()
     with pytest.raises(OSError, match="cannot connect to amqp://"):
         dial(Address("amqp", str(short_tmp_path / "nobody.sock")), 5672, tls=False)
+
+
+@pytest.mark.parametrize("scheme", ["amqp+unix", "minibroker+unix", "redis+socket"])
+@pytest.mark.parametrize("client", ["blocking", "asyncio"])
+def test_a_socket_url_is_rejected_without_unix_sockets(scheme, client, monkeypatch, tmp_path):
+    async def connect():
+        await aio.connect(url)
+
+    if scheme == "redis+socket":
+        pytest.importorskip("redis")
+    monkeypatch.setattr("minibroker.common.unix_sockets.AF_UNIX", None)
+    url = f"{scheme}:///{tmp_path.as_posix().lstrip('/')}/s"
+    errors = OSError, OperationalError, RecoverableConnectionError
+    with pytest.raises(errors, match="does not support Unix sockets"):
+        Connection(url).connect() if client == "blocking" else asyncio.run(connect())
+
+
+@pytest.mark.parametrize("path", ["/run/s", "run/s"])
+def test_a_windows_socket_path_is_not_a_host_name(monkeypatch, path):
+    monkeypatch.setattr("minibroker_client.settings.parameters.absolute_path", "C:{}".format)
+    assert Connection(f"amqp+unix://{path}").as_uri().startswith("amqp+unix:///")
 
 
 def test_an_unknown_login_method_leaves_no_socket_behind() -> None:

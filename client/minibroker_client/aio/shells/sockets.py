@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, cast
 
+from minibroker.common.unix_sockets import require_unix_sockets
+
 from ... import exceptions
 from ...lifecycle.steps import MaybeAwaitable
 from ...protocol import deadlines
@@ -192,6 +194,7 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         name = server_name(address) if context is not None else None
         host = address.hostname or "localhost"
         if host.startswith("/"):
+            require_unix_sockets()
             await self._loop.create_unix_connection(
                 lambda: self, host, ssl=context, server_hostname=name
             )
