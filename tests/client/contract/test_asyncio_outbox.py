@@ -185,6 +185,28 @@ def test_a_removal_does_not_overtake_stored_messages(start, client, endpoint, ca
     assert (endpoint.message_count("q") if count is None else count) == 5
 
 
+@ONE_TRANSPORT
+@pytest.mark.parametrize("call", ["unbind_queue", "delete_exchange", "purge_queue", "delete_queue"])
+def test_a_removal_raises_if_stored_messages_cannot_be_sent(start, endpoint, monkeypatch, call):
+    def fail(*_):
+        raise RuntimeError("cannot send")
+
+    program = start(recover=True)
+    channel = program.channel
+    channel.declare_exchange("x", "fanout", durable=True)
+    channel.bind_queue("q", "x")
+    endpoint.go_down()
+    channel.publish("x", "", b"stored")
+    arguments = {"unbind_queue": ("q", "x"), "delete_exchange": ("x",)}.get(call, ("q",))
+    with monkeypatch.context() as patch:
+        patch.setattr("minibroker_client.aio.buffering.thread.OutboxThread._send", fail)
+        endpoint.come_up()
+        with pytest.raises(RuntimeError, match="cannot send"):
+            getattr(channel, call)(*arguments)
+    assert program.flush() == 0
+    assert endpoint.take_all("q") == [b"stored"]
+
+
 @pytest.mark.parametrize("endpoint", ["amqp"], indirect=True)
 @pytest.mark.integration
 def test_a_waiting_publish_fails_if_closing_discards_its_message(start, client, endpoint):

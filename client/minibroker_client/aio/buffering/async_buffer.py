@@ -181,7 +181,11 @@ class AsyncBuffer(Intake):
         finally:
             outcome.cancel()
             self._confirm_waits.remove(outcome)
-        return not outcome.cancelled()
+        if outcome.cancelled():
+            return False
+        if error := outcome.result():
+            raise error
+        return True
 
     async def _flush(self, seconds: float | None) -> None:
         """Wait until all messages are confirmed or refused, and raise the oldest failure."""

@@ -71,7 +71,10 @@ class OutboxThread:
         self.step()
 
     def when_sent(self, result: Future[Exception | None]) -> None:
-        """Complete a future once the messages that are stored now are confirmed or refused."""
+        """Complete a future once the messages that are stored now are confirmed or refused.
+
+        If sending fails unexpectedly, the future's result is that error.
+        """
         self._barriers[result] = [key for key, _ in self.sender.store.pending()]
         self.step()
 
@@ -106,6 +109,8 @@ class OutboxThread:
         except Exception as error:
             logger.exception("the publish buffer failed to send its messages, and will retry")
             failure = error
+            self._flushes += self._barriers
+            self._barriers.clear()
             self._end_flushes(lambda: failure)
 
     def _send(self) -> None:
