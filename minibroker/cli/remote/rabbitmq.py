@@ -116,6 +116,12 @@ def move_with_shovel(
             "moving messages on RabbitMQ requires the rabbitmq_shovel plugin "
             f"(rabbitmq-plugins enable rabbitmq_shovel): {error}"
         ) from None
+    if "exchange" in parameters:
+        print(
+            "warning: RabbitMQ drops the messages that the exchange routes to no queue, and counts "
+            "them as moved; a queue is a safer target",
+            file=sys.stderr,
+        )
     _wait_for_shovel(api, path, (vhost, queue))
     count = _remaining_count(api, source)
     reason = "the target rejected them, or they arrived during the move"
