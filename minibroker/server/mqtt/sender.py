@@ -68,6 +68,7 @@ class Sender:
         self._max_packet_size = min(
             packet.properties.get("maximum_packet_size", MAX_PACKET_SIZE), MAX_PACKET_SIZE
         )
+        self._has_logged_oversize = False
         self._max_aliases: int = min(
             packet.properties.get("topic_alias_maximum", 0), MAX_TOPIC_ALIASES
         )
@@ -261,11 +262,21 @@ class Sender:
         size = len(packet)
         self.budget -= size
         if size > self._max_packet_size:
+            self._log_oversize(size)
             return False
         if qos:
             self._unacked[identifier] = tag
         self._connection.out.append(packet)
         return True
+
+    def _log_oversize(self, size: int) -> None:
+        if not self._has_logged_oversize:
+            self._has_logged_oversize = True
+            reason = (
+                f"a message of {size} bytes exceeds the client's maximum packet size of "
+                f"{self._max_packet_size}; raise it in the client. Further drops are not logged"
+            )
+            self._connection.owner.log("dropped", reason=reason)
 
     def _encode_with_alias(
         self,

@@ -460,6 +460,17 @@ def test_a_packet_at_the_size_limit_does_not_assign_a_topic_alias(make_broker, s
     assert (small.topic, small.values) == ("t/1", {"topic_alias": 1})
 
 
+@pytest.mark.parametrize("qos", [0, 1])
+def test_the_first_message_that_is_too_large_for_a_client_is_logged(make_broker, qos):
+    device = Device(make_broker(), MQTT5)
+    device.connect(maximum_packet_size=40)
+    device.subscribe("#", qos=qos)
+    for _ in range(2):
+        device.publish("t/1", bytes(40), qos=qos)
+    (fields,) = [fields for event, fields in device.outlet.events if event == "dropped"]
+    assert "maximum packet size of 40" in fields["reason"]
+
+
 def test_a_resumed_session_starts_without_topic_aliases(make_broker):
     broker, options = make_broker(), {"session_expiry": 100, "topic_alias_maximum": 1}
     first, second = Device(broker, MQTT5), Device(broker, MQTT5)
