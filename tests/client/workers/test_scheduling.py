@@ -101,9 +101,12 @@ def test_queue_that_needs_its_consumer_keeps_it(broker, channel, busy, caplog, o
 
 
 @pytest.mark.parametrize("broker", ["rabbitmq-4.2"], indirect=True)
-def test_keeping_a_paused_queue_alive_respects_its_policy(broker, channel, busy, gate, monkeypatch):
+@pytest.mark.parametrize("limit", [1, 2, 3])
+def test_keeping_a_paused_queue_alive_respects_its_policy(
+    broker, channel, busy, gate, monkeypatch, limit
+):
     monkeypatch.setattr(scheduling, "KEEPALIVE_INTERVAL", 0.001)
-    broker.set_policy("low", "^mail$", {"delivery-limit": 3})
+    broker.set_policy("low", "^mail$", {"delivery-limit": limit})
     busy(Queue("mail", queue_arguments={"x-queue-type": "quorum"}))
     wait_for_pause(channel, 0)
     sent = int(time.time()) - 100
@@ -112,6 +115,33 @@ def test_keeping_a_paused_queue_alive_respects_its_policy(broker, channel, busy,
     gate.open()
     gate.wait_for(2)
     assert 0 < int(broker.published(routing_key="mail")[-1].properties.expiration) <= 400_000
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum"])
+def test_queue_that_expires_while_paused_is_reported(broker, channel, busy, gate, caplog, kind):
+    broker.set_policy("short", "^mail$", {"expires": 1000})
+    busy(Queue("mail", queue_arguments={"x-queue-type": kind}))
+    wait_for_pause(channel, 0)
+    broker.clock.advance(2)
+    gate.open()
+    wait_until(lambda: "lost the consumer" in caplog.text)
+    assert "an `expires` policy" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("headers", "warnings"),
+    [
+        ({"task": "add", "eta": "2100-01-01T00:00:00+00:00"}, 1),
+        ({"task": "add", "eta": None}, 0),
+        ({"eta": "the application's own header"}, 0),
+    ],
+)
+def test_celery_countdown_causes_one_warning(broker, serve, caplog, headers, warnings):
+    received = []
+    serve(received.append)
+    publish(broker, 1, 2, headers=headers)
+    wait_until(lambda: received == [1, 2])
+    assert caplog.text.count("countdown or eta") == warnings
 
 
 def test_handler_limit_leaves_slots_for_other_queues(broker, flavour, gate, rpc):

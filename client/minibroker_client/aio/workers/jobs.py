@@ -50,7 +50,14 @@ class Jobs:
 
     def admit(self, job: Job) -> bool:
         """Return whether a new delivery is to be handled. Otherwise, a copy replaces it."""
-        if not (job.message.redelivered or count(job.message, EARLIER_DELIVERIES)):
+        message = job.message
+        headers = message._delivery.message.properties.headers
+        if headers and "eta" in headers and headers["eta"] and "task" in headers:
+            job.source.queues.warn_once(
+                f"a Celery task in {job.source.handler.queue!r} has a countdown or eta, which a "
+                "Worker ignores. Use RpcClient.send(delay=...) or a Celery worker to delay it"
+            )
+        if not (message.redelivered or (headers and count(message, EARLIER_DELIVERIES))):
             return True
         job.is_suspect = job.source.handler.max_crashes is not None
         return self._is_left_to_the_broker(job) or not self._renew_near_limit(job, by_choice=False)

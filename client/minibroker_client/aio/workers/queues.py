@@ -26,7 +26,7 @@ from .sessions import Session, logger
 NEED_THEIR_CONSUMER = ("exclusive", "auto_delete", "x-expires", "x-single-active-consumer")
 """The settings with which cancelling a consumer can delete its queue or break its order."""
 MAX_QUORUM_PRIORITY = 31
-LOWEST_POLICY_LIMIT = 3
+LOWEST_POLICY_LIMIT = 1
 """The lowest delivery limit that pausing respects if a policy, which AMQP hides, has set it."""
 
 
@@ -59,7 +59,7 @@ class HandlerQueues:
         """Return whether a copy should replace a message, to reset its delivery count."""
         settings, limit = self._settings or {}, self._delivery_limit
         if by_choice and self.is_quorum and DELIVERY_LIMIT not in settings:
-            return requeues >= LOWEST_POLICY_LIMIT
+            return requeues > LOWEST_POLICY_LIMIT
         if limit is None:
             return False
         is_ordered = settings.get("x-single-active-consumer")  # a copy loses its position

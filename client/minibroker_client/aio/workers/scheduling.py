@@ -14,7 +14,9 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
+from ...exceptions import NotFound
 from ...lifecycle.steps import TRANSPORT_ERRORS
+from ...support.reply_texts import is_queue_unavailable
 from ..async_channel import Channel
 from ..async_message import IncomingMessage
 from .handlers import Handler
@@ -220,6 +222,14 @@ class Source:
                 self._scheduler.dispatch()
         except TRANSPORT_ERRORS as error:
             logger.warning("cannot read from queue %r: %s", self.handler.queue, error)
+            is_deleted = isinstance(error, NotFound) and not is_queue_unavailable(error)
+            if is_deleted and not session.is_backend:
+                logger.warning(
+                    "queue %r and its messages were deleted while this busy worker had paused its "
+                    "consumer. If an `expires` policy applies to it, allow at least a minute, or "
+                    "use the queue argument x-expires instead",
+                    self.handler.queue,
+                )
         finally:
             self._is_fetching = False
             self._paused.clear()
