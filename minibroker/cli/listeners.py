@@ -14,6 +14,7 @@ from ..common.userfiles import check_readable
 from ..management import HostedApp, serve, serve_metrics, serve_web_mqtt
 from ..server import Server
 from ..server.settings import LISTEN, OPTIONS, OptionError, server_settings_of
+from ..server.sockets import is_loopback
 from ..server.tls import ServerContext, TLSPolicy, reload_context, server_context
 
 if TYPE_CHECKING:
@@ -168,6 +169,8 @@ def open_http(
             default_port = offset_port if values["port"] and offset_port <= MAX_PORT else 0
             address = values[name] or (values["host"], default_port)
             urls[name] = _start_http(name, start, address, is_required=values[name] is not None)
+            if name == "management" and urls[name]:
+                _warn_of_plain_logins(values, address)
         if (table := values[f"{name}-tls"]) is not None:
             tls = (listeners or Listeners(values)).context({**DEFAULTS, **table})
             address = table["host"], table["port"]
@@ -175,6 +178,15 @@ def open_http(
             logger.info("%s over TLS on %s", name, url)
             urls[name] = urls[name] or url
     return urls
+
+
+def _warn_of_plain_logins(values: Mapping[str, Any], address: tuple[str, int]) -> None:
+    has_tls_flag = values["tls-cert"] is not None and "tls-cert" not in values["from-rabbitmq"]
+    if has_tls_flag and address[0] != "localhost" and not is_loopback(address):
+        logger.warning(
+            "--tls-cert does not apply to the management port, which accepts passwords over "
+            "unencrypted HTTP; use --management localhost:PORT, or HTTPS (docs/server/tls.md)"
+        )
 
 
 def open_web_mqtt(broker: Broker, values: Mapping[str, Any], listeners: Listeners) -> None:

@@ -8,11 +8,12 @@ import socket
 import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
 
-from minibroker.cli.listeners import Listeners
+from minibroker.cli.listeners import Listeners, open_http
 from minibroker.cli.options import OptionError, collect
 from minibroker.wire.amqp import spec
 
@@ -261,3 +262,14 @@ def test_a_removed_ca_is_no_longer_trusted_after_a_reload(
         other.issue_cert("c@localhost", common_name="ann").configure_cert(after)
         with RawClient.login(served.port, mechanism="EXTERNAL", tls=after) as ann:
             assert isinstance(ann.handshake_reply, spec.ConnectionOpenOk)
+
+
+@pytest.mark.parametrize(
+    ("host", "certificate", "warns"),
+    [("*", "c", True), ("*", None, False), ("localhost", "c", False), ("::1", "c", False)],
+)
+def test_tls_warns_about_an_exposed_http_port(monkeypatch, caplog, host, certificate, warns):
+    monkeypatch.setattr("minibroker.cli.listeners.serve", Mock())
+    values = {**collect({}, {}), "host": host, "tls-cert": certificate, "metrics": False}
+    open_http(Mock(), values, None)
+    assert ("unencrypted HTTP" in caplog.text) == warns
