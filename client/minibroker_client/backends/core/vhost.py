@@ -1,7 +1,7 @@
 """A virtual host whose queues and topology are stored in a backend.
 
 All rules come from the broker's model. This subclass also writes each change to the backend as a
-topology entry, and applies the entries written by other clients. docs/differences-from-rabbitmq.md
+topology entry, and applies the entries written by other clients. docs/backends/overview.md
 lists the unsupported features.
 """
 
