@@ -103,7 +103,7 @@ def test_a_credential_provides_the_tokens_and_is_closed_with_the_driver(
 @pytest.mark.parametrize("name", CREDENTIALS)
 def test_a_missing_identity_package_is_named(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setitem(sys.modules, "azure.identity", None)
-    with pytest.raises(ImportError, match=rf"{name}.*azure-identity.*minibroker\[azure\]"):
+    with pytest.raises(ImportError, match=rf"{name}.*azure-identity.*pip install"):
         unconnected(f"{name}@shop")
 
 
