@@ -15,10 +15,13 @@ import shutil
 import signal
 import subprocess
 import sys
+import tempfile
+import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from glob import glob
 from pathlib import Path
-from subprocess import DEVNULL, PIPE, Popen
+from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired
 
 ROOT = Path(__file__).resolve().parents[1]
 HOME = ROOT / ".venv" / "windows"
@@ -27,7 +30,10 @@ PACKAGES = PYTHON / "Lib" / "site-packages"
 PYTHON_VERSION = "3.12"
 WINE_CONSTRAINTS = ("cryptography<42",)
 """Later versions require a system library that Wine 8 lacks. Tests use it to make certificates."""
-PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider"
+PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "tests.support.resuming"
+RESULTS_VARIABLE = "MINIBROKER_TEST_RESULTS"
+ATTEMPTS = 5
+"""Wine 8's server occasionally crashes in its socket code, which interrupts a long run."""
 # The watchdog in tests/support/hanging.py does not work on Windows.
 WATCHDOG = "-o", "faulthandler_timeout=300", "-o", "faulthandler_exit_on_timeout=true"
 DISABLED = (
@@ -106,13 +112,56 @@ def set_up() -> None:
     stamp.write_text(contents, encoding="utf-8")
 
 
-def run_python(arguments: Sequence[str]) -> int:
-    """Run the Windows Python and return its exit status."""
+def kill_orphans(results: str) -> None:
+    """Kill the processes of the attempt with this results file, which hang after a crash."""
+    marker = f"{RESULTS_VARIABLE}={results}\0".encode()
+    # The main thread may have exited, and then only the other threads have an environment.
+    for thread in map(Path, glob("/proc/[0-9]*/task/*")):  # noqa: PTH207 -- ignores exited processes
+        with suppress(OSError):
+            if marker in (thread / "environ").read_bytes():
+                os.kill(int(thread.parents[1].name), signal.SIGKILL)
+
+
+def start_server() -> Popen[bytes]:
+    """Start this prefix's Wine server as a child process, so that a crash can be detected."""
+    server = Popen(["wineserver", "--foreground", "--persistent"], env=ENVIRONMENT)
+    # Signal 0 succeeds once the server has locked the prefix.
+    while server.poll() is None and subprocess.call(["wineserver", "--kill=0"], env=ENVIRONMENT):
+        time.sleep(0.1)
+    return server
+
+
+def run_python(arguments: Sequence[str], results: str) -> int | None:
+    """Run the Windows Python. Return its exit status, or `None` if the Wine server crashed."""
     # Under Wine, Python cannot start if its output is redirected to a file, so `cat` relays it.
     with Popen(["cat"], stdin=PIPE) as relay, wine_session():
+        server = start_server()
         command = "wine", PYTHON / "python.exe", *arguments
         streams = {"stdin": DEVNULL, "stdout": relay.stdin, "stderr": relay.stdin}
-        return subprocess.call(command, cwd=ROOT, env=ENVIRONMENT, **streams)
+        python = Popen(command, cwd=ROOT, env=ENVIRONMENT | {RESULTS_VARIABLE: results}, **streams)
+        while server.poll() is None:
+            if python.returncode is not None:
+                return python.returncode
+            with suppress(TimeoutExpired):
+                python.wait(2)
+        kill_orphans(results)
+        python.kill()
+        python.wait()
+        return None
+
+
+def run_tests(arguments: Sequence[str]) -> int:
+    """Run pytest, resume it after a crash of Wine, and return its exit status."""
+    with tempfile.TemporaryDirectory() as folder:
+        for attempt in range(1, ATTEMPTS + 1):
+            results = f"Z:{folder}/{attempt}"
+            status = run_python([*PYTEST, *WATCHDOG, *arguments], results)
+            if status is not None:
+                return status
+            print(
+                f"\nWARNING: Wine's server crashed in attempt {attempt} of {ATTEMPTS}", flush=True
+            )
+    return 1
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -122,7 +171,7 @@ def main(arguments: Sequence[str]) -> int:
     with HOME.with_suffix(".lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # the end of one run would kill the processes of another
         set_up()
-        return 0 if arguments == ["--setup"] else run_python([*PYTEST, *WATCHDOG, *arguments])
+        return 0 if arguments == ["--setup"] else run_tests(arguments)
 
 
 if __name__ == "__main__":
