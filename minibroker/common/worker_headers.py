@@ -17,7 +17,7 @@ DEAD_SUFFIX, RETRY_INFIX = ".dead", ".retry."
 """These follow the work queue's name in the names of its dead-letter queue and delay queues."""
 
 DELAY_STAGE = re.compile(r"\.delay(?:\.p\d+)?\.(?:\d+m?s|due)$")
-DELAY_ROUTE = re.compile(r"start(?:\.\d+m?s)+\.due")
+DELAY_ROUTE = re.compile(r"(?:start|timer)(?:\.\d+m?s)*\.due")
 """The queue names and the routing key of `RpcClient.send` with a delay."""
 
 

@@ -8,6 +8,7 @@ from queue import SimpleQueue
 
 import pytest
 
+from minibroker import Broker, ManualClock
 from minibroker_client import Connection, Queue, RpcClient, Worker
 
 from ...support.servers.shared import rabbitmq_vhost, shared_server
@@ -85,6 +86,36 @@ def test_delay_continues_after_a_restart(broker, rpc):
     assert bodies(broker) == []
     broker.clock.advance(1)
     assert bodies(broker) == [1]
+
+
+@pytest.mark.parametrize("profile", PROFILES)
+@pytest.mark.parametrize(("days", "closed"), [(3, 1), (3, 4), (365, 30)])
+def test_delay_elapses_while_a_data_directory_is_closed(tmp_path, profile, days, closed):
+    with Broker(data=tmp_path, profile=profile) as broker, RpcClient(broker) as rpc:
+        rpc.send("jobs", 1, delay=timedelta(days=days), headers={"tenant": "a"})
+    clock = ManualClock(time.time_ns() // 1_000_000)
+    clock.advance(timedelta(days=closed))
+    with Broker(data=tmp_path, clock=clock, profile=profile) as broker:
+        if days > closed:
+            clock.advance(timedelta(days=days - closed, hours=-1))
+            assert bodies(broker) == []
+        clock.advance("61m")
+        (job,) = take_all(broker, "jobs")
+    assert (job.payload, job.headers["tenant"]) == (1, "a")
+
+
+@pytest.mark.parametrize("query", ["", pytest.param("?shared=true", marks=pytest.mark.integration)])
+def test_file_url_delays_without_stages_and_restores_a_deleted_exchange(tmp_path, query):
+    url = tmp_path.as_uri() + query
+    with RpcClient(url) as rpc, Connection(url) as connection:
+        jobs = connection.SimpleQueue("jobs")
+        for body in range(2):
+            rpc.send("jobs", body, delay=0.003)
+            job = jobs.get(timeout=TIMEOUT)
+            job.ack()
+            assert job.payload == body
+            assert [each["queue"] for each in job.headers["x-death"]] == ["jobs.delay.due"]
+            connection.default_channel.exchange_delete("jobs.delay.timer")
 
 
 def test_deleted_delay_queues_and_exchanges_are_declared_again(broker, rpc, channel):

@@ -11,6 +11,10 @@ exchange of the same name, which routes by the next word:
 The last queue has a TTL of 0. It restores the routing key, and holds the message while the work
 queue is full or missing. Short stages come first, so that broker downtime is most likely to fall
 into the last stage, where it does not add to the delay.
+
+A data directory is closed whenever its application is not running. There, the route starts at the
+delayed message exchange `orders.delay.timer`, which stores the due time. Stages cover only the part
+of a delay that exceeds that exchange's maximum.
 """
 
 from __future__ import annotations
@@ -26,7 +30,9 @@ from .declarations import DELAY_QUEUE
 from .sessions import Session
 
 MAX_DELAY = timedelta(days=365)
-START, DUE = "start", "due"
+MAX_TIMER_DELAY = 49 * 86_400_000
+"""In milliseconds. A delayed message exchange accepts slightly more."""
+START, TIMER, DUE = "start", "timer", "due"
 STAGES = {f"{2**n}ms": 2**n for n in range(10)} | {f"{2**n}s": 1000 * 2**n for n in range(25)}
 """The TTL of each stage in milliseconds, in ascending order."""
 
@@ -67,11 +73,18 @@ class DelayQueues:
         # A quorum queue expires only its next message, which depends on the priorities in it.
         priority = options["priority"]
         prefix = f"{self._queue}.delay" + (f".p{priority}" if priority else "")
-        route = [START, *stages_of(delay), DUE]
+        held = min(delay, MAX_TIMER_DELAY) if self._session.is_data_directory else 0
+        if held:
+            # The exchange would return a mandatory message, because it routes it only later.
+            headers = {**(options["headers"] or {}), "x-delay": held}
+            options = {**options, "headers": headers, "mandatory": False}
+        route = [TIMER if held else START, *stages_of(delay - held), DUE]
         try:
             async with self._session.channel() as channel:
                 await self._bind(channel, prefix, route)
-            await self._session.send(".".join(route), body, exchange=f"{prefix}.{START}", **options)
+            await self._session.send(
+                ".".join(route), body, exchange=f"{prefix}.{route[0]}", **options
+            )
         except AccessRefused as error:
             error.add_note(
                 f"A delay requires the configure, write and read permissions for '{prefix}.*'."
@@ -90,6 +103,12 @@ class DelayQueues:
             )
 
     async def _declare(self, channel: Channel, name: str, stage: str) -> None:
+        if stage == TIMER:
+            routing = {"x-delayed-type": "topic"}
+            await channel.declare_exchange(
+                name, "x-delayed-message", durable=True, arguments=routing
+            )
+            return
         if stage == DUE:
             target = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": self._queue}
         else:

@@ -71,6 +71,18 @@ class Session:
         return self.connection._shell.is_backend
 
     @property
+    def is_data_directory(self) -> bool:
+        """Whether every URL leads to an application's data directory, and not to a server.
+
+        A test broker does not count, because it stands in for RabbitMQ with certain `plugins`.
+        """
+        return all(
+            url.transport == "file"
+            or (getattr(url.broker, "directory", None) and not hasattr(url.broker, "plugins"))
+            for url in self.connection._urls
+        )
+
+    @property
     def default_delivery_limit(self) -> int | None:
         """The delivery limit of a quorum queue that was declared without one."""
         shell = self.connection._shell
