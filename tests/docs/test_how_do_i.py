@@ -55,14 +55,16 @@ def test_the_url_table_lists_every_scheme(tmp_path):
     assert schemes <= set(re.findall(r"`([a-z+]+)://", page))
 
 
-def test_the_backup_command_copies_the_messages(tmp_path, monkeypatch):
+@pytest.mark.integration
+def test_the_commands_cap_and_back_up_a_queue(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    (command,) = commands(PAGE)
-    with Connection(f"file:{command[1]}") as connection:
-        connection.SimpleQueue("orders").put(7)
-    assert main(command) == 0
-    with Connection(f"file:{command[2]}") as connection:
-        assert connection.SimpleQueue("orders").get_nowait().payload == 7
+    with Connection("file:queues?fsync=never") as connection:
+        orders = connection.SimpleQueue("orders")
+        for number in range(1001):
+            orders.put(number)
+    assert [main(each) for each in commands(PAGE)] == [0, 0]
+    with Connection("file:queues-monday") as connection:
+        assert connection.SimpleQueue("orders").get_nowait().payload == 1
 
 
 @pytest.mark.integration
