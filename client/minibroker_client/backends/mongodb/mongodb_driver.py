@@ -8,6 +8,7 @@ made ready when they are due.
 
 from __future__ import annotations
 
+import logging
 import secrets
 import time
 from collections import defaultdict
@@ -43,6 +44,7 @@ from .kombu_collections import KOMBU_DATABASE, KombuCollections
 from .registry import MongoRegistry
 from .topology_collection import MongoTopology
 
+logger = logging.getLogger("minibroker_client.remote.mongodb.mongodb_driver")
 FEATURES = Features(
     priority=True,
     strict_order=True,
@@ -217,7 +219,13 @@ class MongoDriver:
             for queue in queues:
                 if entity_key("q", queue) not in declared:
                     ids = [*self._earlier_ids.get(queue, ()), *self._put_ids.pop(queue, ())]
-                    self._call(self.messages.delete_many, {"_id": {"$in": ids}})
+                    result = self._call(self.messages.delete_many, {"_id": {"$in": ids}})
+                    if result.acknowledged and result.deleted_count:
+                        logger.warning(
+                            "another client has deleted queue %r, so messages that were just "
+                            "published to it are dropped, even if they were mandatory",
+                            queue,
+                        )
 
     # -- Messages
 

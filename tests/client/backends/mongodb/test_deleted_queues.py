@@ -52,7 +52,7 @@ def clients(address: Address, options: dict[str, Any]) -> Iterator[tuple[Any, An
 
 @pytest.mark.parametrize("closes", [False, True])
 def test_late_messages_are_removed_when_the_client_sees_the_deletion_or_closes(
-    clients: Any, closes: bool
+    clients: Any, closes: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     late, other = clients
     if closes:
@@ -61,6 +61,7 @@ def test_late_messages_are_removed_when_the_client_sees_the_deletion_or_closes(
         late.channel.declare_queue("kept")
     assert other.channel.declare_queue("q").message_count == 0
     assert other.channel.declare_queue("kept").message_count == 1
+    assert caplog.text.count("another client has deleted queue") == 1
 
 
 def test_nothing_is_removed_from_a_redeclared_queue(clients: Any) -> None:
