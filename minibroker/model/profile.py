@@ -49,7 +49,7 @@ class Profile:
     amqp_0_8: bool
     """Whether AMQP 0-8 is also supported (1)."""
     max_message_size: int
-    """The maximum body size, in bytes (rule 20)."""
+    """The maximum body size, in bytes (20)."""
     delivery_mode_above_2: bool
     """Whether a delivery mode other than 1 or 2 is treated as transient instead of
     rejected (60).
