@@ -48,7 +48,8 @@ def test_the_checks_report_each_kind_of_problem(open_page):
 
 
 def test_long_names_do_not_widen_the_page(open_page, url, channel, publish):
-    name = f"customer_notifications.{'0123456789abcdef' * 12}.undeliverable"
+    # The font decides where the name wraps, so no part of it may count as a word.
+    name = f"customer_notifications.{'0123456789abcdef' * 12}.not_delivered"
     channel.declare_exchange(name)
     channel.declare_queue(name, arguments={"x-dead-letter-exchange": name})
     channel.bind_queue(name, name, name)
