@@ -10,7 +10,10 @@ from collections.abc import Iterator
 from docutils import nodes
 from sphinx import addnodes
 from sphinx.application import Sphinx
+from sphinx.util.nodes import traverse_parent
 
+OPTION_PAGES = {f"docs/reference/{name}" for name in ("arguments", "settings", "transport-options")}
+"""The pages whose table rows each define an option."""
 sections: list[dict[str, str]] = []
 
 
@@ -22,7 +25,7 @@ def own_text(element: nodes.Element) -> Iterator[str]:
 
 
 def collect_sections(app: Sphinx, tree: nodes.document, page: str) -> None:
-    """Record each section and each API entry of a page."""
+    """Record each section, option and API entry of a page."""
     title = app.env.titles[page].astext()
 
     def add(heading: str, anchor: str, content: nodes.Element) -> None:
@@ -33,6 +36,10 @@ def collect_sections(app: Sphinx, tree: nodes.document, page: str) -> None:
 
     for section in tree.findall(nodes.section):
         add(section[0].astext(), section["ids"][0], section)
+    for row in tree.findall(nodes.row) if page in OPTION_PAGES else ():
+        if row[0].next_node(nodes.literal):
+            section = next(traverse_parent(row, nodes.section))
+            add(row[0].astext(), section["ids"][0], row)
     for signature in tree.findall(addnodes.desc_signature):
         if signature["ids"]:
             content = next(signature.parent.findall(addnodes.desc_content))

@@ -57,10 +57,16 @@ def first_three(page):
 
 
 def test_nine_in_ten_questions_are_answered_by_the_first_three_results(search_page):
+    # Loading the page for each question would build the index each time.
+    script = """questions => {
+        const index = buildIndex();
+        return questions.map(each => search(index, each).slice(0, 3).map(result => result.page));
+    }"""
+    results = search_page("").evaluate(script, list(QUESTIONS))
     missed = [
         question
-        for question, pages in QUESTIONS.items()
-        if first_three(search_page(question)).isdisjoint(pages.split())
+        for (question, pages), found in zip(QUESTIONS.items(), results, strict=True)
+        if not any(page.removeprefix("docs/") in pages.split() for page in found)
     ]
     assert len(missed) <= len(QUESTIONS) / 10, missed
 
