@@ -30,7 +30,8 @@ PACKAGES = PYTHON / "Lib" / "site-packages"
 PYTHON_VERSION = "3.12"
 WINE_CONSTRAINTS = ("cryptography<42",)
 """Later versions require a system library that Wine 8 lacks. Tests use it to make certificates."""
-PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "tests.support.resuming"
+PYTEST = "-m", "pytest", "-q", "-p", "no:cacheprovider"
+PLUGINS = "-p", "tests.support.resuming", "-p", "tests.support.wine_wakeups"
 RESULTS_VARIABLE = "MINIBROKER_TEST_RESULTS"
 ATTEMPTS = 5
 """Wine 8's server occasionally crashes in its socket code, which interrupts a long run."""
@@ -155,7 +156,7 @@ def run_tests(arguments: Sequence[str]) -> int:
     with tempfile.TemporaryDirectory() as folder:
         for attempt in range(1, ATTEMPTS + 1):
             results = f"Z:{folder}/{attempt}"
-            status = run_python([*PYTEST, *WATCHDOG, *arguments], results)
+            status = run_python([*PYTEST, *PLUGINS, *WATCHDOG, *arguments], results)
             if status is not None:
                 return status
             print(
