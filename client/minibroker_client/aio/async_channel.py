@@ -107,6 +107,11 @@ class Channel:
         return self._transport.closed
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the channel has been closed. This is aio-pika's name for `closed`."""
+        return self.closed
+
+    @property
     def _confirming(self) -> bool:
         """Whether the channel is in confirm mode."""
         return self._lifecycle.confirming
@@ -332,6 +337,28 @@ class Channel:
         ))  # fmt: skip
         return Exchange(self, name)
 
+    async def get_queue(self, name: str) -> Queue:
+        """Return an existing queue, as `declare_queue(name, passive=True)` does.
+
+        Args:
+            name: The queue name.
+
+        Raises:
+            NotFound: The queue does not exist.
+        """
+        return await self.declare_queue(name, passive=True)
+
+    async def get_exchange(self, name: str) -> Exchange:
+        """Return an existing exchange, as `declare_exchange(name, passive=True)` does.
+
+        Args:
+            name: The exchange name.
+
+        Raises:
+            NotFound: The exchange does not exist.
+        """
+        return await self.declare_exchange(name, passive=True)
+
     @property
     def default_exchange(self) -> Exchange:
         """The default exchange, which routes each message to the queue named by its routing key."""
@@ -503,7 +530,7 @@ class Channel:
                     raise
             else:
                 return
-            async with connection._retry_lock, await connection.channel() as channel:
+            async with connection._retry_lock, connection.channel() as channel:
                 channel._for_one_publish = True
                 channel.on_return = self.on_return
                 await channel.publish(exchange, routing_key, body, values, mandatory, timeout)

@@ -6,8 +6,8 @@ import asyncio
 import logging
 import os
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator
-from functools import cached_property, partial
+from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self, cast
 
@@ -30,6 +30,7 @@ from ..settings.resolving import settings_for
 from .async_channel import CONNECTION_ERRORS, Channel
 from .async_producer import Producer
 from .backlog import Backlog
+from .pending import Pending, mark_coroutine_function
 from .shells import Shell, open_shell
 from .undo import UndoTasks
 
@@ -82,7 +83,6 @@ class Connection:
         self, urls: list[Parameters], options: dict[str, Any], recover: bool, accept: Any
     ) -> None:
         self._loop = asyncio.get_running_loop()
-        """The event loop that the connection belongs to."""
         self._settings = settings_for(options, urls)
         self.recovers = recover or self._settings.recover
         self.options = options
@@ -124,6 +124,16 @@ class Connection:
         return not self._shell.closed
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the connection was closed, or was lost and will not be recovered."""
+        return self._lifecycle.closed or self._lifecycle.failure is not None
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop:
+        """The event loop that the connection belongs to."""
+        return self._loop
+
+    @property
     def _topology(self) -> Topology:
         """The declarations that are restored after a reconnect."""
         return self._lifecycle.topology
@@ -133,15 +143,19 @@ class Connection:
         """The channels that are open, or that will be restored with the connection."""
         return {cast("Channel", each.facade) for each in self._lifecycle.channels()}
 
-    async def channel(self, confirm: bool = True) -> Channel:
-        """Open a channel.
+    @mark_coroutine_function
+    def channel(self, confirm: bool = True) -> Pending[Channel]:
+        """Open a channel. Await the result, or use it in `async with` to close it afterwards.
 
         Args:
             confirm: Enable publisher confirms, so that `publish` waits for the broker's confirm.
 
         Returns:
-            The new channel.
+            An awaitable and async context manager that produces the new `Channel`.
         """
+        return Pending(partial(self._open_channel, confirm))
+
+    async def _open_channel(self, confirm: bool) -> Channel:
         while True:
             await self._available()
             channel = Channel(self, confirm)
@@ -400,41 +414,13 @@ class Connection:
         return f"<aio.Connection {self.as_uri()}>"
 
 
-class PendingConnection(Coroutine[Any, Any, Connection]):
+class PendingConnection(Pending[Connection]):
     """The result of `aio.connect`. Await it, wrap it in a task, or use it in `async with`."""
 
-    _connection: Connection
-
     def __init__(self, make: Callable[[], Connection], settings: Settings) -> None:
+        super().__init__(self._connect)
         self._make = make
         self.settings = settings
 
     async def _connect(self) -> Connection:
         return await self._make()._open()
-
-    def __await__(self) -> Generator[Any, None, Connection]:
-        return self._connect().__await__()
-
-    async def __aenter__(self) -> Connection:
-        self._connection = await self._connect()
-        return self._connection
-
-    async def __aexit__(self, *_: object) -> None:
-        await self._connection.close()
-
-    @cached_property
-    def _coroutine(self) -> Coroutine[Any, Any, Connection]:
-        """The coroutine that a task drives through `send`, `throw` and `close`."""
-        return self._connect()
-
-    def send(self, value: Any) -> Any:
-        """Resume the coroutine."""
-        return self._coroutine.send(value)
-
-    def throw(self, *error: Any) -> Any:
-        """Raise an error in the coroutine."""
-        return self._coroutine.throw(*error)
-
-    def close(self) -> None:
-        """Abandon the connection attempt."""
-        self._coroutine.close()

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from ..exceptions import AMQPError, LeaseLost
-from ..message import ReceivedMessage, SettledMessage
+from ..message import RECEIVED, ReceivedMessage, SettledMessage
 from .shells import COMPLETED
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class PropertyField(Generic[T]):
 
 
 class IncomingMessage(ReceivedMessage):
-    """A received message. Settle it with `ack`, `reject`, `requeue` or `process`.
+    """A received message. Settle it with `ack`, `nack`, `reject`, `requeue` or `process`.
 
     It has the attributes of `minibroker_client.Message`, such as `body`, `payload` and `headers`.
     AMQP properties that the publisher did not set are `None`.
@@ -128,6 +128,26 @@ class IncomingMessage(ReceivedMessage):
         super().reject(requeue)
         return self.channel._settled
 
+    def nack(self, multiple: bool = False, requeue: bool = True) -> Awaitable[None]:
+        """Reject the message with `basic.nack`. Unlike `reject`, this requeues by default.
+
+        Args:
+            multiple: Also reject all earlier deliveries on the channel.
+            requeue: Requeue the messages. If false, the broker dead-letters or drops them.
+
+        Returns:
+            An awaitable. Awaiting it is optional, and waits only on a shared data directory, until
+            the broker has stored the change.
+
+        Raises:
+            MessageStateError: The message is already settled.
+        """
+        if self._state != RECEIVED:
+            raise self._state_error()
+        self.channel.nack(self._delivery.tag, multiple, requeue)
+        self._state = "REQUEUED" if requeue else "REJECTED"
+        return self.channel._settled
+
     def requeue(self) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Return the message to its original position in the queue.
 
@@ -170,6 +190,10 @@ class SettledIncomingMessage(IncomingMessage, SettledMessage):  # type: ignore[m
     def ack(self, multiple: bool = False) -> Awaitable[None]:  # type: ignore[override]  # awaitable
         """Do nothing."""
         return COMPLETED
+
+    def nack(self, multiple: bool = False, requeue: bool = True) -> Awaitable[None]:
+        """Raise `MessageStateError`, because the message was settled on delivery."""
+        return self.reject(requeue)
 
 
 @dataclass(slots=True, eq=False)

@@ -135,9 +135,20 @@ class Queue:
         """Remove all ready messages from the queue and return the number removed."""
         return await self.channel.purge_queue(self.name)
 
-    async def delete(self) -> int:
-        """Delete the queue and return the number of messages deleted with it."""
-        return await self.channel.delete_queue(self.name)
+    async def delete(self, if_unused: bool = False, if_empty: bool = False) -> int:
+        """Delete the queue.
+
+        Args:
+            if_unused: Delete the queue only if it has no consumers.
+            if_empty: Delete the queue only if it has no messages.
+
+        Returns:
+            The number of messages deleted with the queue.
+
+        Raises:
+            PreconditionFailed: The `if_unused` or `if_empty` condition is not met.
+        """
+        return await self.channel.delete_queue(self.name, if_unused, if_empty)
 
     def __repr__(self) -> str:
         return f"<Queue {self.name!r}>"

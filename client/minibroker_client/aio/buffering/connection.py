@@ -85,7 +85,7 @@ class BufferedConnection(Connection):
         self._untried_urls = 0
         return self
 
-    async def channel(self, confirm: bool = True) -> Channel:
+    async def _open_channel(self, confirm: bool) -> Channel:
         """Open a channel. During an outage, it is opened at the broker after the reconnect."""
         while await self._is_online():
             channel, shell = BufferedChannel(self, confirm), self._shell
