@@ -638,6 +638,8 @@ def error_for_code(
     """
     error = _BY_CODE.get(code, default)(text, method)
     error.reply_code = code
+    if text.startswith("PRECONDITION_FAILED - message size "):
+        error.add_note("On a data directory, the option max_message_size raises this limit.")
     return error
 
 

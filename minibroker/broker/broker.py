@@ -15,6 +15,7 @@ import time
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from numbers import Number
 from types import TracebackType
@@ -26,7 +27,7 @@ from ..common.failures import FailureLog, logger
 from ..common.file_urls import file_url
 from ..common.forks import on_fork, reset_lock_after_fork
 from ..common.json_values import check_json
-from ..common.text_values import split_commas
+from ..common.text_values import parse_size, split_commas
 from ..common.time_slices import run_in_slices, yield_and_acquire
 from ..common.userfiles import absolute_path
 from ..errors import ConnectionForced, LogLocked, PreconditionFailed
@@ -36,7 +37,7 @@ from ..model.broker_model import BrokerModel
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.declare import check_name, encode_utf8
 from ..model.inactive import plugin_parameter_warning, plugin_warnings
-from ..model.limits import check_limit
+from ..model.limits import MAX_BODY_SIZE, check_limit
 from ..model.locks import InheritedLock
 from ..model.parameters import INTERNAL_COMPONENTS, METADATA, PROTECTED, USER_LIMITS, vhost_of
 from ..model.passwords import SALT_SIZE, hash_password, is_hash
@@ -1208,6 +1209,27 @@ class Broker:
     def _require_compression(self, compress: str | None) -> None:
         if self._durability is not None:
             self._durability.require_compression(compress)
+
+    def _require_message_size(self, max_message_size: int | str | None) -> None:
+        """Raise the message size limit for new channels. Raises `ValueError` if it is invalid.
+
+        An open channel keeps its limit, because it may be discarding the frames of a large body.
+        """
+        if max_message_size is None:
+            return
+        size = 0
+        with suppress(ValueError):
+            size = parse_size(str(max_message_size))
+        if not 0 < size <= MAX_BODY_SIZE:
+            raise ValueError(
+                f"max_message_size must be a size of at most {MAX_BODY_SIZE >> 20}MiB, such as "
+                f"64MB, not {max_message_size!r}"
+            )
+        with self._lock:
+            if size > self.profile.max_message_size:
+                self.profile = self._model.profile = replace(self.profile, max_message_size=size)
+                for vhost in self.vhosts.values():
+                    vhost.profile = self.profile
 
     def snapshot(self, path: str | bytes | os.PathLike[str]) -> None:
         """Copy the data directory's current state to a directory from which a broker can be opened.

@@ -55,8 +55,6 @@ CACHE_SIZE = 1000
 """Maximum number of entries in each of a connection's encoding caches."""
 MAX_CACHED_PROPERTIES = 256
 """Maximum size in bytes of encoded properties that are cached."""
-MAX_BODY_SIZE = 512 << 20
-"""Bodies above this size in bytes are rejected unread (RabbitMQ documentation, "Limits")."""
 SMALL_PROPERTIES = 4096
 DECODED_FACTOR = 32
 """Small properties count as this multiple of their encoded size, which avoids measuring them."""

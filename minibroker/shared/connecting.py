@@ -39,6 +39,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
     compress: str | None = None,
     disk_limit: int | str | None = None,
     disk_free_limit: int | str | None = None,
+    max_message_size: int | str | None = None,
     timeout: float | None = 5,
 ) -> socket.socket:
     """Connect to the broker of a shared data directory, and start that broker if necessary.
@@ -52,6 +53,7 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
         compress: "lz4" to enable compression. `None` accepts a running broker's setting.
         disk_limit: The maximum size of the directory, unless the broker has a stricter limit.
         disk_free_limit: The minimum free disk space, unless the broker has a stricter limit.
+        max_message_size: The maximum message size, unless the broker has a higher limit.
         timeout: Maximum time to wait, in seconds. `None` waits indefinitely.
 
     Returns:
@@ -68,8 +70,10 @@ def connect(  # noqa: PLR0913 -- one parameter per storage option
     start = monotonic()
     end = inf if timeout is None else start + timeout
     exclusive_end = min(start + EXCLUSIVE_WAIT, (start + end) / 2)
-    limits = {"disk_limit": disk_limit, "disk_free_limit": disk_free_limit}
-    request = {"service": service, "fsync": fsync, "compress": compress, **limits}
+    request = {
+        "service": service, "fsync": fsync, "compress": compress, "disk_limit": disk_limit,
+        "disk_free_limit": disk_free_limit, "max_message_size": max_message_size,
+    }  # fmt: skip
     launch: Launch | None = None
     while True:
         left = None if timeout is None else max(POLL_INTERVAL, end - monotonic())

@@ -26,6 +26,7 @@ from .files import PROOF_PREFIX, create_file
 
 MAX_LINE = 16 << 10
 DISK_LIMITS = "disk_limit", "disk_free_limit"
+LIMITS = *DISK_LIMITS, "max_message_size"
 """Request fields that a server lists as `applied` in its reply, because older ones ignore them."""
 NO_ACCESS = "connecting to a shared data directory requires write access"
 _ERRORS: dict[str, type[Exception]] = {
@@ -114,7 +115,7 @@ def perform(sock: socket.socket, directory: Path, request: dict[str, Any]) -> No
     finally:
         proof.unlink(missing_ok=True)
     raise_if_error(reply)
-    for name in DISK_LIMITS:
+    for name in LIMITS:
         if request.get(name) is not None and name not in reply.get("applied", ()):
             warn_user(f"{name} has no effect until the older broker for {directory} is restarted")
 

@@ -54,6 +54,9 @@ class Storage(Protocol):
     def require_disk_limits(self, disk_limit: str | None, disk_free_limit: str | None) -> None:
         """Apply disk limits that are stricter than the current ones."""
 
+    def _require_message_size(self, max_message_size: int | str | None) -> None:
+        """Raise the message size limit, unless it is already higher."""
+
     def directory_is_in_place(self) -> bool:
         """Return whether the data directory's path still leads to the broker's log."""
         ...
@@ -203,7 +206,7 @@ class DirectoryListener:
             return
         self.accepted += 1
         self._clients = {sock, *self._open_clients()}
-        await loop.sock_sendall(sock, handshake.encode({"applied": handshake.DISK_LIMITS}))
+        await loop.sock_sendall(sock, handshake.encode({"applied": handshake.LIMITS}))
         if service == "broker":
             await self._server._serve_directory_client(sock)
         elif service == "backup":
@@ -261,6 +264,7 @@ class DirectoryListener:
             if request.get("compress") is not None:
                 self._storage._require_compression(request["compress"])
             self._storage.require_disk_limits(*map(request.get, handshake.DISK_LIMITS))
+            self._storage._require_message_size(request.get("max_message_size"))
         if service == "http" and self._http_api is None:
             self._http_api = self._new_http_api()
         return str(service)

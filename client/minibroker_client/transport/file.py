@@ -33,7 +33,8 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
     """Return the broker for the address's data directory, and a function that releases it.
 
     The directory is created if it is missing. If its broker is already open, `compress` enables
-    compression, and `fsync` and the disk limits apply if they are stricter than the broker's.
+    compression, `fsync` and the disk limits apply if they are stricter than the broker's, and
+    `max_message_size` applies if it is higher.
 
     Raises:
         OperationalError: The directory is open in another process (which the message names), is
@@ -61,6 +62,7 @@ def _acquire(address: Address) -> tuple[Broker, Release]:
         broker.require_fsync(fsync)
         broker._require_compression(options.get("compress"))
         broker.require_disk_limits(options.get("disk_limit"), options.get("disk_free_limit"))
+        broker._require_message_size(options.get("max_message_size"))
     except BaseException:
         release()
         raise

@@ -38,7 +38,7 @@ class DataDirectory:
         """
         self._ensure_exists()
         # The application's own URL may be given, and its clients may join a broker started here.
-        names = "compress", "disk_free_limit", "disk_limit", "fsync"
+        names = "compress", "disk_free_limit", "disk_limit", "fsync", "max_message_size"
         storage = {name: self._options.get(name) for name in names}
         connection = HTTPConnection("localhost")
         connection.sock = connect(self.path, "http", timeout=timeout, **storage)

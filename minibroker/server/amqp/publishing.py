@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from ...errors import FrameInvalid, UnexpectedFrame
 from ...model.channel import Channel
 from ...model.flow_control import ADMITTED
-from ...model.limits import check_size
+from ...model.limits import MAX_BODY_SIZE, check_size
 from ...model.statistics import SIZE_BUCKETS, count_size
 from ...wire.amqp import decode_properties
 from ...wire.amqp.constants import FRAME_END, HEADER
@@ -25,7 +25,7 @@ from ...wire.amqp.property_list import check_header_count
 from ...wire.amqp.spec import BasicPublish, MethodRecord
 from ...wire.fields import MAX_VALUES
 from ...wire.properties import Properties
-from ..channels import CACHE_SIZE, MAX_BODY_SIZE, PropertiesCache, ServerChannel
+from ..channels import CACHE_SIZE, PropertiesCache, ServerChannel
 
 if TYPE_CHECKING:
     from .amqp_connection import AMQPConnection

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Any
 from ...errors import FrameInvalid, SyntaxInvalid, UnexpectedFrame
 from ...model.admission import PublishDeferred
 from ...model.flow_control import ADMITTED
-from ...model.limits import check_size
+from ...model.limits import MAX_BODY_SIZE, check_size
 from ...wire.fields import short
 from ...wire.native import LargeBody
 from ...wire.properties import Properties
-from ..channels import MAX_BODY_SIZE, ServerChannel
+from ..channels import ServerChannel
 
 if TYPE_CHECKING:
     from .native_connection import NativeConnection

@@ -172,6 +172,11 @@ def disk_free_limit(site):
     assert "disk" in site.broker.blocked
 
 
+def max_message_size(site):
+    site.connect("64MB")
+    assert site.broker.connect().channel().max_message_size == 64_000_000
+
+
 # -- Backends
 
 
