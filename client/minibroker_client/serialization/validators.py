@@ -11,9 +11,12 @@ from importlib import import_module
 from typing import Any, TypeAlias, get_args, get_origin, get_type_hints
 
 from . import typed_json
+from .validation_errors import describe_msgspec, describe_pydantic
 
 Validator: TypeAlias = Callable[[Any], Any]
-"""Converts a deserialized body to a type. Raises `ValueError` if the body is invalid."""
+"""Converts a deserialized body to a type. Raises `ValueError` if the body is invalid. That error
+omits the body's values, so it is raised outside the `except` block of the library's error.
+"""
 LIBRARY_OF_PACKAGE = {
     "msgspec": "msgspec",
     "pydantic": "pydantic",
@@ -116,8 +119,9 @@ def _msgspec_validator(body_type: Any) -> Validator:
     def validate(value: Any) -> Any:
         try:
             return msgspec.convert(value, body_type, str_keys=True)
-        except msgspec.ValidationError as error:  # not a `ValueError` in every version
-            raise ValueError(str(error)) from None
+        except msgspec.ValidationError as error:
+            reason = describe_msgspec(error, value)
+        raise ValueError(reason)
 
     return validate
 
@@ -138,14 +142,21 @@ class PydanticValidator:
             self._adapter.rebuild()  # reports an undefined name now, and not for each message
 
     def __call__(self, value: Any) -> Any:
-        """Return the validated value, or raise Pydantic's `ValidationError`."""
+        """Return the validated value, or raise `ValueError`."""
         try:
             text = json.dumps(value)
         except TypeError:
             text = None
-        if text is not None:
-            return self._adapter.validate_json(text, strict=self._strict)
-        # The body has binary data or objects from type markers, which JSON mode cannot receive.
+        try:
+            if text is not None:
+                return self._adapter.validate_json(text, strict=self._strict)
+            return self._validate_objects(value)
+        except self._core.ValidationError as error:
+            reason = describe_pydantic(error.errors(), value)
+        raise ValueError(reason)
+
+    def _validate_objects(self, value: Any) -> Any:
+        """Validate binary data or objects from type markers, which JSON mode cannot receive."""
         with suppress(self._core.ValidationError):
             return self._adapter.validate_python(value, strict=self._strict)
         # In Python mode, a strict model rejects even a list for a tuple.
