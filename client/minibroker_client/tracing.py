@@ -23,15 +23,15 @@ from .aio.async_channel import Channel as AsyncChannel
 from .aio.async_producer import Producer as AsyncProducer
 from .aio.async_queue import QueueIterator
 from .aio.backlog import ConsumerCallback
-from .aio.workers.jobs import Jobs
-from .aio.workers.outcomes import Outcome
-from .aio.workers.scheduling import Job
-from .aio.workers.sessions import Untraced
 from .channel import Channel
 from .consumer import Consumer
 from .producer import Producer
 from .simple import SimpleBase
 from .transport.base import Delivery
+from .workers.jobs import Jobs
+from .workers.outcomes import Outcome
+from .workers.scheduling import Job
+from .workers.sessions import Untraced
 
 __all__ = ["Tracing", "processing"]
 

@@ -17,6 +17,10 @@ Each object belongs to the event loop in which it was created.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+from minibroker.common.lazy_imports import lazy_getattr
+
 from .async_channel import Channel
 from .async_connection import Connection
 from .async_connection import PendingConnection as PendingConnection
@@ -24,10 +28,19 @@ from .async_message import IncomingMessage
 from .async_producer import Exchange, Producer
 from .async_queue import Queue, QueueIterator
 from .connecting import connect
-from .workers.rpc import RpcClient
-from .workers.worker import Worker
+
+if TYPE_CHECKING:
+    from ..workers.rpc.client import RpcClient
+    from ..workers.worker import Worker
 
 __all__ = [
     "Channel", "Connection", "Exchange", "IncomingMessage", "Producer", "Queue", "QueueIterator",
     "RpcClient", "Worker", "connect",
 ]  # fmt: skip
+
+if not TYPE_CHECKING:  # the workers import this package, so they are loaded on first use
+    __getattr__ = lazy_getattr(__name__, {"RpcClient": "workers", "Worker": "workers"})
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -16,8 +16,8 @@ from ..waiting.threads import SYSTEM_PACKAGES, callers, module_of, running_loop
 NEUTRAL_PACKAGES = CLIENT_PACKAGES | SYSTEM_PACKAGES | {"anyio", "pytest_socket", "uvloop", "vine"}
 """Packages that connect on behalf of their caller."""
 WORKER_MODULES = (
-    "minibroker_client.aio.workers.running",
-    "minibroker_client.aio.workers.worker",
+    "minibroker_client.workers.running",
+    "minibroker_client.workers.worker",
     "minibroker_client.bridge",
 )
 """The parts of client packages that are an application in themselves."""

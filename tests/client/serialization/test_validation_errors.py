@@ -9,9 +9,9 @@ from uuid import UUID
 import msgspec
 import pydantic
 import pytest
+from minibroker_client.workers.models import Model
 from pydantic_core import PydanticCustomError
 
-from minibroker_client.aio.workers.models import Model
 from minibroker_client.exceptions import DecodeError
 
 SECRET = "tr0ub4dor"

@@ -17,8 +17,8 @@ from importlib import import_module
 from pathlib import Path
 
 from minibroker_client import DoNotRetry, Worker, aio
-from minibroker_client.aio.workers import running, stop_deadlines
-from minibroker_client.aio.workers.execution import processes
+from minibroker_client.workers import running, stop_deadlines
+from minibroker_client.workers.execution import processes
 
 MODE, URL = sys.argv[1:]
 FOREVER = 600

@@ -7,9 +7,9 @@ import pytest
 from minibroker import PROFILES
 from minibroker.testing import TestBroker
 from minibroker_client import Exchange, Queue, RemoteError, RpcClient, Worker
-from minibroker_client.aio.workers import outcomes
 from minibroker_client.common import Broadcast
 from minibroker_client.transport.memory import brokers
+from minibroker_client.workers import outcomes
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import fail, publish, take_all

@@ -9,7 +9,7 @@ import pytest
 
 from minibroker import PROFILES
 from minibroker_client import DoNotRetry, Exchange, Queue, aio
-from minibroker_client.aio.workers import jobs
+from minibroker_client.workers import jobs
 
 from ...support.waiting import wait_until
 from .flavours import fail, publish, take_all

@@ -6,7 +6,7 @@ from contextvars import ContextVar
 import pytest
 
 from minibroker_client import Queue
-from minibroker_client.aio.workers import scheduling
+from minibroker_client.workers import scheduling
 
 from ...support.waiting import wait_until
 from .flavours import publish

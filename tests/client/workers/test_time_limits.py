@@ -10,8 +10,8 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from minibroker_client import RemoteError, Worker
-from minibroker_client.aio.workers import stop_deadlines
-from minibroker_client.aio.workers.execution import local
+from minibroker_client.workers import stop_deadlines
+from minibroker_client.workers.execution import local
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import publish

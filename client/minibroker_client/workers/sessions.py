@@ -18,18 +18,18 @@ from uuid import uuid4
 
 from minibroker.common.follow_ups import WORKER_TAG_PREFIX
 
-from ...exceptions import AccessRefused
-from ...lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
-from ...lifecycle.steps import TRANSPORT_ERRORS
-from ...settings.entry_points import WORKER
-from ...settings.records import RetrySettings
-from ...transport.base import Arguments, EmbeddedBroker
-from ..async_channel import Channel
-from ..async_connection import Connection
-from ..async_message import IncomingMessage
-from ..connecting import prepare_connection
-from ..shells.local import LocalShell
-from ..shells.sockets import SocketShell
+from ..aio.async_channel import Channel
+from ..aio.async_connection import Connection
+from ..aio.async_message import IncomingMessage
+from ..aio.connecting import prepare_connection
+from ..aio.shells.local import LocalShell
+from ..aio.shells.sockets import SocketShell
+from ..exceptions import AccessRefused
+from ..lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
+from ..lifecycle.steps import TRANSPORT_ERRORS
+from ..settings.entry_points import WORKER
+from ..settings.records import RetrySettings
+from ..transport.base import Arguments, EmbeddedBroker
 
 logger = logging.getLogger("minibroker_client.workers")
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker

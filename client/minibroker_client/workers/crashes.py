@@ -17,9 +17,9 @@ from uuid import uuid4
 
 from minibroker.common.worker_headers import CRASH_COUNT, EXCEPTION_TYPE, ORIGINAL_KEY
 
-from ...exceptions import AccessRefused, WorkerCrashed
-from ...lifecycle.steps import TRANSPORT_ERRORS
-from ..async_message import IncomingMessage
+from ..aio.async_message import IncomingMessage
+from ..exceptions import AccessRefused, WorkerCrashed
+from ..lifecycle.steps import TRANSPORT_ERRORS
 from .declarations import QUEUE_TYPE, ensure_queue
 from .outcomes import application_headers, describe
 from .scheduling import CHECK_INTERVAL, Job, Scheduler, Source, requeue

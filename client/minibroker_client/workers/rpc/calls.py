@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from typing import Any
 from uuid import uuid4
 
+from ...aio.async_channel import CONNECTION_ERRORS
+from ...aio.async_message import IncomingMessage
 from ...exceptions import (
     ChannelException,
     ConnectionLost,
@@ -19,10 +21,8 @@ from ...exceptions import (
 )
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
-from ..async_channel import CONNECTION_ERRORS
-from ..async_message import IncomingMessage
-from .outcomes import REPLY_QUEUE_PREFIX
-from .sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription
+from ..outcomes import REPLY_QUEUE_PREFIX
+from ..sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription
 
 REPLY_PREFETCH = 100
 REPLY_QUEUE_EXPIRY = 600_000

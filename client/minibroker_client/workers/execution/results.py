@@ -7,7 +7,7 @@ from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any
 
-from ....exceptions import DoNotRetry, TimeLimitExceeded
+from ...exceptions import DoNotRetry, TimeLimitExceeded
 from ..handlers import NO_GENERATORS, Handler
 
 

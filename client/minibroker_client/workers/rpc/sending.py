@@ -17,10 +17,10 @@ from ...lifecycle.reconnect import (
     reconnect,
 )
 from ...queue import Queue
+from ..declarations import declare_work_queue
+from ..dialects.delay_stages import DelayQueues
+from ..sessions import Session, Sessions
 from .calls import CLOSED
-from .declarations import declare_work_queue
-from .delays import DelayQueues
-from .sessions import Session, Sessions
 
 
 @dataclass(slots=True, eq=False)

@@ -17,7 +17,7 @@ from queue import SimpleQueue
 
 from minibroker.common.green import new_queue
 
-from ....exceptions import WorkerCrashed
+from ...exceptions import WorkerCrashed
 from ..signals import STOP_SIGNALS
 from .child_main import main
 

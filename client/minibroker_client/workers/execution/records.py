@@ -14,8 +14,8 @@ from typing import Any, Self
 
 from minibroker.wire.properties import FIELDS
 
-from ....exceptions import DoNotRetry, SerializationError
-from ...async_message import IncomingMessage
+from ...aio.async_message import IncomingMessage
+from ...exceptions import DoNotRetry, SerializationError
 from ..models import Model
 
 

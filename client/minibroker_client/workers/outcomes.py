@@ -24,7 +24,8 @@ from minibroker.common.worker_headers import (
 )
 from minibroker.wire.amqp.table import encode_table
 
-from ...exceptions import (
+from ..aio.async_message import IncomingMessage
+from ..exceptions import (
     ChannelException,
     DoNotRetry,
     MessageNacked,
@@ -32,10 +33,9 @@ from ...exceptions import (
     NotFound,
     SerializationError,
 )
-from ...serialization import registry
-from ...support.message_groups import DEDUPLICATION_HEADER
-from ...transport.property_records import to_field_table
-from ..async_message import IncomingMessage
+from ..serialization import registry
+from ..support.message_groups import DEDUPLICATION_HEADER
+from ..transport.property_records import to_field_table
 from .models import to_plain
 from .queues import HandlerQueues
 from .sessions import Session, logger

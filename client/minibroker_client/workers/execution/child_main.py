@@ -20,8 +20,8 @@ from inspect import isawaitable
 from multiprocessing.connection import Connection
 from typing import Any
 
-from ....exceptions import DecodeError, EncodeError, MessageStateError
-from ...shells import COMPLETED
+from ...aio.shells import COMPLETED
+from ...exceptions import DecodeError, EncodeError, MessageStateError
 from ..signals import STOP_SIGNALS, catch_signals
 from .records import Call, Failure, MessageCopy, Settlement, Setup, Success
 from .results import awaited, reject_generator

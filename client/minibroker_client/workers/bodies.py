@@ -6,9 +6,9 @@ from contextlib import suppress
 from email.message import Message as MimeHeaders
 from typing import Any
 
-from ...exceptions import DecodeError
-from ...serialization import loads, registry
-from ..async_message import IncomingMessage
+from ..aio.async_message import IncomingMessage
+from ..exceptions import DecodeError
+from ..serialization import loads, registry
 from .models import Model
 
 JSON = "application/json"

@@ -15,14 +15,15 @@ from typing import Any, Self, TypeVar
 
 from minibroker.common.real_time import new_event_loop
 
-from .aio.workers import rpc, signals
-from .aio.workers.calls import CLOSED
-from .aio.workers.sessions import Url
-from .aio.workers.worker import BaseWorker
-from .aio.workers.worker_thread import WorkerThread
-from .exceptions import ConnectionLost
-from .queue import Queue
-from .support.loop_thread import LoopEndedError, LoopThread
+from ..exceptions import ConnectionLost
+from ..queue import Queue
+from ..support.loop_thread import LoopEndedError, LoopThread
+from . import signals
+from .rpc import client as rpc
+from .rpc.calls import CLOSED
+from .sessions import Url
+from .worker import BaseWorker
+from .worker_thread import WorkerThread
 
 T = TypeVar("T")
 

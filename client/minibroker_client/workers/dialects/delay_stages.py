@@ -24,10 +24,10 @@ from datetime import timedelta
 from itertools import pairwise
 from typing import Any
 
+from ...aio.async_channel import Channel
 from ...exceptions import AccessRefused
-from ..async_channel import Channel
-from .declarations import DELAY_QUEUE
-from .sessions import Session
+from ..declarations import DELAY_QUEUE
+from ..sessions import Session
 
 MAX_DELAY = timedelta(days=365)
 MAX_TIMER_DELAY = 49 * 86_400_000

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from ...exceptions import AccessRefused, NotFound, NotSupported, PreconditionFailed
-from ...exchange import binding
-from ...queue import Queue
-from ..async_channel import Channel
+from ..aio.async_channel import Channel
+from ..exceptions import AccessRefused, NotFound, NotSupported, PreconditionFailed
+from ..exchange import binding
+from ..queue import Queue
 from .sessions import Session
 
 QUORUM = {"x-queue-type": "quorum"}

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
-from ...async_message import IncomingMessage
+from ...aio.async_message import IncomingMessage
 from ..bodies import decode
 from ..handlers import Handler
 

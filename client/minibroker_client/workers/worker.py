@@ -8,8 +8,8 @@ from functools import partial
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
 from typing import Any, Self, TypeVar
 
-from ...queue import Queue
-from ..undo import result_of
+from ..aio.undo import result_of
+from ..queue import Queue
 from . import signals
 from .execution.local import LocalExecutor
 from .handlers import NO_GENERATORS, Delay, Handler, parse_backoff, parse_timeout

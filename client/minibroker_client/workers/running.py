@@ -11,7 +11,7 @@ from math import inf
 
 from minibroker.common.real_time import monotonic
 
-from ...lifecycle.reconnect import TEMPORARY_ERRORS
+from ..lifecycle.reconnect import TEMPORARY_ERRORS
 from .execution import Executor
 from .handlers import Handler
 from .jobs import Jobs

@@ -14,8 +14,8 @@ from typing import Any
 
 from minibroker.common.worker_headers import DELIVERY_COUNT, EARLIER_DELIVERIES
 
-from ...exceptions import AccessRefused, DoNotRetry, LeaseLost
-from ...lifecycle.steps import TRANSPORT_ERRORS
+from ..exceptions import AccessRefused, DoNotRetry, LeaseLost
+from ..lifecycle.steps import TRANSPORT_ERRORS
 from .crashes import BURST, PUBLISH_TIMEOUT, CrashCounter
 from .execution import Executor
 from .outcomes import REJECTIONS, Outcome, count, describe

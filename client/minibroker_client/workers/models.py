@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import Any
 
-from ...exceptions import DecodeError, EncodeError
-from ...serialization import plain_format
-from ...serialization.plain_values import Converter, is_plain
-from ...serialization.validators import validator_for
+from ..exceptions import DecodeError, EncodeError
+from ..serialization import plain_format
+from ..serialization.plain_values import Converter, is_plain
+from ..serialization.validators import validator_for
 
 
 class Model:

@@ -13,13 +13,13 @@ from minibroker.common.worker_headers import EXCEPTION_MESSAGE, EXCEPTION_TYPE
 
 from ...exceptions import RemoteError
 from ...queue import Queue
-from .bodies import decode
+from ..bodies import decode
+from ..dialects.delay_stages import parse_delay
+from ..models import model_of, to_plain
+from ..outcomes import application_headers
+from ..sessions import Sessions, Url
 from .calls import Call, Calls
-from .delays import parse_delay
-from .models import model_of, to_plain
-from .outcomes import application_headers
 from .sending import Outgoing, Sender
-from .sessions import Sessions, Url
 
 
 @dataclass(slots=True)

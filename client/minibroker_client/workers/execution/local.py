@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from ...async_message import IncomingMessage
-from ...undo import result_of
+from ...aio.async_message import IncomingMessage
+from ...aio.undo import result_of
 from ..handlers import Handler
 from ..sessions import logger
 from .executor import Executor, argument_for

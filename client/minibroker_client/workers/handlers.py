@@ -9,8 +9,8 @@ from itertools import islice
 from math import inf
 from typing import Any, TypeAlias
 
-from ...queue import Queue
-from ...support.queue_arguments import milliseconds
+from ..queue import Queue
+from ..support.queue_arguments import milliseconds
 from .models import Model
 
 Delay: TypeAlias = float | timedelta

@@ -8,8 +8,8 @@ import sys
 from collections.abc import Callable, Collection
 from typing import Any
 
-from ....exceptions import DecodeError, EncodeError, LeaseLost, WorkerCrashed
-from ...async_message import IncomingMessage
+from ...aio.async_message import IncomingMessage
+from ...exceptions import DecodeError, EncodeError, LeaseLost, WorkerCrashed
 from ..handlers import Handler
 from ..sessions import logger
 from .child import Child

@@ -14,11 +14,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 
-from ...exceptions import NotFound
-from ...lifecycle.steps import TRANSPORT_ERRORS
-from ...support.reply_texts import is_queue_unavailable
-from ..async_channel import Channel
-from ..async_message import IncomingMessage
+from ..aio.async_channel import Channel
+from ..aio.async_message import IncomingMessage
+from ..exceptions import NotFound
+from ..lifecycle.steps import TRANSPORT_ERRORS
+from ..support.reply_texts import is_queue_unavailable
 from .handlers import Handler
 from .queues import HandlerQueues
 from .sessions import Session, Sessions, Subscription, logger

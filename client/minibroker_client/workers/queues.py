@@ -7,8 +7,8 @@ from typing import Any
 
 from minibroker.common.worker_headers import DEAD_SUFFIX, RETRY_INFIX
 
-from ...exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
-from ...queue import Queue
+from ..exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
+from ..queue import Queue
 from .declarations import (
     AT_LEAST_ONCE,
     DELAY_QUEUE,

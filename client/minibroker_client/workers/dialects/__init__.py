@@ -1,0 +1,1 @@
+"""The differences between RabbitMQ, data directories and backends."""
