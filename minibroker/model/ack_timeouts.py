@@ -32,15 +32,6 @@ def ack_timeout_for(queue: BaseQueue, consumer: Consumer | None) -> int | None:
     return profile.consumer_timeout if queue_timeout is None else queue_timeout
 
 
-def _is_waived(timeout: int, consumer: Consumer | None) -> bool:
-    """Return whether to ignore a timeout. Checks still run, because a policy may set one later."""
-    return (
-        isinstance(timeout, DefaultTimeout)
-        and consumer is not None
-        and consumer.channel.connection.waives_default_timeout
-    )
-
-
 class AckTimeouts:
     """One channel's (time, last delivery tag) samples and the timer that checks them."""
 
@@ -79,9 +70,16 @@ class AckTimeouts:
         self._schedule_check(now + interval)
 
     def find_overdue(
-        self, now: int, unacked: dict[int, Entry], get_timeout: Callable[[Entry], int | None]
+        self,
+        now: int,
+        unacked: dict[int, Entry],
+        get_timeout: Callable[[Entry], int | None],
+        waives_default: bool = False,
     ) -> tuple[Entry, int] | None:
-        """Return the first delivery that exceeded its timeout, with that timeout, or None."""
+        """Return the first delivery that exceeded its timeout, with that timeout, or None.
+
+        Checks run even if the default timeout is waived, because a policy may set one later.
+        """
         samples = iter(self.samples)
         sample = next(samples, None)
         for tag, entry in unacked.items():
@@ -92,7 +90,7 @@ class AckTimeouts:
             timeout = get_timeout(entry)
             if timeout is None or now - sample[0] < timeout:
                 continue
-            if not _is_waived(timeout, entry.consumer):
+            if not (waives_default and isinstance(timeout, DefaultTimeout)):
                 return entry, timeout
         return None
 

@@ -1391,7 +1391,10 @@ class Channel:
             return
         self.timeouts.discount_suspension(now)
         overdue = self.timeouts.find_overdue(
-            now, self._unacked, lambda entry: ack_timeout_for(entry.queue, entry.consumer)
+            now,
+            self._unacked,
+            lambda entry: ack_timeout_for(entry.queue, entry.consumer),
+            self.connection.waives_default_timeout,
         )
         if overdue is None:
             self.timeouts.add_sample(now, self._last_tag, first)

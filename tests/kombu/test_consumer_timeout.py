@@ -46,7 +46,9 @@ def test_only_a_configured_timeout_applies(where, configured, version, tmp_path,
         with kombu.Connection(url) as connection:
             jobs = connection.SimpleQueue("jobs", queue_args=arguments)
             jobs.put("in two hours")
+            jobs.put("fetched")
+            jobs.get_nowait()
             jobs.get(timeout=TIMEOUT)
             monkeypatch.undo()
             clock.advance("2h")
-            assert broker.vhosts["/"].queues["jobs"].message_count == (1 if configured else 0)
+            assert broker.vhosts["/"].queues["jobs"].message_count == (2 if configured else 0)
