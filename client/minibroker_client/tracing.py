@@ -28,10 +28,11 @@ from .consumer import Consumer
 from .producer import Producer
 from .simple import SimpleBase
 from .transport.base import Delivery
+from .workers.execution import Failure
 from .workers.jobs import Jobs
 from .workers.outcomes import Outcome
 from .workers.scheduling import Job
-from .workers.sessions import Untraced
+from .workers.subscriptions import Untraced
 
 __all__ = ["Tracing", "processing"]
 
@@ -225,13 +226,13 @@ def _job(method: Method) -> Method:
 
 
 def _failed_attempt(method: Method) -> Method:
-    async def report(outcome: Outcome, error: BaseException) -> None:
-        span, name = trace.get_current_span(), type(error).__name__
+    async def report(outcome: Outcome, failure: Failure) -> None:
+        span, name = trace.get_current_span(), failure.name
         span.set_status(StatusCode.ERROR, name)
         span.set_attribute("error.type", name)
         with suppress(Exception):  # the application's `__str__` has a bug
-            span.record_exception(error)
-        await method(outcome, error)
+            span.record_exception(failure.exception)
+        await method(outcome, failure)
 
     return report
 
@@ -249,7 +250,7 @@ METHODS: tuple[tuple[type, str, Callable[[Method], Method]], ...] = (
     (QueueIterator, "__anext__", _get_async),
     (ConsumerCallback, "__init__", _callback_init),
     (Jobs, "_process", _job),
-    (Outcome, "_retry", _failed_attempt),
+    (Outcome, "retry", _failed_attempt),
     (Outcome, "dead_letter", _failed_attempt),
 )
 """The traced methods, as `(class, method name, wrapper factory)`."""

@@ -31,7 +31,7 @@ BUNDLED = {
 """The required packages and one driver. Analysing all installed packages would take minutes."""
 PROGRAM = """
 from minibroker import Broker
-from minibroker_client import Connection, aio
+from minibroker_client import Connection, RpcClient, Worker, aio
 
 SHARED = "file:shared?shared=true&connect_timeout=60"
 
@@ -39,19 +39,28 @@ async def declare(url):
     async with aio.connect(url) as connection:
         await (await connection.channel()).declare_queue("awaited")
 
-with Broker() as broker, broker.listen() as server:
-    broker.set_policy("p", "^q[[:digit:]]+$", {"max-length": 1})  # imports the regex package
-    for url in (broker, "memory://", "file:queues", SHARED, server.url, server.native_url):
-        with Connection(url) as connection:
-            for serializer in ("json", "msgpack"):
-                connection.SimpleQueue("q").put([1], serializer=serializer, compression="lz4")
-                assert connection.SimpleQueue("q").get(timeout=5).payload == [1]
-        if url != "memory://":
-            import asyncio
-            asyncio.run(declare(url))
-from minibroker.shared import stop_if_idle
-stop_if_idle("shared")
-print("works")
+worker = Worker("memory://", processes=1)
+
+@worker.handler("square")
+def square(number):
+    return number * number
+
+if __name__ == "__main__":
+    with Broker() as broker, broker.listen() as server:
+        broker.set_policy("p", "^q[[:digit:]]+$", {"max-length": 1})  # imports the regex package
+        for url in (broker, "memory://", "file:queues", SHARED, server.url, server.native_url):
+            with Connection(url) as connection:
+                for serializer in ("json", "msgpack"):
+                    connection.SimpleQueue("q").put([1], serializer=serializer, compression="lz4")
+                    assert connection.SimpleQueue("q").get(timeout=5).payload == [1]
+            if url != "memory://":
+                import asyncio
+                asyncio.run(declare(url))
+    from minibroker.shared import stop_if_idle
+    stop_if_idle("shared")
+    with worker, RpcClient("memory://") as rpc:
+        assert rpc.call("square", 7) == 49
+    print("works")
 """
 
 

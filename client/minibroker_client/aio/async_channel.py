@@ -91,6 +91,8 @@ class Channel:
         self._awaiting_queues: asyncio.Task[None] | None = None
         self._checking_queues: set[asyncio.Task[None]] = set()
         self._reopening: asyncio.Task[None] | None = None
+        self._end_reason: Exception | None = None
+        """The error that ended the consumers, if the channel or its connection has failed."""
 
     async def _open(self) -> None:
         """Open the channel for the first time."""
@@ -195,6 +197,7 @@ class Channel:
 
         With an `error`, the consumers will not be restored, and iterators raise the error.
         """
+        self._end_reason = self._end_reason or error
         if self._awaiting_queues is not None:
             self._awaiting_queues.cancel()
             self._awaiting_queues = None

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from ..exceptions import ConnectionLost
+from ..exceptions import ConnectionLost, LeaseLost
 from ..lifecycle.connection import ConnectionLifecycle
 from ..lifecycle.policy import ASYNCIO
 from ..lifecycle.reconnect import (
@@ -103,6 +103,8 @@ class Connection:
         self._reconnecting: asyncio.Task[None] | None = None
         self._closing: asyncio.Task[None] | None = None
         self._ended = asyncio.Event()
+        self._on_lease_lost: Callable[[LeaseLost], object] | None = None
+        """Receives the error of an ack that reached a backend too late."""
         self._ids = count(1)
         self._prefix = os.urandom(8).hex()
         self._process = os.getpid()
@@ -372,7 +374,11 @@ class Connection:
                     return
             except Exception as error:  # noqa: BLE001 -- one callback must not stop the others
                 handled = [each._on_error(each._transport, error) for each in self._channels]
-                if not any(handled):
+                if any(handled):
+                    continue
+                if isinstance(error, LeaseLost) and self._on_lease_lost is not None:
+                    self._on_lease_lost(error)
+                else:
                     self._loop.call_exception_handler({
                         "message": "error while handling a connection event", "exception": error,
                     })  # fmt: skip
@@ -417,10 +423,12 @@ class Connection:
 class PendingConnection(Pending[Connection]):
     """The result of `aio.connect`. Await it, wrap it in a task, or use it in `async with`."""
 
-    def __init__(self, make: Callable[[], Connection], settings: Settings) -> None:
+    def __init__(
+        self, make: Callable[[], Connection], urls: list[Parameters], settings: Settings
+    ) -> None:
         super().__init__(self._connect)
         self._make = make
-        self.settings = settings
+        self._urls, self.settings = urls, settings
 
     async def _connect(self) -> Connection:
         return await self._make()._open()

@@ -102,4 +102,4 @@ def prepare_connection(
 
         kind = BufferedConnection
     make = partial(kind, places, options, False, accept)
-    return PendingConnection(make, settings_for(options, places))
+    return PendingConnection(make, places, settings_for(options, places))

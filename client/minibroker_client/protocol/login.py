@@ -11,6 +11,7 @@ from typing import Any
 
 from minibroker.version import __version__
 from minibroker.wire.amqp import encode_table
+from minibroker.wire.amqp.constants import NO_DEFAULT_CONSUMER_TIMEOUT
 
 from ..exceptions import AccessRefused
 from ..transport.base import Address
@@ -28,11 +29,13 @@ CAPABILITIES = (
 def client_properties(address: Address) -> dict[str, Any]:
     """Return the client properties for the handshake, including the `client_properties` option."""
     name = address.options.get("connection_name")
+    is_embedded_worker = address.is_shared_directory and address.options.get("runs_jobs")
+    capabilities = (*CAPABILITIES, *([NO_DEFAULT_CONSUMER_TIMEOUT] if is_embedded_worker else []))
     return {
         "product": "MiniBroker client",
         "version": __version__,
         "platform": f"Python {platform.python_version()}",
-        "capabilities": dict.fromkeys(CAPABILITIES, True),
+        "capabilities": dict.fromkeys(capabilities, True),
         **({"connection_name": name} if name else {}),
         **address.options.get("client_properties", {}),
     }

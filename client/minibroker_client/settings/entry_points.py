@@ -74,7 +74,8 @@ WORKER = EntryPoint("a Worker or RpcClient", (
     *_ALWAYS_RELIABLE,
     Exclusion(("confirm_window",), "it waits for the broker to confirm each message", _is_on),
     _NO_MANAGER,
-), {"recover": False, "buffer": False})  # fmt: skip
+), {"recover": False, "buffer": False, "runs_jobs": True})  # fmt: skip
+"""With the internal option `runs_jobs`, a data directory applies no default consumer timeout."""
 BRIDGE = EntryPoint("a bridge", (
     *_ALWAYS_RELIABLE,
     Exclusion(("confirm_window", *DELAYS), "use the link's setting of the same name"),

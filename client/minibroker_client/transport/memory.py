@@ -28,10 +28,12 @@ from .base import (
 )
 from .model_channel import to_client_error
 from .model_connection import MemoryConnection
-from .shared_brokers import NamedBrokers, Release
+from .shared_brokers import UNREACHABLE_FROM_CHILD, NamedBrokers, Release
 
 brokers: NamedBrokers[Broker] = NamedBrokers()
 """The brokers for `memory://name` URLs, by name."""
+parent_brokers: set[str] = set()
+"""In a worker's child process, the name of the worker's broker."""
 
 
 class LocalTransport:
@@ -59,6 +61,9 @@ class LocalTransport:
                 release()
             raise to_client_error(error, "connection.open") from error
         on_disk = getattr(broker, "directory", None) is not None
+        # A test broker, which has `plugins`, must fail where RabbitMQ would.
+        if on_disk and address.options.get("runs_jobs") and not hasattr(broker, "plugins"):
+            cast("LocalConnection", inner).waives_default_timeout = True
         write_out = getattr(broker, "write_out", None) if on_disk else None
         return MemoryConnection(cast("LocalConnection", inner), address, release, write_out)
 
@@ -67,6 +72,8 @@ def _acquire(address: Address) -> tuple[EmbeddedBroker, Release | None]:
     """Return the broker passed to the connection, or else the shared broker for the name."""
     if address.broker is not None:
         return address.broker, None
+    if (address.hostname or "") in parent_brokers:
+        raise RuntimeError(UNREACHABLE_FROM_CHILD)
     return brokers.acquire(address.hostname or "", partial(new_broker, address))
 
 

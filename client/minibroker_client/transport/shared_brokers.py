@@ -11,6 +11,10 @@ from typing import Generic, Protocol, TypeAlias, TypeVar
 
 Release: TypeAlias = Callable[[], None]
 """A function that releases a shared broker. Call it exactly once."""
+UNREACHABLE_FROM_CHILD = (
+    "a worker's child process cannot reach a broker in its parent's memory, so its messages would "
+    "be lost. Use a shared data directory (file:PATH?shared=true) or a server"
+)
 
 
 class Closable(Protocol):

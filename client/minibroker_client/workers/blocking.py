@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
 from datetime import timedelta
 from functools import partial
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, Unpack, overload
 
 from minibroker.common.real_time import new_event_loop
 
@@ -19,6 +19,7 @@ from ..exceptions import ConnectionLost
 from ..queue import Queue
 from ..support.loop_thread import LoopEndedError, LoopThread
 from . import signals
+from .options import CallOptions, ConnectionOptions, check_names
 from .rpc import client as rpc
 from .rpc.calls import CLOSED
 from .sessions import Url
@@ -43,6 +44,10 @@ class Worker(BaseWorker):
             children are spawned, so handlers must be defined at the top level of a module.
         initializer: A function without arguments that each child process calls before its first
             message, for example to load a model. Requires `processes`.
+        max_jobs_per_child: Replace a child process after this many jobs, for example to free leaked
+            memory. Requires `processes`.
+        max_wait: How long a prefetched message may wait for a free slot before it is requeued for
+            other workers, in seconds. `None` never requeues a waiting message.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
 
@@ -125,14 +130,20 @@ class RpcClient:
     Args:
         url: A broker URL, several URLs for failover, or an in-process `Broker`.
         raises: Exception classes that `call` raises instead of `RemoteError` if the handler's
-            exception has the same class name. They must accept the text as their only argument.
+            exception has the same class name, or is a subclass that the handler expects. Only the
+            exception's text is transferred.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
     """
 
     def __init__(
-        self, url: Url, *, raises: Iterable[type[Exception]] = (), **connection_options: Any
+        self,
+        url: Url,
+        *,
+        raises: Iterable[type[Exception]] = (),
+        **connection_options: Unpack[ConnectionOptions],
     ) -> None:
+        check_names(self, RpcClient.__init__, connection_options)
         self.url = url
         """The broker to connect to. A test can replace it while the client is not connected."""
         self._new_client: partial[rpc.RpcClient] = partial(
@@ -141,7 +152,17 @@ class RpcClient:
         self._by_process: dict[int, tuple[LoopThread, rpc.RpcClient]] = {}
         """The entry of a parent process stays, so that a forked child does not finalize it."""
 
+    @overload
     def call(
+        self, queue: str, body: Any, *, result_type: type[T], **options: Unpack[CallOptions]
+    ) -> T: ...
+
+    @overload
+    def call(
+        self, queue: str, body: Any, *, result_type: Any = None, **options: Unpack[CallOptions]
+    ) -> Any: ...
+
+    def call(  # noqa: PLR0913 -- the options are keyword-only
         self,
         queue: str,
         body: Any,
@@ -150,6 +171,8 @@ class RpcClient:
         headers: Mapping[str, Any] | None = None,
         serializer: str | None = None,
         result_type: Any = None,
+        compression: str | None = None,
+        priority: int = 0,
     ) -> Any:
         """Send a request to a queue, and return the result of the handler that processes it.
 
@@ -162,6 +185,8 @@ class RpcClient:
             serializer: The serializer name. By default, `bytes` and `str` are sent as they are and
                 other values as JSON.
             result_type: A dataclass, msgspec or Pydantic type to validate and convert the reply to.
+            compression: The codec for the request and its reply, such as `zlib` or `lz4`.
+            priority: The request's priority, from 0 to 255.
 
         Returns:
             The decoded body of the reply.
@@ -176,7 +201,7 @@ class RpcClient:
         return self._run(
             lambda client: client.call(
                 queue, body, timeout=timeout, headers=headers, serializer=serializer,
-                result_type=result_type,
+                result_type=result_type, compression=compression, priority=priority,
             )
         )  # fmt: skip
 
@@ -191,6 +216,7 @@ class RpcClient:
         serializer: str | None = None,
         priority: int = 0,
         message_id: str | None = None,
+        compression: str | None = None,
     ) -> str:
         """Send a persistent message to a queue, and return once the broker has confirmed it.
 
@@ -210,6 +236,7 @@ class RpcClient:
                 other values as JSON.
             priority: The message priority, from 0 to 255.
             message_id: The message ID. Defaults to a random one.
+            compression: The codec for the body, such as `zlib` or `lz4`.
 
         Returns:
             The message ID.
@@ -222,7 +249,7 @@ class RpcClient:
         return self._run(
             lambda client: client.send(
                 queue, body, delay=delay, timeout=timeout, headers=headers, serializer=serializer,
-                priority=priority, message_id=message_id,
+                priority=priority, message_id=message_id, compression=compression,
             )
         )  # fmt: skip
 

@@ -1,171 +1,218 @@
 """Counts how often a message has killed its worker or lost its lease.
 
 Brokers do not say why a message is redelivered. Before a redelivered message runs, the worker
-therefore publishes a small record to `<queue>.crashes`, and fetches it on the message's own
-channel. Any orderly end of the run acks the record. Otherwise it is requeued together with the
-message, and the next worker finds it. The message itself keeps its position and its properties.
+therefore publishes a small record to `<queue>.crashes`, and fetches it without acking it. The end
+of the run, or the start of a stop, acks the record. After a crash the broker requeues it, and that
+redelivered record is the evidence. The message itself keeps its position and its properties.
+
+A message that crashes workers returns to the front of its queue. Only the first redeliveries of
+each interval get records, so a long redelivered backlog runs at full speed.
 """
 
 from __future__ import annotations
 
 import asyncio
-import threading
 import time
 from contextlib import suppress
+from dataclasses import dataclass
 from hashlib import blake2b
+from typing import TYPE_CHECKING
 from uuid import uuid4
 
 from minibroker.common.worker_headers import CRASH_COUNT, EXCEPTION_TYPE, ORIGINAL_KEY
 
-from ..aio.async_message import IncomingMessage
-from ..exceptions import AccessRefused, WorkerCrashed
+from ..exceptions import WorkerCrashed
 from ..lifecycle.steps import TRANSPORT_ERRORS
-from .declarations import QUEUE_TYPE, ensure_queue
-from .outcomes import application_headers, describe
-from .scheduling import CHECK_INTERVAL, Job, Scheduler, Source, requeue
-from .sessions import logger
+from .outcomes import application_headers
+from .policy import Crashed
+from .scheduling import Job, requeue
 
-MAX_RECORDS = 32
-"""The number of records that a worker holds at once. Finding a record takes a scan of the queue."""
-MAX_SCANNED = 500
-BURST, RATE = 100, 1.0
-"""Limits on the number of checks, at once and per second.
+if TYPE_CHECKING:
+    from ..aio.async_channel import Channel
+    from ..aio.async_message import IncomingMessage
+    from .queues import HandlerQueues
+    from .sessions import Session
 
-After a restart, RabbitMQ marks whole queues as redelivered. A message that crashes workers is at
-the front of its queue, so the next new worker checks it.
-"""
+INTERVAL = 60.0
+"""Seconds after which records are replaced, so that they never reach a consumer timeout."""
+MAX_EVIDENCE = 500
+"""The number of other messages' records that a scan keeps."""
 RECORD_LIFETIME = 7 * 24 * 3600
-PUBLISH_TIMEOUT, PAUSE_AFTER_ERROR = 3.0, 30.0
-FETCH_ATTEMPTS = 3
-ISOLATION_TIMEOUT = 60.0
-"""Seconds to wait for other handlers to finish before a suspect runs beside them."""
-_isolation = threading.Lock()
-"""Held while a suspect runs alone, because it can kill the process's other workers too."""
+SHARED_RUN = "x-crash-shared"
+"""Marks the record of a run beside other jobs, any of which may have caused the crash."""
 
 
-class CrashCounter:
-    """The crash records of a worker's running jobs."""
+@dataclass(slots=True, eq=False)
+class Run:
+    """The records that the worker holds for one job."""
 
-    def __init__(self, scheduler: Scheduler) -> None:
-        self._scheduler = scheduler
-        self._records: dict[Job, IncomingMessage] = {}
-        self._unavailable_until: dict[Source, float] = {}
-        self._budget, self._budget_time = float(BURST), scheduler.loop.time()
-        self._isolated: Job | None = None
+    fingerprint: str
+    crashes: int = 1
+    """The job's number of crashes if this run ends with one."""
+    is_alone: bool = False
+    wanted: str | None = None
+    """The ID of a record that has been published, but not fetched yet."""
+    record: IncomingMessage | None = None
+    evidence: IncomingMessage | None = None
+    """The record of the job's latest crash."""
 
-    async def begin(self, job: Job) -> WorkerCrashed | None:
-        """Record the start of a redelivered job, or return the reason to dead-letter it."""
-        limit, is_isolated = job.source.handler.max_crashes, False
-        try:
-            if limit is not None and self._may_check(job):
-                fingerprint = _fingerprint(job.message)
-                crashes = await self._read(job, fingerprint)
-                if crashes >= limit:
-                    return WorkerCrashed(
-                        "the worker died or lost its lease while it was handling this message, "
-                        f"and max_crashes={limit} is reached"
-                    )
-                if is_isolated := crashes > 0 or limit == 1:
-                    await self._isolate(job)
-                await self._write(job, fingerprint, crashes + 1)
-        except TRANSPORT_ERRORS as error:
-            self._on_error(job, error)
-        if not is_isolated:
-            self._scheduler.end_isolation(job)
-        return None
+
+class CrashRecords:
+    """The crash records of one queue. They have their own channel, whose errors affect no job."""
+
+    def __init__(self, queues: HandlerQueues, limit: int) -> None:
+        self._queues, self._name = queues, f"{queues.handler.queue}.crashes"
+        self._full_budget = self._budget = 2 * limit
+        """The number of redeliveries that are still to be recorded without evidence."""
+        self._suspected: set[str | None] = set()
+        """The fingerprints in the evidence that the latest scan left in the queue."""
+        self._runs: dict[Job, Run] = {}
+        self._channel: Channel | None = None
+        self._lock = asyncio.Lock()
+
+    async def check(self, job: Job, is_alone: bool) -> Crashed | None:
+        """Return the evidence against a redelivered job. If there is none, record its start."""
+        if self._budget <= 0 and not self._suspected:
+            return None
+        run = Run(_fingerprint(job.message), is_alone=is_alone)
+        if self._budget <= 0 and run.fingerprint not in self._suspected:
+            return None
+        self._budget -= 1
+        self._runs[job] = run
+        await self._write(job, run)
+        if run.evidence is None:
+            return None
+        _ack(run.record)
+        run.record = None
+        return _crashes_in(run.evidence, job.session)
+
+    async def record(self, job: Job, crashes: int, is_alone: bool) -> None:
+        """Record the start of a job that has crashed before."""
+        if (run := self._runs.get(job)) is not None:
+            run.crashes, run.is_alone = crashes, is_alone
+            await self._write(job, run)
+            if run.record is not None and not run.record.channel.closed:
+                _ack(run.evidence)
+                with suppress(*TRANSPORT_ERRORS):  # the handler may kill the process at once
+                    await run.record.channel.qos(0)
 
     def end(self, job: Job, crashed: bool = False) -> None:
-        """Delete the record of a job, unless the job has crashed or has lost its channel."""
-        if self._isolated is job:
-            self._isolated = None
-            _isolation.release()
-        record = self._records.pop(job, None)
-        if record is not None and not (crashed or record.channel.closed):
-            with suppress(*TRANSPORT_ERRORS):
-                record.ack()
+        """Delete the records of a job, or leave them as evidence if it has crashed."""
+        if (run := self._runs.pop(job, None)) is not None:
+            for each in filter(None, (run.record, run.evidence)):
+                (requeue if crashed or job.message.channel.closed else _ack)(each)
 
-    def close(self) -> None:
-        """Delete the records of the jobs that an orderly stop abandons."""
-        for job in [*self._records, *filter(None, [self._isolated])]:
-            self.end(job)
+    def on_stop(self) -> None:
+        """Delete the records of all running jobs, because a stop is no crash however it ends."""
+        self._budget = self._full_budget = 0
+        for job, run in list(self._runs.items()):
+            self.end(job, crashed=run.record is None)  # a waiting suspect keeps its evidence
+            job.session.dialect.store_deliveries()
 
-    def _may_check(self, job: Job) -> bool:
-        now = self._scheduler.loop.time()
-        self._budget = min(self._budget + (now - self._budget_time) * RATE, BURST)
-        self._budget_time = now
-        if self._budget < 1 or now < self._unavailable_until.get(job.source, now):
-            return False
-        if sum(not each.channel.closed for each in self._records.values()) >= MAX_RECORDS:
-            return False
-        self._budget -= 1
-        return True
+    def on_consumer_lost(self) -> None:
+        """Leave the records of the jobs that have lost their lease as evidence."""
+        self._budget = self._full_budget
+        for job in list(self._runs):
+            self.end(job, crashed=True)
 
-    def _on_error(self, job: Job, error: BaseException) -> None:
-        if job.session.connection.connected:
-            pause = float("inf") if isinstance(error, AccessRefused) else PAUSE_AFTER_ERROR
-            self._unavailable_until[job.source] = self._scheduler.loop.time() + pause
-            logger.warning(
-                "max_crashes has no effect while queue %r cannot be used: %r", _queue(job), error
+    async def maintain(self) -> None:
+        """Refill the budget and replace the records of long jobs, until this is cancelled."""
+        while True:
+            await asyncio.sleep(INTERVAL)
+            self._budget = self._full_budget
+            await asyncio.gather(
+                *(self._write(*each) for each in self._runs.items() if each[1].record)
             )
 
-    async def _isolate(self, job: Job) -> None:
-        """Wait until the job is the only one, so that the next crash can be blamed on it."""
-        description = describe(job.message, job.source.handler.queue)
-        logger.warning("%s may have crashed a worker, so it runs alone", description)
-        scheduler = self._scheduler
-        scheduler.is_checking = False
-        deadline = scheduler.loop.time() + ISOLATION_TIMEOUT
-        while scheduler.loop.time() < deadline:
-            if scheduler.is_stopping or job.message.channel.closed:
-                return
-            others = (each for each in scheduler.running - {job} if isinstance(each, Job))
-            is_alone = all(each.message.channel.closed for each in others)
-            if is_alone and (self._isolated is not None or _isolation.acquire(blocking=False)):
-                self._isolated = job
-                return
-            await asyncio.sleep(CHECK_INTERVAL)
-
-    async def _read(self, job: Job, fingerprint: str) -> int:
-        if await job.session.publisher() is job.session:  # an alarm would block its acks
-            raise ConnectionRefusedError("publishing to it requires a second connection")
-        # Scans would use up the delivery limit of a quorum queue.
-        await ensure_queue(job.session, _queue(job), {QUEUE_TYPE: "classic"})
-        record = await _scan(job, fingerprint, None)
-        if record is None:
-            return 0
-        self._records[job] = record
-        was_outage = int(record.body) <= job.source.subscription.sessions.last_outage
-        return int(record.headers[CRASH_COUNT]) - was_outage
-
-    async def _write(self, job: Job, fingerprint: str, crashes: int) -> None:
+    async def _write(self, job: Job, run: Run) -> None:
+        """Publish a record and fetch it. Jobs that do so at the same time share the scan."""
         headers = {
-            CRASH_COUNT: crashes,
+            CRASH_COUNT: run.crashes, SHARED_RUN: not run.is_alone,
             # With these two, a full data directory admits the record as it admits a retry.
-            ORIGINAL_KEY: job.source.handler.queue,
-            EXCEPTION_TYPE: WorkerCrashed.__name__,
-        }
-        for _ in range(FETCH_ATTEMPTS):
-            record_id = uuid4().hex
-            async with asyncio.timeout(None if job.session.is_backend else PUBLISH_TIMEOUT):
-                await job.session.send(
-                    _queue(job), str(int(time.time())), headers=headers, delivery_mode=2,
-                    message_id=record_id, correlation_id=fingerprint, mandatory=True,
-                )  # fmt: skip
-            if (record := await _scan(job, None, record_id)) is not None:
-                if job in self._records:
-                    self._records[job].ack()
-                self._records[job] = record
-                break
-        # The handler may kill the process at once, so wait until the broker has all acks.
-        await job.message.channel.qos(job.source.limit)
+            ORIGINAL_KEY: job.source.handler.queue, EXCEPTION_TYPE: WorkerCrashed.__name__,
+        }  # fmt: skip
+        session = job.session
+        try:
+            channel = await self._open(session)
+            for _ in ("first attempt", "if another worker's scan has deleted the record"):
+                run.wanted = uuid4().hex
+                async with asyncio.timeout(session.dialect.publish_timeout):
+                    await session.send(
+                        self._name, str(int(time.time())), headers=headers, mandatory=True,
+                        message_id=run.wanted, correlation_id=run.fingerprint,
+                    )  # fmt: skip
+                async with self._lock:
+                    if run.wanted:
+                        await self._scan(session, channel)
+                if not run.wanted or job not in self._runs:
+                    break
+        except TRANSPORT_ERRORS as error:
+            await self._on_error(session, error)
+
+    async def _open(self, session: Session) -> Channel:
+        async with self._lock:
+            if self._channel is None or self._channel.closed:
+                if await session.publisher() is session:  # an alarm would block its acks
+                    raise ConnectionRefusedError("publishing to it requires a second connection")
+                await session.dialect.declare_crash_queue(self._name)
+                self._channel = await session.connection.channel(confirm=False)
+            return self._channel
+
+    async def _on_error(self, session: Session, error: BaseException) -> None:
+        self._budget, self._suspected = 0, set()
+        if session.connection.connected:
+            self._queues.warn_once(
+                f"max_crashes has no effect while queue {self._name!r} cannot be used: {error!r}"
+            )
+            with suppress(*TRANSPORT_ERRORS):  # it may have been deleted
+                await session.dialect.declare_crash_queue(self._name)
+
+    async def _scan(self, session: Session, channel: Channel) -> None:
+        """Read the whole queue, and keep the records that belong to this worker's jobs."""
+        others: list[IncomingMessage] = []
+        size = 1 + sum(bool(each.wanted) for each in self._runs.values())
+        try:
+            while size:
+                batch = await asyncio.gather(*(channel.get(self._name) for _ in range(size)))
+                others += self._assign(session, list(filter(None, batch)))
+                size = min((batch[-1]._left or 0) + 1, MAX_EVIDENCE) if batch[-1] else 0
+                while len(others) > MAX_EVIDENCE:
+                    _ack(others.pop(0))
+        finally:
+            self._suspected = {each.correlation_id for each in others}
+            for each in others:
+                requeue(each)
+
+    def _assign(self, session: Session, records: list[IncomingMessage]) -> list[IncomingMessage]:
+        """Give records to their jobs, and return the evidence against other messages."""
+        wanted = {run.wanted: run for run in self._runs.values() if run.wanted}
+        unchecked: dict[str | None, list[Run]] = {}
+        for run in wanted.values():
+            if not (run.record or run.evidence):  # equal messages each get their own record
+                unchecked.setdefault(run.fingerprint, []).append(run)
+        others = []
+        for record in records:
+            if record.message_id and (owner := wanted.get(record.message_id)):
+                _ack(owner.record)
+                owner.record, owner.wanted = record, None
+            elif not _crashes_in(record, session):
+                # If another worker is about to fetch it, a requeue would make it look like a crash.
+                _ack(record)
+            elif runs := unchecked.get(record.correlation_id):
+                runs.pop(0).evidence = record
+            else:
+                others.append(record)
+        return others
 
 
-def _queue(job: Job) -> str:
-    return f"{job.source.handler.queue}.crashes"
+def _ack(record: IncomingMessage | None) -> None:
+    if record is not None and not (record.acknowledged or record.channel.closed):
+        with suppress(*TRANSPORT_ERRORS):
+            record.ack()
 
 
 def _fingerprint(message: IncomingMessage) -> str:
-    """Identify a message, which need not have an ID. Equal messages each get their own record."""
+    """Identify a message, which need not have an ID."""
     headers = sorted(application_headers(message.headers).items())
     fields = message.message_id, message.correlation_id, message.original_routing_key, headers
     digest = blake2b(ascii(fields).encode(), digest_size=16)
@@ -173,34 +220,12 @@ def _fingerprint(message: IncomingMessage) -> str:
     return digest.hexdigest()
 
 
-async def _scan(job: Job, fingerprint: str | None, record_id: str | None) -> IncomingMessage | None:
-    """Fetch a new record by its ID, or the record of a crash by its message's fingerprint."""
-    others: list[IncomingMessage] = []
-    try:
-        while (record := await job.message.channel.get(_queue(job))) is not None:
-            if record_id is not None and record.message_id == record_id:
-                return record
-            if not _shows_a_crash(record):
-                record.ack()
-            elif record.correlation_id == fingerprint:
-                return record
-            else:
-                others.append(record)
-                if len(others) > MAX_SCANNED:
-                    others.pop(0).ack()
+def _crashes_in(record: IncomingMessage, session: Session) -> Crashed | None:
+    """Return the crashes that a record shows, if a recent run has held it."""
+    crashes = record.headers.get(CRASH_COUNT)
+    if not (record.redelivered and record.body.isdigit() and isinstance(crashes, int)):
         return None
-    finally:
-        for each in others:
-            requeue(each)
-
-
-def _shows_a_crash(record: IncomingMessage) -> bool:
-    """Return whether a recent run has held this record.
-
-    Another worker may be about to fetch a new record. Requeuing it would make it look like a crash,
-    so it is deleted, and its writer publishes another one.
-    """
-    is_valid = record.body.isdigit() and isinstance(record.headers.get(CRASH_COUNT), int)
-    return bool(
-        is_valid and record.redelivered and time.time() < int(record.body) + RECORD_LIFETIME
-    )
+    was_outage = int(record.body) <= session.last_outage
+    if crashes <= was_outage or time.time() > int(record.body) + RECORD_LIFETIME:
+        return None
+    return Crashed(crashes - was_outage, not (was_outage or record.headers.get(SHARED_RUN)))

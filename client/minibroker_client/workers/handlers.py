@@ -14,6 +14,7 @@ from ..support.queue_arguments import milliseconds
 from .models import Model
 
 Delay: TypeAlias = float | timedelta
+ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 MAX_DELAYS = 100
 """The maximum length of `backoff`. Each different delay needs a queue."""
 NO_GENERATORS = (
@@ -42,19 +43,31 @@ class Handler:
     """How many runs of a redelivered message may end with a dead worker or a lost lease."""
     model: Model | None = None
     """The validator of a typed body."""
+    raises: ErrorClasses = ()
+    """The exceptions that are an ordinary answer to a call."""
+    compression: str | None = None
+    """The codec for replies."""
 
     def delay_after(self, attempt: int) -> int:
         """Return the delay in milliseconds after a failed attempt. The first attempt is 1."""
         return self.delays[min(attempt, len(self.delays)) - 1]
 
 
-def parse_timeout(timeout: object) -> float | None:
-    """Return a handler's time limit in seconds."""
+def parse_error_classes(raises: object) -> ErrorClasses:
+    """Return one or several exception classes as a tuple."""
+    classes: tuple[Any, ...] = tuple(raises) if isinstance(raises, Iterable) else (raises,)
+    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+        raise TypeError(f"raises must list exception classes, got {raises!r}")
+    return classes
+
+
+def parse_timeout(name: str, timeout: object) -> float | None:
+    """Return a time limit in seconds."""
     seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
     if seconds is None:
         return None
     if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not 0 < seconds < inf:
-        raise ValueError(f"timeout must be a positive number of seconds or None, got {timeout!r}")
+        raise ValueError(f"{name} must be a positive number of seconds or None, got {timeout!r}")
     return seconds
 
 

@@ -1,93 +1,89 @@
-"""Takes each delivered message through its handler to its ack."""
+"""Takes each delivered message through its handler to its ack, as `policy` decides."""
 
 from __future__ import annotations
 
 import asyncio
-import traceback
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
-from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE, CO_GENERATOR
-from typing import Any
 
-from minibroker.common.worker_headers import DELIVERY_COUNT, EARLIER_DELIVERIES
+from minibroker.common.worker_headers import EARLIER_DELIVERIES
 
-from ..exceptions import AccessRefused, DoNotRetry, LeaseLost
+from ..exceptions import AccessRefused, DoNotRetry, LeaseLost, WorkerCrashed
 from ..lifecycle.steps import TRANSPORT_ERRORS
-from .crashes import BURST, PUBLISH_TIMEOUT, CrashCounter
-from .execution import Executor
-from .outcomes import REJECTIONS, Outcome, count, describe
-from .scheduling import CHECK_INTERVAL, MAX_WAIT, MAX_WAIT_WITH_TTL, Job, Scheduler, Source, requeue
-from .sessions import logger
+from .common import GRACE, POLL_INTERVAL, RETRY_INTERVAL, logger
+from .execution import Executor, Failure, Success
+from .outcomes import REJECTIONS, Outcome
+from .policy import Action, Failed, Redelivered, Released
+from .scheduling import Job, Scheduler, requeue
+from .signals import running_workers
 
-REQUEUE_DELAY = 5.0
-"""Seconds to hold a message that no queue accepts, to avoid a tight loop of redeliveries."""
 MAX_PARKED = 1000
 """The number of finished jobs that may wait for a blocked broker without occupying a slot."""
-MAX_PROTECTED_DELIVERIES = 100
-"""The deliveries after which a queue's own dead-letter exchange may take a message."""
-SUSPENDABLE = CO_GENERATOR | CO_COROUTINE | CO_ASYNC_GENERATOR
+EARLY_STARTS = 100
+"""The number of starts that an in-process broker stores at once, in case of a crash loop."""
 
 
 class Jobs:
     """The tasks that handle a worker's messages, one for each message."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, limit: int, executor: Executor) -> None:
-        self.scheduler = Scheduler(loop, limit, partial(self._start, self._run))
-        self.crashes = CrashCounter(self.scheduler)
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, limit: int, max_wait: float, executor: Executor
+    ) -> None:
+        self.scheduler = Scheduler(loop, limit, max_wait, partial(self._start, self._run))
         self.tasks: set[asyncio.Task[None]] = set()
         self.context = copy_context()
         """The context variables that each job starts with, whichever job has freed its slot."""
         self.is_abandoned = False
         """Whether the stop timeout has expired, so that exceptions no longer count as failures."""
-        self._loop, self._executor = loop, executor
+        self._loop, self._limit, self.executor = loop, limit, executor
         self._renewals: set[asyncio.Task[None]] = set()
-        self._requeuing: set[Source] = set()
-        """The queues whose handlers have called `message.requeue()`."""
-        self._parked = self._started = 0
+        self._parked: set[Job] = set()
+        self._started = 0
 
-    def admit(self, job: Job) -> bool:
-        """Return whether a new delivery is to be handled. Otherwise, a copy replaces it."""
-        message = job.message
-        headers = message._delivery.message.properties.headers
+    def admit(self, job: Job, first: bool) -> None:
+        """Queue a new delivery for a slot, unless it is too close to its queue's delivery limit."""
+        headers = job.message._delivery.message.properties.headers
         if headers and "eta" in headers and headers["eta"] and "task" in headers:
             job.source.queues.warn_once(
                 f"a Celery task in {job.source.handler.queue!r} has a countdown or eta, which a "
                 "Worker ignores. Use RpcClient.send(delay=...) or a Celery worker to delay it"
             )
-        if not (message.redelivered or (headers and count(message, EARLIER_DELIVERIES))):
-            return True
-        job.is_suspect = job.source.handler.max_crashes is not None
-        return self._is_left_to_the_broker(job) or not self._renew_near_limit(job, by_choice=False)
+        if job.message.redelivered or (headers and EARLIER_DELIVERIES in headers):
+            job.is_redelivery = True
+            if (action := job.decide(Redelivered())) is not Action.RUN:
+                self._replace(job, action, job.history.requeues + 1)
+                return
+        self._submit(job, first)
 
-    def requeue(self, job: Job) -> None:
+    def hand_back(self, job: Job) -> None:
         """Return a message that has not started to its queue."""
-        if not self._renew_near_limit(job, by_choice=True):
+        job.source.crashes.end(job, crashed=True)  # a suspect keeps its evidence
+        if job.decide(Released()) is Action.RENEW and not job.message.channel.closed:
+            self._replace(job, Action.RENEW, 0)
+        else:
             requeue(job.message)
 
-    def _is_left_to_the_broker(self, job: Job) -> bool:
-        """Return whether the application relies on its queue to end a loop of redeliveries."""
-        return job.source.queues.has_dead_letter_exchange and (
-            job.source in self._requeuing
-            or not job.is_suspect
-            or count(job.message, EARLIER_DELIVERIES) > MAX_PROTECTED_DELIVERIES
-        )
+    def _submit(self, job: Job, first: bool) -> None:
+        self.scheduler.submit(job, first)
+        if job not in self.scheduler.running:
+            job.source.hold(job)
 
-    def _renew_near_limit(self, job: Job, by_choice: bool) -> bool:
-        requeues = count(job.message, DELIVERY_COUNT) + by_choice
-        if job.message.channel.closed or not job.source.queues.is_near_limit(requeues, by_choice):
-            return False
-        task = self._start(partial(self._renew, by_choice), job)
+    def _replace(self, job: Job, action: Action, deliveries: int) -> None:
+        task = self._start(partial(self._renew, action, deliveries), job)
         self._renewals.add(task)
         task.add_done_callback(self._renewals.discard)
-        return True
 
-    async def _renew(self, by_choice: bool, job: Job) -> None:
+    async def _renew(self, action: Action, deliveries: int, job: Job) -> None:
+        deliveries += job.history.earlier_deliveries
         try:
-            async with asyncio.timeout(None if job.session.is_backend else PUBLISH_TIMEOUT):
-                await _outcome(job).renew(counts=not by_choice)
+            async with asyncio.timeout(job.session.dialect.publish_timeout):
+                if action is Action.DEAD_LETTER:
+                    reason = DoNotRetry(f"the message was delivered {deliveries} times")
+                    await Outcome(job).dead_letter(Failure.of(reason))
+                else:
+                    await Outcome(job).renew(deliveries)
         except (*TRANSPORT_ERRORS, *REJECTIONS) as error:  # requeuing it might delete it
             job.source.queues.may_publish &= not isinstance(error, AccessRefused)
             job.source.queues.warn_once(
@@ -95,7 +91,7 @@ class Jobs:
                 f"by copying it: {type(error).__name__}"
             )
             # With a new `Job`, the end of this task does not release its slot.
-            self.scheduler.submit(replace(job, received=self._loop.time()), first=True)
+            self._submit(replace(job, received=self._loop.time()), first=True)
         else:
             job.message.ack()
 
@@ -106,130 +102,136 @@ class Jobs:
         return task
 
     async def _guard(self, work: Callable[[Job], Awaitable[None]], job: Job) -> None:
-        task = asyncio.current_task()
+        task, was_suspect = asyncio.current_task(), job.crashed
         try:
             await work(job)
         except Exception as error:  # noqa: BLE001 -- the message must not stay unacked
-            description = describe(job.message, job.source.handler.queue)
-            logger.warning("%s will be redelivered: %s", description, str(error))
-            self._loop.call_later(REQUEUE_DELAY, requeue, job.message)
+            logger.warning("%s will be redelivered: %s", str(job), str(error))
+            self._loop.call_later(RETRY_INTERVAL, requeue, job.message)
         except BaseException:  # unless this is a stop, the event loop is being torn down
-            self.crashes.end(job, crashed=not self.is_abandoned)
+            job.source.crashes.end(job, crashed=True)
             raise
         finally:
-            if job.is_suspect:
-                self.crashes.end(job)
             self.tasks.discard(task)
-            self.scheduler.release(job)
+            if job.crashed is was_suspect:
+                job.source.crashes.end(job)
+                self.scheduler.release(job)
+            else:
+                self._submit(job, first=True)
 
     async def _run(self, job: Job) -> None:
         message, crash = job.message, None
-        if job.is_suspect:
-            crash = await self.crashes.begin(job)
-            if self._renewals:  # another crash would bring those messages closer to the limit
-                await asyncio.wait(self._renewals, timeout=PUBLISH_TIMEOUT)
+        if job.is_redelivery and job.source.handler.max_crashes is not None:
+            action = await self._count_crashes(job)
+            if action is Action.RUN_ALONE:
+                return
+            if action is Action.DEAD_LETTER:
+                crash = _crash_of(job)
         if self.scheduler.is_stopping or message.channel.closed:
             return
         self._started += 1
-        if job.is_suspect or self._started <= BURST:  # in a crash loop, the culprit comes early
-            job.session.store_deliveries()
+        if job.is_redelivery or self._started <= EARLY_STARTS:
+            job.session.dialect.store_deliveries()
         if message.expiration and self._has_expired(job):
             requeue(message)  # the broker drops or dead-letters it
         else:
             await self._process(job, crash)
 
+    async def _count_crashes(self, job: Job) -> Action:
+        """Record the start of a redelivered job, unless there is evidence of an earlier crash."""
+        records, stays_alone = job.source.crashes, self._limit == 1 == len(running_workers())
+        if job.crashed is not None:
+            await records.record(job, job.crashed.count + 1, self.scheduler.is_alone(job))
+        elif crashed := await records.check(job, stays_alone):
+            if (action := job.decide(crashed)) is Action.RUN_ALONE:
+                logger.warning(
+                    "%s may have crashed a worker or lost its lease, so it runs alone", str(job)
+                )
+                job.crashed = crashed
+            return action
+        if self._renewals:  # another crash would bring those messages closer to the limit
+            await asyncio.wait(self._renewals, timeout=GRACE)
+        return Action.RUN
+
     def _has_expired(self, job: Job) -> bool:
         ttl, waited = str(job.message.expiration), self._loop.time() - job.received
-        return ttl.isdecimal() and waited > max(int(ttl) / 1000, MAX_WAIT_WITH_TTL)
+        return ttl.isdecimal() and waited > max(int(ttl) / 1000, POLL_INTERVAL)
 
-    async def _process(self, job: Job, crash: BaseException | None) -> None:
+    async def _process(self, job: Job, crash: Failure | None) -> None:
         """Run the handler, publish the outcome and ack. Tracing wraps this in a span."""
         message = job.message
-        if crash is not None:
-            await self._publish(job, _outcome(job).dead_letter(crash))
-        else:
+        result = crash or await self.executor.run(job.source.handler, message)
+        if isinstance(result, Failure):
             try:
-                result = await self._executor.call(job.source.handler, message)
-            except BaseException as error:  # includes `sys.exit` and awaiting a cancelled task
-                if self.is_abandoned or _interrupts_the_worker(error):
-                    raise
-                await self._fail(job, error)
-            else:
-                _check_lease(job)
-                if message.reply_to:
-                    await self._reply(job, result)
+                await self._fail(job, result)
+            finally:
+                result.free_locals()
+        else:
+            _check_lease(job)
+            if message.reply_to:
+                await self._reply(job, result)
         if not message.acknowledged:
             message.ack()
         elif message._state == "REQUEUED":
-            self._requeuing.add(job.source)
+            job.source.queues.rules.handler_requeues = True
 
-    async def _fail(self, job: Job, error: BaseException) -> None:
-        try:
-            _check_lease(job)
-            if job.message._state == "REQUEUED":  # a retry would duplicate it
-                description = describe(job.message, job.source.handler.queue)
-                logger.warning(
-                    "the handler requeued %s and then failed", description, exc_info=error
-                )
-            else:
-                await self._publish(job, _outcome(job).fail(error))
-        finally:
-            _free_locals(error)
+    async def _fail(self, job: Job, failure: Failure) -> None:
+        if self.is_abandoned:
+            raise asyncio.CancelledError
+        _check_lease(job)
+        if job.message._state == "REQUEUED":  # a retry would duplicate it
+            logger.warning(
+                "the handler requeued %s and then failed", str(job), exc_info=failure.exception
+            )
+            return
+        outcome = Outcome(job)
+        publish = {
+            Action.REPLY_WITH_ERROR: outcome.reply_with,
+            Action.RETRY: outcome.retry,
+            Action.DEAD_LETTER: outcome.dead_letter,
+        }[job.decide(Failed(failure.is_permanent, bool(failure.expected_as)))]
+        await self._publish(job, publish(failure))
 
-    async def _reply(self, job: Job, result: Any) -> None:
+    async def _reply(self, job: Job, result: Success) -> None:
         state = job.message._state
-        if state == "REJECTED" and result is None:
-            rejection = DoNotRetry("the handler rejected the request")
-            await self._publish(job, _outcome(job).reply_with(rejection))
+        if state == "REJECTED" and result.value is None:
+            rejection = Failure.of(DoNotRetry("the handler rejected the request"))
+            await self._publish(job, Outcome(job).reply_with(rejection))
         elif state != "REQUEUED":  # otherwise, a later attempt replies
-            await self._publish(job, _outcome(job).succeed(result))
+            await self._publish(job, Outcome(job).succeed(result.value))
 
     async def _publish(self, job: Job, publishing: Awaitable[None]) -> None:
         """Await a publish. If the broker blocks it, let other jobs drain the queue meanwhile."""
-        timer = self._loop.call_later(CHECK_INTERVAL if self._parked else MAX_WAIT, self._park, job)
+        timer: asyncio.TimerHandle
+
+        def park_if_blocked() -> None:
+            nonlocal timer
+            if job.session.is_blocked and len(self._parked) < MAX_PARKED:
+                self._parked.add(job)
+                self.scheduler.release(job)
+                job.source.exceed_prefetch()
+            else:
+                timer = self._loop.call_later(POLL_INTERVAL, park_if_blocked)
+
+        timer = self._loop.call_later(POLL_INTERVAL, park_if_blocked)
         try:
             await publishing
         finally:
             timer.cancel()
-            self._parked -= job.is_parked
-
-    def _park(self, job: Job) -> None:
-        if self._parked < MAX_PARKED and not job.session.is_backend:
-            self._parked += 1
-            job.is_parked = True
-            self.scheduler.release(job)
-            job.source.pause()  # the unacked message still counts toward the prefetch limit
+            self._parked.discard(job)
 
 
-def _outcome(job: Job) -> Outcome:
-    return Outcome(job.session, job.source.queues, job.message)
+def _crash_of(job: Job) -> Failure:
+    failure = Failure.of(
+        WorkerCrashed(
+            "the worker died or lost its lease while it was handling this message, "
+            f"and max_crashes={job.source.handler.max_crashes} is reached"
+        )
+    )
+    failure.is_permanent = True
+    return failure
 
 
 def _check_lease(job: Job) -> None:
     if job.message.channel.closed:
         raise LeaseLost("its channel was closed while the handler was running")
-
-
-def _interrupts_the_worker(error: BaseException) -> bool:
-    # Before Python 3.13, a failed `TaskGroup` can leave `cancelling()` above 0.
-    if isinstance(error, asyncio.CancelledError):
-        task = asyncio.current_task()
-        return task is not None and task.cancelling() > 0
-    return isinstance(error, KeyboardInterrupt | GeneratorExit)
-
-
-def _free_locals(error: BaseException) -> None:
-    """Free the variables of a failed attempt, even if a cycle or a log record retains the error."""
-    pending: list[BaseException | None] = [error]
-    seen: set[int] = set()
-    while pending:
-        if (each := pending.pop()) is not None and id(each) not in seen:
-            seen.add(id(each))
-            pending += (each.__cause__, each.__context__)
-            pending += each.exceptions if isinstance(each, BaseExceptionGroup) else ()
-            for frame, _ in traceback.walk_tb(each.__traceback__):
-                # Clearing the frame of a suspended coroutine would close it, and tasks that await
-                # the same future share its exception.
-                if not frame.f_code.co_flags & SUSPENDABLE:
-                    with suppress(RuntimeError):  # it is still executing
-                        frame.clear()

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import time
-import traceback
 from calendar import timegm
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 
 from minibroker.common.worker_headers import (
     ATTEMPTS,
     DELIVERY_COUNT,
     EARLIER_DELIVERIES,
+    EXCEPTION_CLASSES,
     EXCEPTION_MESSAGE,
     EXCEPTION_TRACEBACK,
     EXCEPTION_TYPE,
@@ -22,31 +23,19 @@ from minibroker.common.worker_headers import (
     ORIGINAL_QUEUE,
     RETRY_COUNT,
 )
-from minibroker.wire.amqp.table import encode_table
 
 from ..aio.async_message import IncomingMessage
-from ..exceptions import (
-    ChannelException,
-    DoNotRetry,
-    MessageNacked,
-    MessageReturned,
-    NotFound,
-    SerializationError,
-)
+from ..exceptions import ChannelException, MessageNacked, MessageReturned, SerializationError
 from ..serialization import registry
 from ..support.message_groups import DEDUPLICATION_HEADER
-from ..transport.property_records import to_field_table
+from .common import logger
+from .execution import Failure
 from .models import to_plain
-from .queues import HandlerQueues
-from .sessions import Session, logger
+from .scheduling import Job
 
 REPLY_QUEUE_PREFIX = "rpc-reply-"
-MAX_DELIVERIES = 1000
-"""The limit that replaces a quorum queue's delivery limit, for handlers that keep requeuing."""
 FULL_QUEUE_DELAY = 1000
 """The delay in milliseconds for a copy that its full queue has rejected."""
-MAX_MESSAGE_LENGTH, MAX_TRACEBACK_LENGTH = 1000, 4000
-"""Limits in characters, because all headers together must fit into one frame."""
 
 SINGLE_USE_HEADERS = frozenset({
     "CC", "BCC",  # they would route the copy to more queues
@@ -62,7 +51,6 @@ DROPPED_PROPERTIES = frozenset({
     "expiration",  # it would shorten the delay, or remove the dead letter
     "user_id",  # the broker accepts only the publisher's own name
 })  # fmt: skip
-PERMANENT_ERRORS = (DoNotRetry, SerializationError)
 REJECTIONS = (ChannelException, MessageNacked, SerializationError, ValueError, TypeError)
 """The errors of a publish that are caused by the message or its queue, not by the connection."""
 
@@ -70,19 +58,15 @@ REJECTIONS = (ChannelException, MessageNacked, SerializationError, ValueError, T
 class Outcome:
     """Publishes the result of one attempt. The message may be acked when a method has returned."""
 
-    def __init__(self, session: Session, queues: HandlerQueues, message: IncomingMessage) -> None:
+    def __init__(self, job: Job) -> None:
+        self._job, self._session, self._queues = job, job.session, job.source.queues
+        self._handler, self._attempt = job.source.handler, job.history.attempt
         # The handler may have changed the headers, properties or body of its own message object.
-        channel: Any = message.channel
-        self._message = message = IncomingMessage(message._delivery, channel)
-        self._session, self._queues = session, queues
-        self._handler = handler = queues.handler
-        headers = message.headers
+        self._message = message = IncomingMessage(job.message._delivery, job.message.channel)  # type: ignore[arg-type]  # never settled
         # A handler may have copied these headers from a message of another queue.
-        own = headers if headers.get(ORIGINAL_QUEUE) == handler.queue else {}
-        retries = own.get(RETRY_COUNT)
-        self._attempt = max(retries, 0) + 1 if isinstance(retries, int) else 1
+        own = message.headers if message.headers.get(ORIGINAL_QUEUE) == self._handler.queue else {}
         self._origin = {
-            ORIGINAL_QUEUE: handler.queue,
+            ORIGINAL_QUEUE: self._handler.queue,
             ORIGINAL_EXCHANGE: own.get(ORIGINAL_EXCHANGE, message.exchange),
             ORIGINAL_KEY: own.get(ORIGINAL_KEY, message.routing_key),
         }
@@ -94,52 +78,41 @@ class Outcome:
             serializer = "raw"
         elif serializer in {"raw", "text"}:
             serializer = None
+        # Another library's caller may compress its request, and still expect a plain reply.
+        requested = self._message.headers.get("compression") if _is_call(self._message) else None
+        compression = self._handler.compression or requested
         try:
-            await self._reply(to_plain(result, serializer), serializer=serializer)
+            body = to_plain(result, serializer)
+            await self._reply(body, serializer=serializer, compression=compression)
         except REJECTIONS as error:
             error.add_note("The handler succeeded, but its result could not be sent.")
-            await self.dead_letter(error)
+            await self.dead_letter(Failure.of(error))
 
-    async def fail(self, error: BaseException) -> None:
-        """Schedule a retry if one is left, and otherwise dead-letter the message."""
-        if self._attempt <= self._handler.retries and not isinstance(error, PERMANENT_ERRORS):
-            try:
-                await self._retry(error)
-                return
-            except REJECTIONS as rejection:
-                logger.warning("the retry of %s was rejected: %s", self._description, rejection)
-        await self.dead_letter(error)
+    async def retry(self, failure: Failure) -> None:
+        """Schedule a retry, or dead-letter the message if the retry is rejected."""
+        handler, attempt = self._handler, self._attempt
+        delay = handler.delay_after(attempt)
+        try:
+            await self._return_after(
+                delay, self._origin | _summary(failure) | {RETRY_COUNT: attempt}
+            )
+        except REJECTIONS as rejection:
+            logger.warning("the retry of %s was rejected: %s", str(self._job), rejection)
+            await self.dead_letter(failure)
+        else:
+            logger.warning(
+                "attempt %d of %d failed for %s, retrying in %g s: %s %r",
+                attempt, handler.retries + 1, str(self._job), delay / 1000, failure.name,
+                failure.text,
+            )  # fmt: skip
 
-    async def renew(self, counts: bool) -> None:
-        """Replace the message with a copy, before its queue's delivery limit deletes it.
-
-        `counts` says whether its deliveries so far count toward `MAX_DELIVERIES`.
-        """
-        message = self._message
-        recent = count(message, DELIVERY_COUNT) + 1 if counts else 0
-        deliveries = max(count(message, EARLIER_DELIVERIES) + recent, 1)
-        if deliveries > MAX_DELIVERIES:
-            with suppress(*REJECTIONS):
-                await self.dead_letter(DoNotRetry(f"the message was delivered {deliveries} times"))
-                return
-        headers = _without(message.headers, SINGLE_USE_HEADERS | {RETRY_COUNT})
-        headers |= self._origin | {EARLIER_DELIVERIES: deliveries}
+    async def renew(self, deliveries: int) -> None:
+        """Replace the message with a copy, before its queue's delivery limit deletes it."""
+        headers = _without(self._message.headers, SINGLE_USE_HEADERS | {RETRY_COUNT})
+        headers |= self._origin | {EARLIER_DELIVERIES: max(deliveries, 1)}
         if self._attempt > 1:
             headers[RETRY_COUNT] = self._attempt - 1
-        await self._return_after(0, headers, **_remaining_ttl(message))
-
-    @property
-    def _description(self) -> str:
-        return describe(self._message, self._handler.queue)
-
-    async def _retry(self, error: BaseException) -> None:
-        handler, attempt, summary = self._handler, self._attempt, _summary(error)
-        delay = handler.delay_after(attempt)
-        await self._return_after(delay, self._origin | summary | {RETRY_COUNT: attempt})
-        logger.warning(
-            "attempt %d of %d failed for %s, retrying in %g s: %s %r",
-            attempt, handler.retries + 1, self._description, delay / 1000, *summary.values(),
-        )  # fmt: skip
+        await self._return_after(0, headers, **_remaining_ttl(self._message))
 
     async def _return_after(self, delay: int, headers: dict[str, Any], **properties: Any) -> None:
         try:
@@ -152,27 +125,31 @@ class Outcome:
                 raise
             await self._return_after(FULL_QUEUE_DELAY, headers)
 
-    async def dead_letter(self, error: BaseException) -> None:
+    async def dead_letter(self, failure: Failure) -> None:
         """Move the message to the dead-letter queue, and send the error to its caller."""
-        queue, summary = self._queues.dead_letters, _summary(error)
+        queue, attempt = self._queues.dead_letters, self._attempt
         logger.error(
-            "attempt %d failed for %s, moving it to %r",
-            self._attempt, self._description, queue, exc_info=error,
+            "attempt %d failed for %s, moving it to %r", attempt, str(self._job), queue,
+            exc_info=failure.exception,
         )  # fmt: skip
-        trace = _encodable("".join(traceback.format_exception(error))[-MAX_TRACEBACK_LENGTH:])
-        details = {ATTEMPTS: self._attempt, EXCEPTION_TRACEBACK: trace, "x-death": [self._death()]}
+        details = {
+            ATTEMPTS: attempt,
+            EXCEPTION_TRACEBACK: failure.trace,
+            "x-death": [self._death()],
+        }
         try:
-            await self._copy(queue, self._origin | summary | details)
+            await self._copy(queue, self._origin | _summary(failure) | details)
         except REJECTIONS:  # the new headers may have made the message too large
             await self._copy(queue, {})
-        await self.reply_with(error)
+        await self.reply_with(failure)
 
-    async def reply_with(self, error: BaseException) -> None:
+    async def reply_with(self, failure: Failure) -> None:
         """Send an error to the message's caller, if there is one and its queue accepts it."""
-        summary = _summary(error)
-        body = {"type": summary[EXCEPTION_TYPE], "message": summary[EXCEPTION_MESSAGE]}
+        body, headers = {"type": failure.name, "message": failure.text}, _summary(failure)
+        if failure.expected_as:
+            headers[EXCEPTION_CLASSES] = failure.expected_as
         with suppress(*REJECTIONS):
-            await self._reply({"error": body}, serializer="json", headers=summary)
+            await self._reply({"error": body}, serializer="json", headers=headers)
 
     def _death(self) -> dict[str, Any]:
         """Build the `x-death` entry from which `minibroker requeue` reads the message's origin."""
@@ -195,10 +172,10 @@ class Outcome:
                     request.reply_to, body, correlation_id=request.correlation_id, **options
                 )
         except MessageNacked:
-            if self._session.is_backend or not request.reply_to.startswith(REPLY_QUEUE_PREFIX):
+            if not (self._session.dialect.has_nodes and _is_call(request)):
                 raise
             # The reply queue's node is down, and its `RpcClient` sends the request again.
-            logger.warning("the reply to %s was rejected", self._description)
+            logger.warning("the reply to %s was rejected", str(self._job))
 
     async def _copy(self, queue: str, headers: dict[str, Any], **kept: Any) -> None:
         """Publish the message to a queue as it was received, but with additional headers."""
@@ -210,46 +187,32 @@ class Outcome:
             "delivery_mode": 2,
             **kept,
         }
-        if self._session.is_backend:
-            properties = _valid_in_amqp(properties)
-        body = message._delivery.message.body
+        dialect, body = self._session.dialect, message._delivery.message.body
 
         async def publish() -> None:
             async with (await self._session.publisher()).channel() as channel:
-                await channel.publish("", queue, body, properties, mandatory=True)
+                await channel.publish(
+                    "", queue, body, dialect.encodable(properties), mandatory=True
+                )
 
-        try:
-            await self._session.detect_deleted_queue(queue)
-            await publish()
-        except (MessageReturned, NotFound, MessageNacked) as error:
-            if isinstance(error, MessageNacked) and not self._session.is_backend:
-                raise
-            # The queue is declared on demand, or an operator has deleted it.
-            await self._queues.declare_failure_queues(self._session)
-            await publish()
+        # The queue is declared on demand, or an operator has deleted it.
+        declare = partial(self._queues.declare_failure_queues, self._session)
+        await dialect.publish_or_declare(queue, publish, declare)
+
+
+def _is_call(message: IncomingMessage) -> bool:
+    """Return whether a message is the request of an `RpcClient`."""
+    return (message.reply_to or "").startswith(REPLY_QUEUE_PREFIX)
 
 
 def _remaining_ttl(message: IncomingMessage) -> dict[str, Any]:
     """Return the properties with which the copy of an RPC request expires at the same time."""
     ttl, sent = message.expiration, message.timestamp
-    if not (ttl and sent and (message.reply_to or "").startswith(REPLY_QUEUE_PREFIX)):
+    if not (ttl and sent and _is_call(message)):
         return {"expiration": ttl}
     now = int(time.time())
     age = now - (timegm(sent.utctimetuple()) if isinstance(sent, datetime) else sent)
     return {"expiration": str(max(int(ttl) - 1000 * max(age, 0), 0)), "timestamp": now}
-
-
-def describe(message: IncomingMessage, queue: str) -> str:
-    """Name a message for the log."""
-    return f"a message from {queue!r}" + (
-        f" (ID {message.message_id!r})" if message.message_id else ""
-    )
-
-
-def count(message: IncomingMessage, header: str) -> int:
-    """Return the value of a header that counts, or 0 if it is missing or invalid."""
-    value = (message._delivery.message.properties.headers or {}).get(header)
-    return max(value, 0) if isinstance(value, int) else 0
 
 
 def application_headers(headers: Mapping[str, Any] | None) -> dict[str, Any]:
@@ -266,34 +229,5 @@ def _without(values: Mapping[str, Any], names: frozenset[str]) -> dict[str, Any]
     return {name: value for name, value in values.items() if name not in names}
 
 
-def _valid_in_amqp(properties: dict[str, Any]) -> dict[str, Any]:
-    """Replace the values that other programs can store in a backend, but AMQP cannot encode."""
-    valid: dict[str, Any] = {
-        name: _short_string(value) if isinstance(value, str) else value
-        for name, value in properties.items()
-    }
-    valid["headers"] = {}
-    for name, value in to_field_table(properties["headers"]).items():
-        try:
-            encode_table({name: value})
-            valid["headers"][name] = value
-        except (ValueError, TypeError):
-            valid["headers"][_short_string(name)] = _encodable(str(value))
-    return valid
-
-
-def _short_string(text: str) -> str:
-    return _encodable(text).encode()[:255].decode(errors="ignore")
-
-
-def _summary(error: BaseException) -> dict[str, Any]:
-    try:
-        text = _encodable(str(error)[:MAX_MESSAGE_LENGTH])
-    except Exception:  # noqa: BLE001 -- the application's `__str__` has a bug
-        text = ""
-    return {EXCEPTION_TYPE: type(error).__name__, EXCEPTION_MESSAGE: text}
-
-
-def _encodable(text: str) -> str:
-    """Escape lone surrogates, which UTF-8 cannot encode."""
-    return text.encode(errors="backslashreplace").decode()
+def _summary(failure: Failure) -> dict[str, Any]:
+    return {EXCEPTION_TYPE: failure.name, EXCEPTION_MESSAGE: failure.text}

@@ -9,7 +9,8 @@ from minibroker.common.worker_headers import DEAD_SUFFIX, RETRY_INFIX
 
 from ..exceptions import AccessRefused, ChannelException, NotSupported, PreconditionFailed
 from ..queue import Queue
-from .declarations import (
+from .common import logger
+from .dialects.declarations import (
     AT_LEAST_ONCE,
     DELAY_QUEUE,
     DELIVERY_LIMIT,
@@ -18,16 +19,14 @@ from .declarations import (
     QUORUM,
     declare_work_queue,
     ensure_queue,
-    read_settings,
 )
 from .handlers import Handler
-from .sessions import Session, logger
+from .policy import Rules
+from .sessions import Session
 
 NEED_THEIR_CONSUMER = ("exclusive", "auto_delete", "x-expires", "x-single-active-consumer")
 """The settings with which cancelling a consumer can delete its queue or break its order."""
 MAX_QUORUM_PRIORITY = 31
-LOWEST_POLICY_LIMIT = 1
-"""The lowest delivery limit that pausing respects if a policy, which AMQP hides, has set it."""
 
 
 class HandlerQueues:
@@ -38,7 +37,7 @@ class HandlerQueues:
         self.dead_letters = handler.queue + DEAD_SUFFIX
         self.may_publish = True
         """False once the broker has refused the worker a copy for lack of permission."""
-        self._delivery_limit: int | None = None
+        self.rules = Rules(handler.retries, handler.max_crashes)
         self._settings: dict[str, Any] | None = None
         self._dead_letter_arguments: dict[str, Any] = {}
         self._delay_queues: dict[tuple[int, int], str] = {}
@@ -46,24 +45,9 @@ class HandlerQueues:
         self._warnings: set[str] = set()
 
     @property
-    def has_dead_letter_exchange(self) -> bool:
-        """Whether the work queue was declared with a dead-letter exchange."""
-        return "x-dead-letter-exchange" in (self._settings or {})
-
-    @property
     def is_quorum(self) -> bool:
         """Whether the work queue is known to be a quorum queue."""
         return (self._settings or {}).get(QUEUE_TYPE) == "quorum"
-
-    def is_near_limit(self, requeues: int, by_choice: bool) -> bool:
-        """Return whether a copy should replace a message, to reset its delivery count."""
-        settings, limit = self._settings or {}, self._delivery_limit
-        if by_choice and self.is_quorum and DELIVERY_LIMIT not in settings:
-            return requeues > LOWEST_POLICY_LIMIT
-        if limit is None:
-            return False
-        is_ordered = settings.get("x-single-active-consumer")  # a copy loses its position
-        return requeues >= max(limit if is_ordered else limit // 2, 1)
 
     @property
     def pause_obstacle(self) -> str | None:
@@ -107,7 +91,7 @@ class HandlerQueues:
         """
         if not delay:
             return self.handler.queue
-        key = delay, 0 if session.is_backend else min(priority, MAX_QUORUM_PRIORITY)
+        key = delay, min(priority, MAX_QUORUM_PRIORITY) if session.dialect.has_policies else 0
         if key not in self._delay_queues:
             self._delay_queues[key] = await self._declare_delay_queue(session, *key)
         return self._delay_queues[key]
@@ -119,9 +103,9 @@ class HandlerQueues:
             logger.warning("%s", text)
 
     async def _inspect_work_queue(self, session: Session) -> None:
-        name, definition = self.handler.queue, self.handler.definition
+        name, definition, dialect = self.handler.queue, self.handler.definition, session.dialect
         if definition is None:
-            settings = await read_settings(session, name, {})
+            settings = await dialect.read_settings(name, {})
         else:
             settings = await _settings_of(session, definition)
         given = {} if definition is None else definition.queue_arguments or {}
@@ -130,16 +114,20 @@ class HandlerQueues:
         if (
             settings is not None
             and may_probe
-            and await _is_quorum_by_default(session, name, settings)
+            and await dialect.is_quorum_by_default(name, settings)
         ):
             settings, is_quorum = settings | QUORUM, True
-        self._settings = settings
+        self._settings, known, rules = settings, settings or {}, self.rules
         if is_quorum:
-            unlimited = NO_DELIVERY_LIMIT if session.default_delivery_limit else {}
+            unlimited = NO_DELIVERY_LIMIT if dialect.default_delivery_limit else {}
             self._dead_letter_arguments = QUORUM | unlimited
-        elif (settings or {}).get(QUEUE_TYPE) == "classic":  # the default type may be quorum
+        elif known.get(QUEUE_TYPE) == "classic":  # the default type may be quorum
             self._dead_letter_arguments = {QUEUE_TYPE: "classic"}
-        self._delivery_limit = _delivery_limit(session, QUORUM if settings is None else settings)
+        rules.delivery_limit = _delivery_limit(session, QUORUM if settings is None else settings)
+        rules.lowest_delivery_limit = dialect.lowest_delivery_limit(name, known)
+        rules.is_ordered = bool(known.get("x-single-active-consumer"))
+        rules.has_dead_letter_exchange = "x-dead-letter-exchange" in known
+        rules.has_consumer_timeout = dialect.has_consumer_timeout or "x-consumer-timeout" in known
 
     async def _declare_dead_letter_queue(self, session: Session) -> None:
         name, arguments = self.dead_letters, self._dead_letter_arguments
@@ -148,10 +136,10 @@ class HandlerQueues:
         except NotSupported:  # the backend does not count deliveries
             await ensure_queue(session, name, QUORUM)
             return
-        settings = arguments if is_as_declared else await read_settings(session, name, {})
+        settings = arguments if is_as_declared else await session.dialect.read_settings(name, {})
         if settings is None or DELIVERY_LIMIT in settings:
             return
-        if await _is_quorum_by_default(session, name, settings):
+        if await session.dialect.is_quorum_by_default(name, settings):
             settings = QUORUM
         if (limit := _delivery_limit(session, settings)) is not None:
             self.warn_once(
@@ -171,7 +159,7 @@ class HandlerQueues:
         }
         is_bounded = str((self._settings or {}).get("x-overflow")).startswith("reject-publish")
         # Backends have no length limits. A retry must not wait forever for a temporary queue.
-        if session.is_backend or (self._is_temporary and not is_bounded):
+        if not session.dialect.has_policies or (self._is_temporary and not is_bounded):
             await ensure_queue(session, name, expiry)
             return name
         reliable = expiry | DELAY_QUEUE
@@ -182,7 +170,7 @@ class HandlerQueues:
         try:
             if await ensure_queue(session, name, reliable):
                 return name
-            existing = await read_settings(session, name, expiry)
+            existing = await session.dialect.read_settings(name, expiry)
             if existing == expiry:  # from an earlier release; its messages still expire
                 await ensure_queue(session, f"{name}.quorum", reliable)
                 return f"{name}.quorum"
@@ -203,23 +191,14 @@ async def _settings_of(session: Session, queue: Queue) -> dict[str, Any] | None:
     if not queue.no_declare or flags:
         return given
     with suppress(ChannelException):  # the broker has not compared this definition
-        async with session.channel() as channel:
-            await channel.declare_queue(queue.name, passive=True)
-        if (actual := await read_settings(session, queue.name, given)) is not None:
+        await session.declare(queue.name, passive=True)
+        if (actual := await session.dialect.read_settings(queue.name, given)) is not None:
             return actual
     return given or None
-
-
-async def _is_quorum_by_default(session: Session, name: str, settings: dict[str, Any]) -> bool:
-    """Return whether the virtual host's default has made a queue without a type a quorum queue."""
-    if session.is_backend or settings.keys() & {QUEUE_TYPE, "exclusive", "auto_delete", "durable"}:
-        return False
-    actual = await read_settings(session, name, settings | {QUEUE_TYPE: "classic"})
-    return actual is not None and actual.get(QUEUE_TYPE) == "quorum"
 
 
 def _delivery_limit(session: Session, settings: dict[str, Any]) -> int | None:
     if settings.get(QUEUE_TYPE) != "quorum":
         return None
-    limit = settings.get(DELIVERY_LIMIT, session.default_delivery_limit)
+    limit = settings.get(DELIVERY_LIMIT, session.dialect.default_delivery_limit)
     return limit if isinstance(limit, int) and limit >= 0 else None

@@ -12,11 +12,12 @@ from math import inf
 from minibroker.common.real_time import monotonic
 
 from ..lifecycle.reconnect import TEMPORARY_ERRORS
-from .execution import Executor
+from .common import GRACE, first_of, logger
 from .handlers import Handler
 from .jobs import Jobs
-from .scheduling import Source
-from .sessions import CLEANUP_TIMEOUT, Sessions, first_of, logger
+from .sessions import Sessions
+from .sources import Source
+from .subscriptions import Consumers
 
 _current_run: ContextVar[WorkerRun | None] = ContextVar("current_run", default=None)
 
@@ -25,28 +26,18 @@ class WorkerRun:
     """The state of a started worker."""
 
     def __init__(
-        self,
-        sessions: Sessions,
-        handlers: Iterable[Handler],
-        concurrency: int,
-        stop_timeout: float,
-        loop: asyncio.AbstractEventLoop,
-        executor: Executor,
+        self, sessions: Sessions, handlers: Iterable[Handler], jobs: Jobs, stop_timeout: float
     ) -> None:
-        self.loop = loop
+        self.loop = jobs.scheduler.loop
         self.finished = False
         """Whether `serve` has ended."""
         self.stop_deadline = inf
         self._sessions = sessions
         self._stop_timeout = stop_timeout
-        self._executor = executor
-        executor.on_capacity = self._set_capacity
-        self._jobs = jobs = Jobs(loop, concurrency, executor)
-        self._scheduler = scheduler = jobs.scheduler
-        scheduler.sources = [
-            Source(sessions, each, scheduler, jobs.admit, jobs.requeue) for each in handlers
-        ]
-        self._subscriptions = [each.subscription for each in scheduler.sources]
+        self._jobs, self._scheduler, self._executor = jobs, jobs.scheduler, jobs.executor
+        self._executor.on_capacity = self._set_capacity
+        self._sources = [Source(each, jobs) for each in handlers]
+        self._subscriptions = [each.subscription for each in self._sources]
         self._stop_requested, self._stop_timed_out = asyncio.Event(), asyncio.Event()
 
     @property
@@ -76,9 +67,12 @@ class WorkerRun:
         finally:
             try:
                 self.request_stop()
+                for source in self._sources:  # at once, because SIGKILL may follow the signal
+                    source.crashes.on_stop()
                 await first_of(self._finish_handlers, self._stop_timed_out.wait)
                 await self._abandon_handlers()
             finally:
+                self._scheduler.end_isolation()
                 await self._executor.close()
                 await first_of(self._sessions.close, self._wait_past_stop_timeout)
                 self.finished = True
@@ -110,30 +104,30 @@ class WorkerRun:
 
     async def _consume(self, wait_for_broker: bool, on_ready: Callable[[], object]) -> None:
         await self._executor.start()
+        consumers = Consumers(self._sessions, self._subscriptions)
+        await consumers.start(TEMPORARY_ERRORS if wait_for_broker else ())
         for each in self._subscriptions:
-            await each.start(TEMPORARY_ERRORS if wait_for_broker else ())
             logger.info("consuming from %s", each.description)
         on_ready()
         try:
-            await first_of(*(each.keep_alive for each in self._subscriptions))
+            await consumers.keep_alive()
         except Exception:  # after `start`, there is no caller to receive the error
             logger.exception("the worker is stopping because it cannot restore a consumer")
             raise
 
     async def _finish_handlers(self) -> None:
         logger.info("stopping after the running handlers have finished")
-        for each in self._scheduler.sources:
-            await each.subscription.cancel()
-            each.requeue_waiting()
+        await asyncio.gather(*(each.stop() for each in self._subscriptions))
+        for each in self._sources:
+            each.hand_back()
         while tasks := [each for each in self._jobs.tasks if not each.done()]:
             await asyncio.wait(tasks)
 
     async def _abandon_handlers(self) -> None:
         """Cancel the handlers that are still running, and requeue all unacked messages."""
         self._jobs.is_abandoned = True
-        self._jobs.crashes.close()
         with suppress(TimeoutError):
-            async with asyncio.timeout(CLEANUP_TIMEOUT):
+            async with asyncio.timeout(GRACE):
                 if tasks := self._jobs.tasks:
                     logger.warning("stopping with unfinished messages: %d", len(tasks))
                     for task in tasks:
@@ -144,4 +138,4 @@ class WorkerRun:
 
     async def _wait_past_stop_timeout(self) -> None:
         await self._stop_timed_out.wait()
-        await asyncio.sleep(CLEANUP_TIMEOUT)
+        await asyncio.sleep(GRACE)

@@ -1,39 +1,33 @@
-"""Shares a worker's concurrency between its queues, without holding messages that cannot start.
-
-Each queue has a consumer with a prefetch limit of its own, so a worker can receive more messages
-than it has slots. With quick handlers they start within milliseconds. If a message would wait for
-longer than `MAX_WAIT`, its consumer is paused and the message is requeued. A paused queue is read
-with `basic.get`, one message for each free slot, until it is empty or handlers are quick again.
-"""
+"""Shares a worker's slots between its queues."""
 
 from __future__ import annotations
 
 import asyncio
+import threading
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from ..aio.async_channel import Channel
-from ..aio.async_message import IncomingMessage
-from ..exceptions import NotFound
+from minibroker.common.worker_headers import (
+    DELIVERY_COUNT,
+    EARLIER_DELIVERIES,
+    ORIGINAL_QUEUE,
+    RETRY_COUNT,
+)
+
 from ..lifecycle.steps import TRANSPORT_ERRORS
-from ..support.reply_texts import is_queue_unavailable
-from .handlers import Handler
-from .queues import HandlerQueues
-from .sessions import Session, Sessions, Subscription, logger
+from .common import POLL_INTERVAL
+from .policy import Action, Crashed, Event, History, decide
 
-MAX_WAIT = 0.5
-"""Seconds for which a message may wait for a slot."""
-MAX_WAIT_WITH_TTL = 0.05
-"""The limit for a message such as an RPC request, which can expire only in its queue."""
-CHECK_INTERVAL = 0.05
-QUICK_WAIT, QUICK_FETCHES = 0.01, 20
-"""A consumer resumes when this many fetches beyond its limit have waited less than this long."""
-KEEPALIVE_INTERVAL = 5.0
-"""Seconds between passive declarations of a paused queue, which a policy could otherwise expire."""
-QUORUM_KEEPALIVE_ROUNDS = 10
-"""A quorum queue counts only a fetch as use. That costs a delivery, so it is done less often."""
+if TYPE_CHECKING:
+    from ..aio.async_message import IncomingMessage
+    from .sessions import Session
+    from .sources import Source
+
+_isolation = threading.Lock()
+"""Held while a suspect runs, because it can kill the process's other workers too."""
 
 
 @dataclass(slots=True, eq=False)
@@ -44,15 +38,32 @@ class Job:
     session: Session
     message: IncomingMessage
     received: float
-    is_suspect: bool = False
-    """Whether the message may have crashed a worker. No other job starts until that is checked."""
-    is_parked: bool = False
-    """Whether the job has given up its slot while the broker blocks its retry or reply."""
+    is_redelivery: bool = False
+    crashed: Crashed | None = None
+    """The evidence that makes the job a suspect, which runs alone."""
 
     @property
-    def deadline(self) -> float:
-        """The time after which the message should no longer wait for a slot."""
-        return self.received + (MAX_WAIT_WITH_TTL if self.message.expiration else MAX_WAIT)
+    def history(self) -> History:
+        """The counters in the message as it was received, which a handler cannot change."""
+        headers = self.message._delivery.message.properties.headers or {}
+
+        def count(name: str) -> int:
+            return max(value, 0) if isinstance(value := headers.get(name), int) else 0
+
+        # A handler may have copied the retry count from a message of another queue.
+        is_own = headers.get(ORIGINAL_QUEUE) == self.source.handler.queue
+        return History(
+            1 + is_own * count(RETRY_COUNT), count(DELIVERY_COUNT), count(EARLIER_DELIVERIES),
+            bool(self.message.reply_to),
+        )  # fmt: skip
+
+    def decide(self, event: Event) -> Action:
+        """Return the policy's action for an event."""
+        return decide(event, self.history, self.source.queues.rules)
+
+    def __str__(self) -> str:
+        text, message_id = f"a message from {self.source.handler.queue!r}", self.message.message_id
+        return f"{text} (ID {message_id!r})" if message_id else text
 
 
 @dataclass(slots=True, eq=False)
@@ -67,25 +78,29 @@ class Scheduler:
     """Assigns slots in the order of arrival, within the worker's and each handler's limit."""
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, limit: int, start: Callable[[Job], object]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        limit: int,
+        max_wait: float,
+        start: Callable[[Job], object],
     ) -> None:
-        self.loop, self.limit = loop, limit
-        self.sources: list[Source] = []
+        self.loop, self.limit, self.max_wait = loop, limit, max_wait
         self.running: set[Job | Fetch] = set()
         """The holders of the slots."""
-        self.suspect: Job | None = None
-        """The running job that keeps other jobs from starting."""
-        self.is_checking = False
-        """Whether the suspect is only being checked, which takes a few round trips."""
         self.is_stopping = False
         self._start = start
         self._waiting: deque[Job | Fetch] = deque()
-        self._last_start = 0.0
+        self._suspects: deque[Job] = deque()
+        """The waiting suspects. No other job starts until they have run."""
+        self._isolated: Job | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     def submit(self, claim: Job | Fetch, first: bool = False) -> None:
-        """Queue a claim for a slot."""
-        if first:
+        """Queue a claim for a slot. A job that has become a suspect gives up the one it has."""
+        if isinstance(claim, Job) and claim.crashed:
+            self._suspects.append(claim)
+            self.release(claim)
+        elif first:
             self._waiting.appendleft(claim)
         else:
             self._waiting.append(claim)
@@ -96,173 +111,75 @@ class Scheduler:
         if claim in self.running:
             self.running.remove(claim)
             claim.source.running -= 1
-            self.end_isolation(claim)
+            if claim is self._isolated:
+                self.end_isolation()
+            self.dispatch()
 
-    def end_isolation(self, claim: Job | Fetch) -> None:
-        """Let other jobs start beside this one."""
-        if self.suspect is claim:
-            self.suspect, self.is_checking = None, False
-        self.dispatch()
+    def held(self, source: Source) -> list[Job]:
+        """Return the jobs of a queue that are waiting for a slot."""
+        claims = (*self._suspects, *self._waiting)
+        return [each for each in claims if each.source is source and isinstance(each, Job)]
 
     def withdraw(self, source: Source) -> list[Job]:
         """Remove the waiting jobs of a queue, and return them."""
-        jobs = [each for each in self._waiting if each.source is source and isinstance(each, Job)]
-        self._waiting = deque(
-            each for each in self._waiting if each.source is not source or isinstance(each, Fetch)
-        )
+        removed = set(jobs := self.held(source))
+        self._suspects = deque(each for each in self._suspects if each not in removed)
+        self._waiting = deque(each for each in self._waiting if each not in removed)
         return jobs
+
+    def is_alone(self, job: Job) -> bool:
+        """Return whether no other job is running. Jobs that have lost their lease may never end."""
+        others = (each for each in self.running if each is not job and isinstance(each, Job))
+        return all(each.message.channel.closed for each in others)
+
+    def end_isolation(self) -> None:
+        """Let other jobs start again, if a suspect is running."""
+        if self._isolated is not None:
+            self._isolated = None
+            _isolation.release()
 
     def dispatch(self) -> None:
         """Assign the free slots."""
-        if self.is_stopping:
+        if self._isolated is not None and self._isolated.message.channel.closed:
+            self.end_isolation()
+        if self.is_stopping or self._isolated or (self._suspects and self._isolate_suspect()):
             return
-        if self.suspect is not None and self.suspect.message.channel.closed:  # it may never end
-            self.suspect, self.is_checking = None, False
         waiting, index = self._waiting, 0
-        while index < len(waiting) and len(self.running) < self.limit and self.suspect is None:
+        while index < len(waiting) and len(self.running) < self.limit:
             claim = waiting[index]
             if claim.source.running < claim.source.limit:
                 del waiting[index]
                 self._grant(claim)
             else:
                 index += 1
-        if self._timer is None and (waiting or len(self.sources) > 1):
-            self._timer = self.loop.call_later(CHECK_INTERVAL, self._check_waits)
+
+    def _isolate_suspect(self) -> bool:
+        """Start the first suspect once it is alone, and return whether other jobs must wait."""
+        self._suspects = deque(each for each in self._suspects if not each.message.channel.closed)
+        if not self._suspects:
+            return False
+        job = self._suspects[0]
+        has_slot = len(self.running) < self.limit and job.source.running < job.source.limit
+        # A long job must not keep the other slots empty until it ends.
+        may_start = self.is_alone(job) or self.loop.time() > job.received + self.max_wait / 2
+        if self._timer is not None:
+            self._timer.cancel()
+        if has_slot and may_start and _isolation.acquire(blocking=False):
+            self._isolated = self._suspects.popleft()
+            self._grant(job)
+        else:
+            self._timer = self.loop.call_later(POLL_INTERVAL, self.dispatch)
+        return True
 
     def _grant(self, claim: Job | Fetch) -> None:
         if claim.granted.cancelled() if isinstance(claim, Fetch) else claim.message.channel.closed:
             return
         self.running.add(claim)
         claim.source.running += 1
-        self._last_start = self.loop.time()
         if isinstance(claim, Fetch):
             claim.granted.set_result(None)
-            return
-        if claim.is_suspect:
-            self.suspect, self.is_checking = claim, True
-        self._start(claim)
-
-    def _check_waits(self) -> None:
-        """Pause the consumers whose messages would not start soon, and repeat while any may."""
-        self._timer, now = None, self.loop.time()
-        deadlines = [(job.source, job.deadline) for job in self._waiting if isinstance(job, Job)]
-        if len(self.sources) > 1 and (len(self.running) >= self.limit or self.suspect):
-            consuming = (each for each in self.sources if not each.is_paused)
-            deadlines += [(each, self._last_start + MAX_WAIT) for each in consuming]
-        overdue = {each for each, deadline in deadlines if deadline <= now and not self.is_checking}
-        for source in overdue:
-            source.pause()
-        if not self.is_stopping and any(each not in overdue for each, _ in deadlines):
-            self._timer = self.loop.call_later(CHECK_INTERVAL, self._check_waits)
-
-
-class Source:
-    """A handler's consumer, which fetches single messages while it is paused."""
-
-    def __init__(
-        self,
-        sessions: Sessions,
-        handler: Handler,
-        scheduler: Scheduler,
-        admit: Callable[[Job], bool],
-        requeue: Callable[[Job], object],
-    ) -> None:
-        self.handler, self.queues = handler, HandlerQueues(handler)
-        self.limit = handler.concurrency or scheduler.limit
-        self.running = 0
-        self.subscription = Subscription(
-            sessions, f"queue {handler.queue!r}", self.queues.declare, self._receive, self.limit,
-            None if handler.definition is None else handler.definition.consumer_arguments,
-            on_started=scheduler.dispatch, supervise=self._supervise, is_worker=True,
-        )  # fmt: skip
-        self._scheduler, self._admit, self._requeue = scheduler, admit, requeue
-        self._paused = asyncio.Event()
-        self._is_fetching = False
-
-    @property
-    def is_paused(self) -> bool:
-        """Whether the consumer has been cancelled for now, or is about to be."""
-        return self._paused.is_set()
-
-    def pause(self) -> None:
-        """Stop prefetching, and requeue the messages that are waiting for a slot."""
-        if not self.subscription.is_connected:
-            return
-        if (obstacle := self.queues.pause_obstacle) is not None:
-            self.queues.warn_once(
-                f"messages from {self.handler.queue!r} may wait in this busy worker, so give that "
-                f"queue a worker of its own. Its consumer cannot be paused, because {obstacle}"
-            )
-        elif self._is_fetching:
-            self.requeue_waiting()
         else:
-            self._paused.set()
-
-    def requeue_waiting(self) -> None:
-        """Requeue the messages that have not started. The consumer must be cancelled."""
-        if self.queues.pause_obstacle is None:
-            for job in self._scheduler.withdraw(self):
-                self._requeue(job)
-
-    def _receive(self, session: Session, message: IncomingMessage) -> None:
-        job = Job(self, session, message, self._scheduler.loop.time())
-        if self._admit(job):
-            self._scheduler.submit(job, first=self._is_fetching)
-
-    async def _supervise(self, session: Session, channel: Channel) -> None:
-        try:
-            while await self._paused.wait():
-                await self.subscription.cancel()
-                self.requeue_waiting()
-                self._is_fetching = True
-                await self._fetch_while_busy(session, channel)
-                self._is_fetching = False
-                self._paused.clear()
-                await self.subscription.consume(session, channel)
-                self._scheduler.dispatch()
-        except TRANSPORT_ERRORS as error:
-            logger.warning("cannot read from queue %r: %s", self.handler.queue, error)
-            is_deleted = isinstance(error, NotFound) and not is_queue_unavailable(error)
-            if is_deleted and not session.is_backend:
-                logger.warning(
-                    "queue %r and its messages were deleted while this busy worker had paused its "
-                    "consumer. If an `expires` policy applies to it, allow at least a minute, or "
-                    "use the queue argument x-expires instead",
-                    self.handler.queue,
-                )
-        finally:
-            self._is_fetching = False
-            self._paused.clear()
-
-    async def _fetch_while_busy(self, session: Session, channel: Channel) -> None:
-        scheduler, loop, quick = self._scheduler, self._scheduler.loop, 0
-        while quick < self.limit + QUICK_FETCHES:
-            fetch, since = Fetch(self, loop.create_future()), loop.time()
-            scheduler.submit(fetch)
-            try:
-                await self._keep_queue_alive(session, channel, fetch.granted)
-                quick = quick + 1 if loop.time() - since < QUICK_WAIT else 0
-                message = await channel.get(self.handler.queue)
-                if message is None:
-                    return
-                self._receive(session, message)
-            finally:
-                fetch.granted.cancel()
-                scheduler.release(fetch)
-
-    async def _keep_queue_alive(
-        self, session: Session, channel: Channel, until: asyncio.Future[None]
-    ) -> None:
-        queue, rounds = self.handler.queue, 0
-        while not (await asyncio.wait([until], timeout=KEEPALIVE_INTERVAL))[0]:
-            if session.is_backend and not channel.closed:  # backends have no policies
-                continue
-            rounds += 1
-            may_fetch = self.queues.is_quorum and self.queues.may_publish
-            if rounds % QUORUM_KEEPALIVE_ROUNDS or not may_fetch:
-                await channel.declare_queue(queue, passive=True)
-            elif (message := await channel.get(queue)) is not None:
-                self._requeue(Job(self, session, message, self._scheduler.loop.time()))
+            self._start(claim)
 
 
 def requeue(message: IncomingMessage) -> None:

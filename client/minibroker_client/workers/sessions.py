@@ -1,4 +1,4 @@
-"""Connections and consumers that are set up again from scratch whenever they end.
+"""Connections that are opened again from scratch whenever they end.
 
 The option `recover` is not used here. It would complete the retry of a message after a reconnect,
 although the broker redelivers the original, and each outage would then multiply failing messages.
@@ -7,45 +7,37 @@ although the broker redelivers the original, and each outage would then multiply
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property
 from typing import Any, TypeAlias
-from uuid import uuid4
-
-from minibroker.common.follow_ups import WORKER_TAG_PREFIX
 
 from ..aio.async_channel import Channel
 from ..aio.async_connection import Connection
-from ..aio.async_message import IncomingMessage
 from ..aio.connecting import prepare_connection
-from ..aio.shells.local import LocalShell
 from ..aio.shells.sockets import SocketShell
-from ..exceptions import AccessRefused
+from ..exceptions import AccessRefused, LeaseLost
 from ..lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..settings.entry_points import WORKER
-from ..settings.records import RetrySettings
-from ..transport.base import Arguments, EmbeddedBroker
+from ..settings.records import Errback, RetrySettings
+from ..transport.base import Declared, EmbeddedBroker
+from .common import logger
+from .dialects import Dialect, dialect_for
 
-logger = logging.getLogger("minibroker_client.workers")
 Url: TypeAlias = str | Sequence[str] | EmbeddedBroker
 MAX_POOLED_CHANNELS = 32
-DEFAULT_DELIVERY_LIMIT = 20
-NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats"})
-"""The backends that reject a message if another client has just deleted its queue."""
-CLEANUP_TIMEOUT = 2.0
-"""Seconds to spend on an orderly clean-up before the connection is closed regardless."""
 
 
 class Session:
     """One connection, with a pool of confirm channels for publishes and declarations."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, last_outage: float = 0) -> None:
         self.connection = connection
+        self.last_outage = last_outage
+        """The Unix time at which the broker was last found down, which is no job's fault."""
+        connection._on_lease_lost = _log_lost_lease
         self.consumes = False
         """Whether the connection carries acks, which a blocked publish must not hold up."""
         self._publisher: Session | None = None
@@ -65,34 +57,20 @@ class Session:
             finally:
                 self._idle.append(channel)
 
-    @property
-    def is_backend(self) -> bool:
-        """Whether the connection leads to a backend such as Redis, and not to a broker."""
-        return self.connection._shell.is_backend
+    @cached_property
+    def dialect(self) -> Dialect:
+        """The operations and limits of the broker or backend."""
+        return dialect_for(self)
 
     @property
-    def is_data_directory(self) -> bool:
-        """Whether every URL leads to an application's data directory, and not to a server.
+    def is_blocked(self) -> bool:
+        """Whether the broker has blocked this session's publishes."""
+        return (self._publisher or self).connection._shell.blocked is not None
 
-        A test broker does not count, because it stands in for RabbitMQ with certain `plugins`.
-        """
-        return all(
-            url.transport == "file"
-            or (getattr(url.broker, "directory", None) and not hasattr(url.broker, "plugins"))
-            for url in self.connection._urls
-        )
-
-    @property
-    def default_delivery_limit(self) -> int | None:
-        """The delivery limit of a quorum queue that was declared without one."""
-        shell = self.connection._shell
-        server = shell.protocol.server_properties if isinstance(shell, SocketShell) else {}
-        return None if str(server.get("version")).startswith("3.") else DEFAULT_DELIVERY_LIMIT
-
-    def store_deliveries(self) -> None:
-        """Make an in-process broker record its deliveries now, because it dies with the process."""
-        if isinstance(shell := self.connection._shell, LocalShell):
-            shell.write_out()
+    async def declare(self, queue: str, **options: Any) -> Declared:
+        """Declare a queue on a pooled channel."""
+        async with self.channel() as channel:
+            return (await channel.declare_queue(queue, **options)).declared
 
     async def publisher(self) -> Session:
         """Return the session to publish on.
@@ -136,14 +114,7 @@ class Session:
     async def raise_if_missing(self, queue: str) -> None:
         """Raise `NotFound` if a queue does not exist."""
         with suppress(AccessRefused):  # the user may only publish
-            async with self.channel() as channel:
-                await channel.declare_queue(queue, passive=True)
-
-    async def detect_deleted_queue(self, queue: str) -> None:
-        """Raise `NotFound` on a backend that would confirm a message for a just deleted queue."""
-        is_nacking = self.connection._urls[0].transport in NACKING_BACKENDS
-        if self.is_backend and not (is_nacking or self.connection._shell.has_implicit_queues):
-            await self.raise_if_missing(queue)
+            await self.declare(queue, passive=True)
 
     async def send(self, queue: str, body: Any, **options: Any) -> None:
         """Publish to a queue and await the confirm. Raises `MessageReturned` if it is missing.
@@ -153,6 +124,10 @@ class Session:
         options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
         async with (await self.publisher()).channel() as channel:
             await channel.default_exchange.publish(body, queue, **options)
+
+
+def _log_lost_lease(error: LeaseLost) -> None:
+    logger.warning("a lease expired before its job ended, so the job runs again: %s", str(error))
 
 
 async def _close(connection: Connection) -> None:
@@ -172,153 +147,58 @@ class Sessions:
     def __init__(self, url: Url, options: Mapping[str, Any]) -> None:
         self._connect = prepare_connection(url, WORKER, **options)
         WORKER.check({"recover": options.get("recover")}, self._connect.settings)
-        self.retry = self._connect.settings.background_retry
-        self.last_outage = 0.0
-        """The Unix time at which the broker was last found down, which is no job's fault."""
+        self.first_url = self._connect._urls[0]
+        self._last_outage = 0.0
         self._current: Session | None = None
         self._lock = asyncio.Lock()
 
-    async def current(self) -> Session:
-        """Return the open session, or make one attempt to open a new one."""
-        async with self._lock:
-            if self._current is None or not self._current.connection.connected:
-                await self._reconnect()
-            assert self._current is not None
-            return self._current
+    async def retry(
+        self,
+        attempt: Callable[[Session], Awaitable[None]],
+        errors: tuple[type[Exception], ...],
+        errback: Errback,
+    ) -> None:
+        """Run an operation in the current session, and again after each of the given errors."""
 
-    async def _reconnect(self) -> None:
+        async def connect_and_attempt(limit: float | None) -> None:
+            await attempt(await self._open(limit))
+
+        settings, now = self._connect.settings, asyncio.get_running_loop().time
+        retry = RetrySettings(errbacks=(errback,)).over(settings.background_retry)
+        # A shared directory's default limit is for a broker that fails, not for one that is slow.
+        uncounted = (TimeoutError,) if settings.retry.max_retries is None else ()
+        # `aio.connect` fails over by itself, and stopping cancels this task.
+        connector = Connector(connect_and_attempt, errors, lambda: None, asyncio.sleep, now)
+        await reconnect(connector, Outage(retry, now(), uncounted_errors=uncounted))
+
+    async def _open(self, limit: float | None) -> Session:
+        """Return the open session, or make one attempt of `limit` seconds to open a new one."""
+        await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
+        # The margin lets the transport's own error, which names the URL, come first.
+        timeout = asyncio.timeout(limit and limit + MIN_ATTEMPT_TIMEOUT)
+        try:
+            async with timeout, self._lock:
+                if self._current is None or not self._current.connection.connected:
+                    self._current = await self._reconnect()
+                return self._current
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            raise TimeoutError("could not connect within connect_retries_timeout") from None
+
+    async def _reconnect(self) -> Session:
         lost = self._current
-        # A lost connection alone proves nothing: a job that holds the GIL can cause it.
-        if lost and "shutdown" in str(lost.connection._shell.reason):
-            self.last_outage = time.time()
+        if lost and lost.dialect.was_outage():
+            self._last_outage = time.time()
         await self.close()
         try:
-            self._current = Session(await self._connect)
+            return Session(await self._connect, self._last_outage)
         except TRANSPORT_ERRORS:
             if lost:
-                self.last_outage = time.time()
+                self._last_outage = time.time()
             raise
 
     async def close(self) -> None:
         """Close the current connection, which requeues its unacked messages."""
         if self._current is not None:
             await self._current.close()
-
-
-class Untraced(partial[object]):
-    """A consumer callback that tracing skips, because the message is processed elsewhere."""
-
-
-@dataclass(slots=True, eq=False)
-class Subscription:
-    """A consumer on its own channel, which survives the loss of its connection or its queue."""
-
-    sessions: Sessions
-    description: str
-    """The queue, as log messages refer to it."""
-    declare: Callable[[Session], Awaitable[str]]
-    """Declares the queue and returns its name."""
-    on_message: Callable[[Session, IncomingMessage], object]
-    prefetch: int
-    arguments: Arguments = None
-    on_started: Callable[[], object] = lambda: None
-    supervise: Callable[[Session, Channel], Awaitable[object]] = lambda *_: asyncio.Future()
-    """Runs beside the consumer. If it returns, the consumer is set up again."""
-    is_worker: bool = False
-    """Whether the consumer belongs to a worker, which pauses it and creates its own spans."""
-    session: Session | None = None
-    """The consumer's session, or `None` while there is no consumer."""
-    error: BaseException | None = None
-    """The reason why there is no consumer, if an attempt to start one has failed."""
-    _channel: Channel | None = None
-    _queue: str = ""
-    _tag: str = ""
-    _cancelled: asyncio.Event = field(default_factory=asyncio.Event)
-
-    @property
-    def is_connected(self) -> bool:
-        """Whether the consumer has been set up, and its channel is open."""
-        return self.session is not None and self._channel is not None and not self._channel.closed
-
-    async def start(self, retry_on: tuple[type[Exception], ...]) -> None:
-        """Connect, declare the queue and start the consumer, retrying after the given errors."""
-        retry = RetrySettings(errbacks=(self._on_failed_attempt,)).over(self.sessions.retry)
-        now = asyncio.get_running_loop().time
-        # `aio.connect` fails over by itself, and stopping cancels this task.
-        connector = Connector(self._attempt, retry_on, lambda: None, asyncio.sleep, now)
-        await reconnect(connector, Outage(retry, now()))
-
-    async def keep_alive(self) -> None:
-        """Start the consumer again whenever it or its connection ends."""
-        while self.session is not None and self._channel is not None:
-            supervise = partial(self.supervise, self.session, self._channel)
-            await first_of(self._cancelled.wait, self.session.connection.wait_closed, supervise)
-            self.session = None
-            logger.warning("lost the consumer of %s, restoring it", self.description)
-            await self.start(TRANSPORT_ERRORS)  # a broker that is starting may reject a valid login
-
-    async def _attempt(self, limit: float | None) -> None:
-        await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
-        await self.close()
-        session = await self._connect(limit)
-        session.consumes = True
-        self._queue = await self.declare(session)
-        self._channel = channel = await session.connection.channel(confirm=False)
-        self._cancelled = asyncio.Event()
-        await channel.qos(self.prefetch)
-        await self.consume(session, channel)
-        self.session, self.error = session, None
-        self.on_started()
-
-    async def consume(self, session: Session, channel: Channel) -> None:
-        """Start receiving messages on the consumer's channel, also after `cancel`."""
-        cancelled, bind = self._cancelled, Untraced if self.is_worker else partial
-        self._tag = await channel.consume(
-            self._queue, bind(self.on_message, session),
-            tag=WORKER_TAG_PREFIX + uuid4().hex if self.is_worker else "",
-            arguments=self.arguments, on_cancel=lambda _: cancelled.set(),
-        )  # fmt: skip
-
-    async def _connect(self, limit: float | None) -> Session:
-        # The margin lets the transport's own error, which names the URL, come first.
-        timeout = asyncio.timeout(limit and limit + MIN_ATTEMPT_TIMEOUT)
-        try:
-            async with timeout:
-                return await self.sessions.current()
-        except TimeoutError:
-            if not timeout.expired():
-                raise
-            raise TimeoutError("could not connect within connect_retries_timeout") from None
-
-    def _on_failed_attempt(self, error: BaseException, delay: float) -> None:
-        self.error = error
-        logger.warning(
-            "cannot consume from %s, retrying in %.1f s: %s", self.description, delay, error
-        )
-
-    async def cancel(self) -> None:
-        """Stop receiving messages. Delivered messages can still be acked."""
-        tag, self._tag = self._tag, ""
-        if tag and self._channel is not None and self.session is not None:
-            with suppress(*TRANSPORT_ERRORS):
-                await self._channel.cancel(tag)
-
-    async def close(self) -> None:
-        """Close the consumer's channel, which requeues its unacked messages."""
-        channel, self._channel, self.session = self._channel, None, None
-        if channel is not None:
-            with suppress(*TRANSPORT_ERRORS):
-                await channel.close()
-
-
-async def first_of(*functions: Callable[[], Awaitable[object]]) -> None:
-    """Run coroutine functions until one returns or raises, and cancel the rest."""
-    tasks = [asyncio.ensure_future(function()) for function in functions]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-    for task in done:
-        task.result()

@@ -16,7 +16,8 @@ from itertools import count
 from typing import Any
 from weakref import ref
 
-from .stop_deadlines import CHECK_INTERVAL, Stoppable, StopWatcher, exit_if_stuck
+from .common import POLL_INTERVAL
+from .stop_deadlines import Stoppable, StopWatcher, exit_if_stuck
 
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -68,7 +69,7 @@ class _Listener:
 
     def _receive(self, counter: Iterator[int], *_: object) -> None:
         index = next(counter)
-        runs = [run for each in _state.runs.copy() if (run := each()) and not run.finished]
+        runs = running_workers()
         if not runs or self._first_receivers.setdefault(index, counter) is not counter:
             return
         self.signalled = runs
@@ -127,6 +128,11 @@ def register(run: Stoppable) -> None:
     _state.runs.add(ref(run, _state.runs.discard))
 
 
+def running_workers() -> list[Stoppable]:
+    """Return the workers of this process that have been started and have not stopped."""
+    return [run for each in _state.runs.copy() if (run := each()) and not run.finished]
+
+
 def catch_signals(handler: Callable[..., None]) -> dict[int, Any]:
     """Handle SIGTERM and SIGINT, and return their old handlers. SIGTERM still ends forks."""
     _state.handler = handler
@@ -170,4 +176,4 @@ def _delays_until_stopped(run: Stoppable) -> Iterator[float]:
     signalled = listener.signalled if (listener := _state.listener) else []
     for watcher in (StopWatcher(other) for other in signalled if other is not run):
         while watcher.is_pending():
-            yield CHECK_INTERVAL
+            yield POLL_INTERVAL

@@ -14,9 +14,8 @@ from typing import Protocol
 
 from minibroker.common.real_time import monotonic
 
-from .sessions import logger
+from .common import POLL_INTERVAL, logger
 
-CHECK_INTERVAL = 0.1
 GRACE = 3.0
 """Seconds without progress, after the deadline, until a stop counts as stuck."""
 CLEANUP_GRACE = 0.5
@@ -80,7 +79,7 @@ def exit_if_stuck(runs: Collection[Stoppable], main_loop: asyncio.AbstractEventL
     """
     pending, overdue = [StopWatcher(run) for run in runs], False
     while pending:
-        time.sleep(CHECK_INTERVAL)
+        time.sleep(POLL_INTERVAL)
         ended = [each for each in pending if not each.is_pending()]
         pending = [each for each in pending if each not in ended]
         overdue = overdue or any(each.run.has_leftovers for each in ended)
@@ -103,7 +102,7 @@ def exit_if_stuck(runs: Collection[Stoppable], main_loop: asyncio.AbstractEventL
 def _wait_until_lasting(condition: Callable[[], bool]) -> None:
     since = monotonic()
     while monotonic() < since + GRACE:
-        time.sleep(CHECK_INTERVAL)
+        time.sleep(POLL_INTERVAL)
         if not condition():
             since = monotonic()
 

@@ -6,16 +6,29 @@ import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
 from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
-from typing import Any, Self, TypeVar
+from math import inf
+from typing import Any, Self, TypeVar, Unpack
 
 from ..aio.undo import result_of
+from ..compression import get_encoder
 from ..queue import Queue
 from . import signals
+from .common import first_of, is_child_process, logger
+from .execution import Executor
 from .execution.local import LocalExecutor
-from .handlers import NO_GENERATORS, Delay, Handler, parse_backoff, parse_timeout
+from .handlers import (
+    NO_GENERATORS,
+    Delay,
+    Handler,
+    parse_backoff,
+    parse_error_classes,
+    parse_timeout,
+)
+from .jobs import Jobs
 from .models import model_of
+from .options import ConnectionOptions, check_names
 from .running import WorkerRun
-from .sessions import Sessions, Url, first_of, logger
+from .sessions import Sessions, Url
 
 Function = TypeVar("Function", bound=Callable[[Any], Any])
 MAX_CONCURRENCY = 65535
@@ -32,7 +45,7 @@ ONE_PER_PROCESS = _Default(1)
 class BaseWorker:
     """The settings and handlers of a worker."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 -- keyword-only options
         self,
         url: Url,
         *,
@@ -40,9 +53,17 @@ class BaseWorker:
         stop_timeout: float = 25,
         processes: int | None = None,
         initializer: Callable[[], object] | None = None,
-        **connection_options: Any,
+        max_jobs_per_child: int | None = None,
+        max_wait: Delay | None = 30,
+        **connection_options: Unpack[ConnectionOptions],
     ) -> None:
+        check_names(self, BaseWorker.__init__, connection_options)
         _check_processes(processes, concurrency, initializer)
+        _check_limit("max_jobs_per_child", max_jobs_per_child)
+        if max_jobs_per_child is not None and processes is None:
+            raise ValueError(
+                "max_jobs_per_child replaces child processes, so it requires processes=N"
+            )
         if concurrency is ONE_PER_PROCESS:
             concurrency = processes or 1
         if type(concurrency) is not int or not 1 <= concurrency <= MAX_CONCURRENCY:
@@ -56,6 +77,8 @@ class BaseWorker:
         self._concurrency = concurrency
         self._stop_timeout = stop_timeout
         self._processes, self._initializer = processes, initializer
+        self._max_jobs_per_child = max_jobs_per_child
+        self._max_wait = parse_timeout("max_wait", max_wait) or inf
         self._options = connection_options
         self._handlers: dict[str, Handler] = {}
         self._run: WorkerRun | None = None
@@ -85,6 +108,8 @@ class BaseWorker:
         concurrency: int | None = None,
         max_crashes: int | None = 3,
         body_type: Any = None,
+        raises: type[Exception] | Iterable[type[Exception]] = (),
+        compression: str | None = None,
     ) -> Callable[[Function], Function]:
         """Create a decorator that registers a function for the messages of a queue.
 
@@ -108,6 +133,11 @@ class BaseWorker:
                 worker or a lost lease before the message is dead-lettered. `None` sets no limit.
             body_type: A dataclass, msgspec struct or Pydantic model to convert the body to. An
                 invalid body is dead-lettered. With `pass_message`, the value is `message.payload`.
+            raises: The exception classes that are an ordinary answer to a call, including their
+                subclasses. The caller receives the error, which is not retried, logged or
+                dead-lettered. For a message without `reply_to`, it is a failure like any other.
+            compression: The codec for replies. By default, the reply to an `RpcClient` is
+                compressed like its request.
 
         Returns:
             A decorator that returns its function unchanged.
@@ -125,7 +155,9 @@ class BaseWorker:
         if type(retries) is not int or retries < 0:
             raise ValueError(f"retries must be an integer of 0 or more, got {retries!r}")
         delays = parse_backoff(backoff, retries)
-        seconds = parse_timeout(timeout)
+        seconds, expected = parse_timeout("timeout", timeout), parse_error_classes(raises)
+        if compression is not None:
+            get_encoder(compression)
         _check_limit("max_crashes", max_crashes)
         _check_limit("concurrency", concurrency)
         if concurrency is not None and concurrency > self._concurrency:
@@ -143,39 +175,39 @@ class BaseWorker:
             is_async = iscoroutinefunction(function)
             self._handlers[name] = Handler(
                 function, is_async, pass_message, name, definition, retries, delays,
-                seconds, concurrency, max_crashes, model_of(body_type),
+                seconds, concurrency, max_crashes, model_of(body_type), expected, compression,
             )  # fmt: skip
             return function
 
         return register
 
     def _warn_if_stopped_in_child(self) -> None:
-        if self._run is None and self._processes is not None:
-            from multiprocessing import parent_process  # noqa: PLC0415 -- slow to import
-
-            if parent_process() is not None:
-                logger.warning(
-                    "stop() has no effect in a child process: send SIGTERM to its parent"
-                )
+        if self._run is None and is_child_process():
+            logger.warning("stop() has no effect in a child process: send SIGTERM to its parent")
 
     def _new_run(self, get_loop: Callable[[], asyncio.AbstractEventLoop]) -> WorkerRun:
         if self.running:
             raise RuntimeError("the worker is already running")
         if not self._handlers:
             raise RuntimeError('the worker has no handlers: add one with @worker.handler("queue")')
-        pool = None
-        if self._processes is not None:
-            from .execution.processes import ProcessExecutor  # noqa: PLC0415 -- slow to import
-
-            pool = ProcessExecutor(self._handlers.values(), self._processes, self._initializer)
-        sessions, loop = Sessions(self.url, self._options), get_loop()
-        self._run = WorkerRun(
-            sessions, self._handlers.values(),
-            self._concurrency, self._stop_timeout, loop,
-            pool or LocalExecutor(loop, self._concurrency),
-        )  # fmt: skip
+        sessions = Sessions(self.url, self._options)
+        pool, loop = self._process_pool(sessions), get_loop()
+        executor = pool or LocalExecutor(loop, self._concurrency)
+        jobs = Jobs(loop, self._concurrency, self._max_wait, executor)
+        self._run = WorkerRun(sessions, self._handlers.values(), jobs, self._stop_timeout)
         signals.register(self._run)
         return self._run
+
+    def _process_pool(self, sessions: Sessions) -> Executor | None:
+        if self._processes is None:
+            return None
+        from .execution.processes import ProcessExecutor  # noqa: PLC0415 -- slow to import
+
+        url = sessions.first_url
+        return ProcessExecutor(
+            self._handlers.values(), self._processes, self._initializer, self._max_jobs_per_child,
+            (url.hostname or "") if url.transport == "memory" and url.broker is None else None,
+        )  # fmt: skip
 
 
 def _check_limit(name: str, value: int | None) -> None:
@@ -226,6 +258,10 @@ class Worker(BaseWorker):
             children are spawned, so handlers must be defined at the top level of a module.
         initializer: A function without arguments that each child process calls before its first
             message, for example to load a model. Requires `processes`.
+        max_jobs_per_child: Replace a child process after this many jobs, for example to free leaked
+            memory. Requires `processes`.
+        max_wait: How long a prefetched message may wait for a free slot before it is requeued for
+            other workers, in seconds. `None` never requeues a waiting message.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
 

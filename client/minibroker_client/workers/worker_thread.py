@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import threading
 
+from .common import POLL_INTERVAL, logger
 from .execution.threads import DaemonExecutor
 from .running import WorkerRun
-from .sessions import logger
-from .stop_deadlines import CHECK_INTERVAL, StopWatcher
+from .stop_deadlines import StopWatcher
 
 
 class WorkerThread:
@@ -55,7 +55,7 @@ class WorkerThread:
 
     def _wait(self, event: threading.Event) -> bool:
         watcher = StopWatcher(self._worker_run)
-        while not event.wait(CHECK_INTERVAL):  # on Windows, a signal does not interrupt a wait
+        while not event.wait(POLL_INTERVAL):  # on Windows, a signal does not interrupt a wait
             if watcher.is_stuck():
                 if not self._worker_run.finished:
                     logger.error(

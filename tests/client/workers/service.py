@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
 
-from minibroker_client import DoNotRetry, Worker, aio
+from minibroker_client import DoNotRetry, RpcClient, Worker, aio
 from minibroker_client.workers import running, stop_deadlines
 from minibroker_client.workers.execution import processes
 
@@ -84,11 +84,16 @@ ACTIONS = {
     "models": lambda: models,
     "crash": lambda: fork() and os._exit(3),
     "lock": threading.Lock,
+    "send": lambda: RpcClient("memory://other").send("jobs", 1),
     "generator": lambda: (each for each in models),
     **{each.__name__: each for each in (terminate_fork, decline, hold_gil, trace_id)},
 }
-pool = Worker(URL, processes=2 if MODE == "pool" else 1, initializer=load_model)
+pool = Worker(
+    URL, processes=2 if MODE == "pool" else 1, initializer=load_model,
+    max_jobs_per_child=2 if MODE == "replaced" else None,
+)  # fmt: skip
 pool.handler("hold")(hold)
+pool.handler("expecting", raises=LookupError)(models.pop)
 pool.handler("limited", timeout=0.05)(time.sleep)
 
 
@@ -105,7 +110,7 @@ async def double(order):
 @pool.handler("messages", pass_message=True)
 async def describe(message):
     if not message.redelivered:
-        return await message.requeue()
+        return await message.nack()
     return [message.payload, message.headers["name"], message.routing_key]
 
 
@@ -122,7 +127,7 @@ async def stuck(how):
 
 
 def run_in_process(kind):
-    stop_deadlines.GRACE = stop_deadlines.CLEANUP_GRACE = running.CLEANUP_TIMEOUT = 0.1
+    stop_deadlines.GRACE = stop_deadlines.CLEANUP_GRACE = running.GRACE = 0.1
     background, worker = Worker(URL, stop_timeout=FOREVER), kind(URL, stop_timeout=FOREVER)
     background.handler("hold")(hold)
     background.start()
@@ -132,7 +137,7 @@ def run_in_process(kind):
 
 
 if __name__ == "__main__" or MODE == "unguarded":
-    processes.RESTART_DELAY = 0.05
+    processes.RETRY_INTERVAL = 0.05
     if MODE == "guarded_handler":
 
         @pool.handler("hidden")

@@ -7,9 +7,10 @@ from contextlib import suppress
 import pytest
 
 from minibroker_client import RemoteError
+from minibroker_client.workers import crashes
 
 from ...support.waiting import TIMEOUT, wait_until
-from .flavours import publish
+from .flavours import Gate, publish
 
 SHUTDOWN = "broker forced connection closure with reason 'shutdown'"
 
@@ -45,6 +46,84 @@ def test_orderly_restarts_do_not_count(broker, serve, gate, restarted):
                 broker.close_connection(connection.name, SHUTDOWN)
     gate.wait_for(5)
     broker.assert_queue("jobs.dead", ready=0)
+
+
+def records_written(broker):
+    return len(broker.published(routing_key="jobs.crashes"))
+
+
+def redeliver(broker, channel, *bodies, arguments=None):
+    channel.declare_queue("jobs", durable=True, arguments=arguments)
+    publish(broker, *bodies)
+    for message in [channel.get("jobs") for _ in bodies]:
+        message.requeue()
+
+
+@pytest.mark.integration
+def test_redelivered_backlog_has_records_only_at_its_front(broker, serve, channel, caplog):
+    redeliver(broker, channel, *range(40))
+    serve((received := []).append, concurrency=2, max_crashes=1)
+    broker.settle()
+    assert sorted(received) == list(range(40))
+    assert records_written(broker) == 4
+    broker.assert_queue("jobs.crashes", ready=0, unacked=0)
+    assert "crash" not in caplog.text
+
+
+def test_stop_deletes_the_records_before_the_handlers_end(broker, serve, gate, channel, pool):
+    redeliver(broker, channel, 7)
+    worker = serve(gate)
+    gate.wait_for(1)
+    broker.assert_queue("jobs.crashes", unacked=1)
+    stopping = pool.submit(worker.stop)
+    broker.assert_queue("jobs.crashes", ready=0, unacked=0, within=TIMEOUT)
+    broker.assert_queue("jobs", unacked=1)
+    gate.open()
+    stopping.result(TIMEOUT)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("broker", ["rabbitmq-4.2"], indirect=True)
+@pytest.mark.parametrize("is_released", [False, True], ids=["new queue", "released queue"])
+def test_record_does_not_shorten_the_consumer_timeout_of_its_job(
+    broker, serve, gate, channel, monkeypatch, is_released
+):
+    if is_released:
+        monkeypatch.setattr(crashes, "INTERVAL", 0.005)
+        channel.declare_queue("jobs.crashes", durable=True)
+    redeliver(broker, channel, 7, arguments={"x-consumer-timeout": 7_200_000})
+    serve(gate)
+    gate.wait_for(1)
+    for _ in range(3):
+        replaced = records_written(broker) + 2 * is_released
+        wait_until(lambda replaced=replaced: records_written(broker) >= replaced)
+        broker.clock.advance("15m")
+    gate.open()
+    broker.settle()
+    assert gate.received == [7]
+    broker.assert_queue("jobs.crashes", ready=0, unacked=0)
+
+
+@pytest.mark.integration
+def test_only_a_crash_while_running_alone_dead_letters_a_message(broker, serve, channel, request):
+    gates = {"healthy": Gate(), "guilty": Gate()}
+    for each in gates.values():
+        request.addfinalizer(each.open)
+    redeliver(broker, channel, *gates)
+    serve(lambda name: gates[name](name), concurrency=8, max_crashes=1)
+
+    def crash():
+        for connection in broker.connections():
+            broker.close_connection(connection.name, "lost")
+
+    for each in gates.values():
+        each.wait_for(1)
+    crash()
+    gates["healthy"].wait_for(2)
+    gates["healthy"].open()
+    gates["guilty"].wait_for(2)
+    crash()
+    broker.assert_queue("jobs.dead", bodies=[b"guilty"], within=TIMEOUT)
 
 
 @pytest.mark.integration

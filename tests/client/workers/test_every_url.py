@@ -13,6 +13,8 @@ from typing import NamedTuple
 import pytest
 
 from minibroker_client import Connection, DoNotRetry, Queue, RemoteError, RpcClient
+from minibroker_client.backends.core.channel import RemoteChannel
+from minibroker_client.exceptions import LeaseLost
 
 from ...support.servers.kinds import create_server
 from ...support.servers.process import ServerProcess
@@ -185,6 +187,43 @@ def test_idle_worker_gets_the_calls(url):
         gate.wait_for(1)
         assert [call("predict", number) for number in range(3)] == ["0", "1", "2"]
         assert gate.received == ["model"]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", ["shared"])
+def test_killed_broker_is_no_crash_of_the_running_job(target, caplog):
+    with Flavour("blocking") as flavour:
+        gate, worker = Gate(), flavour.worker(target.url, concurrency=4)
+        flavour.callback(gate.open)
+        publish_and_requeue(target.url)
+        worker.handler("jobs")(gate)
+        worker.start()
+        gate.wait_for(1)
+        target.restart()
+        gate.wait_for(2)
+    assert "may have crashed" not in caplog.text
+
+
+def publish_and_requeue(url):
+    with Connection(url) as connection, connection.SimpleQueue("jobs") as queue:
+        queue.put(7)
+        queue.get(timeout=TIMEOUT).requeue()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", ["redis"])
+def test_late_ack_is_logged_as_a_lost_lease(target, caplog, monkeypatch):
+    def ack_too_late(_channel, tag, _multiple=False):
+        raise LeaseLost.of(tag)
+
+    monkeypatch.setattr(RemoteChannel, "ack", ack_too_late)
+    with Flavour("blocking") as flavour:
+        worker = flavour.worker(target.url)
+        worker.handler("jobs")(str)
+        worker.start()
+        publish(target.url, 7)
+        wait_until(lambda: "a lease expired" in caplog.text)
+    assert "Traceback" not in caplog.text
 
 
 CRASHING = """

@@ -9,7 +9,7 @@ from minibroker.testing import TestBroker
 from minibroker_client import Exchange, Queue, RemoteError, RpcClient, Worker
 from minibroker_client.common import Broadcast
 from minibroker_client.transport.memory import brokers
-from minibroker_client.workers import outcomes
+from minibroker_client.workers import policy
 
 from ...support.waiting import TIMEOUT, wait_until
 from .flavours import fail, publish, take_all
@@ -130,7 +130,7 @@ def test_quorum_dead_letter_queue_can_have_a_handler(broker, serve):
 @pytest.mark.integration
 @every_quorum_queue
 def test_delivery_limit_never_deletes_a_message(broker, serve, channel, how, monkeypatch):
-    monkeypatch.setattr(outcomes, "MAX_DELIVERIES", 50)
+    monkeypatch.setattr(policy, "MAX_DELIVERIES", 50)
     serve(lambda message: message.requeue(), quorum_queue(broker, channel, how), pass_message=True)
     publish(broker, 7)
     wait_until(lambda: broker.messages("jobs.dead"))

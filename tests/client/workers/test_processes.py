@@ -62,12 +62,18 @@ def test_children_run_every_kind_of_handler(broker, start, call):
     assert call("messages", [1], headers={"name": "a"}) == [[1], "a", "messages"]
     assert call("jobs", "terminate_fork") == -signal.SIGTERM
     assert call("jobs", "trace_id", headers={"traceparent": f"00-{7:032x}-{1:016x}-01"}) == 7
-    errors = {"decline": "Declined: code 7", "lock": "EncodeError", "generator": "yield"}
+    with pytest.raises(RemoteError, match="IndexError"):
+        call("expecting", 7)
+    broker.assert_queue("expecting.dead", ready=0)
+    errors = {
+        "decline": "Declined: code 7", "lock": "EncodeError", "generator": "yield",
+        "send": "cannot reach a broker in its parent's memory",
+    }  # fmt: skip
     for action, text in errors.items():
         with pytest.raises(RemoteError, match=text):
             call("jobs", action)
     dead = [each.headers for each in broker.messages("jobs.dead")]
-    assert [each["x-attempts"] for each in dead] == [1, 1, 1]
+    assert [each["x-attempts"] for each in dead] == [1, 1, 1, 2]
     assert "raise Declined(code=7)" in dead[0]["x-exception-traceback"]
 
 
@@ -81,19 +87,28 @@ def test_crash_and_timeout_fail_only_their_own_message(broker, start, call, tmp_
         call("limited", 600)
     (tmp_path / "go").touch()
     process.terminate()
-    finish(process)
+    log = finish(process)
+    assert (log.count("replacing it"), log.count("signal 9")) == (2, 0)
     broker.assert_queue("hold", ready=0, unacked=0)
     broker.assert_queue("hold.dead", ready=0)
 
 
-def test_messages_stay_queued_while_no_child_can_start(broker, start, call, tmp_path, channel):
+def test_child_is_replaced_after_its_number_of_jobs(start, call):
+    process = start("replaced")
+    first, second, third = (call("jobs", "pid") for _ in range(3))
+    assert first == second != third
+    process.terminate()
+    assert finish(process) == ""
+
+
+def test_messages_wait_while_no_child_can_start(broker, start, call, tmp_path):
     process = start("single")
     child = call("jobs", "pid")
     (tmp_path / "broken").touch()
     os.kill(child, signal.SIGKILL)
     assert any("cannot replace a child" in line for line in process.stderr)
     publish(broker, "pid")
-    wait_until(lambda: channel.declare_queue("jobs", passive=True).message_count)
+    broker.assert_queue("jobs", unacked=1, within=TIMEOUT)
     (tmp_path / "broken").unlink()
     assert call("jobs", "pid") != child
     broker.assert_queue("jobs.dead", ready=0)
@@ -174,6 +189,8 @@ def test_second_signal_ends_a_process_with_a_stuck_coroutine(broker, start, mode
         ({"processes": 0}, "processes must"),
         ({"processes": 2, "concurrency": 1}, "omit concurrency"),
         ({"initializer": print}, "requires processes"),
+        ({"max_jobs_per_child": 5}, "requires processes"),
+        ({"max_wait": 0}, "max_wait must"),
         ({"processes": 1, "initializer": "load"}, "must be a function"),
     ],
 )

@@ -169,7 +169,7 @@ async def fail_in_task_group(body):
         (unprintable, "Unprintable"),
         (await_cancelled_future, "CancelledError"),
         (fail_in_task_group, "ExceptionGroup"),
-        (lambda _: next(iter(())), "RuntimeError"),
+        (lambda _: next(iter(())), "StopIteration"),
         (lambda _: fail("\udc80" * 200_000), "ValueError"),
         (lambda body: slow_async_failure([body]), "ValueError"),
     ],
@@ -250,7 +250,7 @@ def test_message_without_room_for_more_headers_is_dead_lettered_without_them(bro
 def test_message_stays_in_its_queue_while_the_dead_letter_queue_is_full(
     broker, serve, channel, monkeypatch
 ):
-    monkeypatch.setattr(jobs, "REQUEUE_DELAY", 0.01)
+    monkeypatch.setattr(jobs, "RETRY_INTERVAL", 0.01)
     limit = {"x-max-length": 1, "x-overflow": "reject-publish"}
     channel.declare_queue("jobs.dead", durable=True, arguments=limit)
     attempts = []

@@ -1,12 +1,13 @@
 """Calls, replies and their errors."""
 
 import asyncio
+import json
 import pickle
 from dataclasses import dataclass
 
 import pytest
 
-from minibroker_client import Connection, Queue, RemoteError, aio
+from minibroker_client import Connection, Queue, RemoteError, RpcClient, aio
 from minibroker_client.exceptions import (
     AccessRefused,
     ConnectionLost,
@@ -226,3 +227,76 @@ def test_rejected_login_fails_the_call_but_not_the_next(broker, serve, rpc):
 def test_invalid_timeout_is_rejected(rpc, timeout):
     with pytest.raises(ValueError, match="timeout must be"):
         rpc.call("jobs", 1, timeout=timeout)
+
+
+class NotFoundError(LookupError):
+    pass
+
+
+class UnknownOrderError(NotFoundError):
+    pass
+
+
+def find_order(number):
+    raise UnknownOrderError(f"there is no order {number}")
+
+
+def test_expected_error_is_only_sent_to_the_caller(broker, serve, flavour, caplog):
+    serve(find_order, raises=LookupError, retries=3)
+    with pytest.raises(NotFoundError, match="no order 7") as caught:
+        flavour.rpc(broker.url, raises=[LookupError, NotFoundError]).call("jobs", 7)
+    assert caught.value.__cause__.type_name == "UnknownOrderError"
+    broker.settle()
+    broker.assert_queue("jobs.dead", ready=0)
+    assert not [each for each in caplog.records if each.name == "minibroker_client.workers"]
+
+
+def test_expected_error_without_a_caller_is_a_failure(broker, serve, rpc):
+    serve(find_order, raises=[LookupError])
+    rpc.send("jobs", 7)
+    broker.assert_dead_lettered("jobs")
+
+
+def test_unexpected_subclass_stays_a_remote_error(broker, serve, flavour):
+    serve(find_order)
+    with pytest.raises(RemoteError):
+        flavour.rpc(broker.url, raises=[LookupError]).call("jobs", 7)
+
+
+@pytest.mark.parametrize(
+    ("for_call", "for_handler", "codecs"),
+    [("zlib", None, ["gzip", "gzip"]), (None, "lz4", ["", "lz4"]), (None, None, ["", ""])],
+)
+def test_requests_and_replies_are_compressed(broker, serve, rpc, for_call, for_handler, codecs):
+    serve(lambda body: body, compression=for_handler)
+    assert rpc.call("jobs", [0] * 99, compression=for_call, priority=5) == [0] * 99
+    request, reply = broker.published()
+    used = [(each.properties.headers or {}).get("compression", "") for each in (request, reply)]
+    assert [each.removeprefix("application/x-") for each in used] == codecs
+    assert request.properties.priority == 5
+
+
+def test_handler_can_forward_the_headers_of_a_compressed_message(broker, serve, rpc):
+    with RpcClient(broker.url) as client:
+        serve(lambda each: client.send("next", [2], headers=each.headers), pass_message=True)
+        serve((received := []).append, "next")
+        rpc.send("jobs", [1], compression="zlib")
+        wait_until(lambda: received == [[2]])
+
+
+class FormattingError(Exception):
+    def __init__(self, number):
+        super().__init__(f"there is no order {number}")
+
+
+@pytest.mark.parametrize(
+    "error", [FormattingError(7), json.JSONDecodeError("invalid", "{", 1)], ids=repr
+)
+def test_listed_class_keeps_its_text_whatever_its_constructor(broker, serve, flavour, error):
+    def handle(_):
+        raise error
+
+    serve(handle, raises=type(error))
+    with pytest.raises(type(error)) as caught:
+        flavour.rpc(broker.url, raises=[type(error)]).call("jobs", 7)
+    assert str(caught.value) == str(error)

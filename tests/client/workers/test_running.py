@@ -4,14 +4,18 @@ import asyncio
 import itertools
 import pickle
 import signal
+import sys
 import threading
+from inspect import signature
 
 import pytest
 
 from minibroker import Properties
 from minibroker_client import Exchange, Queue, Worker, aio, binding
 from minibroker_client.exceptions import AccessRefused, PreconditionFailed
+from minibroker_client.workers.options import ConnectionOptions
 
+from ...support.servers.kinds import create_server
 from ...support.waiting import TIMEOUT, async_wait_until, wait_until
 from .flavours import fail, publish
 
@@ -291,3 +295,62 @@ def test_worker_is_healthy_only_while_it_is_connected(broker, flavour):
     wait_until(lambda: worker.healthy)
     worker.stop()
     assert not worker.healthy
+
+
+@pytest.mark.parametrize(
+    ("kind", "typo", "meant"),
+    [("worker", "concurency", "concurrency"), ("rpc", "hearbeat", "heartbeat")],
+)
+def test_misspelled_option_gets_a_suggestion(flavour, kind, typo, meant):
+    with pytest.raises(TypeError, match=f"{typo!r}; did you mean {meant!r}"):
+        getattr(flavour, kind)("memory://", **{typo: 8})
+
+
+def test_typed_options_are_those_of_connect():
+    assert [*ConnectionOptions.__annotations__] == [*signature(aio.connect).parameters][1:]
+
+
+@pytest.mark.integration
+def test_outage_is_logged_once_per_attempt_and_once_when_it_is_over(broker, flavour, caplog):
+    attempts = []
+    options = {"errback": lambda *_: attempts.append(1), "interval_max": 0.01}
+    worker = flavour.worker(broker.url, transport_options=options)
+    for name in ("a", "b", "c"):
+        worker.handler(name)(str)
+    worker.start()
+    broker.kill()
+    wait_until(lambda: len(attempts) > 1)
+    broker.restart()
+    wait_until(lambda: "connected, and" in caplog.text)
+    lines = [each.getMessage() for each in caplog.records if each.name.endswith(".workers")]
+    starts = [each.split()[0] for each in lines]
+    assert starts == ["lost", *["cannot"] * len(attempts), "connected,"]
+
+
+@pytest.mark.parametrize("broker", ["rabbitmq-4.2", "rabbitmq-4.3"], indirect=True)
+def test_log_names_the_consumer_timeout(broker, serve, gate, caplog):
+    serve(gate, Queue("jobs", queue_arguments={"x-queue-type": "quorum"}))
+    publish(broker, 7)
+    gate.wait_for(1)
+    broker.clock.advance("32m")
+    wait_until(lambda: "a job exceeded the consumer timeout" in caplog.text)
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(sys.platform == "win32", reason="suspends a process")
+def test_worker_waits_for_the_suspended_broker_of_a_shared_directory(tmp_path, pool):
+    attempts = []
+    options = {"errback": lambda *_: attempts.append(1), "interval_max": 0}
+    url = f"{(tmp_path / 'data').as_uri()}?shared=true"
+    with create_server("minibroker", tmp_path, version="4.3") as server:
+        worker = Worker(url, connect_timeout=0.05, transport_options=options)
+        worker.handler("jobs")(str)
+        server.pause()
+        run = pool.submit(worker.run)
+        try:
+            wait_until(lambda: len(attempts) > 7 or run.done())
+        finally:
+            server.resume()
+        wait_until(lambda: worker.healthy or run.done())
+        worker.stop()
+        run.result(TIMEOUT)

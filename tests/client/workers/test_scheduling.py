@@ -1,35 +1,125 @@
-"""A worker with several queues holds only the messages that it can start soon."""
+"""A busy worker holds the messages that it cannot start, and hands them back as a last resort."""
 
 import time
 from contextvars import ContextVar
 
 import pytest
 
-from minibroker_client import Queue
-from minibroker_client.workers import scheduling
+from minibroker import Broker, ManualClock
+from minibroker_client import Queue, Worker
+from minibroker_client.workers import sources
 
 from ...support.waiting import wait_until
-from .flavours import publish
+from .flavours import Gate, publish
 
-
-@pytest.fixture(autouse=True)
-def _short_waits(monkeypatch):
-    monkeypatch.setattr(scheduling, "MAX_WAIT", 0.02)
+SHORT = 0.02
 
 
 @pytest.fixture
 def busy(broker, flavour, gate):
     """Return a function that starts a worker for "mail", and occupies it with a job."""
 
-    def start(queue="mail"):
-        worker = flavour.worker(broker.url)
-        worker.handler("jobs")(worker.handler(queue)(gate))
+    def start(queue="mail", max_wait=SHORT):
+        worker = flavour.worker(broker.url, max_wait=max_wait)
+        worker.handler("jobs")(gate)
+
+        @worker.handler(queue, pass_message=True)
+        def deliver(message):
+            start.redelivered.append(message.redelivered)
+            gate(message.payload)
+
         worker.start()
         publish(broker, "long")
         gate.wait_for(1)
         return worker
 
+    start.redelivered = []
     return start
+
+
+@pytest.fixture
+def waits_checked(monkeypatch):
+    """Return a function that waits until a worker has twice decided about a held message."""
+    calls, check = [], sources.Source._check_wait
+    monkeypatch.setattr(
+        sources.Source, "_check_wait", lambda *args: calls.append(1) or check(*args)
+    )
+    return lambda: wait_until(lambda: len(calls) > 2)
+
+
+@pytest.mark.parametrize(
+    "properties", [{"reply_to": "nobody"}, {"expiration": 600}], ids=["request", "expiring"]
+)
+def test_message_is_held_if_no_other_worker_could_take_it(
+    broker, channel, busy, gate, waits_checked, monkeypatch, properties
+):
+    monkeypatch.setattr(sources.Source, "_deadline", lambda _, job: job.received + 0.001)
+    busy(max_wait=600)
+    publish(broker, 1, routing_key="mail", **properties)
+    waits_checked()
+    assert channel.declare_queue("mail", passive=True).consumer_count == 1
+    gate.open()
+    broker.settle()
+    assert busy.redelivered == [False]
+
+
+def test_backlog_of_a_busy_worker_runs_in_order_without_redeliveries(broker, busy, gate):
+    busy(Queue("mail", queue_arguments={"x-queue-type": "quorum", "x-delivery-limit": 0}), 600)
+    publish(broker, *range(5), routing_key="mail")
+    gate.open()
+    broker.settle()
+    assert gate.received == ["long", *range(5)]
+    assert busy.redelivered == [False] * 5
+
+
+@pytest.mark.parametrize(
+    ("max_wait", "properties"),
+    [(SHORT, {}), (600, {"reply_to": "nobody"}), (600, {"expiration": 2 * SHORT})],
+    ids=["max_wait", "request", "expiring"],
+)
+def test_idle_worker_gets_an_overdue_message(
+    broker, busy, serve, monkeypatch, max_wait, properties
+):
+    monkeypatch.setattr(sources, "REQUEST_WAIT", SHORT)
+    monkeypatch.setattr("minibroker_client.workers.jobs.Jobs._has_expired", lambda *_: False)
+    busy(max_wait=max_wait)
+    serve((received := []).append, "mail")
+    publish(broker, 1, 2, routing_key="mail", **properties)
+    wait_until(lambda: sorted(received) == [1, 2])
+
+
+def test_only_the_queue_with_an_overdue_message_is_paused(broker, channel, flavour, gate):
+    worker = flavour.worker(broker.url, max_wait=SHORT)
+    for name in ("jobs", "mail", "idle"):
+        worker.handler(name)(gate)
+    worker.start()
+    publish(broker, "long")
+    gate.wait_for(1)
+    publish(broker, 1, routing_key="mail")
+    wait_for_pause(channel, 1)
+    assert channel.declare_queue("idle", passive=True).consumer_count == 1
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_jobs_in_a_data_directory_have_no_time_limit(tmp_path, waits_checked, is_shared):
+    clock, gate = ManualClock(), Gate()
+    with Broker(data=tmp_path, clock=clock, fsync="never") as broker:
+        if is_shared:
+            broker.share()
+        worker = Worker(f"{tmp_path.as_uri()}?shared=true" if is_shared else broker, max_wait=0.001)
+        worker.handler("jobs")(worker.handler("mail", pass_message=True)(gate))
+        with worker:
+            publish(broker, "long")
+            gate.wait_for(1)
+            publish(broker, 1, routing_key="mail")
+            waits_checked()
+            for _ in range(120):
+                clock.advance(60)
+            gate.open()
+            gate.wait_for(2)
+    first, held = gate.received
+    assert (first, held.redelivered) == ("long", False)
 
 
 def wait_for_pause(channel, ready):
@@ -72,7 +162,8 @@ def test_message_that_expires_while_the_worker_is_busy_never_starts(broker, chan
 @pytest.mark.parametrize("loss", ["connection", "queue"])
 def test_paused_consumer_is_restored(broker, channel, busy, gate, loss):
     busy()
-    wait_for_pause(channel, 0)
+    publish(broker, "first", routing_key="mail")
+    wait_for_pause(channel, 1)
     if loss == "queue":
         channel.delete_queue("mail")
     else:
@@ -105,13 +196,11 @@ def test_queue_that_needs_its_consumer_keeps_it(broker, channel, busy, caplog, o
 @pytest.mark.integration
 @pytest.mark.parametrize("broker", ["rabbitmq-4.2"], indirect=True)
 @pytest.mark.parametrize("limit", [1, 2, 3])
-def test_keeping_a_paused_queue_alive_respects_its_policy(
-    broker, channel, busy, gate, monkeypatch, limit
-):
-    monkeypatch.setattr(scheduling, "KEEPALIVE_INTERVAL", 0.001)
+def test_keeping_a_paused_queue_alive_respects_its_policy(broker, busy, gate, monkeypatch, limit):
+    monkeypatch.setattr(sources, "RETRY_INTERVAL", 0.001)
+    monkeypatch.setattr(sources, "QUORUM_KEEPALIVE_ROUNDS", 2)
     broker.set_policy("low", "^mail$", {"delivery-limit": limit})
     busy(Queue("mail", queue_arguments={"x-queue-type": "quorum"}))
-    wait_for_pause(channel, 0)
     sent = int(time.time()) - 100
     publish(broker, 7, routing_key="mail", reply_to="rpc-reply-1", timestamp=sent, expiration=500)
     wait_until(lambda: len(broker.published(routing_key="mail")) > 2)
@@ -124,7 +213,8 @@ def test_keeping_a_paused_queue_alive_respects_its_policy(
 def test_queue_that_expires_while_paused_is_reported(broker, channel, busy, gate, caplog, kind):
     broker.set_policy("short", "^mail$", {"expires": 1000})
     busy(Queue("mail", queue_arguments={"x-queue-type": kind}))
-    wait_for_pause(channel, 0)
+    publish(broker, 1, routing_key="mail")
+    wait_for_pause(channel, 1)
     broker.clock.advance(2)
     gate.open()
     wait_until(lambda: "lost the consumer" in caplog.text)

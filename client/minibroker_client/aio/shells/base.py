@@ -41,6 +41,11 @@ class Shell(ConnectionIO, Protocol[C]):
         return False
 
     @property
+    def blocked(self) -> str | None:
+        """The reason why the broker is blocking publishers, or `None` if it is not."""
+        return None
+
+    @property
     def reason(self) -> Exception | None:
         """The error that ended the connection, if the transport reports it."""
         return None

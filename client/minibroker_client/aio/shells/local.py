@@ -66,6 +66,7 @@ class LocalShell(Shell["MemoryChannel"]):
         """Completes when the broker unblocks publishers or the connection is closed."""
         self._flow_control = inner.inner.vhost.broker.flow_control
         self._events_left = EVENTS_PER_ITERATION
+        self.profile = inner.inner.vhost.profile
         inner.add_wake_callback(self._wake)
         inner.refill_send_budget(SEND_BUDGET)
 
@@ -73,6 +74,11 @@ class LocalShell(Shell["MemoryChannel"]):
     def closed(self) -> bool:
         """Whether either side has closed the connection."""
         return self._inner.closed
+
+    @property
+    def blocked(self) -> str | None:
+        """The reason why the broker is blocking publishers, or `None` if it is not."""
+        return self._inner.blocked
 
     def channel(self, listener: Listener) -> MemoryChannel:
         """Open a channel."""

@@ -211,6 +211,11 @@ class SocketShell(asyncio.BufferedProtocol, Shell["ProtocolChannel"]):
         return self.protocol.closed
 
     @property
+    def blocked(self) -> str | None:
+        """The reason why the broker is blocking publishers, or `None` if it is not."""
+        return self.protocol.blocked
+
+    @property
     def reason(self) -> Exception | None:
         """The error that ended the connection, if there was one."""
         return self.protocol.reason

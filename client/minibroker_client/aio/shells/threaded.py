@@ -225,6 +225,16 @@ class ThreadedShell(Shell[ThreadedChannel]):
         """Open a channel."""
         return ThreadedChannel(self, await self.call(partial(self._inner.channel, listener)))
 
+    async def may_have_other_consumers(self, queue: str) -> bool:
+        """Return whether another connection consumes from a queue, or that is unknown."""
+        remote = self._inner.remote
+
+        def check() -> bool:
+            with remote.lock:
+                return remote.ownership.has_other_consumers(queue, default=True)
+
+        return await self.call(check)
+
     # -- Calls
 
     async def call(self, function: Callable[[], T], kind: str = CALL) -> T:

@@ -59,9 +59,11 @@ class Ownership:
         while len(_lost_ids) > MAX_LOST_IDS:
             _lost_ids.popitem(last=False)
 
-    def has_other_consumers(self, queue: str) -> bool:
-        """Return whether another live connection consumes from a queue."""
-        others = self.of_others(self._registration.load() or {}, lost=False)
+    def has_other_consumers(self, queue: str, *, default: bool = False) -> bool:
+        """Return whether another connection consumes from a queue, or `default` if unknown."""
+        if (records := self._registration.load()) is None:
+            return default
+        others = self.of_others(records, lost=False)
         return queue_digest(queue) in listed_digests(others.values())
 
     def of_others(self, records: dict[str, str], *, lost: bool) -> dict[str, str]:

@@ -22,12 +22,14 @@ from __future__ import annotations
 import math
 from datetime import timedelta
 from itertools import pairwise
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from ...aio.async_channel import Channel
 from ...exceptions import AccessRefused
-from ..declarations import DELAY_QUEUE
-from ..sessions import Session
+from .declarations import DELAY_QUEUE
+
+if TYPE_CHECKING:
+    from ..sessions import Session
 
 MAX_DELAY = timedelta(days=365)
 MAX_TIMER_DELAY = 49 * 86_400_000
@@ -61,11 +63,11 @@ def stages_of(delay: int) -> list[str]:
     return stages[::-1]
 
 
-class DelayQueues:
+class DelayStages:
     """The delay queues of one work queue, which are declared as messages require them."""
 
-    def __init__(self, session: Session, queue: str) -> None:
-        self._session, self._queue = session, queue
+    def __init__(self, session: Session, queue: str, has_timer: bool) -> None:
+        self._session, self._queue, self._has_timer = session, queue, has_timer
         self._declared: set[str] = set()
 
     async def send(self, delay: int, body: Any, options: dict[str, Any]) -> None:
@@ -73,7 +75,7 @@ class DelayQueues:
         # A quorum queue expires only its next message, which depends on the priorities in it.
         priority = options["priority"]
         prefix = f"{self._queue}.delay" + (f".p{priority}" if priority else "")
-        held = min(delay, MAX_TIMER_DELAY) if self._session.is_data_directory else 0
+        held = min(delay, MAX_TIMER_DELAY) if self._has_timer else 0
         if held:
             # The exchange would return a mandatory message, because it routes it only later.
             headers = {**(options["headers"] or {}), "x-delay": held}

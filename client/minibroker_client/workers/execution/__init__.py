@@ -1,9 +1,11 @@
 """Runs handlers: in the event loop, on threads or in child processes.
 
-`executor` has the interface. `local` implements it with `threads`. `processes` implements it with a
-pool of `child` objects, whose processes run `child_main` and exchange `records`.
+`executor` has the interface, which returns one of the `results`. `local` implements it with
+`threads`. `processes` implements it with a pool of `child` objects, whose processes run
+`child_main` and exchange `records`.
 """
 
 from .executor import Executor
+from .results import Failure, Success
 
-__all__ = ["Executor"]
+__all__ = ["Executor", "Failure", "Success"]

@@ -18,11 +18,10 @@ from queue import SimpleQueue
 from minibroker.common.green import new_queue
 
 from ...exceptions import WorkerCrashed
+from ...support.frozen_children import name_main_script
+from ..common import CHILD_NAME, GRACE
 from ..signals import STOP_SIGNALS
 from .child_main import main
-
-EXIT_GRACE = 2.0
-"""Seconds that a child has for an orderly exit, before it is killed."""
 
 
 class Child:
@@ -36,13 +35,16 @@ class Child:
         self._outgoing: SimpleQueue[bytes | None] = new_queue()
         self._incoming: asyncio.Queue[bytes | None] = asyncio.Queue()
         self._is_program_exiting = False
-        self.ended = asyncio.Event()
+        self.ended, self.withdrawn = asyncio.Event(), asyncio.Event()
+        self.calls = 0
+        self.is_dismissed = False
+        """Whether the worker has ended the process, which is then no crash."""
         context = multiprocessing.get_context("spawn")  # forking a process with threads is unsafe
         their_requests, requests = context.Pipe(duplex=False)
         replies, their_replies = context.Pipe(duplex=False)
         # A daemon process could not start children of its own.
         self._process = context.Process(
-            target=main, args=(their_requests, their_replies), name="minibroker-child", daemon=False
+            target=main, args=(their_requests, their_replies), name=CHILD_NAME, daemon=False
         )
         with their_requests, their_replies:
             self._spawn()
@@ -88,10 +90,12 @@ class Child:
 
     async def _wait_for_exit(self) -> None:
         with suppress(TimeoutError):
-            async with asyncio.timeout(EXIT_GRACE):
+            async with asyncio.timeout(GRACE):
                 await self.ended.wait()
 
     def _spawn(self) -> None:
+        if getattr(sys, "frozen", False):
+            name_main_script()
         with ExitStack() as stack:
             if sys.platform != "win32":  # the child inherits the mask, and so survives a Ctrl-C
                 resource_tracker.ensure_running()  # its first call resets the mask
@@ -115,7 +119,7 @@ class Child:
                 pipe.poll(None)  # unlike the read, this lets other greenlets run
                 self._notify(self._incoming.put_nowait, pipe.recv_bytes())
         self._outgoing.put(None)
-        self._process.join(EXIT_GRACE)
+        self._process.join(GRACE)
         self.kill()
         self._process.join()
         self._finalizer.cancel()

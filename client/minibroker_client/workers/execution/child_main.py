@@ -10,7 +10,6 @@ import signal
 import sys
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from contextlib import closing, suppress
 from contextvars import copy_context
@@ -22,11 +21,11 @@ from typing import Any
 
 from ...aio.shells import COMPLETED
 from ...exceptions import DecodeError, EncodeError, MessageStateError
+from ..common import GRACE
+from ..handlers import ErrorClasses
 from ..signals import STOP_SIGNALS, catch_signals
-from .records import Call, Failure, MessageCopy, Settlement, Setup, Success
-from .results import awaited, reject_generator
-
-PARENT_CHECK_INTERVAL = 1.0
+from .records import Call, MessageCopy, Settlement, Setup
+from .results import Failure, Success, awaited, reject_generator
 
 
 def main(requests: Connection, replies: Connection) -> None:
@@ -52,15 +51,17 @@ class CallServer:
 
     def __init__(self, replies: Connection, runner: asyncio.Runner) -> None:
         self._replies, self._runner = replies, runner
-        self._functions: dict[str, Callable[[Any], Any]] = {}
+        self._functions: dict[str, tuple[Callable[[Any], Any], ErrorClasses]] = {}
+        self._expected: ErrorClasses = ()
 
     def answer(self, action: Callable[[], Any]) -> None:
         """Call a function, and send its result or its exception to the worker."""
         try:
             reply = _pickle_result(action())
         except BaseException as error:  # noqa: BLE001 -- raised in the worker
-            reply = pickle.dumps(Failure.of(error))
-            traceback.clear_frames(error.__traceback__)
+            failure = Failure.of(error, self._expected)
+            failure.free_locals()
+            reply = pickle.dumps(failure)
         with suppress(AttributeError, OSError, ValueError):  # there may be no usable stdout
             sys.stdout.flush()  # a later call may get this process killed
         self._replies.send_bytes(reply)
@@ -75,11 +76,16 @@ class CallServer:
                 f'outside of `if __name__ == "__main__":` ({error})'
             ) from error
         self._functions = setup.functions
+        if setup.memory_broker is not None:
+            import_module("minibroker_client.transport.memory").parent_brokers.add(
+                setup.memory_broker
+            )
         if setup.initializer is not None:
             self._complete(setup.initializer())
 
     def run(self, request: bytes) -> Any:
         """Run a call, and return its result if the worker needs it."""
+        self._expected = ()
         try:
             call: Call = pickle.loads(request)
         except Exception as error:
@@ -91,7 +97,8 @@ class CallServer:
             argument = call.argument
             if isinstance(argument, MessageCopy):
                 argument = argument.restore(channel)
-            value = self._complete(self._functions[call.queue](argument))
+            function, self._expected = self._functions[call.queue]
+            value = self._complete(function(argument))
         return value if call.needs_result else None
 
     def _complete(self, value: Any) -> Any:
@@ -117,11 +124,15 @@ class SettlingChannel:
 
     def ack(self, _tag: int, multiple: bool) -> None:
         """Make the worker ack the message."""
-        self._send(Settlement("ack", multiple))
+        self._send(Settlement("ack", (multiple,)))
+
+    def nack(self, _tag: int, multiple: bool, requeue: bool) -> None:
+        """Make the worker nack the message."""
+        self._send(Settlement("nack", (multiple, requeue)))
 
     def reject(self, _tag: int, requeue: bool) -> None:
         """Make the worker reject the message."""
-        self._send(Settlement("reject", requeue))
+        self._send(Settlement("reject", (requeue,)))
 
     def close(self) -> None:
         """Reject further calls, which the worker would apply to the next message."""
@@ -157,7 +168,7 @@ def _die_with_parent() -> None:
 
     def watch(parent_id: int) -> None:
         while parent.is_alive() and os.getppid() == parent_id:  # a fork can keep the pipe open
-            time.sleep(PARENT_CHECK_INTERVAL)
+            time.sleep(GRACE / 2)
         if sys.platform != "win32":
             os.killpg(os.getpid(), signal.SIGKILL)
         os._exit(1)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from ...aio.async_message import IncomingMessage
 from ..bodies import decode
 from ..handlers import Handler
+from .results import Failure, Result
 
 
 class Executor(ABC):
@@ -18,19 +20,24 @@ class Executor(ABC):
     """Receives the number of calls that can run at once, when it changes. Set it before `start`."""
     has_leftovers: bool = False
     """Whether a call that exceeded its time limit may have left threads or tasks behind."""
+    healthy: bool = True
+    """Whether handlers can run. Any thread may read this."""
 
-    @property
-    @abstractmethod
-    def healthy(self) -> bool:
-        """Whether handlers can run. Any thread may read this."""
-
-    @abstractmethod
-    async def start(self) -> None:
+    async def start(self) -> None:  # noqa: B027 -- threads are started on demand
         """Prepare to run handlers."""
 
+    async def run(self, handler: Handler, message: IncomingMessage) -> Result:
+        """Decode a message and run its handler. Only an interruption of the worker is raised."""
+        try:
+            return await self._call(handler, message)
+        except BaseException as error:  # includes `sys.exit` and awaiting a cancelled task
+            if _interrupts_the_worker(error):
+                raise
+            return Failure.of(error, handler.raises)
+
     @abstractmethod
-    async def call(self, handler: Handler, message: IncomingMessage) -> Any:
-        """Decode a message, run its handler, and return the result or raise the failure."""
+    async def _call(self, handler: Handler, message: IncomingMessage) -> Result:
+        """Run a handler. A failure in the worker's own process may also be raised."""
 
     @abstractmethod
     async def close(self) -> None:
@@ -44,3 +51,11 @@ def argument_for(handler: Handler, message: IncomingMessage) -> Any:
     if handler.model is not None:
         message.payload = decode(message, handler.model)
     return message
+
+
+def _interrupts_the_worker(error: BaseException) -> bool:
+    # Before Python 3.13, a failed `TaskGroup` can leave `cancelling()` above 0.
+    if isinstance(error, asyncio.CancelledError):
+        task = asyncio.current_task()
+        return task is not None and task.cancelling() > 0
+    return isinstance(error, KeyboardInterrupt | GeneratorExit)

@@ -10,35 +10,36 @@ from typing import Any
 
 from ...aio.async_message import IncomingMessage
 from ...exceptions import DecodeError, EncodeError, LeaseLost, WorkerCrashed
+from ..common import RETRY_INTERVAL, first_of, logger
 from ..handlers import Handler
-from ..sessions import logger
 from .child import Child
 from .executor import Executor, argument_for
-from .records import Call, Failure, MessageCopy, Settlement, Setup, Success
-from .results import time_limit_error
-
-RESTART_DELAY = 5.0
-"""Seconds between attempts to replace a child."""
+from .records import Call, MessageCopy, Settlement, Setup
+from .results import Failure, Result, time_limit_error
 
 
 class ProcessExecutor(Executor):
     """Runs each call in an idle child process, and replaces the children that die."""
 
     def __init__(
-        self, handlers: Collection[Handler], size: int, initializer: Callable[[], object] | None
+        self,
+        handlers: Collection[Handler],
+        size: int,
+        initializer: Callable[[], object] | None,
+        max_calls: int | None,
+        memory_broker: str | None,
     ) -> None:
-        functions = {each.queue: each.function for each in handlers}
+        functions = {each.queue: (each.function, each.raises) for each in handlers}
+        models = [each.model for each in handlers]
         try:
-            self._setup = pickle.dumps(
-                Setup(functions, [each.model for each in handlers], initializer)
-            )
+            self._setup = pickle.dumps(Setup(functions, models, initializer, memory_broker))
         except Exception as error:
             raise TypeError(
-                "with processes, handlers, body types and the initializer must be picklable: "
+                "with processes, handlers, their types and the initializer must be picklable: "
                 "define them at the top level of a module, with @worker.handler as the outermost "
                 f"decorator ({error})"
             ) from error
-        self._size = size
+        self._size, self._max_calls = size, max_calls
         self._children: set[Child] = set()
         self._usable: set[Child] = set()
         self._idle: list[Child] = []
@@ -46,19 +47,13 @@ class ProcessExecutor(Executor):
         self._tasks: list[asyncio.Task[Any]] = []
         self._failed_slots: set[int] = set()
 
-    @property
-    def healthy(self) -> bool:
-        """Whether all dead children could be replaced."""
-        return not self._failed_slots
-
     async def start(self) -> None:
         """Start the children, and wait for their initializers."""
         self._tasks = [asyncio.create_task(self._start_child()) for _ in range(self._size)]
         children = await asyncio.gather(*self._tasks)
         self._tasks = [asyncio.create_task(self._supervise(*each)) for each in enumerate(children)]
 
-    async def call(self, handler: Handler, message: IncomingMessage) -> Any:
-        """Decode a message, run its handler, and return the result or raise the failure."""
+    async def _call(self, handler: Handler, message: IncomingMessage) -> Result:
         request = _pickle_call(handler, message)
         while not self._idle:  # an idle child has died since this call was scheduled
             self._became_idle.clear()
@@ -71,17 +66,21 @@ class ProcessExecutor(Executor):
                 child.send(request)
                 while isinstance(reply := _unpickle(await child.receive()), Settlement):
                     if not message.channel.closed:
-                        getattr(message, reply.method)(reply.argument)
-        except TimeoutError:
-            self._retire(child)
-            raise time_limit_error(handler) from None
-        except BaseException:
-            self._retire(child)
+                        getattr(message, reply.method)(*reply.arguments)
+        except BaseException as error:
+            child.is_dismissed = not isinstance(error, WorkerCrashed)
+            self._withdraw(child)
+            child.kill()
+            if isinstance(error, TimeoutError):
+                raise time_limit_error(handler) from None
             raise
-        self._release(child)
-        if isinstance(reply, Failure):
-            raise reply.to_exception()
-        return reply.value
+        child.calls += 1
+        if child.calls == self._max_calls:
+            child.is_dismissed = True
+            self._withdraw(child)
+        else:
+            self._release(child)
+        return reply
 
     async def close(self) -> None:
         """Let the idle children exit, and kill the others."""
@@ -111,14 +110,14 @@ class ProcessExecutor(Executor):
             self._children.discard(child)
             raise RuntimeError(
                 f"cannot initialize a child process: {reply.name}: {reply.text}"
-            ) from reply.to_exception()
+            ) from reply.exception
         self._release(child)
         self._usable.add(child)
         self.on_capacity(len(self._usable))
         return child
 
-    def _retire(self, child: Child) -> None:
-        child.kill()
+    def _withdraw(self, child: Child) -> None:
+        child.withdrawn.set()
         if child in self._idle:
             self._idle.remove(child)
         self._usable.discard(child)
@@ -131,12 +130,15 @@ class ProcessExecutor(Executor):
 
     async def _supervise(self, slot: int, child: Child) -> None:
         while True:
-            await child.ended.wait()
+            await first_of(child.ended.wait, child.withdrawn.wait)
+            self._withdraw(child)
+            await child.close()
             self._children.discard(child)
-            self._retire(child)
-            logger.warning("%s, replacing it", child.describe_exit())
+            if not child.is_dismissed:
+                logger.warning("%s, replacing it", child.describe_exit())
             child = await self._replace(slot)
             self._failed_slots.discard(slot)
+            self.healthy = not self._failed_slots
 
     async def _replace(self, slot: int) -> Child:
         while True:
@@ -144,8 +146,9 @@ class ProcessExecutor(Executor):
                 return await self._start_child()
             except (RuntimeError, OSError):
                 self._failed_slots.add(slot)
-                logger.exception("cannot replace a child process, retrying in %g s", RESTART_DELAY)
-            await asyncio.sleep(RESTART_DELAY)
+                self.healthy = False
+                logger.exception("cannot replace a child process, retrying in %g s", RETRY_INTERVAL)
+            await asyncio.sleep(RETRY_INTERVAL)
 
 
 def _pickle_call(handler: Handler, message: IncomingMessage) -> bytes:
@@ -162,9 +165,9 @@ def _pickle_call(handler: Handler, message: IncomingMessage) -> bytes:
         raise DecodeError(f"cannot pass the body to a child process: {error}") from error
 
 
-def _unpickle(data: bytes) -> Success | Failure | Settlement:
+def _unpickle(data: bytes) -> Result | Settlement:
     try:
-        reply: Success | Failure | Settlement = pickle.loads(data)
+        reply: Result | Settlement = pickle.loads(data)
     except Exception as error:  # noqa: BLE001 -- unpickling a result runs the application's code
         return Failure.of(EncodeError(f"cannot return the result from a child process: {error}"))
     return reply

@@ -6,28 +6,32 @@ The worker sends one `Setup`, and then one `Call` at a time. The child answers e
 
 from __future__ import annotations
 
-import traceback
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from minibroker.wire.properties import FIELDS
 
 from ...aio.async_message import IncomingMessage
-from ...exceptions import DoNotRetry, SerializationError
+from ..handlers import ErrorClasses
 from ..models import Model
+
+if TYPE_CHECKING:
+    from .child_main import SettlingChannel
 
 
 @dataclass(slots=True)
 class Setup:
     """The application's code, which a child imports by unpickling this record."""
 
-    functions: dict[str, Callable[[Any], Any]]
-    """The handlers, by queue."""
+    functions: dict[str, tuple[Callable[[Any], Any], ErrorClasses]]
+    """The handlers and their expected errors, by queue."""
     models: list[Model | None]
     """The body types. A type that cannot be imported must fail the start, and not each message."""
     initializer: Callable[[], object] | None
+    memory_broker: str | None
+    """The name in the worker's `memory://` URL, which a child cannot reach."""
 
 
 @dataclass(slots=True)
@@ -66,9 +70,9 @@ class MessageCopy:
         )  # fmt: skip
         return cls(delivery, message.delivery_info, message.accept, vars(message).get("payload"))
 
-    def restore(self, channel: Any) -> IncomingMessage:
+    def restore(self, channel: SettlingChannel) -> IncomingMessage:
         """Build a message that is settled through `channel`."""
-        message = IncomingMessage(self.delivery, channel, self.accept)
+        message = IncomingMessage(self.delivery, channel, self.accept)  # type: ignore[arg-type]  # has ack and reject
         message.delivery_info = self.delivery_info
         if self.payload is not None:
             message.payload = self.payload
@@ -77,42 +81,7 @@ class MessageCopy:
 
 @dataclass(slots=True)
 class Settlement:
-    """A handler's call of `message.ack(multiple)` or `message.reject(requeue)`."""
+    """A handler's call of `message.ack`, `message.nack` or `message.reject`."""
 
     method: str
-    argument: bool
-
-
-@dataclass(slots=True)
-class Success:
-    """A handler's return value."""
-
-    value: Any
-
-
-@dataclass(slots=True)
-class Failure:
-    """The description of an exception. Many exceptions fail or change when they are unpickled."""
-
-    module: str
-    name: str
-    text: str
-    trace: str
-    is_permanent: bool
-
-    @classmethod
-    def of(cls, error: BaseException) -> Self:
-        """Describe an exception."""
-        details, kind = traceback.TracebackException.from_exception(error), type(error)
-        return cls(
-            kind.__module__, kind.__name__, str(details), "".join(details.format()).rstrip(),
-            isinstance(error, DoNotRetry | SerializationError),
-        )  # fmt: skip
-
-    def to_exception(self) -> Exception:
-        """Build an exception with the original's class name, text, traceback and retry rule."""
-        base = DoNotRetry if self.is_permanent else Exception
-        kind: Any = type(self.name, (base,), {"__module__": self.module})
-        error: Exception = kind(self.text)
-        error.add_note(f"\nIn the child process:\n{self.trace}")
-        return error
+    arguments: tuple[bool, ...]

@@ -16,7 +16,10 @@ from typing import Any, TypeAlias
 
 from minibroker.common.green import new_queue
 
-from .results import Result
+from ...aio.async_message import IncomingMessage
+from ..handlers import Handler
+from .executor import argument_for
+from .results import Failure, Result, Success
 
 Jobs: TypeAlias = "SimpleQueue[Callable[[], None] | None]"
 DEFAULT_EXECUTOR_THREADS = min(32, (os.cpu_count() or 1) + 4)
@@ -37,15 +40,15 @@ class HandlerThreads:
         self._wakeup_scheduled = False
         self._threads = self._busy = 0
 
-    def submit(self, function: Callable[[Any], Any], argument: Any) -> asyncio.Future[Result]:
-        """Call a function on a thread, with the task's context variables."""
+    def submit(self, handler: Handler, message: IncomingMessage) -> asyncio.Future[Result]:
+        """Run a handler on a thread, with the task's context variables."""
         if self._busy == self._threads:
             _start_thread(f"minibroker-handler-{self._threads + 1}", self._jobs)
             self._threads += 1
         self._busy += 1
         future: asyncio.Future[Result] = self._loop.create_future()
         in_context: Any = copy_context().run
-        self._jobs.put(partial(in_context, self._run, future, function, argument))
+        self._jobs.put(partial(in_context, self._run, future, handler, message))
         return future
 
     def close(self) -> None:
@@ -53,12 +56,13 @@ class HandlerThreads:
         self._jobs.put(None)
 
     def _run(
-        self, future: asyncio.Future[Result], function: Callable[[Any], Any], argument: Any
+        self, future: asyncio.Future[Result], handler: Handler, message: IncomingMessage
     ) -> None:
-        try:
-            self._results.append((future, Result(function(argument), None)))
-        except BaseException as error:  # noqa: BLE001 -- raised by `Result.unwrap`
-            self._results.append((future, Result(None, error)))
+        try:  # a validator may block or use Django, so the body is decoded here too
+            result = Success(handler.function(argument_for(handler, message)))
+            self._results.append((future, result))
+        except BaseException as error:  # noqa: BLE001 -- includes `sys.exit`
+            self._results.append((future, Failure.of(error, handler.raises)))
         del future  # the error's traceback refers to this frame
         if not self._wakeup_scheduled:  # waking the loop is a system call, so results share one
             self._wakeup_scheduled = True

@@ -11,22 +11,15 @@ from uuid import uuid4
 
 from ...aio.async_channel import CONNECTION_ERRORS
 from ...aio.async_message import IncomingMessage
-from ...exceptions import (
-    ChannelException,
-    ConnectionLost,
-    MessageNacked,
-    MessageReturned,
-    NotFound,
-    PreconditionFailed,
-)
+from ...exceptions import ConnectionLost, MessageNacked, MessageReturned, NotFound
 from ...lifecycle.reconnect import TEMPORARY_ERRORS, intervals
 from ...lifecycle.steps import TRANSPORT_ERRORS
+from ..common import GRACE
 from ..outcomes import REPLY_QUEUE_PREFIX
-from ..sessions import CLEANUP_TIMEOUT, Session, Sessions, Subscription
+from ..sessions import Session, Sessions
+from ..subscriptions import Consumers, Subscription
 
 REPLY_PREFETCH = 100
-REPLY_QUEUE_EXPIRY = 600_000
-"""How long a broker stores the reply queue of a disconnected caller, in milliseconds."""
 CLOSED = "the RPC client was closed during the call"
 
 
@@ -65,9 +58,10 @@ class Calls:
         """Whether each request queue has survived the latest outage with its messages."""
         self._checking = asyncio.Lock()
         self._replies = Subscription(
-            sessions, "the RPC reply queue", self._declare, self._on_reply, REPLY_PREFETCH,
+            "the RPC reply queue", self._declare, self._on_reply, REPLY_PREFETCH,
             on_started=self._wake_all,
         )  # fmt: skip
+        self._consumers = Consumers(sessions, [self._replies])
         self._task = asyncio.create_task(self._consume())
 
     async def perform(self, call: Call) -> IncomingMessage:
@@ -82,7 +76,7 @@ class Calls:
                 raise
             raise TimeoutError(
                 f"no reply from queue {call.queue!r} within {call.timeout:g} seconds: "
-                f"{self._replies.error or call.status}"
+                f"{self._consumers.error or call.status}"
             ) from None
         finally:
             del self._pending[call.id]
@@ -109,7 +103,7 @@ class Calls:
         try:
             async with self._checking:
                 if call.queue not in stores:
-                    stores[call.queue] = await _survives_outages(session, call.queue)
+                    stores[call.queue] = await session.dialect.survives_outages(call.queue)
         except TEMPORARY_ERRORS:
             return False
         call.session = session
@@ -138,8 +132,8 @@ class Calls:
 
     async def _consume(self) -> None:
         try:
-            await self._replies.start(TEMPORARY_ERRORS)
-            await self._replies.keep_alive()
+            await self._consumers.start(TEMPORARY_ERRORS)
+            await self._consumers.keep_alive()
         except Exception as error:  # noqa: BLE001 -- raised by the pending calls
             self._fail(error)
         finally:
@@ -161,13 +155,8 @@ class Calls:
     async def _declare_reply_queue(self, session: Session) -> str:
         if not (self._generation and await self._has_reply_queue(session)):
             self._generation += 1
-        name, expiry = self._reply_queue, {"x-expires": REPLY_QUEUE_EXPIRY}
-        async with session.channel() as channel:
-            if session.is_backend:  # it restores an exclusive queue, even without a registry
-                await channel.declare_queue(name, exclusive=True)
-            else:
-                await channel.declare_queue(name, durable=True, arguments=expiry)
-        return name
+        await session.dialect.declare_reply_queue(self._reply_queue)
+        return self._reply_queue
 
     async def _has_reply_queue(self, session: Session) -> bool:
         # On a backend, a passive declaration would delete the lost connection's exclusive queue.
@@ -180,7 +169,7 @@ class Calls:
     async def _delete_reply_queue(self) -> None:
         if (session := self._replies.session) is not None:
             with suppress(*TRANSPORT_ERRORS):  # the queue expires instead
-                async with asyncio.timeout(CLEANUP_TIMEOUT), session.channel() as channel:
+                async with asyncio.timeout(GRACE), session.channel() as channel:
                     await self._replies.close()
                     await channel.delete_queue(self._reply_queue)
 
@@ -211,23 +200,3 @@ class Calls:
 
 def _new_reply_queue_name() -> str:
     return REPLY_QUEUE_PREFIX + uuid4().hex
-
-
-async def _survives_outages(session: Session, queue: str) -> bool:
-    """Return whether a queue exists and is known to be durable and not auto-delete.
-
-    AMQP reveals these flags only by rejecting a declaration, which compares them before arguments.
-    """
-    if session.is_backend:  # it stores all queues alike, so the reply queue represents them
-        return True
-    try:
-        async with session.channel() as channel:
-            await channel.declare_queue(queue, passive=True)
-            await channel.declare_queue(queue, durable=True)
-    except PreconditionFailed as error:
-        return "inequivalent arg 'x-" in str(error)
-    except NotFound as error:  # RabbitMQ has other texts for a durable queue whose node is down
-        return "no queue" not in str(error)
-    except ChannelException:
-        return False
-    return True

@@ -6,20 +6,26 @@ import asyncio
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, Self
+from typing import Any, Self, TypeVar, Unpack, overload
 from uuid import uuid4
 
-from minibroker.common.worker_headers import EXCEPTION_MESSAGE, EXCEPTION_TYPE
+from minibroker.common.worker_headers import EXCEPTION_CLASSES, EXCEPTION_MESSAGE, EXCEPTION_TYPE
 
 from ...exceptions import RemoteError
 from ...queue import Queue
+from ...transport.shared_brokers import UNREACHABLE_FROM_CHILD
 from ..bodies import decode
+from ..common import is_child_process
 from ..dialects.delay_stages import parse_delay
 from ..models import model_of, to_plain
+from ..options import CallOptions, ConnectionOptions, check_names
 from ..outcomes import application_headers
 from ..sessions import Sessions, Url
+from ..signals import running_workers
 from .calls import Call, Calls
 from .sending import Outgoing, Sender
+
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -39,21 +45,37 @@ class RpcClient:
     Args:
         url: A broker URL, several URLs for failover, or an in-process `Broker`.
         raises: Exception classes that `call` raises instead of `RemoteError` if the handler's
-            exception has the same class name. They must accept the text as their only argument.
+            exception has the same class name, or is a subclass that the handler expects. Only the
+            exception's text is transferred.
         **connection_options: Arguments for `aio.connect`, such as `accept`, `ssl` or
             `transport_options`.
     """
 
     def __init__(
-        self, url: Url, *, raises: Iterable[type[Exception]] = (), **connection_options: Any
+        self,
+        url: Url,
+        *,
+        raises: Iterable[type[Exception]] = (),
+        **connection_options: Unpack[ConnectionOptions],
     ) -> None:
+        check_names(self, RpcClient.__init__, connection_options)
         self.url = url
         """The broker to connect to. A test can replace it while the client is not connected."""
         self._options = connection_options
         self._error_classes = {each.__name__: each for each in raises}
         self._by_loop: dict[asyncio.AbstractEventLoop, _LoopState] = {}
 
+    @overload
     async def call(
+        self, queue: str, body: Any, *, result_type: type[T], **options: Unpack[CallOptions]
+    ) -> T: ...
+
+    @overload
+    async def call(
+        self, queue: str, body: Any, *, result_type: Any = None, **options: Unpack[CallOptions]
+    ) -> Any: ...
+
+    async def call(  # noqa: PLR0913 -- the options are keyword-only
         self,
         queue: str,
         body: Any,
@@ -62,6 +84,8 @@ class RpcClient:
         headers: Mapping[str, Any] | None = None,
         serializer: str | None = None,
         result_type: Any = None,
+        compression: str | None = None,
+        priority: int = 0,
     ) -> Any:
         """Send a request to a queue, and return the result of the handler that processes it.
 
@@ -74,6 +98,8 @@ class RpcClient:
             serializer: The serializer name. By default, `bytes` and `str` are sent as they are and
                 other values as JSON.
             result_type: A dataclass, msgspec or Pydantic type to validate and convert the reply to.
+            compression: The codec for the request and its reply, such as `zlib` or `lz4`.
+            priority: The request's priority, from 0 to 255.
 
         Returns:
             The decoded body of the reply.
@@ -86,18 +112,21 @@ class RpcClient:
             ConnectionLost: The client was closed during the call.
         """
         _check_timeout(timeout)
-        model, options = model_of(result_type), {"headers": headers, "serializer": serializer}
+        model = model_of(result_type)
+        options = _publish_options(body, headers, serializer, compression, priority)
         call = Call(queue, to_plain(body, serializer), options, timeout)
         state = self._state()
         if state.calls is None or state.calls.error is not None:
-            state.calls = Calls(Sessions(self.url, self._options))
+            state.calls = Calls(self._sessions())
         reply = await state.calls.perform(call)
         if EXCEPTION_TYPE not in reply.headers:
             return decode(reply, model)
         name, text = reply.headers[EXCEPTION_TYPE], reply.headers.get(EXCEPTION_MESSAGE, "")
         error = RemoteError(str(name), str(text))
-        if error.type_name in self._error_classes:
-            raise self._error_classes[error.type_name](error.message) from error
+        bases = reply.headers.get(EXCEPTION_CLASSES)
+        for each in map(str, bases if isinstance(bases, list) else [name]):
+            if each in self._error_classes:
+                raise _rebuild(self._error_classes[each], error.message) from error
         raise error
 
     async def send(  # noqa: PLR0913 -- the options are keyword-only
@@ -111,6 +140,7 @@ class RpcClient:
         serializer: str | None = None,
         priority: int = 0,
         message_id: str | None = None,
+        compression: str | None = None,
     ) -> str:
         """Send a persistent message to a queue, and return once the broker has confirmed it.
 
@@ -130,6 +160,7 @@ class RpcClient:
                 other values as JSON.
             priority: The message priority, from 0 to 255.
             message_id: The message ID. Defaults to a random one.
+            compression: The codec for the body, such as `zlib` or `lz4`.
 
         Returns:
             The message ID.
@@ -143,21 +174,26 @@ class RpcClient:
         name, definition = (queue.name, queue) if isinstance(queue, Queue) else (queue, None)
         if not name or not isinstance(name, str):
             raise ValueError(f"queue must be a name or a Queue with a name, got {queue!r}")
-        if priority not in range(256):
-            raise ValueError(f"priority must be an integer from 0 to 255, got {priority!r}")
-        message_id = message_id or uuid4().hex
-        options = {
-            "headers": application_headers(headers), "serializer": serializer,
-            "priority": int(priority), "message_id": message_id,
-        }  # fmt: skip
+        options = _publish_options(
+            body, application_headers(headers), serializer, compression, priority
+        )
+        options["message_id"] = message_id = message_id or uuid4().hex
         outgoing = Outgoing(
             name, definition, to_plain(body, serializer), parse_delay(delay), options
         )
         state = self._state()
         if state.sender is None or state.sender.closed.is_set():
-            state.sender = Sender(Sessions(self.url, self._options))
+            state.sender = Sender(self._sessions())
         await state.sender.send(outgoing, timeout)
         return message_id
+
+    def _sessions(self) -> Sessions:
+        sessions = Sessions(self.url, self._options)
+        url = sessions.first_url
+        is_in_memory = url.transport == "memory" and not getattr(url.broker, "directory", None)
+        if is_in_memory and is_child_process() and not running_workers():
+            raise RuntimeError(UNREACHABLE_FROM_CHILD)
+        return sessions
 
     def _state(self) -> _LoopState:
         for loop in list(self._by_loop):
@@ -178,6 +214,34 @@ class RpcClient:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+
+def _rebuild(kind: type[Exception], text: str) -> Exception:
+    """Create an exception with the remote text, whatever arguments its constructor expects."""
+    try:
+        error = kind(text)
+    except Exception:  # noqa: BLE001 -- the application's constructor
+        error = kind.__new__(kind)
+    if len(error.args) < 2:  # the constructor may have formatted the text again
+        error.args = (text,)
+    return error
+
+
+def _publish_options(
+    body: Any,
+    headers: Mapping[str, Any] | None,
+    serializer: str | None,
+    compression: str | None,
+    priority: int,
+) -> dict[str, Any]:
+    if priority not in range(256):
+        raise ValueError(f"priority must be an integer from 0 to 255, got {priority!r}")
+    if headers and not isinstance(body, bytes | bytearray | memoryview):
+        compression = compression or headers.get("compression")  # forwarded from another message
+    return {
+        "headers": headers, "serializer": serializer, "compression": compression,
+        "priority": int(priority),
+    }  # fmt: skip
 
 
 def _check_timeout(timeout: float | None) -> None:

@@ -3,22 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from ...exceptions import ConnectionLost, MessageNacked, MessageReturned, NotFound
-from ...lifecycle.reconnect import (
-    MIN_ATTEMPT_TIMEOUT,
-    TEMPORARY_ERRORS,
-    Connector,
-    Outage,
-    reconnect,
-)
+from ...exceptions import ConnectionLost
+from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from ...queue import Queue
-from ..declarations import declare_work_queue
-from ..dialects.delay_stages import DelayQueues
+from ..dialects.declarations import declare_work_queue
 from ..sessions import Session, Sessions
 from .calls import CLOSED
 
@@ -35,90 +27,27 @@ class Outgoing:
     options: dict[str, Any]
 
 
-class Destinations:
-    """The queues that one session sends to. Queues that are missing are declared."""
-
-    def __init__(self, session: Session) -> None:
-        self.session = session
-        self._declared: dict[str, Queue | None] = {}
-        self._delay_queues: dict[str, DelayQueues] = {}
-
-    async def send(self, outgoing: Outgoing) -> None:
-        """Publish a message and await its confirm."""
-        self._keep_memory_broker(outgoing.queue)
-        if (
-            outgoing.definition is not None
-            and self._declared.get(outgoing.queue) is not outgoing.definition
-        ):
-            await self._declare(outgoing)
-        try:
-            await self._publish(outgoing)
-        except (MessageReturned, NotFound, MessageNacked) as error:
-            if isinstance(error, MessageNacked) and not self.session.is_backend:
-                raise
-            self._delay_queues.pop(outgoing.queue, None)
-            await self._declare(outgoing)
-            await self._publish(outgoing)
-
-    def _keep_memory_broker(self, queue: str) -> None:
-        url = self.session.connection._urls[0]
-        if url.transport == "memory" and url.broker is None:
-            from ...transport.memory import keep_until_consumed  # noqa: PLC0415 -- loads the broker
-
-            keep_until_consumed(url.hostname or "", url.virtual_host, queue, f"{queue}.delay.")
-
-    async def _declare(self, outgoing: Outgoing) -> None:
-        await declare_work_queue(self.session, outgoing.queue, outgoing.definition)
-        self._declared[outgoing.queue] = outgoing.definition
-
-    async def _publish(self, outgoing: Outgoing) -> None:
-        if self.session.is_backend:
-            await self._publish_to_backend(outgoing)
-        elif outgoing.delay:
-            await self._publish_to_delay_queues(outgoing)
-        else:
-            await self.session.send(outgoing.queue, outgoing.body, **outgoing.options)
-
-    async def _publish_to_backend(self, outgoing: Outgoing) -> None:
-        await self.session.detect_deleted_queue(outgoing.queue)
-        seconds = math.ceil(outgoing.delay / 1000) or None
-        try:
-            await self.session.send(
-                outgoing.queue, outgoing.body, delay_seconds=seconds, **outgoing.options
-            )
-        except MessageNacked as error:
-            if seconds:
-                error.add_note("A delay must be shorter than the retention period of the queue.")
-            raise
-
-    async def _publish_to_delay_queues(self, outgoing: Outgoing) -> None:
-        if outgoing.queue in self._declared:
-            await self.session.raise_if_missing(outgoing.queue)
-        else:
-            await self._declare(outgoing)
-        queues = self._delay_queues.setdefault(
-            outgoing.queue, DelayQueues(self.session, outgoing.queue)
-        )
-        await queues.send(outgoing.delay, outgoing.body, outgoing.options)
-
-
 class Sender:
     """The pending sends of a client. It disconnects when it is closed or its event loop ends."""
 
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._destinations: Destinations | None = None
-        self._pending: set[asyncio.Task[bool]] = set()
+        self._declared: dict[str, tuple[Session, Queue | None]] = {}
+        """The latest declaration of each queue."""
+        self._pending: set[asyncio.Task[None]] = set()
         self.closed = asyncio.Event()
         self._task = asyncio.create_task(self._clean_up_when_closed())
 
     async def send(self, outgoing: Outgoing, seconds: float | None) -> None:
         """Publish a message, again after each connection error, for at most `seconds`."""
-        now = asyncio.get_running_loop().time
-        outage = Outage(self._sessions.retry, now())
+        reason = "the broker is unresponsive or blocks publishers"
+
+        def on_error(error: BaseException, _delay: float) -> None:
+            nonlocal reason
+            reason = str(error) or reason
+
         attempt = partial(self._attempt, outgoing)
-        connector = Connector(attempt, TEMPORARY_ERRORS, lambda: None, asyncio.sleep, now)
-        task = asyncio.create_task(reconnect(connector, outage))
+        task = asyncio.create_task(self._sessions.retry(attempt, TEMPORARY_ERRORS, on_error))
         self._pending.add(task)
         task.add_done_callback(self._pending.discard)
         try:
@@ -128,20 +57,34 @@ class Sender:
         if not done:
             raise TimeoutError(
                 f"the message for queue {outgoing.queue!r} was not confirmed within {seconds:g} "
-                f"seconds: {outage.reason or 'the broker is unresponsive or blocks publishers'}"
+                f"seconds: {reason}"
             )
         if task.cancelled():
             raise ConnectionLost(CLOSED)
         task.result()
 
-    async def _attempt(self, outgoing: Outgoing, limit: float | None) -> None:
-        await asyncio.sleep(0)  # in-process attempts with a delay of 0 would never yield
-        # The margin lets the transport's own error, which names the URL, come first.
-        async with asyncio.timeout(limit and limit + MIN_ATTEMPT_TIMEOUT):
-            session = await self._sessions.current()
-        if self._destinations is None or self._destinations.session is not session:
-            self._destinations = Destinations(session)
-        await self._destinations.send(outgoing)
+    async def _attempt(self, outgoing: Outgoing, session: Session) -> None:
+        queue, url = outgoing.queue, session.connection._urls[0]
+        if url.transport == "memory" and url.broker is None:
+            from ...transport.memory import keep_until_consumed  # noqa: PLC0415 -- loads the broker
+
+            keep_until_consumed(url.hostname or "", url.virtual_host, queue, f"{queue}.delay.")
+
+        async def declare() -> None:
+            await declare_work_queue(session, queue, outgoing.definition)
+            self._declared[queue] = session, outgoing.definition
+
+        async def publish() -> None:
+            if outgoing.delay:
+                await session.dialect.send_delayed(outgoing, declare)
+            else:
+                await session.send(queue, outgoing.body, **outgoing.options)
+
+        declared_on, definition = self._declared.get(queue, (None, None))
+        is_current = declared_on is session and definition is outgoing.definition
+        if outgoing.definition is not None and not is_current:
+            await declare()
+        await session.dialect.publish_or_declare(queue, publish, declare)
 
     async def _clean_up_when_closed(self) -> None:
         try:

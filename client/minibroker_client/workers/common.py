@@ -1,0 +1,37 @@
+"""The logger, the time limits and the task helper that the worker's modules share."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import sys
+from collections.abc import Awaitable, Callable
+
+logger = logging.getLogger("minibroker_client.workers")
+CHILD_NAME = "minibroker-child"
+"""The name of a worker's child processes in `multiprocessing`."""
+POLL_INTERVAL = 0.05
+"""Seconds between checks of a condition for which there is no event."""
+GRACE = 2.0
+"""Seconds for an orderly clean-up, after which a connection or process is ended regardless."""
+RETRY_INTERVAL = 5.0
+"""Seconds before an operation that keeps failing is repeated, to avoid a tight loop."""
+
+
+def is_child_process() -> bool:
+    """Return whether this is one of the processes in which a worker runs its handlers."""
+    multiprocessing = sys.modules.get("multiprocessing")  # slow to import
+    return multiprocessing is not None and multiprocessing.current_process().name == CHILD_NAME
+
+
+async def first_of(*functions: Callable[[], Awaitable[object]]) -> None:
+    """Run coroutine functions until one returns or raises, and cancel the rest."""
+    tasks = [asyncio.ensure_future(function()) for function in functions]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+    for task in done:
+        task.result()

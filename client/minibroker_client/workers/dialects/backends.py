@@ -1,0 +1,86 @@
+"""The dialect of Redis, SQS, MongoDB, Service Bus and NATS."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any, cast
+
+from minibroker.wire.amqp.table import encode_table
+
+from ...exceptions import MessageNacked, MessageReturned, NotFound
+from ...transport.property_records import to_field_table
+from .rabbitmq import Dialect, Step
+
+if TYPE_CHECKING:
+    from ...aio.shells.threaded import ThreadedShell
+    from ...transport.base import Declared
+    from ..rpc.sending import Outgoing
+
+NACKING_BACKENDS = frozenset({"sqs", "azureservicebus", "nats"})
+"""The backends that reject a message if another client has just deleted its queue."""
+
+
+class BackendDialect(Dialect):
+    """A backend renews leases, delays messages itself, and never blocks publishers."""
+
+    has_consumer_timeout = has_policies = has_nodes = False
+    publish_timeout = None
+    _missing_queue_errors = MessageReturned, NotFound, MessageNacked
+
+    @property
+    def _scheme(self) -> str:
+        return self._session.connection._urls[0].transport
+
+    def lowest_delivery_limit(self, queue: str, settings: dict[str, Any]) -> int | None:
+        """Allow for an SQS redrive policy, unless a copy would break the order of a FIFO queue."""
+        return 0 if self._scheme == "sqs" and not queue.endswith(".fifo") else None
+
+    async def is_quorum_by_default(self, queue: str, settings: dict[str, Any]) -> bool:
+        """Return `False`, because there is no default queue type."""
+        return False
+
+    async def _has_other_consumers(self, declared: Declared, own_consumers: int) -> bool:
+        """Read the client registry, because a declaration counts only this connection."""
+        return await cast("ThreadedShell", self._shell).may_have_other_consumers(declared.queue)
+
+    def encodable(self, properties: dict[str, Any]) -> dict[str, Any]:
+        """Replace the values that other programs can store in a backend, but AMQP cannot encode."""
+        valid: dict[str, Any] = {
+            name: _short_string(value) if isinstance(value, str) else value
+            for name, value in properties.items()
+        }
+        valid["headers"] = {}
+        for name, value in to_field_table(properties["headers"]).items():
+            try:
+                encode_table({name: value})
+                valid["headers"][name] = value
+            except (ValueError, TypeError):
+                text = str(value).encode(errors="backslashreplace").decode()
+                valid["headers"][_short_string(name)] = text
+        return valid
+
+    async def _detect_deleted_queue(self, queue: str) -> None:
+        """Raise `NotFound` if the backend would confirm a message for a just deleted queue."""
+        if not (self._scheme in NACKING_BACKENDS or self._shell.has_implicit_queues):
+            await self._session.raise_if_missing(queue)
+
+    async def send_delayed(self, outgoing: Outgoing, declare: Step) -> None:
+        """Publish a message with the backend's own delay, which is in whole seconds."""
+        options = outgoing.options | {"delay_seconds": math.ceil(outgoing.delay / 1000)}
+        try:
+            await self._session.send(outgoing.queue, outgoing.body, **options)
+        except MessageNacked as error:
+            error.add_note("A delay must be shorter than the retention period of the queue.")
+            raise
+
+    async def declare_reply_queue(self, name: str) -> None:
+        """Declare an exclusive queue, which a backend restores even without a registry."""
+        await self._session.declare(name, exclusive=True)
+
+    async def survives_outages(self, queue: str) -> bool:
+        """Return `True`, because all queues are stored like the reply queue, which has survived."""
+        return True
+
+
+def _short_string(text: str) -> str:
+    return text.encode(errors="backslashreplace")[:255].decode(errors="ignore")

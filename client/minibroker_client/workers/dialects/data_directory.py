@@ -1,0 +1,31 @@
+"""The dialect of a data directory, whether it is opened in process or shared."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ...settings.parameters import Parameters
+from .rabbitmq import Dialect
+
+
+class DirectoryDialect(Dialect):
+    """A broker that runs only while its application does, and has no default consumer timeout."""
+
+    has_consumer_timeout = False
+    _uses_delayed_exchange = True
+
+    def was_outage(self) -> bool:
+        """Return whether the broker has ended, which is the only cause without heartbeats."""
+        return not self._session.connection._urls[0].heartbeat or super().was_outage()
+
+
+def is_data_directory(urls: Iterable[Parameters]) -> bool:
+    """Return whether every URL leads to an application's data directory, and not to a server.
+
+    A test broker does not count, because it stands in for RabbitMQ with certain `plugins`.
+    """
+    return all(
+        url.transport == "file"
+        or (getattr(url.broker, "directory", None) and not hasattr(url.broker, "plugins"))
+        for url in urls
+    )

@@ -1,0 +1,76 @@
+"""Queue declarations that workers and senders share."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from ...exceptions import AccessRefused, NotFound, PreconditionFailed
+from ...exchange import binding
+from .reply_texts import current_setting
+
+if TYPE_CHECKING:
+    from ...queue import Queue
+    from ..sessions import Session
+
+QUORUM = {"x-queue-type": "quorum"}
+AT_LEAST_ONCE = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"}
+"""The arguments with which a quorum queue cannot lose a message while dead-lettering it."""
+QUEUE_TYPE, DELIVERY_LIMIT = "x-queue-type", "x-delivery-limit"
+NO_DELIVERY_LIMIT = {DELIVERY_LIMIT: 2**31 - 1}
+"""The documented value for "unlimited" is -1, but RabbitMQ 3 then drops each requeued message."""
+DELAY_QUEUE = QUORUM | AT_LEAST_ONCE | NO_DELIVERY_LIMIT
+"""The arguments of a delay queue that loses nothing, and that an operator can inspect."""
+
+
+async def declare_work_queue(session: Session, name: str, definition: Queue | None) -> None:
+    """Declare a queue from its definition. Without one, accept any existing queue of that name."""
+    if definition is None:
+        await ensure_queue(session, name, {})
+    elif not definition.no_declare:
+        try:
+            await _declare_with_bindings(session, definition, {})
+        except PreconditionFailed as error:
+            if current_setting(error) != (DELIVERY_LIMIT, NO_DELIVERY_LIMIT[DELIVERY_LIMIT]):
+                error.add_note(
+                    "Pass the same Queue to the handler and to `send`, or only the queue's name to "
+                    "use the existing queue as it is."
+                )
+                raise
+            # It is another handler's dead-letter queue.
+            await _declare_with_bindings(session, definition, NO_DELIVERY_LIMIT)
+
+
+async def ensure_queue(session: Session, name: str, arguments: dict[str, Any]) -> bool:
+    """Declare a durable queue, or accept an existing one that an operator has configured.
+
+    Returns whether the queue is known to have these arguments.
+    """
+    try:
+        await session.declare(name, durable=True, arguments=arguments)
+    except (AccessRefused, PreconditionFailed) as error:
+        try:
+            await session.declare(name, passive=True)
+        except NotFound:
+            raise error from None
+        return False
+    return True
+
+
+async def _declare_with_bindings(session: Session, queue: Queue, defaults: dict[str, Any]) -> None:
+    await session.declare(
+        queue.name, durable=queue.durable, exclusive=queue.exclusive,
+        auto_delete=queue.auto_delete, arguments=defaults | (queue._arguments() or {}),
+    )  # fmt: skip
+    own = binding(queue.exchange, queue.routing_key, queue.binding_arguments)
+    async with session.channel() as channel:
+        for each in (own, *queue.bindings):
+            exchange = each.exchange
+            if exchange is None or not exchange.name:
+                continue
+            if not (exchange.no_declare or exchange.name.startswith("amq.")):
+                await channel.declare_exchange(
+                    exchange.name, exchange.type, passive=exchange.passive,
+                    durable=exchange.durable, auto_delete=exchange.auto_delete,
+                    arguments=exchange.arguments,
+                )  # fmt: skip
+            await channel.bind_queue(queue.name, exchange.name, each.routing_key, each.arguments)

@@ -1,0 +1,183 @@
+"""The dialect of RabbitMQ, on which the others are based."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from ...aio.shells.local import LocalShell
+from ...aio.shells.sockets import SocketShell
+from ...exceptions import (
+    AccessRefused,
+    ChannelException,
+    MessageReturned,
+    NotFound,
+    NotSupported,
+    PreconditionFailed,
+)
+from ...support.prefetching import without_consumer_timeout
+from ...support.reply_texts import is_queue_unavailable
+from ..common import RETRY_INTERVAL
+from .declarations import DELIVERY_LIMIT, QUEUE_TYPE, ensure_queue
+from .delay_stages import DelayStages
+from .reply_texts import current_setting, is_shutdown
+
+if TYPE_CHECKING:
+    from ...transport.base import Declared
+    from ..rpc.sending import Outgoing
+    from ..sessions import Session
+
+Step: TypeAlias = Callable[[], Awaitable[None]]
+DEFAULT_DELIVERY_LIMIT = 20
+REPLY_QUEUE_EXPIRY = 600_000
+"""How long a broker stores the reply queue of a disconnected caller, in milliseconds."""
+
+
+class Dialect:
+    """The operations and limits that depend on the kind of broker behind a session."""
+
+    has_consumer_timeout = True
+    has_policies = True
+    """Whether an operator can limit a queue's length or lifetime without the worker's knowledge."""
+    has_nodes = True
+    """Whether a queue rejects messages while its cluster node is down."""
+    publish_timeout: float | None = RETRY_INTERVAL
+    """The limit for a publish that a job can do without, in case the broker blocks it."""
+    _missing_queue_errors: tuple[type[Exception], ...] = MessageReturned, NotFound
+    _uses_delayed_exchange = False
+
+    def __init__(self, session: Session) -> None:
+        self._session, self._shell = session, session.connection._shell
+        self._stages: dict[str, DelayStages] = {}
+        server = (
+            self._shell.protocol.server_properties if isinstance(self._shell, SocketShell) else {}
+        )
+        self._version = str(server.get("version"))
+
+    def was_outage(self) -> bool:
+        """Return whether the lost connection was the broker's fault, and not that of a job.
+
+        A job that holds the GIL can stop the heartbeats, so the loss alone proves nothing.
+        """
+        return is_shutdown(self._shell.reason)
+
+    # -- Work queues
+
+    @property
+    def default_delivery_limit(self) -> int | None:
+        """The delivery limit of a quorum queue that was declared without one."""
+        return None if self._version.startswith("3.") else DEFAULT_DELIVERY_LIMIT
+
+    def lowest_delivery_limit(self, queue: str, settings: dict[str, Any]) -> int | None:
+        """Return the lowest limit to allow for, if an operator can have set one that is hidden."""
+        return (
+            1 if settings.get(QUEUE_TYPE) == "quorum" and DELIVERY_LIMIT not in settings else None
+        )
+
+    async def read_settings(self, queue: str, guess: dict[str, Any]) -> dict[str, Any] | None:
+        """Return the arguments of an existing queue, or `None` if the broker does not reveal them.
+
+        AMQP has no method for this, but a declaration that differs is rejected with the current
+        value of one argument. The result has `durable` and `auto_delete` if they are unusual.
+        """
+        settings, corrected = dict(guess), set()
+        while True:
+            arguments = dict(settings)
+            flags = {"durable": arguments.pop("durable", True)}
+            flags["auto_delete"] = arguments.pop("auto_delete", False)
+            try:
+                await self._session.declare(queue, arguments=arguments, **flags)
+                return settings
+            except (AccessRefused, NotSupported, PreconditionFailed) as error:
+                found = current_setting(error)
+            if found is None or found in corrected:
+                return None
+            corrected.add(found)
+            settings = {k: v for k, v in (settings | dict([found])).items() if v is not None}
+
+    async def is_quorum_by_default(self, queue: str, settings: dict[str, Any]) -> bool:
+        """Return whether the virtual host has made a queue without a type a quorum queue."""
+        if settings.keys() & {QUEUE_TYPE, "exclusive", "auto_delete", "durable"}:
+            return False
+        actual = await self.read_settings(queue, settings | {QUEUE_TYPE: "classic"})
+        return actual is not None and actual.get(QUEUE_TYPE) == "quorum"
+
+    async def has_idle_consumer(self, queue: str, own_consumers: int) -> bool:
+        """Return whether another consumer may have room for a message. A backlog rules that out."""
+        try:
+            declared = await self._session.declare(queue, passive=True)
+            return not declared.message_count and await self._has_other_consumers(
+                declared, own_consumers
+            )
+        except ChannelException:
+            return True
+
+    async def _has_other_consumers(self, declared: Declared, own_consumers: int) -> bool:
+        return declared.consumer_count > own_consumers
+
+    async def declare_crash_queue(self, name: str) -> None:
+        """Declare a classic queue, because scans would use up a quorum queue's delivery limit."""
+        arguments: dict[str, Any] = {QUEUE_TYPE: "classic"}
+        if isinstance(shell := self._shell, LocalShell):
+            may_time_out = not shell.profile.consumer_timeout_cancels
+        else:
+            may_time_out = self._version.startswith(("3.", "4.0", "4.1.", "4.2."))
+        # A test's clock can reach the timeout before the worker replaces its records.
+        await ensure_queue(
+            self._session, name, without_consumer_timeout(arguments) if may_time_out else arguments
+        )
+
+    def store_deliveries(self) -> None:
+        """Make an in-process broker record its deliveries now, because it dies with the process."""
+        if isinstance(self._shell, LocalShell):
+            self._shell.write_out()
+
+    # -- Publishing
+
+    def encodable(self, properties: dict[str, Any]) -> dict[str, Any]:
+        """Return the properties of a received message in a form that can be published."""
+        return properties
+
+    async def publish_or_declare(self, queue: str, publish: Step, declare: Step) -> None:
+        """Publish to a queue. If it is missing, declare it and publish again."""
+        try:
+            await self._detect_deleted_queue(queue)
+            await publish()
+        except self._missing_queue_errors:
+            self._stages.pop(queue, None)
+            await declare()
+            await publish()
+
+    async def _detect_deleted_queue(self, queue: str) -> None:
+        """Do nothing, because a broker returns a mandatory message for a missing queue."""
+
+    async def send_delayed(self, outgoing: Outgoing, declare: Step) -> None:
+        """Publish a message that enters its queue after its delay."""
+        queue = outgoing.queue
+        if (stages := self._stages.get(queue)) is not None:
+            await self._session.raise_if_missing(queue)  # the confirm covers only the first stage
+        else:
+            await declare()
+            stages = self._stages[queue] = DelayStages(
+                self._session, queue, self._uses_delayed_exchange
+            )
+        await stages.send(outgoing.delay, outgoing.body, outgoing.options)
+
+    # -- Calls
+
+    async def declare_reply_queue(self, name: str) -> None:
+        """Declare a caller's reply queue, which survives the loss of its connection."""
+        await self._session.declare(name, durable=True, arguments={"x-expires": REPLY_QUEUE_EXPIRY})
+
+    async def survives_outages(self, queue: str) -> bool:
+        """Return whether a queue exists and is known to be durable and not auto-delete.
+
+        A rejected declaration reveals these flags, because it compares them before the arguments.
+        """
+        try:
+            await self._session.declare(queue, passive=True)
+            await self._session.declare(queue, durable=True)
+        except ChannelException as error:
+            differing, _ = current_setting(error) or ("", None)
+            return differing.startswith("x-") or is_queue_unavailable(error)
+        return True

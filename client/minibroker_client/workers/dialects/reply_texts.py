@@ -1,0 +1,42 @@
+"""The facts that RabbitMQ reveals only in its reply texts. MiniBroker uses the same texts."""
+
+from __future__ import annotations
+
+import re
+
+MISMATCH = re.compile(
+    r"inequivalent arg '(?P<name>[^']+)'.* but current is "
+    r"(?:none|(?:the value )?'(?P<value>.*?)'(?: of type '(?P<type>\w+)')?)(?: \(.*)?$"
+)
+
+
+def current_setting(error: Exception) -> tuple[str, object] | None:
+    """Return the setting for which a declaration was rejected, and its value or `None`."""
+    if (found := MISMATCH.search(str(error))) is None:
+        return None
+    name, text = found["name"], found["value"]
+    if text is None or found["type"] == "longstr":
+        return name, text
+    if re.fullmatch(r"-?[0-9]+", text):
+        return name, int(text)
+    return name, {"true": True, "false": False}.get(text, text)
+
+
+def is_shutdown(reason: Exception | None) -> bool:
+    """Return whether a broker closed a connection because it was shutting down."""
+    return "shutdown" in str(reason)
+
+
+def explain_consumer_loss(error: Exception | None) -> str:
+    """Describe why a consumer has ended. Without an error, the broker has cancelled it."""
+    if error is None:
+        return (
+            "the broker cancelled it, because the queue was deleted or became unavailable, or a "
+            "job exceeded the consumer timeout"
+        )
+    if "delivery acknowledgement" in str(error):
+        return (
+            "a job exceeded the consumer timeout, so it will run again. Raise the limit with the "
+            f"queue argument x-consumer-timeout ({error})"
+        )
+    return str(error)
