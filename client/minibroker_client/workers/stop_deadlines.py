@@ -58,7 +58,8 @@ class StopWatcher:
         """Return whether the loop is blocked, or the run has had time to clean up after its end."""
         if monotonic() < self.run.stop_deadline:
             self._record_progress()
-        elif not self.run.finished:  # a responsive loop enforces its own time limits
+            return False
+        if not self.run.finished:  # a responsive loop enforces its own time limits
             with suppress(RuntimeError):  # the loop is closed
                 self.run.loop.call_soon_threadsafe(self._record_progress)
         return monotonic() > self._last_progress + (CLEANUP_GRACE if self.run.finished else GRACE)

@@ -9,10 +9,10 @@ from uuid import UUID
 import msgspec
 import pydantic
 import pytest
-from minibroker_client.workers.models import Model
 from pydantic_core import PydanticCustomError
 
 from minibroker_client.exceptions import DecodeError
+from minibroker_client.workers.models import Model
 
 SECRET = "tr0ub4dor"
 LIMIT = 10
