@@ -19,7 +19,7 @@ from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
 from .deadline import Deadline
-from .in_transit import in_transit_to_servers, is_in_transit_to_clients
+from .in_transit import in_transit_to_servers, is_in_transit_to_clients, received_by_clients
 from .settling import blocked_loop_hint, matches_any
 from .threads import (
     IDLE_IS_EXACT,
@@ -235,11 +235,13 @@ class ClockWaits:
     def _is_in_progress(self, held: dict[Channel, Entry]) -> bool:
         """Return whether deliveries may still be in progress even though all threads are idle."""
         hosted = self._broker._hosted
+        received = received_by_clients(hosted)
         if is_in_transit_to_clients(hosted) or in_transit_to_servers(hosted):
             return True
         if self._external(held):
             return True
-        return bool(held) and self._is_working(held)
+        # The data that a client has read meanwhile may have hidden more data in transit.
+        return bool(held) and (self._is_working(held) or received_by_clients(hosted) != received)
 
     def _is_working(self, held: dict[Channel, Entry]) -> bool:
         """Return whether a consumer in this process may still be working on a delivery."""

@@ -78,6 +78,11 @@ def in_transit_to_servers(servers: Iterable[HostedServer]) -> list[str]:
     ]
 
 
+def received_by_clients(servers: Iterable[HostedServer]) -> int:
+    """Return the number of bytes that the clients in this process have read."""
+    return sum(client.received for each in clients_of(servers) if (client := _counts_of(each)))
+
+
 def is_in_transit_to_clients(servers: Iterable[HostedServer]) -> bool:
     """Return whether a client in this process cannot read some of the data sent to it yet."""
     for each in clients_of(servers):
