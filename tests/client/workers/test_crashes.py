@@ -60,6 +60,7 @@ def redeliver(broker, channel, *bodies, arguments=None):
 
 
 @pytest.mark.integration
+@pytest.mark.sample(1)
 def test_redelivered_backlog_has_records_only_at_its_front(broker, serve, channel, caplog):
     redeliver(broker, channel, *range(40))
     serve((received := []).append, concurrency=2, max_crashes=1)
@@ -85,6 +86,7 @@ def test_stop_deletes_the_records_before_the_handlers_end(broker, serve, gate, c
 @pytest.mark.integration
 @pytest.mark.parametrize("broker", ["rabbitmq-4.2"], indirect=True)
 @pytest.mark.parametrize("is_released", [False, True], ids=["new queue", "released queue"])
+@pytest.mark.sample(2)
 def test_record_does_not_shorten_the_consumer_timeout_of_its_job(
     broker, serve, gate, channel, monkeypatch, is_released
 ):
@@ -105,6 +107,7 @@ def test_record_does_not_shorten_the_consumer_timeout_of_its_job(
 
 
 @pytest.mark.integration
+@pytest.mark.sample(1)
 def test_only_a_crash_while_running_alone_dead_letters_a_message(broker, serve, channel, request):
     gates = {"healthy": Gate(), "guilty": Gate()}
     for each in gates.values():

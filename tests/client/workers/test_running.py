@@ -311,6 +311,7 @@ def test_typed_options_are_those_of_connect():
 
 
 @pytest.mark.integration
+@pytest.mark.sample(1)
 def test_outage_is_logged_once_per_attempt_and_once_when_it_is_over(broker, flavour, caplog):
     attempts = []
     options = {"errback": lambda *_: attempts.append(1), "interval_max": 0.01}
@@ -338,6 +339,7 @@ def test_log_names_the_consumer_timeout(broker, serve, gate, caplog):
 
 @pytest.mark.integration
 @pytest.mark.skipif(sys.platform == "win32", reason="suspends a process")
+@pytest.mark.full
 def test_worker_waits_for_the_suspended_broker_of_a_shared_directory(tmp_path, pool):
     attempts = []
     options = {"errback": lambda *_: attempts.append(1), "interval_max": 0}
