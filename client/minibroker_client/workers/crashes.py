@@ -134,7 +134,7 @@ class CrashRecords:
         session = job.session
         try:
             channel = await self._open(session)
-            for _ in ("first attempt", "if another worker's scan has deleted the record"):
+            for _ in range(2):  # another worker's scan may delete the record
                 run.wanted = uuid4().hex
                 async with asyncio.timeout(session.dialect.publish_timeout):
                     await session.send(
