@@ -5,7 +5,7 @@ import gc
 import sys
 import threading
 import weakref
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 
 import pytest
 
@@ -45,6 +45,24 @@ def test_handler_within_its_timeout_returns_and_raises_as_usual(serve, rpc):
     with pytest.raises(RemoteError, match="SystemExit"):
         rpc.call("jobs", 0)
     assert rpc.call("jobs", 1) == 1
+
+
+@pytest.mark.parametrize("flavour", ["blocking"], indirect=True)
+@pytest.mark.parametrize("is_own_delay", [False, True])
+def test_only_the_coroutine_that_is_late_exceeds_its_timeout(serve, rpc, is_own_delay):
+    async def handle(body):
+        loop = asyncio.get_running_loop()
+        real_time = loop.time
+
+        def block_the_loop():
+            loop.time = lambda: real_time() + 2 * TIMEOUT
+
+        block_the_loop() if is_own_delay else loop.call_soon(block_the_loop)
+        return body
+
+    serve(handle, timeout=TIMEOUT)
+    with pytest.raises(RemoteError, match="TimeLimit") if is_own_delay else nullcontext():
+        assert rpc.call("jobs", 1, timeout=None) == 1
 
 
 def test_too_many_abandoned_threads_pause_the_worker(broker, serve, gate, monkeypatch):

@@ -36,7 +36,7 @@ class LocalExecutor(Executor):
             return await self._attempt(handler, message)
         # `asyncio.timeout` would wait for a coroutine that swallows its cancellation.
         deadline = self._loop.time() + handler.timeout
-        task = self._loop.create_task(self._attempt_in_task(handler, message))
+        task = self._loop.create_task(self._attempt_until(deadline, handler, message))
         try:
             done, _ = await asyncio.wait([task], timeout=handler.timeout)
         finally:
@@ -44,8 +44,7 @@ class LocalExecutor(Executor):
                 self.has_leftovers = True
                 await asyncio.wait([task], timeout=CANCEL_GRACE)
                 self._abandon(task)
-        # A coroutine may have blocked the loop and its timers.
-        if not done or (handler.is_async and self._loop.time() > deadline):
+        if not done:
             raise time_limit_error(handler)
         return task.result()
 
@@ -68,9 +67,14 @@ class LocalExecutor(Executor):
             result.value = await awaited(result.value)
         return result
 
-    async def _attempt_in_task(self, handler: Handler, message: IncomingMessage) -> Result:
+    async def _attempt_until(
+        self, deadline: float, handler: Handler, message: IncomingMessage
+    ) -> Result:
         try:
-            return await self._attempt(handler, message)
+            result = await self._attempt(handler, message)
+            if handler.is_async and self._loop.time() > deadline:
+                raise time_limit_error(handler)  # the handler has blocked the loop and its timers
+            return result
         except BaseException as error:  # noqa: BLE001 -- a task's `SystemExit` would end the loop
             return Failure.of(error, handler.raises)
 
