@@ -17,6 +17,7 @@ from typing import Protocol, cast
 from ..errors import AMQPError, ResourceError
 from ..model.connection import AbstractServerConnection, Connection
 from ..model.flow_control import QUIET_PERIOD
+from ..wire.amqp.constants import NO_DEFAULT_CONSUMER_TIMEOUT
 from ..wire.amqp.frames import Piece
 from ..wire.fields import Table
 from .heartbeats import Heartbeats
@@ -279,6 +280,8 @@ class ServerConnection(AbstractServerConnection):
         library = f"{properties.get('product', 'unknown')} {properties.get('version', '')}".rstrip()
         model.name = f"{model.name} ({properties.get('connection_name') or library})".lstrip()
         model._address = f"{self.peer}" if self.peer.address else f"unix {model.number}"
+        if isinstance(announced := properties.get("capabilities"), dict):
+            model.waives_default_timeout = announced.get(NO_DEFAULT_CONSUMER_TIMEOUT) is True
         self._deadline.clear()
         self.owner.log("connected", user=self.user, vhost=vhost)
 

@@ -18,7 +18,6 @@ from ...wire.amqp import spec, version_0_8
 from ...wire.amqp.constants import (
     FRAME_OVERHEAD,
     LAST_CHANNEL,
-    NO_DEFAULT_CONSUMER_TIMEOUT,
     PROTOCOL_HEADER,
 )
 from ...wire.fields import Table
@@ -132,8 +131,6 @@ def _check_negotiated(name: str, minimum: int, offered: int, value: int) -> None
 
 def _open(connection: AMQPConnection, method: spec.ConnectionOpen) -> None:
     connection.attach(method.virtual_host)
-    assert connection.model is not None
-    connection.model.waives_default_timeout = NO_DEFAULT_CONSUMER_TIMEOUT in connection.capabilities
     connection.state = OPEN
     connection.send(0, spec.ConnectionOpenOk())
 

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 from ...errors import CommandInvalid, NotAllowed, SyntaxInvalid
 from ...wire.amqp import encode_table
-from ...wire.amqp.constants import NO_DEFAULT_CONSUMER_TIMEOUT
 from ...wire.fields import short
 from ...wire.native import BRIDGE_SOURCE, FRAME_MIN, HELLO, MAGIC, OPEN, frame
 from ..amqp.handshake import server_properties
@@ -78,9 +77,6 @@ def login(connection: NativeConnection, _: int, payload: list[Any]) -> None:
     )
     connection.heartbeats.start(connection.now(), fields["heartbeat"])
     connection.attach(fields["vhost"])
-    announced = connection.client_properties.get("capabilities")
-    if isinstance(announced, dict) and connection.model is not None:
-        connection.model.waives_default_timeout = announced.get(NO_DEFAULT_CONSUMER_TIMEOUT) is True
     connection.state = State.OPEN
     connection.write(frame([OPEN, 0, {"frame_max": frame_max, "heartbeat": fields["heartbeat"]}]))
 
