@@ -21,6 +21,7 @@ from ..exceptions import AccessRefused, LeaseLost
 from ..lifecycle.reconnect import MIN_ATTEMPT_TIMEOUT, Connector, Outage, reconnect
 from ..lifecycle.steps import TRANSPORT_ERRORS
 from ..settings.entry_points import WORKER
+from ..settings.parameters import Parameters
 from ..settings.records import Errback, RetrySettings
 from ..transport.base import Declared, EmbeddedBroker
 from .common import logger
@@ -124,6 +125,11 @@ class Session:
         options.setdefault("mandatory", not self.connection._shell.has_implicit_queues)
         async with (await self.publisher()).channel() as channel:
             await channel.default_exchange.publish(body, queue, **options)
+
+
+def memory_broker_name(url: Parameters) -> str | None:
+    """Return the name in a `memory://` URL, or `None` for any other URL or a `Broker` object."""
+    return (url.hostname or "") if url.transport == "memory" and url.broker is None else None
 
 
 def _log_lost_lease(error: LeaseLost) -> None:

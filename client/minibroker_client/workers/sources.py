@@ -128,15 +128,13 @@ class Source:
             return
         own = self.subscription.is_consuming
         has_idle_consumer = await session.dialect.has_idle_consumer(self.handler.queue, own)
-        now, held, max_wait = (
-            self._loop.time(),
-            self._scheduler.held(self),
-            self._scheduler.max_wait,
-        )
+        now, max_wait = self._loop.time(), self._scheduler.max_wait
+        held = self._scheduler.held(self)
         waited = now - min(each.received for each in (job, *held))
         if job not in held:
             self._check_due.set()
         elif job.decide(Overdue(has_idle_consumer, waited >= max_wait)) is Action.HOLD:
+            # The interval doubles, but a check is due at each multiple of `max_wait`.
             self._check_at(now + min(waited, max_wait - waited % max_wait))
         elif self._may_pause():
             await self.subscription.cancel()
@@ -173,10 +171,8 @@ class Source:
         self, session: Session, channel: Channel, until: asyncio.Future[None]
     ) -> None:
         """Use the paused queue until a slot is free, because a policy may expire unused queues."""
-        name, interval = (
-            self.handler.queue,
-            RETRY_INTERVAL if session.dialect.has_policies else None,
-        )
+        name = self.handler.queue
+        interval = RETRY_INTERVAL if session.dialect.has_policies else None
         for rounds in count(1):
             if (await asyncio.wait([until], timeout=interval))[0]:
                 return

@@ -28,7 +28,7 @@ from .jobs import Jobs
 from .models import model_of
 from .options import ConnectionOptions, check_names
 from .running import WorkerRun
-from .sessions import Sessions, Url
+from .sessions import Sessions, Url, memory_broker_name
 
 Function = TypeVar("Function", bound=Callable[[Any], Any])
 MAX_CONCURRENCY = 65535
@@ -203,10 +203,9 @@ class BaseWorker:
             return None
         from .execution.processes import ProcessExecutor  # noqa: PLC0415 -- slow to import
 
-        url = sessions.first_url
         return ProcessExecutor(
             self._handlers.values(), self._processes, self._initializer, self._max_jobs_per_child,
-            (url.hostname or "") if url.transport == "memory" and url.broker is None else None,
+            memory_broker_name(sessions.first_url),
         )  # fmt: skip
 
 

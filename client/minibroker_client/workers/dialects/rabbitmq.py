@@ -93,7 +93,11 @@ class Dialect:
             if found is None or found in corrected:
                 return None
             corrected.add(found)
-            settings = {k: v for k, v in (settings | dict([found])).items() if v is not None}
+            name, value = found
+            if value is None:
+                settings.pop(name, None)
+            else:
+                settings[name] = value
 
     async def is_quorum_by_default(self, queue: str, settings: dict[str, Any]) -> bool:
         """Return whether the virtual host has made a queue without a type a quorum queue."""
@@ -106,9 +110,9 @@ class Dialect:
         """Return whether another consumer may have room for a message. A backlog rules that out."""
         try:
             declared = await self._session.declare(queue, passive=True)
-            return not declared.message_count and await self._has_other_consumers(
-                declared, own_consumers
-            )
+            if declared.message_count:
+                return False
+            return await self._has_other_consumers(declared, own_consumers)
         except ChannelException:
             return True
 

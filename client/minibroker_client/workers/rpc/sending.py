@@ -11,7 +11,7 @@ from ...exceptions import ConnectionLost
 from ...lifecycle.reconnect import TEMPORARY_ERRORS
 from ...queue import Queue
 from ..dialects.declarations import declare_work_queue
-from ..sessions import Session, Sessions
+from ..sessions import Session, Sessions, memory_broker_name
 from .calls import CLOSED
 
 
@@ -65,10 +65,10 @@ class Sender:
 
     async def _attempt(self, outgoing: Outgoing, session: Session) -> None:
         queue, url = outgoing.queue, session.connection._urls[0]
-        if url.transport == "memory" and url.broker is None:
+        if (name := memory_broker_name(url)) is not None:
             from ...transport.memory import keep_until_consumed  # noqa: PLC0415 -- loads the broker
 
-            keep_until_consumed(url.hostname or "", url.virtual_host, queue, f"{queue}.delay.")
+            keep_until_consumed(name, url.virtual_host, queue, f"{queue}.delay.")
 
         async def declare() -> None:
             await declare_work_queue(session, queue, outgoing.definition)
