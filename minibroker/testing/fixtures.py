@@ -19,6 +19,7 @@ from .kit_vhost import TestVHost, VHostInspector
 from .lint import describe
 from .matching import require_list
 from .patches.addresses import patch_sockets, redirected
+from .patches.installer import release
 from .patches.program_time import share_clock
 from .plugin_state import SHARED
 from .snapshots import Snapshot
@@ -191,7 +192,11 @@ class RedirectKeeper:
 
     def pytest_collectreport(self) -> None:
         """Patch the sockets again after a package or module has been imported."""
-        patch_sockets()
+        patch_sockets(self)
+
+    def pytest_unconfigure(self) -> None:
+        """Release the patches."""
+        release(self)
 
 
 def _shared(config: pytest.Config) -> SharedBroker:

@@ -25,7 +25,6 @@ from ..server import HostedServer, Server
 from ..server.settings import ServerSettings
 from ..storage.segments import FileSystem
 from .closing import close_all
-from .consumers.acks import restore_acks
 from .empty_queries import EmptyQueries
 from .faults import Faults
 from .faults.case import DEFAULT_REPLY_TEXT
@@ -38,6 +37,7 @@ from .kit_vhost import TestVHost, VHostInspector
 from .lint.rules import missing_plugin, plugin_advice
 from .matching import require_list
 from .patches.addresses import redirected
+from .patches.installer import release
 from .snapshots import Snapshot, apply, take
 from .waiting.clock_waits import ClockWaits
 from .waiting.greenlets import greenlets
@@ -291,7 +291,7 @@ class TestBroker(Broker, VHostInspector):
     @property
     def server(self) -> HostedServer:
         """The server that `url` points to, started on first access on a free port of 127.0.0.1."""
-        track_connections()
+        track_connections(self)
         if not self._hosted:
             with self.lifecycle_lock:  # a server that fails to start needs the broker's lock
                 if not self._hosted:
@@ -493,9 +493,9 @@ class TestBroker(Broker, VHostInspector):
             self._clock_waits.close()
         for server in self._hosted:
             server.close(CLOSE_TIMEOUT)
-        self.faults.clients.unwatch()
-        restore_acks(self)
         close_loops(CLOSE_TIMEOUT)
+        self.faults.clients.unwatch()
+        release(self)
         unused = self.faults._take_unused()
         super().close()
         self._report_unused(unused)

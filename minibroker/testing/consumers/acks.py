@@ -2,64 +2,33 @@
 
 An ack has no reply, so the handler would otherwise continue before the broker could apply a fault.
 While a crash is expected, the ack call therefore waits until the broker has processed the ack, and
-raises an exception if a fault has crashed the consumer. With a client that is not listed here,
-the handler continues, and the consumer ends when it reconnects.
+raises an exception if a fault has crashed the consumer. With a client whose ack method
+`libraries` does not list, the handler continues, and the consumer ends when it reconnects.
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
 from collections.abc import Awaitable, Generator
 from functools import wraps
 from typing import Any
 
+from ..libraries import ack_methods
+from ..patches.installer import Function, install
 from ..patches.origins import current_owner
-from ..patches.wrapping import Function, unwrap, wrap_once
 from ..waiting.deadline import Deadline
 from ..waiting.threads import running_loop
 from .run import ConsumerRun
 
-ACK_METHODS = (
-    ("aiormq.channel", "Channel", "basic_ack"),
-    ("amqp.channel", "Channel", "basic_ack"),
-    ("amqpstorm.basic", "Basic", "ack"),
-    ("minibroker.kombu.kombu_channel", "Channel", "basic_ack"),
-    ("minibroker_client.aio.async_message", "IncomingMessage", "ack"),
-    ("minibroker_client.message", "Message", "ack"),
-    ("pika.adapters.blocking_connection", "BlockingChannel", "basic_ack"),
-    ("pika.adapters.thread_safe_connection", "Channel", "basic_ack"),
-)
 ACK_TIMEOUT = 2.0
 """Seconds to wait for an ack. A client may not send it before its handler returns."""
 POLL_INTERVAL = 0.0005
 
-_holders: set[object] = set()
-"""The brokers that require the wrappers."""
-
 
 def patch_acks(holder: object) -> None:
-    """Wrap the ack methods of the imported clients, until `holder` calls `restore_acks`."""
-    _holders.add(holder)
-    for kind, method in _imported_methods():
-        wrap_once(kind, method, _wrap_ack)
-
-
-def restore_acks(holder: object) -> None:
-    """Remove the wrappers, unless another holder still requires them."""
-    if holder in _holders:
-        _holders.remove(holder)
-        for kind, method in () if _holders else _imported_methods():
-            unwrap(kind, method, _wrap_ack)
-
-
-def _imported_methods() -> list[tuple[type, str]]:
-    found = [
-        (getattr(sys.modules.get(module), name, None), method)
-        for module, name, method in ACK_METHODS
-    ]
-    return [(kind, method) for kind, method in found if kind is not None]
+    """Wrap the ack methods of the imported clients, until `holder` is released."""
+    install(holder, [(kind, method, _wrap_ack) for kind, method in ack_methods()])
 
 
 class _PendingAck:

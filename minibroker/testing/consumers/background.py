@@ -13,6 +13,7 @@ from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
 from ..matching import require_list
+from ..patches.installer import release
 from ..patches.origins import KIT_THREAD
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from ..waiting.threads import current_frames
@@ -335,7 +336,11 @@ class ConsumerThread:
             if self._stop
             else "; pass stop=... for a consumer that survives losing its connection"
         )
-        self._wait_for_exit(deadline, f"{deadline.seconds:g} seconds after it was stopped{hint}")
+        since = f"{deadline.seconds:g} seconds after it was stopped{hint}"
+        try:
+            self._wait_for_exit(deadline, since)
+        finally:
+            release(self, self.is_alive)
 
     def _wait_for_exit(self, deadline: Deadline, since: str) -> None:
         while self.is_alive():

@@ -9,31 +9,17 @@ from collections.abc import Iterator
 from functools import wraps
 from typing import Any
 
+from ..libraries import CALLBACK_LOGS, Role, module_of, role_of_module
+from ..patches.installer import Function, install
 from ..patches.origins import current_owner
-from ..patches.wrapping import Function, wrap_once
-from ..waiting.threads import SYSTEM_PACKAGES, module_of
-
-CLIENT_PACKAGES = frozenset({
-    "aio_pika", "aiormq", "amqp", "amqpstorm", "kombu", "minibroker", "minibroker_client", "pamqp",
-    "pika", "rabbitpy",
-})  # fmt: skip
-"""Client packages. An exception from one of these is expected when a connection is closed."""
-CALLBACK_LOGS = {
-    "aiormq.channel": "Consumer callback failed",
-    "asyncio": "Exception in callback",
-    "concurrent.futures": "exception calling callback for",
-    "pika.adapters.thread_safe_connection": "Unhandled exception in",
-}
-"""The loggers that report the exception of a callback, each with the start of that message."""
 
 
-def watch_callback_logs() -> None:
+def watch_callback_logs(holder: object) -> None:
     """Pass each exception that is logged for a consumer's callback to that consumer.
 
     A handler or filter would miss it whenever the program has disabled these loggers.
     """
-    for name in CALLBACK_LOGS:
-        wrap_once(logging.getLogger(name), "error", _wrap_error)
+    install(holder, [(logging.getLogger(name), "error", _wrap_error) for name in CALLBACK_LOGS])
 
 
 def _wrap_error(real: Function) -> Function:
@@ -52,29 +38,31 @@ def _wrap_error(real: Function) -> Function:
 
 def is_connection_error(error: BaseException) -> bool:
     """Return whether an exception could be a client's report of a lost connection."""
-    return isinstance(error, OSError) or type(error).__module__.partition(".")[0] in CLIENT_PACKAGES
+    return isinstance(error, OSError) or _is_client(type(error).__module__)
 
 
-def _packages_of(error: BaseException) -> list[str]:
-    """Return the packages in a traceback, outermost first, without the kit and the stdlib."""
+def _is_client(module: str) -> bool:
+    return role_of_module(module.partition(".")[0]) is Role.CLIENT
+
+
+def _modules_of(error: BaseException) -> list[str]:
+    """Return the modules in a traceback, outermost first, without the kit and the stdlib."""
     frames = (frame for frame, _ in traceback.walk_tb(error.__traceback__))
     modules = (each for each in map(module_of, frames) if not each.startswith("minibroker.testing"))
-    packages = (each.partition(".")[0] for each in modules)
-    return [each for each in packages if each not in SYSTEM_PACKAGES]
+    return [each for each in modules if role_of_module(each) is not Role.RUNTIME]
 
 
 def is_internal(error: BaseException) -> bool:
     """Return whether an exception has passed through no code besides that of a client."""
-    return CLIENT_PACKAGES.issuperset(_packages_of(error))
+    return all(map(_is_client, _modules_of(error)))
 
 
 def comes_from_client(error: BaseException) -> bool:
     """Return whether a client library raised an exception, or one that led to it."""
     return any(
-        type(each).__module__.partition(".")[0] in CLIENT_PACKAGES
-        or not CLIENT_PACKAGES.isdisjoint(_packages_of(each)[-1:])
+        any(map(_is_client, [type(each).__module__, *_modules_of(each)[-1:]]))
         for each in _chain(error)
-        if not isinstance(each, AssertionError)  # from the test kit, which is a client package
+        if not isinstance(each, AssertionError)  # from the test kit, which is in a client package
     )
 
 

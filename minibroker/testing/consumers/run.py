@@ -34,8 +34,8 @@ class ConsumerRun:
         """The futures that have failed, each with whether the consumer was disrupted by then."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[object] | None = None
-        track_origins()
-        watch_callback_logs()
+        track_origins(consumer)
+        watch_callback_logs(consumer)
         self.thread = threading.Thread(
             target=self._run, args=(function,), name=f"consumer {consumer.name}", daemon=True
         )

@@ -10,17 +10,9 @@ from functools import cache
 from pathlib import Path
 from types import FrameType
 
-from ..consumers.errors import CLIENT_PACKAGES
-from ..waiting.threads import SYSTEM_PACKAGES, callers, module_of, running_loop
+from ..libraries import Role, callers, module_of, role_of
+from ..waiting.threads import running_loop
 
-NEUTRAL_PACKAGES = CLIENT_PACKAGES | SYSTEM_PACKAGES | {"anyio", "pytest_socket", "uvloop", "vine"}
-"""Packages that connect on behalf of their caller."""
-WORKER_MODULES = (
-    "minibroker_client.workers.running",
-    "minibroker_client.workers.worker",
-    "minibroker_client.bridge",
-)
-"""The parts of client packages that are an application in themselves."""
 RUNNER_PACKAGES = ("_pytest", "pytest_")
 TEST_DIRECTORIES = frozenset({"test", "tests"})
 
@@ -50,9 +42,9 @@ class Classifier:
         outermost = None if task is None else getattr(task.get_coro(), "cr_frame", None)
         for frame in callers(innermost):
             module = module_of(frame)
-            if module.startswith(WORKER_MODULES):
+            if role_of(frame) is Role.FRAMEWORK:
                 return False
-            if module.partition(".")[0] not in NEUTRAL_PACKAGES:
+            if role_of(frame) is Role.USER:
                 file = frame.f_code.co_filename
                 return module.startswith(RUNNER_PACKAGES) or self._is_test_file(file)
             if frame is outermost or module == "asyncio.events":

@@ -18,6 +18,7 @@ from ...server.listener import Server, _Socket
 from ...server.protocol import MISSED_HEARTBEATS, server_connection_of
 from ..patches.addresses import patch_sockets
 from ..patches.client_sockets import ClientSocket, unwatch_port, watch_port
+from ..patches.installer import release
 from ..patches.origins import Origin, current_origin
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
@@ -290,13 +291,14 @@ class ClientSockets:
 
     def watch(self, ports: Iterable[int]) -> None:
         """Record this process's connections to these ports."""
-        patch_sockets()
+        patch_sockets(self)
         self.by_port.update({port: watch_port(port) for port in ports})
 
     def unwatch(self) -> None:
         """Stop recording connections, because the servers are closed."""
         while self.by_port:
             unwatch_port(self.by_port.popitem()[0])
+        release(self)
 
     def freeze(self, connection: Connection) -> None:
         """Make a connection's socket half-open. Raises ValueError for an in-process connection."""

@@ -19,7 +19,7 @@ from typing import Any, TypeAlias
 from weakref import WeakKeyDictionary
 
 from .client_sockets import after_connect, before_connect
-from .wrapping import uvloop_class, wrap_once
+from .installer import Patch, install, release, uvloop_class
 
 Address: TypeAlias = tuple[str, int]
 LOOPBACK = "127.0.0.1"
@@ -52,7 +52,8 @@ def redirected(host: str, port: int, target: int | Callable[[], int]) -> Iterato
 
     `target` can be a function that returns the port. It is called for each connection.
     """
-    patch_sockets()
+    holder = object()
+    patch_sockets(holder)
     names = LOCAL_HOSTS if host.lower() in LOCAL_HOSTS else (host.lower(),)
     redirects = [((name, port), target) for name in names]
     _redirects.extend(redirects)
@@ -62,6 +63,14 @@ def redirected(host: str, port: int, target: int | Callable[[], int]) -> Iterato
         for each in redirects:
             _ended[each[0]] = next(_sequence)
             _redirects.remove(each)
+        if _has_leftover_threads():
+            patch_sockets(_has_leftover_threads)
+            release(_has_leftover_threads, _has_leftover_threads)
+        release(holder)
+
+
+def _has_leftover_threads() -> bool:
+    return any(each in _threads for each in threading.enumerate())
 
 
 def _target(host: object, port: object) -> int | None:
@@ -86,23 +95,23 @@ def _target(host: object, port: object) -> int | None:
     return None
 
 
-def patch_sockets() -> None:
-    """Patch sockets, event loops, name resolution and thread start, unless they are patched.
+def patch_sockets(holder: object) -> None:
+    """Patch sockets, event loops, name resolution and thread start, until `holder` is released.
 
     eventlet and gevent replace these objects, which removes the patches of an earlier call.
     """
-    for owner, name, wrap in (
+    patches: list[Patch] = [
         (socket.socket, "connect", _wrap_connect),
         (socket.socket, "connect_ex", _wrap_connect),
         (socket, "getaddrinfo", _wrap_getaddrinfo),
         (threading.Thread, "start", _wrap_thread_start),
-    ):
-        wrap_once(owner, name, wrap)
+    ]
     if sys.platform == "win32":  # pragma: no cover -- the proactor loop bypasses `socket.connect`
         proactor = import_module("asyncio.windows_events").IocpProactor
-        wrap_once(proactor, "connect", _wrap_proactor_connect)
+        patches.append((proactor, "connect", _wrap_proactor_connect))
     if (loop := uvloop_class()) is not None:  # uvloop bypasses Python's sockets
-        wrap_once(loop, "create_connection", _wrap_create_connection)
+        patches.append((loop, "create_connection", _wrap_create_connection))
+    install(holder, patches)
 
 
 def _destination(sock: socket.socket, address: Any) -> Any:

@@ -17,7 +17,7 @@ from functools import wraps
 from types import FrameType
 from typing import Any, NamedTuple, Protocol
 
-from .wrapping import Function, uvloop_class, wrap_once
+from .installer import Function, Patch, install, release, uvloop_class
 
 KIT_THREAD = "minibroker-fault"
 """The name of the threads that apply faults."""
@@ -136,22 +136,25 @@ def classifying(classify: Callable[[FrameType], bool | None]) -> Iterator[None]:
     `classify` receives the innermost frame. It returns whether the stack belongs to the test, or
     `None` if the inherited origin applies.
     """
-    track_origins()
+    track_origins(classify)
     _classifiers.append(classify)
     try:
         yield
     finally:
         _classifiers.remove(classify)
+        release(classify)
 
 
-def track_origins() -> None:
-    """Make new threads and tasks inherit their origin from now on."""
-    wrap_once(threading.Thread, "start", _wrap_start)
+def track_origins(holder: object) -> None:
+    """Make new threads and tasks inherit their origin, until `holder` is released."""
+    patches: list[Patch] = [
+        (threading.Thread, "start", _wrap_start),
+        (ThreadPoolExecutor, "submit", _wrap_submit),
+        (asyncio, "run_coroutine_threadsafe", _wrap_submit),
+    ]
     for loop in filter(None, [asyncio.BaseEventLoop, uvloop_class()]):
-        wrap_once(loop, "create_task", _wrap_create_task)
-        wrap_once(loop, "run_in_executor", _wrap_create_task)
-    wrap_once(ThreadPoolExecutor, "submit", _wrap_submit)
-    wrap_once(asyncio, "run_coroutine_threadsafe", _wrap_submit)
+        patches += [(loop, name, _wrap_create_task) for name in ("create_task", "run_in_executor")]
+    install(holder, patches)
 
 
 def _wrap_start(real: Function) -> Function:

@@ -19,6 +19,7 @@ from ..consumers import Consumers
 from ..formatting import latest_published, section
 from ..kit_broker import TestBroker
 from ..matching import require_list
+from ..patches.installer import release
 from ..waiting.deadline import Deadline
 from ..waiting.pika_connections import close_loops, track_connections
 from ..waiting.settling import blocked_loop_hint, checked_patterns, matches_any, not_settled
@@ -67,7 +68,7 @@ class RealBroker(Assertions):
     @property
     def url(self) -> str:
         """The AMQP URL of the proxy, on a free port of 127.0.0.1, with the guest login."""
-        track_connections()
+        track_connections(self)
         return self._proxy.guest_url
 
     @property
@@ -78,7 +79,7 @@ class RealBroker(Assertions):
     @property
     def port(self) -> int:
         """The TCP port in `url`."""
-        track_connections()
+        track_connections(self)
         return self._proxy.port
 
     def apply_topology(self, topology: Callable[[RealBroker], object]) -> None:
@@ -261,6 +262,7 @@ class RealBroker(Assertions):
 
         Idempotent. Raises `OSError` if the broker is unreachable.
         """
+        release(self)
         self._proxy.clean_up()
         close_loops()
 

@@ -6,7 +6,8 @@ import sys
 import time
 
 from ...common.real_time import monotonic
-from .threads import callers, current_frames, module_of
+from ..libraries import callers, module_of
+from .threads import current_frames
 
 DEFAULT_TIMEOUT = 5.0
 """The initial default timeout, in seconds."""

@@ -10,9 +10,10 @@ from __future__ import annotations
 import os
 import sys
 import threading
-from functools import cache, wraps
+from functools import wraps
 from typing import Any
 
+from ..patches.installer import Function, install
 from .deadline import Deadline
 
 MODULE = "pika.adapters.thread_safe_connection"
@@ -21,30 +22,27 @@ LOOP_ITERATIONS = 2
 
 _tracked: list[Any] = []
 """Connections whose loops are still open. Strong references prevent a ResourceWarning."""
+if hasattr(os, "register_at_fork"):
+    # A child shares its parent's poller, so it must not unregister the parent's sockets.
+    os.register_at_fork(after_in_child=_tracked.clear)
 
 
-def track_connections() -> None:
-    """Start tracking each `pika.Connection` that this process creates. Idempotent."""
+def track_connections(holder: object) -> None:
+    """Track each `pika.Connection` that this process creates, until `holder` is released."""
     if MODULE in sys.modules:
-        _track(sys.modules[MODULE].Connection)
+        install(holder, [(sys.modules[MODULE].Connection, "__init__", _wrap_init)])
 
 
-@cache
-def _track(kind: Any) -> None:
-    original_init = kind.__init__
-
-    @wraps(original_init)
-    def first(self: Any, *args: Any, **kwargs: Any) -> None:
+def _wrap_init(real: Function) -> Function:
+    @wraps(real)
+    def init(self: Any, *args: Any, **kwargs: Any) -> None:
         close_loops()  # of earlier connections, so that they do not accumulate
         try:
-            original_init(self, *args, **kwargs)
+            real(self, *args, **kwargs)
         finally:
             _tracked.append(self)
 
-    kind.__init__ = first
-    if hasattr(os, "register_at_fork"):
-        # A child shares its parent's poller, so it must not unregister the parent's sockets.
-        os.register_at_fork(after_in_child=_tracked.clear)
+    return init
 
 
 def wait_until_sent(timeout: float) -> None:

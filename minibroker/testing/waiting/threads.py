@@ -23,6 +23,7 @@ from typing import Any, TypeAlias
 
 from ...common.green import patches_threads
 from ...common.real_time import monotonic
+from ..libraries import Role, callers, module_of, role_of, role_of_module
 from ..patches.origins import BROKER_THREADS
 from .greenlets import greenlets
 
@@ -171,18 +172,6 @@ WAITING_MODULES = frozenset({
     "eventlet.semaphore",
 })  # fmt: skip
 """Modules in which a thread or task waits for another one."""
-SYSTEM_PACKAGES = sys.stdlib_module_names | {"eventlet", "gevent"}
-"""The standard library and its cooperative replacements."""
-CLIENT_PACKAGES = frozenset({
-    "aio_pika", "aiormq", "amqp", "amqpstorm", "anyio", "billiard", "celery", "dramatiq", "execnet",
-    "faststream", "kombu", "minibroker", "minibroker_client", "pika", "rabbitpy", "taskiq",
-    "taskiq_aio_pika", "uvicorn", "vine", "werkzeug",
-})  # fmt: skip
-"""Client and server packages in which a sleeping thread is waiting for work."""
-AMQP_CLIENTS = frozenset({
-    "aio_pika", "aiormq", "amqp", "amqpstorm", "kombu", "minibroker_client", "pika",
-})  # fmt: skip
-"""The packages that pass deliveries to callbacks."""
 
 
 def busy_positions() -> set[StackPosition]:
@@ -200,13 +189,10 @@ def running_callbacks() -> set[FrameType]:
     """Return the frame of each user function that an AMQP client has called in another thread."""
     found = set()
     for _, frames in _user_stacks():
-        outside = [each for each in frames if _package_of(each) not in SYSTEM_PACKAGES]
-        for called, caller in pairwise(outside):
-            # A `Worker` holds a delivery while its handler runs, and is waited for that way.
-            if _package_of(caller) in AMQP_CLIENTS and ".workers." not in module_of(caller):
-                found.add(called)
-            if _package_of(caller) in CLIENT_PACKAGES:
-                break
+        outside = [each for each in frames if role_of(each) is not Role.RUNTIME]
+        called = next((each for each in pairwise(outside) if role_of(each[1]) is not Role.USER), ())
+        if called and role_of(called[1]) is Role.CLIENT:
+            found.add(called[0])
     return found
 
 
@@ -220,10 +206,6 @@ def _user_stacks() -> Iterator[tuple[int, list[FrameType]]]:
         loop = next(filter(None, map(_loop_of, stack)), None)
         stacks = {thread: stack} if loop is None else _tasks(loop)
         yield from (each for each in stacks.items() if _is_in_user_code(each[1]))
-
-
-def _package_of(frame: FrameType) -> str:
-    return module_of(frame).partition(".")[0]
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
@@ -243,26 +225,13 @@ def has_unstarted_task() -> bool:
     )
 
 
-def callers(frame: FrameType | None) -> Iterator[FrameType]:
-    """Yield a frame and its callers, innermost first."""
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-
-
-def module_of(frame: FrameType) -> str:
-    """Return the name of the module that a frame is executing."""
-    return str(frame.f_globals.get("__name__", ""))
-
-
 def _is_in_user_code(frames: Iterable[FrameType]) -> bool:
     """Return whether a stack (innermost frame first) is in user code, not in a client or a wait."""
     modules = [each for each in map(module_of, frames) if not each.startswith("eventlet.hubs")]
     if not modules or modules[0] in WAITING_MODULES:
         return False
-    packages = (module.partition(".")[0] for module in modules)
-    first = next((each for each in packages if each not in SYSTEM_PACKAGES), None)
-    return first is not None and first not in CLIENT_PACKAGES
+    roles = (each for each in map(role_of_module, modules) if each is not Role.RUNTIME)
+    return next(roles, None) is Role.USER
 
 
 def _loop_of(frame: FrameType) -> asyncio.AbstractEventLoop | None:

@@ -86,12 +86,12 @@ def close_loops() -> None:
 @pytest.mark.integration
 @pytest.mark.parametrize("call", [look_up, redirect_address, close_loops, current_frames])
 def test_suspended_thread_does_not_block_another_at_any_line(call) -> None:
-    redirect_address()
-    for line in count():
-        with suspended_at(call, line) as suspended:
-            assert finishes(call)
-        if not suspended:
-            break
+    with addresses.redirected("other.invalid", 5672, 1):
+        for line in count():
+            with suspended_at(call, line) as suspended:
+                assert finishes(call)
+            if not suspended:
+                break
     assert line > 2
 
 
