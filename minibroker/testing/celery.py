@@ -21,6 +21,7 @@ from ..model.queues import Entry
 from .formatting import section
 from .kit_broker import TestBroker
 from .patches.program_time import as_datetime
+from .waiting.activity import KEEPS_CHANGING, Busy, Scope
 from .waiting.deadline import Deadline
 from .waiting.settling import NotSettled
 
@@ -69,7 +70,7 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         getattr(clock, "advance", None)  # skips the test if this is a real broker's clock
         raise ValueError(f"follow_clock() requires a broker with a ManualClock, not {clock!r}")
     waiting = ScheduledTasks()
-    pause = partial(_wait_for_tasks, app, broker, waiting, timeout)
+    pause = partial(_wait_for_tasks, broker, timeout)
     step = type("ClockStep", (ClockStep,), {"clock": clock, "waiting": waiting})
 
     def now() -> datetime:
@@ -89,7 +90,7 @@ def follow_clock(app: Any, broker: TestBroker, timeout: float | None = None) -> 
         clock._settle_hooks.append(pause)
         stack.callback(clock._settle_hooks.remove, pause)
         stack.enter_context(
-            broker.settler.customized(waiting.is_scheduled, lambda: _running_tasks(app))
+            broker._activity.customized(waiting.is_scheduled, lambda: _running_tasks(app))
         )
         yield
 
@@ -240,9 +241,7 @@ def _running_tasks(app: Any) -> list[str]:
     ]
 
 
-def _wait_for_tasks(
-    app: Any, broker: TestBroker, waiting: ScheduledTasks, timeout: float | None
-) -> bool:
+def _wait_for_tasks(broker: TestBroker, timeout: float | None) -> bool:
     """Block until the only remaining tasks are those scheduled for later.
 
     Returns:
@@ -251,25 +250,15 @@ def _wait_for_tasks(
     Raises:
         NotSettled: Tasks were still in progress after `timeout` seconds.
     """
+    kinds = Busy.UNACKED | Busy.TASKS | Busy.TO_BROKER
+    scope = Scope(kinds, counts=lambda _, entry: "task" in entry.message.headers)
     deadline, waited = Deadline(timeout), False
-    while True:
-        before = broker.recorder.changes  # a task may start or be sent between the checks
-        reasons = _unacked_tasks(broker, waiting) + _running_tasks(app) + broker.settler.unread()
-        if not reasons and (broker.recorder.changes == before or not deadline.remaining):
-            return waited
-        if reasons and not deadline.pause(TASK_POLL_INTERVAL):
+    while reasons := list(broker._activity.reasons(scope)):
+        if not deadline.pause(TASK_POLL_INTERVAL):
+            if reasons == [KEEPS_CHANGING]:  # other clients are busy
+                break
             still = f"did not finish within {deadline.seconds} seconds"
-            raise NotSettled(
-                "\n".join(section(f"cannot advance the clock, because tasks {still}", reasons))
-            )
+            heading = f"cannot advance the clock, because tasks {still}"
+            raise NotSettled("\n".join(section(heading, reasons)))
         waited = True
-
-
-def _unacked_tasks(broker: TestBroker, waiting: ScheduledTasks) -> list[str]:
-    with broker._model.lock:
-        return [
-            f"task {entry.message.headers['task']!r} is unacked"
-            for vhost in broker.vhosts.values()
-            for entry in vhost.unacked_entries()
-            if "task" in entry.message.headers and not waiting.is_scheduled(entry)
-        ]
+    return waited

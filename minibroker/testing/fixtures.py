@@ -115,14 +115,16 @@ def marker_settings(item: pytest.Item) -> dict[str, Any]:
     return settings
 
 
-def _settings(config: pytest.Config) -> dict[str, Any]:
+def _settings(config: pytest.Config, default_clock: str = "manual") -> dict[str, Any]:
     """Return the broker settings from the command line and the pytest configuration."""
     profile: str = config.getoption("--minibroker-profile") or DEFAULT
     try:
         get_profile(profile)
     except ValueError as error:
         raise pytest.UsageError(f"--minibroker-profile: {error}") from None
-    clock = config.getoption("--minibroker-clock") or config.getini("minibroker_clock") or "manual"
+    clock = (
+        config.getoption("--minibroker-clock") or config.getini("minibroker_clock") or default_clock
+    )
     if clock not in CLOCKS:
         raise pytest.UsageError(f"minibroker_clock = {clock}: expected one of {CLOCKS}")
     return {
@@ -146,11 +148,14 @@ class SharedBroker:
     def __init__(self, config: pytest.Config) -> None:
         self.settings = _settings(config)
         self.clock = ManualClock()
-        if self.settings["clock"] == "system":
-            self.clock._before_advance.append(_reject_advance)
+        self.clock._before_advance.append(self._check_advance)
         self.serves_localhost = False
         self._brokers: list[TestBroker] = []
         """The first one is used. Threads may race to create it, and a lock could be unpatched."""
+
+    def _check_advance(self) -> None:
+        if self.settings["clock"] == "system":
+            _reject_advance()
 
     @property
     def broker(self) -> TestBroker:
@@ -168,7 +173,7 @@ class SharedBroker:
     def check_markers(self, item: pytest.Item) -> None:
         """Report the settings of a `broker` marker that the test's broker does not have."""
         used = getattr(item, "funcargs", {})
-        if isinstance(used.get("broker"), TestBroker) or not (
+        if isinstance(used.get("broker_kit", used.get("broker")), TestBroker) or not (
             self.serves_localhost or any(used.get("broker_server") is b for b in self._brokers)
         ):
             return
@@ -188,15 +193,26 @@ class SharedBroker:
 
 
 class RedirectKeeper:
-    """A plugin that restores the redirect after a test module has applied eventlet or gevent."""
+    """A plugin that keeps the run-wide redirect in place, or ends one that was only implied."""
+
+    def __init__(self, end_if_implied: Callable[[], None] | None) -> None:
+        self._end = end_if_implied
 
     def pytest_collectreport(self) -> None:
-        """Patch the sockets again after a package or module has been imported."""
+        """Patch the sockets again, because a module may have applied eventlet or gevent."""
         patch_sockets(self)
 
-    def pytest_unconfigure(self) -> None:
-        """Release the patches."""
-        release(self)
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        """Leave the addresses of a suite that uses the test kit alone."""
+        shared = _shared(session.config)
+        if self._end is not None and not shared._brokers and any(map(_uses_kit, session.items)):
+            self._end()
+            shared.serves_localhost, shared.settings = False, _settings(session.config)
+
+
+def _uses_kit(item: Any) -> bool:
+    definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
+    return any(each[-1].func.__module__.startswith(__package__) for each in definitions.values())
 
 
 def _shared(config: pytest.Config) -> SharedBroker:
@@ -219,13 +235,21 @@ def shared_broker(request: pytest.FixtureRequest) -> Iterator[TestBroker]:
         shared.close()
 
 
-def redirect_localhost(config: pytest.Config) -> None:
-    """Redirect connections for `amqp://localhost` to the session-wide broker until pytest exits."""
+def redirect_localhost(config: pytest.Config, is_implied: bool) -> None:
+    """Redirect connections for `amqp://localhost` to the session-wide broker until pytest exits.
+
+    If exploration only implies the redirect, the suite was written for a real broker, and needs
+    real time. That ends after collection if the suite turns out to use the test kit.
+    """
     shared, stack = _shared(config), ExitStack()
     shared.serves_localhost = True
+    if is_implied:
+        shared.settings = _settings(config, "system")
     stack.enter_context(redirected("localhost", AMQP_PORT, lambda: shared.broker.port))
+    keeper = RedirectKeeper(stack.close if is_implied else None)
+    stack.callback(release, keeper)
     config.add_cleanup(stack.close)
-    config.pluginmanager.register(RedirectKeeper())
+    config.pluginmanager.register(keeper)
 
 
 def fresh_vhost(_: pytest.FixtureRequest, broker: TestBroker) -> AbstractContextManager[TestVHost]:

@@ -39,6 +39,7 @@ from .matching import require_list
 from .patches.addresses import redirected
 from .patches.installer import release
 from .snapshots import Snapshot, apply, take
+from .waiting.activity import Activity
 from .waiting.clock_waits import ClockWaits
 from .waiting.greenlets import greenlets
 from .waiting.heartbeats import mark_clients_alive, send_heartbeats
@@ -145,6 +146,7 @@ class TestBroker(Broker, VHostInspector):
             fsync="never",
         )
         greenlets()  # starts tracing before any consumer runs
+        self._activity = Activity(self)
         self.settler = Settler(self)
         if isinstance(clock, ManualClock):
             self._clock_waits = ClockWaits(self)
@@ -446,9 +448,9 @@ class TestBroker(Broker, VHostInspector):
         Raises:
             AssertionError: In strict mode, a fault never fired.
         """
-        self.faults._postponed.wait()
+        self.faults._when_idle.wait()
         with self._lock:
-            self.faults.deferred.finish_all()
+            self.faults.after_handler.finish_all()
         if self.killed:
             self.restart()
         self._empty_queries.report()
@@ -456,8 +458,8 @@ class TestBroker(Broker, VHostInspector):
         with self._lock, self.recorder.paused():
             self.faults.clear()
             self.faults._forget()
-            self.faults.lost_consumers.clear()
-            self.settler.ignored_queues.clear()
+            self.faults.reconnects.clear()
+            self._activity.ignored_queues.clear()
             self.faults.clients.abort_half_open()
             close_all(self._model, ConnectionForced("the broker was reset by the test"))
             for vhost in list(self.vhosts):
@@ -487,8 +489,8 @@ class TestBroker(Broker, VHostInspector):
             AssertionError: In strict mode, a fault never fired.
         """
         self._empty_queries.report()
-        self.faults._postponed.close()
-        self.faults.deferred.discard_all()
+        self.faults._when_idle.close()
+        self.faults.after_handler.discard_all()
         if self._clock_waits is not None:
             self._clock_waits.close()
         for server in self._hosted:

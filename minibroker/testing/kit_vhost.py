@@ -22,7 +22,8 @@ from .lint import Finding, lint
 from .matching import ANYTHING, matches, require_list
 from .negative import FindProblems, Names, type_problems
 from .reports import Journey, journeys, summary
-from .waiting.settling import SettleRequest, checked_patterns, matches_any
+from .waiting.activity import matches_any
+from .waiting.settling import SettleRequest, checked_patterns
 from .watching import SentError
 from .watching.messages import (
     DeadMessage,
@@ -169,7 +170,8 @@ class VHostInspector(Assertions):
         """Block until no messages are in flight.
 
         The virtual host is settled when every message has been acked or dead-lettered or is in a
-        queue where no consumer can receive it, and no deadline is due.
+        queue where no consumer can receive it, no deadline is due, and no callback of an auto-ack
+        consumer is running in this process.
 
         Args:
             timeout: Maximum time to wait, in seconds. `None` uses the default timeout, which is 5
@@ -223,7 +225,7 @@ class VHostInspector(Assertions):
         Raises:
             TypeError: There is no argument, or one is not a string.
         """
-        ignored, name = self._broker.settler.ignored_queues, self._vhost_name
+        ignored, name = self._broker._activity.ignored_queues, self._vhost_name
         with self._broker._model.lock:
             ignored[name] = tuple({*ignored.get(name, ()), *checked_patterns(queues)})
 
@@ -354,7 +356,7 @@ class VHostInspector(Assertions):
             TypeError: An argument is a single string instead of a list.
         """
         with self._current() as vhost:
-            held = self._broker.settler.ignored_queues.get(vhost.name, ())
+            held = self._broker._activity.ignored_queues.get(vhost.name, ())
             return [
                 each
                 for each in lint(vhost, self._broker.recorder, ignore, also, self._broker.plugins)
@@ -427,8 +429,8 @@ class TestVHost(VHostInspector):
         self.broker._empty_queries.report(self.name)
         self.faults.clear(self.name)
         with self.broker._model.lock:
-            self.faults.lost_consumers.clear(self.name)
-            self.broker.settler.ignored_queues.pop(self.name, None)
+            self.faults.reconnects.clear(self.name)
+            self.broker._activity.ignored_queues.pop(self.name, None)
         with suppress(KeyError):
             self.broker.delete_vhost(self.name)
             with self.broker._model.lock:

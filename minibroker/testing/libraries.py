@@ -33,6 +33,8 @@ class Library(NamedTuple):
     """The methods that send an ack, as `module:Class.method`."""
     callback_log: tuple[str, str] | None = None
     """The logger that reports the exception of a callback, and the start of that message."""
+    start_up: str = ""
+    """A function that runs briefly after subscribing, and discards the broker's close."""
 
 
 CLIENT, SUPPORT, FRAMEWORK = map(Library, (Role.CLIENT, Role.SUPPORT, Role.FRAMEWORK))
@@ -48,7 +50,7 @@ LIBRARIES = {
     "anyio": SUPPORT,
     "asyncio": Library(Role.RUNTIME, callback_log=("asyncio", "Exception in callback")),
     "billiard": FRAMEWORK,
-    "celery": FRAMEWORK,
+    "celery": Library(Role.FRAMEWORK, start_up="celery.worker.loops._quick_drain"),
     "concurrent": Library(
         Role.RUNTIME, callback_log=("concurrent.futures", "exception calling callback for")
     ),
@@ -92,6 +94,7 @@ LIBRARIES = {
 APPLICATION_ROLES = frozenset({Role.FRAMEWORK, Role.USER})
 """The roles of code that acts on its own behalf."""
 CALLBACK_LOGS = dict(each.callback_log for each in LIBRARIES.values() if each.callback_log)
+START_UPS = frozenset(each.start_up for each in LIBRARIES.values() if each.start_up)
 
 
 @cache

@@ -18,6 +18,7 @@ import pytest
 from . import plugin_fixtures
 from .plugin_fixtures import REAL
 from .plugin_state import (
+    BASELINE,
     CASE,
     EXPLORATION,
     EXPLORE,
@@ -25,12 +26,13 @@ from .plugin_state import (
     IS_RERUN,
     IS_SUPPORTED,
     SHARED,
+    UPDATE_BASELINE,
     is_exploring,
 )
 
-FIXTURES = ("broker", "broker_vhost")
+FIXTURES = ("broker", "broker_kit", "broker_vhost")
 """The fixtures whose activity is added to the report of a failed test."""
-FIXTURE_NAMES = frozenset(name for name in vars(plugin_fixtures) if name.startswith("broker"))
+FIXTURE_NAMES = frozenset(it for it in vars(plugin_fixtures) if it.lstrip("_").startswith("broker"))
 FIXTURE_MARKERS = ("_fixture_function_marker", "_pytestfixturefunction")
 """The attribute that stores the arguments of `pytest.fixture`: since pytest 8.4, and before."""
 MARKERS = (
@@ -116,12 +118,22 @@ def _add_options(parser: pytest.Parser) -> None:
         EXPLORE,
         action="store_true",
         help="rerun each passing test with a realistic failure at each distinct publish, delivery "
-        "and ack of the application",
+        "and ack of the application; if no test uses the test kit, also redirect amqp://localhost",
     )
     group.addoption(
         CASE,
         metavar="CASE",
         help="explore only this case, such as lose-ack:orders:1, and show its full report",
+    )
+    group.addoption(
+        BASELINE,
+        metavar="PATH",
+        help="the file of accepted exploration findings (default: minibroker-baseline.json)",
+    )
+    group.addoption(
+        UPDATE_BASELINE,
+        action="store_true",
+        help="explore, and accept all findings by writing them to the baseline file",
     )
     group.addoption(
         "--minibroker-strict",
@@ -151,6 +163,12 @@ def _add_options(parser: pytest.Parser) -> None:
     parser.addini("minibroker_strict", "same as --minibroker-strict", "bool")
     parser.addini("minibroker_clock", "same as --minibroker-clock")
     parser.addini("minibroker_localhost", "same as --minibroker-localhost", "bool")
+    parser.addini("minibroker_baseline", f"same as {BASELINE}, relative to the root directory")
+    parser.addini(
+        "minibroker_explore_options",
+        "arguments of the broker_explore marker for all tests, such as supervised=True",
+        "linelist",
+    )
     parser.addini(
         "minibroker_plugins",
         "the plugins enabled on your RabbitMQ, such as rabbitmq_delayed_message_exchange",
@@ -197,15 +215,49 @@ def _start_exploring(config: pytest.Config) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Load fault exploration if a test has its marker."""
+    """Load fault exploration if a test has its marker, and order a project's `broker` fixture."""
     if any(item.get_closest_marker("broker_explore") for item in items):
         _start_exploring(config)
+    for item in items:
+        if "broker_kit" in getattr(item, "fixturenames", ()):
+            _set_up_own_broker_first(item)
+
+
+def _set_up_own_broker_first(item: Any) -> None:
+    """Avoid a cycle if the project's `broker` fixture uses `broker_url` or another of ours.
+
+    Ours request `broker`, which pytest resolves to the plugin's while the project's is active.
+    """
+    definitions, names = item._fixtureinfo.name2fixturedefs, item.fixturenames
+
+    def uses_kit(name: str, seen: frozenset[str]) -> bool:
+        used = (it for each in definitions.get(name, ())[-1:] for it in each.argnames)
+        return name == "broker_kit" or any(
+            uses_kit(it, seen | {it}) for it in used if it not in seen
+        )
+
+    if uses_kit("broker", frozenset({"broker"})):
+        first = next(n for n, name in enumerate(names) if uses_kit(name, frozenset({name})))
+        names.insert(first, names.pop(names.index("broker")))
+
+
+def _explored_reports(terminal: Any) -> list[Any]:
+    """Return the reports of the explored tests. With pytest-xdist, nothing else arrives."""
+    reports = (each for group in getattr(terminal, "stats", {}).values() for each in group)
+    return [each for each in reports if hasattr(each, EXPLORATION)]
+
+
+def pytest_sessionfinish(session: pytest.Session) -> None:
+    """Shorten the failures of explored tests, so that the terminal has one report per cause."""
+    if explored := _explored_reports(session.config.pluginmanager.get_plugin("terminalreporter")):
+        from .explore.summary import shorten_failures  # noqa: PLC0415 -- lazy import
+
+        shorten_failures(session.config, explored)
 
 
 def pytest_terminal_summary(terminalreporter: Any) -> None:
-    """Summarize fault exploration. With pytest-xdist, the results arrive only in the reports."""
-    reports = [each for group in terminalreporter.stats.values() for each in group]
-    explored = [each for each in reports if hasattr(each, EXPLORATION)]
+    """Summarize fault exploration."""
+    explored = _explored_reports(terminalreporter)
     if explored or terminalreporter.config.pluginmanager.has_plugin(EXPLORATION):
         from .explore.summary import write_summary  # noqa: PLC0415 -- lazy import
 
@@ -217,10 +269,11 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     config = session.config
     if is_exploring(config):
         _start_exploring(config)
-    if _redirects_localhost(config):
+    is_requested = _redirects_localhost(config)
+    if is_requested or is_exploring(config):
         from .fixtures import redirect_localhost  # noqa: PLC0415 -- lazy import
 
-        redirect_localhost(config)
+        redirect_localhost(config, is_implied=not is_requested)
     elif _uses_real_broker(config) and not hasattr(config, "workerinput"):
         from .real.pytest_option import connect_server  # noqa: PLC0415 -- lazy import
 
@@ -282,7 +335,8 @@ def pytest_runtest_makereport(item: pytest.Item, call: Any) -> Generator[None, A
         return
     report = outcome.get_result()
     item.stash[HAS_PASSED] = report.passed and not item.stash.get(IS_RERUN, False)
-    for name in FIXTURES if report.failed else ():
-        fixture: Any = getattr(item, "funcargs", {}).get(name, object())
-        if isinstance(fixture, assertions.Assertions) and (text := fixture._summary()):
+    used = getattr(item, "funcargs", {})
+    names = {id(used[name]): name for name in FIXTURES[::-1] if name in used and report.failed}
+    for name in reversed(names.values()):
+        if isinstance(used[name], assertions.Assertions) and (text := used[name]._summary()):
             report.sections.append((f"{name} activity", text))

@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from .fixtures import SharedBroker
 
 EXPLORE, CASE = "--minibroker-explore", "--minibroker-case"
+BASELINE, UPDATE_BASELINE = "--minibroker-baseline", "--minibroker-update-baseline"
 EXPLORATION = "minibroker_exploration"
 """The name of the exploration plugin, and of the attribute that it adds to a test's report."""
 IS_SUPPORTED = hasattr(pytest, "StashKey")
@@ -28,4 +29,4 @@ SHARED: pytest.StashKey[SharedBroker] = _new_key()
 
 def is_exploring(config: pytest.Config) -> bool:
     """Return whether the command line asks for fault exploration."""
-    return bool(config.getoption(EXPLORE) or config.getoption(CASE))
+    return any(map(config.getoption, (EXPLORE, CASE, UPDATE_BASELINE)))

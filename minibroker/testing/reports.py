@@ -22,7 +22,7 @@ from .formatting import (
     section,
 )
 from .matching import ANYTHING
-from .waiting.settling import in_flight
+from .waiting.in_flight import in_flight
 from .watching import Recorder, Step, Trail
 from .watching.messages import PublishedMessage
 

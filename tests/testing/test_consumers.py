@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
 import aio_pika
+import pika
 import pytest
 
 from minibroker import Broker
@@ -130,6 +132,37 @@ def test_stop_function_is_called(broker: TestBroker | RealBroker) -> None:
     with broker.consumers() as run:
         run(stopped.wait, stop=stopped.set, consumes=False)
     assert stopped.is_set()
+
+
+@pytest.mark.parametrize("delay", [0, 3600])
+@pytest.mark.parametrize("caught", [pika.exceptions.AMQPError, BaseException])
+def test_consumer_that_reconnects_forever_is_ended(broker, delay, caught) -> None:
+    def consume() -> None:
+        while True:
+            try:
+                channel = pika.BlockingConnection(pika.URLParameters(url)).channel()
+                channel.queue_declare("orders", durable=True)
+                channel.basic_consume("orders", print)
+                channel.start_consuming()
+            except caught:
+                time.sleep(delay)
+
+    url = broker.url
+    with broker.consumers() as run:
+        consumer = run(consume)
+    assert not consumer.is_alive()
+
+
+def test_stopped_consumer_may_connect_again_to_clean_up(broker: TestBroker | RealBroker) -> None:
+    def consume() -> None:
+        try:
+            work(broker.url)
+        finally:
+            place_order(broker, "goodbye")
+
+    with broker.consumers() as run:
+        run(consume)
+    broker.assert_queue("orders", bodies=["goodbye"])
 
 
 def test_a_coroutine_is_cancelled(broker: TestBroker | RealBroker) -> None:

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Awaitable, Generator
-from functools import wraps
+import threading
+from collections.abc import Awaitable, Callable, Generator
+from functools import partial, wraps
 from typing import Any
 
 from ..libraries import ack_methods
@@ -70,22 +71,32 @@ def _wrap_ack(real: Function) -> Function:
         run = current_owner()
         if not isinstance(run, ConsumerRun) or not (run.consumer._expects_crash or run.crashed):
             return real(*arguments, **options)
-        pending = _PendingAck(run)
+        thread = threading.current_thread()
+        run.acking.add(thread)
+        run.has_wrapped_ack = True
         try:
-            result = real(*arguments, **options)
-        except Exception:
-            if run.crashed:
-                raise run.crash_error() from None
-            raise
-        if inspect.isawaitable(result):
-            pending.count()
-            pending.sending = result
-            # Only a coroutine must be awaited; for other results, awaiting stays optional.
-            return pending._wait() if inspect.iscoroutine(result) else pending
-        if running_loop() is None:  # a loop would send the ack only after this call
-            pending.count()
-            while not pending.is_processed():
-                pending._deadline.pause(POLL_INTERVAL)
-        return result
+            return _ack_and_wait(run, partial(real, *arguments, **options))
+        finally:
+            run.acking.discard(thread)
 
     return ack
+
+
+def _ack_and_wait(run: ConsumerRun, send: Callable[[], Any]) -> Any:
+    pending = _PendingAck(run)
+    try:
+        result = send()
+    except Exception:
+        if run.crashed:
+            raise run.crash_error() from None
+        raise
+    if inspect.isawaitable(result):
+        pending.count()
+        pending.sending = result
+        # Only a coroutine must be awaited; for other results, awaiting stays optional.
+        return pending._wait() if inspect.iscoroutine(result) else pending
+    if running_loop() is None:  # a loop would send the ack only after this call
+        pending.count()
+        while not pending.is_processed():
+            pending._deadline.pause(POLL_INTERVAL)
+    return result

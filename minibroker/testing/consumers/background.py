@@ -9,9 +9,11 @@ from collections.abc import Callable, Collection, Hashable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
+from ...common.advice import caller_location, warn_at
 from ...errors import ConnectionForced
 from ...model.broker_model import BrokerModel
 from ...model.connection import Connection
+from ..libraries import Role, callers, role_of
 from ..matching import require_list
 from ..patches.installer import release
 from ..patches.origins import KIT_THREAD
@@ -122,8 +124,8 @@ class Consumers:
             run: A function or coroutine function that runs until it is stopped.
             *arguments: Positional arguments for `run`.
             stop: A function that makes `run` return. By default a coroutine is cancelled, and a
-                plain function has its connections closed with reply code 320. A function that
-                survives the loss of its connections requires `stop`.
+                plain function has its connections closed with reply code 320. If the function then
+                reconnects, it is ended by a subclass of `SystemExit`.
             consumes: The queues that must have a consumer before this call returns. `True` waits
                 for a consumer on any queue. `False` does not wait, which suits code that polls with
                 `basic.get`.
@@ -208,14 +210,21 @@ class ConsumerThread:
         expected_errors: ErrorTypes = (),
     ) -> None:
         self.name = getattr(run, "__qualname__", None) or repr(run)
+        self._site = f"{getattr(run, '__module__', '')}.{getattr(run, '__qualname__', '')}".strip(
+            "."
+        )
+        self._test_thread = threading.current_thread()
         self.error: BaseException | None = None
         """The exception that the consumer raised, until `stop` or `join` re-raises it."""
         self._clients = clients
         self._earlier_connections = set(clients.connections())
         self._own_connections: set[Hashable] | None = None
         """The consumer's connections, once `claim_connections` has identified them."""
+        self._open_at_stop: set[Hashable] | None = None
+        self._was_disconnected = False
+        """Whether `stop` has closed a connection."""
         self._stop = stop
-        self._stopping = False
+        self._stopping = self._is_abandoned = False
         self._function = partial(run, *arguments)
         self._faults = faults
         self._expected_errors = expected_errors
@@ -343,26 +352,55 @@ class ConsumerThread:
             release(self, self.is_alive)
 
     def _wait_for_exit(self, deadline: Deadline, since: str) -> None:
-        while self.is_alive():
+        while self.is_alive() and not self._is_abandoned:
             if self._stopping and self._stop is None:
-                self._interrupt()
+                self._interrupt(deadline)
             if self._is_restarting:
                 deadline.pause()
             else:
                 self._run.thread.join(POLL_INTERVAL)
             if not deadline.remaining and self.is_alive():
-                raise TimeoutError(f"{self} is still running {since}\n{self.format_stack()}")
+                self._on_timeout(f"{self} is still running {since}\n{self.format_stack()}")
         self._run.collect_task_errors()
         errors = [each for each in (self.error, *self._unhandled) if each is not None]
         self.error, self._unhandled = None, []
         if errors:
             raise errors[0]
 
-    def _interrupt(self) -> None:
-        if not self._run.cancel():
-            self._clients.close_connections(
-                self.connections() if self._own_connections is None else self._own_connections
-            )
+    def _interrupt(self, deadline: Deadline) -> None:
+        """Cancel a coroutine. Disconnect a plain function, and end it if it consumes again."""
+        run = self._run
+        if run.cancel():
+            return
+        own = {each: consumes for each, consumes in self.connections().items() if self._owns(each)}
+        if self._open_at_stop is None:
+            self._open_at_stop = set(self.connections())
+            run.limit_sleeps(deadline)
+        # A new connection without a consumer may be part of the function's clean-up.
+        is_polling = self._own_connections is None
+        closing = {each for each in own if each in self._open_at_stop or own[each] or is_polling}
+        if closing - self._open_at_stop:
+            run.force_exit()
+        self._was_disconnected |= bool(closing)
+        self._clients.close_connections(closing)
+
+    def _owns(self, connection: Hashable) -> bool:
+        if self._own_connections is None or connection in self._own_connections:
+            return True
+        if self._faults is None:  # a real broker does not report who has opened a connection
+            return self._open_at_stop is not None and connection not in self._open_at_stop
+        return (
+            isinstance(connection, Connection) and self._faults._owner_of(connection) is self._run
+        )
+
+    def _on_timeout(self, text: str) -> None:
+        """Raise TimeoutError, or only warn if the function may be waiting to reconnect."""
+        frame = current_frames().get(self._run.thread.ident or 0)
+        if not self._was_disconnected or Role.CLIENT in map(role_of, callers(frame)):
+            raise TimeoutError(text)
+        self._run.force_exit()
+        self._is_abandoned = True
+        warn_at(f"{text}It will be ended when it reconnects.", caller_location())
 
     def format_stack(self) -> str:
         """Format the innermost three frames of the consumer's current stack."""

@@ -6,12 +6,24 @@ import asyncio
 import concurrent.futures
 import inspect
 import threading
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import wraps
 from typing import TYPE_CHECKING, Any
 
-from ..patches.origins import ConsumerCrashed, Origin, set_thread_origin, track_origins
+from ..patches.addresses import patch_sockets
+from ..patches.installer import Function, install
+from ..patches.origins import (
+    ConsumerCrashed,
+    Origin,
+    current_owner,
+    set_thread_origin,
+    track_origins,
+)
+from ..waiting.deadline import Deadline
 from .errors import comes_from_client, is_connection_error, is_internal, watch_callback_logs
+from .handoffs import Handoffs
 
 if TYPE_CHECKING:
     from .background import ConsumerThread
@@ -25,7 +37,14 @@ class ConsumerRun:
 
     def __init__(self, consumer: ConsumerThread, function: Callable[[], object]) -> None:
         self.consumer = consumer
-        self.crashed = False
+        self.crashed = self.is_forced_to_exit = False
+        self._stop_deadline: Deadline | None = None
+        faults = consumer._faults
+        self._handoffs = None if faults is None else Handoffs(self, faults)
+        self.exit_error: BaseException | None = None
+        self.acking: set[threading.Thread] = set()
+        """The threads that are inside a wrapped ack call."""
+        self.has_wrapped_ack = False
         self.acks_sent = self.acks_received = 0
         """The acks of the client and of the broker, counted while a crash is expected."""
         self.waits_for_acks = True
@@ -42,7 +61,7 @@ class ConsumerRun:
 
     def _run(self, function: Callable[[], object]) -> None:
         raised: BaseException | None = None
-        set_thread_origin(Origin(self, is_test=False))
+        set_thread_origin(Origin(self, False, self.consumer._site))
         try:
             outcome = function()
             if inspect.iscoroutine(outcome):
@@ -50,6 +69,7 @@ class ConsumerRun:
         except BaseException as error:  # noqa: BLE001 -- `stop` re-raises it in the test's thread
             raised = error
         if not self.crashed:
+            self.exit_error = None if self.is_stopped else raised
             self.consumer._on_exit(raised)
 
     async def _run_coroutine(self, work: Coroutine[Any, Any, object]) -> None:
@@ -58,7 +78,7 @@ class ConsumerRun:
             await work
         finally:
             if self.crashed:
-                await _cancel_other_tasks()
+                await cancel_other_tasks()
                 await _abort_transports()
 
     @property
@@ -80,6 +100,33 @@ class ConsumerRun:
             with suppress(RuntimeError):  # the loop is closed
                 loop.call_soon_threadsafe(task.cancel)
         return True
+
+    # -- stopping
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the test has stopped the consumer."""
+        return self.consumer._stopping
+
+    def limit_sleeps(self, deadline: Deadline) -> None:
+        """End the run at a `time.sleep` that would outlast the deadline of its stop."""
+        self._stop_deadline = deadline
+        install(self.consumer, [(time, "sleep", _wrap_sleep)])
+
+    def force_exit(self) -> None:
+        """End the run at its next attempt to connect or to sleep."""
+        patch_sockets(self.consumer)
+        self.collect_task_errors()
+        self.crashed = self.is_forced_to_exit = True
+
+    def before_sleep(self, seconds: float) -> None:
+        """Raise `ConsumerCrashed` if the run's own thread must exit instead of sleeping."""
+        deadline = self._stop_deadline
+        if deadline is None or threading.current_thread() is not self.thread:
+            return
+        if self.is_forced_to_exit or seconds >= deadline.remaining:
+            self.force_exit()
+            raise ConsumerCrashed
 
     # -- exceptions
 
@@ -122,20 +169,34 @@ class ConsumerRun:
         return not self.consumer.is_alive()
 
     @property
-    def exit_error(self) -> BaseException | None:
-        """The exception that has ended the consumer, if any."""
-        return self.consumer.error
+    def handoffs(self) -> Handoffs | None:
+        """The work that a crash must end, unless no crash is expected or in progress."""
+        return self._handoffs if self.crashed or self.consumer._expects_crash else None
 
     def on_acks(self, count: int) -> None:
         """Record that the broker has processed this many acks from the run."""
         self.acks_received += count
+        if self._handoffs is not None:
+            self._handoffs.release()
 
     def crash(self) -> None:
         """End the run, and start the consumer again. Does not block."""
+        if self._handoffs is not None:
+            self._handoffs.discard()
         self.consumer._crash()
 
 
-async def _cancel_other_tasks() -> None:
+def _wrap_sleep(real: Function) -> Function:
+    @wraps(real)
+    def sleep(seconds: float) -> None:
+        if isinstance(run := current_owner(), ConsumerRun):
+            run.before_sleep(seconds)
+        real(seconds)
+
+    return sleep
+
+
+async def cancel_other_tasks() -> None:
     """Cancel the loop's other tasks, and the tasks that those start when they are cancelled."""
     for _ in range(CANCEL_ROUNDS):
         if not (tasks := asyncio.all_tasks() - {asyncio.current_task()}):

@@ -2,88 +2,151 @@
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from ...errors import ConnectionForced
+from ...model.channel import Channel
 from ...model.connection import Connection
 from ...model.message import Message
-from ...model.queues import BaseQueue, Queue
+from ...model.queues import BaseQueue, Consumer, Entry, Queue
 from ...model.vhost import VHost
 from ..faults.kill import KILLED
-from ..patches.origins import UNKNOWN, Owner
+from ..patches.origins import UNKNOWN, Origin
 from ..watching.messages import original_of, ready_entries
-from .failures import place_of
 from .options import Options
+from .places import Kind, Places
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
+
+SHUTDOWN = "broker forced connection closure with reason 'shutdown'"
+
+
+class Lost(NamedTuple):
+    """A queue or an exchange that did not survive a restart."""
+
+    kind: Kind
+    name: str
+    place: str
+    had_messages: bool = False
 
 
 @dataclass(slots=True)
 class RestartLosses:
     """The state that did not survive a restart."""
 
-    topology: list[str] = field(default_factory=list)
-    """Descriptions such as "queue 'orders'"."""
+    topology: list[Lost] = field(default_factory=list)
     messages: dict[Message, str] = field(default_factory=dict)
-    """The transient messages, each with its queue."""
+    """The transient messages, each with the place of its queue."""
 
 
 class Application:
-    """The clients of one broker that are not the test's own. Call with the broker's lock held."""
+    """The clients of one broker that are not the test's own. Call with the broker's lock held.
 
-    def __init__(self, broker: TestBroker, options: Options) -> None:
-        self.broker = broker
-        self._options = options
+    Create it in the test's thread.
+    """
+
+    def __init__(self, broker: TestBroker, options: Options, places: Places) -> None:
+        self.broker, self.options, self.places = broker, options, places
         self.vhost: str | None = None
         """The only virtual host to explore, on a broker that other tests share."""
+        self.older = set(broker._model.connections())
+        """The connections from before this run."""
+        self._older_consumers = set(self.all_consumers())
         self.declared: set[tuple[str, str, str]] = set()
         """The virtual host, kind and name of each queue and exchange that it has declared."""
-        self.reply_queues: set[str] = set()
+        self.reply_addresses: set[str] = set()
+        """The `reply_to` properties. Some libraries put the name of an exchange there."""
+        self.reply_places: set[str] = set()
+        self.test_thread = threading.current_thread()
+        self.has_test_loop: Callable[[], bool] = bool
+        """Returns whether the test's thread has an event loop that can run after the test."""
 
     def vhosts(self) -> list[VHost]:
         """Return the virtual hosts that are explored."""
         return [each for each in self.broker.vhosts.values() if self.vhost in {None, each.name}]
 
+    # -- connections
+
+    def origin_of(self, connection: Connection) -> Origin:
+        """Return the party that has opened a connection."""
+        return self.broker.faults._origins.get(connection, UNKNOWN)
+
     def owns(self, connection: Connection) -> bool:
         """Return whether a connection is the application's. Those of other processes are."""
         if self.vhost not in {None, connection.vhost.name} or not connection._listed:
             return False
-        origin = self.broker.faults._origins.get(connection, UNKNOWN)
-        return self._options.lists("include_connections", connection) or not origin.is_test
+        is_test = self.origin_of(connection).is_test
+        return self.options.lists("include_connections", connection) or not is_test
 
-    def is_excluded(self, connection: Connection) -> bool:
-        """Return whether the test has exempted a connection from faults."""
-        return self._options.lists("exclude_connections", connection)
+    def outlives_test(self, connection: Connection) -> bool:
+        """Return whether a connection is spared because later tests may depend on it."""
+        return connection in self.older and not self.options.shared_connections
 
-    def _connections(self) -> list[Connection]:
-        return [each for vhost in self.vhosts() for each in vhost.connections if self.owns(each)]
+    def is_explored(self, connection: Connection) -> bool:
+        """Return whether faults may affect a connection."""
+        if self.outlives_test(connection) or not self.owns(connection):
+            return False
+        return not self.options.lists("exclude_connections", connection)
 
-    def _subscriptions(self) -> Iterator[tuple[Connection, BaseQueue]]:
-        for connection in self._connections():
-            for channel in connection.channels:
-                queues = [each.queue for each in channel.consumers.values()]
-                for queue in filter(None, [*queues, getattr(channel, "worker_queue", None)]):
-                    yield connection, queue
+    def connections(self) -> list[Connection]:
+        """Return the open connections that faults may affect."""
+        return [it for each in self.vhosts() for it in each.connections if self.is_explored(it)]
 
-    def consumed(self) -> dict[str, list[Owner | None]]:
-        """Return the places that it consumes from, each with the runs of their consumers.
+    def channels(self) -> Iterator[Channel]:
+        """Yield the channels of `connections`."""
+        return (channel for each in self.connections() for channel in each.channels)
 
-        Reply queues are omitted, because a client may create a new one only for its next call.
+    def threads_of(self, connection: Connection) -> set[threading.Thread]:
+        """Return the threads that have used a connection's socket, if they are known."""
+        client = self.broker.faults._client_sockets.get(connection)
+        return set() if client is None else client.threads.copy()
+
+    def can_run(self, connection: Connection) -> bool:
+        """Return whether a connection's client may still work after the test function has ended."""
+        threads = self.threads_of(connection)
+        if self.test_thread in threads and self.has_test_loop():
+            return True
+        return not threads or any(each.is_alive() for each in threads - {self.test_thread})
+
+    # -- consumers
+
+    def is_service(self, consumer: Consumer) -> bool:
+        """Return whether a consumer is explored and is not the reply consumer of an RPC client.
+
+        Such a client may create a new reply queue only for its next call.
         """
-        found: dict[str, list[Owner | None]] = {}
-        for connection, queue in self._subscriptions():
-            if not (queue.name in self.reply_queues or self._options.excludes_queue(queue.name)):
-                owner = self.broker.faults._owner_of(connection)
-                found.setdefault(place_of(queue), []).append(owner)
-        return found
+        is_exempt = self.is_for_replies(consumer.queue) or self.options.excludes_queue(
+            consumer.queue.name
+        )
+        return not is_exempt and self.is_explored(consumer.channel.connection)
+
+    def is_for_replies(self, queue: BaseQueue) -> bool:
+        """Return whether a queue receives the replies of an RPC client."""
+        return queue.name in self.reply_addresses or self.places.find(queue) in self.reply_places
+
+    def all_consumers(self) -> list[Consumer]:
+        """Return the consumers of all clients, including the test."""
+        channels = (it for each in self.broker._model.connections() for it in each.channels)
+        return [each for channel in channels for each in channel.consumers.values()]
+
+    def new_consumers(self) -> list[Consumer]:
+        """Return the items of `all_consumers` that have subscribed during this run."""
+        return [each for each in self.all_consumers() if each not in self._older_consumers]
+
+    def consumers(self) -> list[Consumer]:
+        """Return the consumers on `connections`."""
+        return [each for channel in self.channels() for each in channel.consumers.values()]
 
     def consumer_counts(self) -> Counter[str]:
-        """Return the number of its consumers, by place."""
-        channels = (channel for each in self._connections() for channel in each.channels)
-        return Counter(place_of(each.queue) for one in channels for each in one.consumers.values())
+        """Return the number of its consumers that can still work, by place."""
+        services = filter(self.is_service, self.consumers())
+        working = (each for each in services if self.can_run(each.channel.connection))
+        return Counter(self.places.find(each.queue) for each in working)
 
     def consumes(self, queue: BaseQueue) -> bool:
         """Return whether the application consumes from a queue."""
@@ -91,52 +154,69 @@ class Application:
 
     def consumer_of(self, connection: Connection) -> object:
         """Return the background consumer that opened a connection, or else the connection."""
-        return self.broker.faults._owner_of(connection) or connection
+        return self.origin_of(connection).owner or connection
 
-    def holds_deliveries(self, consumer: object) -> bool:
-        """Return whether a result of `consumer_of` has unacked deliveries."""
-        own = (each for each in self._connections() if self.consumer_of(each) is consumer)
-        return any(channel._unacked for each in own for channel in each.channels)
+    def deliveries_of(self, consumer: object) -> Iterator[Entry]:
+        """Yield the unacked deliveries of a result of `consumer_of`."""
+        own = (each for each in self.channels() if self.consumer_of(each.connection) is consumer)
+        return (entry for each in own for entry in each._unacked.values())
 
-    def consumed_queues(self) -> list[BaseQueue]:
-        """Return the queues that it consumes from, including reply queues."""
-        return [queue for _, queue in self._subscriptions()]
+    def backlog(self) -> Counter[str]:
+        """Return the number of ready and unacked messages, by place."""
+        counts: Counter[str] = Counter()
+        for queue in (queue for vhost in self.vhosts() for queue in vhost.queues.values()):
+            if queue.kind != "stream" and (count := queue.message_count + queue.unacked):
+                counts[self.places.find(queue)] += count
+        return counts
 
-    def with_ready_messages(self) -> set[str]:
-        """Return the places in which messages are waiting."""
-        queues = (queue for vhost in self.vhosts() for queue in vhost.queues.values())
-        return {place_of(queue) for queue in queues if queue.message_count}
+    # -- restarts
 
-    def restart(self, published: Container[Message]) -> RestartLosses:
+    def restart(self, published: Container[Message], is_clean: bool) -> RestartLosses:
         """Apply the effects of a broker restart to the application alone.
 
         The test's connections stay open, and its messages and declarations survive.
         """
+        self._disconnect(is_clean)
         losses = RestartLosses()
-        connections = (each for each in self._connections() if not self.is_excluded(each))
-        self.broker.faults._drop_connections(connections, KILLED)
         for vhost in self.vhosts():
             for queue in list(vhost.queues.values()):
+                place = self.places.find(queue)
                 if self._is_lost(vhost, "queue", queue.name, queue.declaration.durable):
                     if queue.owner is None:  # otherwise its connection is still open
-                        losses.topology.append(f"queue {queue.name!r}")
+                        had_messages = bool(queue.message_count)
+                        losses.topology.append(Lost("queue", queue.name, place, had_messages))
                         vhost.remove_queue(queue)
-                elif queue.declaration.durable and not self._options.excludes_queue(queue.name):
-                    losses.messages.update(self._remove_transient(queue, published))
-            for exchange in list(vhost.exchanges.values()):
-                if self._is_lost(vhost, "exchange", exchange.name, exchange.durable):
-                    losses.topology.append(f"exchange {exchange.name!r}")
-                    vhost.remove_exchange(exchange)
+                elif queue.declaration.durable and not self.options.excludes_queue(queue.name):
+                    losses.messages.update(
+                        dict.fromkeys(self._remove_transient(queue, published), place)
+                    )
+            for name, exchange in list(vhost.exchanges.items()):
+                if self._is_lost(vhost, "exchange", name, exchange.durable):
+                    losses.topology.append(Lost("exchange", name, self.places.of("exchange", name)))
+                    if name in vhost.exchanges:  # unless it was auto-deleted with another
+                        vhost.remove_exchange(exchange)
         return losses
+
+    def _disconnect(self, is_clean: bool) -> None:
+        faults, model, closing = self.broker.faults, self.broker._model, self.connections()
+        consuming = {each.channel.connection for each in self.consumers() if self.is_service(each)}
+        faults._downtime.begin(
+            self.options.restart_downtime,
+            closed=set(map(self.origin_of, closing)),
+            consumers=set(map(self.origin_of, consuming)),
+            spared={self.origin_of(each) for each in model.connections() if each not in closing},
+        )
+        if is_clean:
+            model.close_connections(closing, ConnectionForced(SHUTDOWN))
+        else:
+            faults._drop_connections(closing, KILLED)
 
     def _is_lost(self, vhost: VHost, kind: str, name: str, durable: bool) -> bool:
         is_declared = (vhost.name, kind, name) in self.declared
-        return is_declared and not durable and not self._options.excludes_queue(name)
+        return is_declared and not durable and not self.options.excludes_queue(name)
 
-    def _remove_transient(
-        self, queue: BaseQueue, published: Container[Message]
-    ) -> dict[Message, str]:
-        removed: dict[Message, str] = {}
+    def _remove_transient(self, queue: BaseQueue, published: Container[Message]) -> list[Message]:
+        removed: list[Message] = []
         if queue.kind != "classic" or not isinstance(queue, Queue):
             return removed  # the other types store every message
         recorder = self.broker.recorder
@@ -146,5 +226,5 @@ class Application:
             if message in published and not entry.message.persistent and queue.remove_entry(entry):
                 text = f"removed from queue {queue.name!r} by the restart"
                 recorder.note(original_of(entry), queue.vhost.name, "removed", text, queue.name)
-                removed[message] = queue.name
+                removed.append(message)
         return removed

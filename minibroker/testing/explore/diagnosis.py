@@ -1,142 +1,110 @@
-"""Explains why a test failed with a fault: the message's history, the likely cause and its fix."""
+"""Explains why a test failed with a fault. Each check requires evidence from that rerun."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from dataclasses import dataclass
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
 
 from ...model.message import Message
-from ...model.naming import describe_exchange, describe_queues
-from ..consumers.errors import comes_from_client
-from ..formatting import truncated_repr
-from ..watching.messages import MessageView
-from .deliveries import Input
-from .trial import Trial
+from ..formatting import pluralize, truncated_repr
+from .application import Lost
+from .ending import looping_message
+from .evidence import CallerError, Cause, Evidence, Verdict, name_of
 
 COUNTING = "If the test counts the handler's calls, or scripts a mock for each, use skip=True"
 REORDERED = (
     "The fault has also changed the order of the messages for {!r}: if that is acceptable, do not "
     "assert their order"
 )
-MAX_STEPS = 14
-"""Maximum number of steps of a message in a report."""
-NO_RECONNECT, DUPLICATE, CALLER_ERROR = "no reconnect", "not idempotent", "error in the caller"
+NO_RECONNECT, RECONNECT_LOOP, DUPLICATE = "no reconnect", "reconnect loop", "not idempotent"
+STALLED = "stalled consumer"
+
+DID_NOT_WAIT = (
+    "the test failed before the application had recovered, so it may not wait long enough"
+)
+DELAYED = (
+    "the application delayed a message after the fault, and the test did not advance the clock"
+)
+NOT_RESTARTABLE = "the consumer's function cannot be called a second time"
+NOT_SUPERVISED = "the consumer exited, and only one that broker_consumer runs can be started again"
+REQUEUED = "a message was requeued correctly, which the test does not expect"
 
 
-class Cause(NamedTuple):
-    """A kind of bug, as one run has shown it."""
-
-    name: str
-    subject: str
-    """The queue or exchange concerned. Causes with the same name and subject are one finding."""
-    text: str
-    message: Message | None = None
-    """The message whose history shows the bug, if it is not that of the fault."""
+def _undecided(reason: str) -> Cause:
+    return Cause("", "", reason, verdict=Verdict.UNDECIDED)
 
 
-@dataclass(slots=True)
-class Evidence:
-    """A failed run."""
-
-    trial: Trial
-    baseline: Trial
-    raised: BaseException | None
-    """The exception that ended the test function, if any."""
-    known: Collection[str]
-    """The names of the causes that earlier runs of the test have shown."""
-
-    @property
-    def fault(self) -> str:
-        """The name of the injected failure."""
-        assert self.trial.point is not None
-        return self.trial.point.failure.name
-
-    @property
-    def place(self) -> str:
-        """The place of the injected failure."""
-        assert self.trial.point is not None
-        return self.trial.point.place
-
-    @property
-    def name(self) -> str:
-        """A short description of the fault's message."""
-        return name_of(self.trial.target_message)
-
-    @property
-    def is_unpublished(self) -> bool:
-        """Whether the fault discarded a publish, and the application did not repeat it."""
-        stored, expected = self.trial.publishes.counts(), self.baseline.publishes.counts()
-        return self.fault in {"lose-publish", "nack"} and stored[self.place] < expected[self.place]
-
-    @property
-    def settled_input(self) -> Input | None:
-        """The input of a consumer whose results are missing, if it is settled before them."""
-        stored, expected = self.trial.publishes.counts(), self.baseline.publishes.counts()
-        inputs = self.baseline.deliveries.settled_inputs
-        return next((inputs[place] for place in inputs if stored[place] < expected[place]), None)
-
-
-def name_of(message: Message) -> str:
-    """Return a short description of a message, by which a developer can recognize it."""
-    headers = message.headers
-    if "task" in headers and "argsrepr" in headers:
-        return f"the task {headers['task']!s}{headers['argsrepr']!s:.60}"
-    return f"the message {truncated_repr(MessageView(message).body, 60)}"
-
-
-def _transient_topology(evidence: Evidence) -> Cause | None:
-    if not (lost := evidence.trial.losses.topology):
-        return None
-    text = (
-        f"{' and '.join(lost)} did not survive the restart, and neither did the messages and "
-        "bindings that depend on that: declare queues and exchanges with durable=True"
-    )
-    return Cause("transient topology", lost[0], text)
-
-
-def _transient_message(evidence: Evidence) -> Cause | None:
-    for message, queue in evidence.trial.losses.messages.items():
-        text = f"{name_of(message)} was lost in the restart: publish it with delivery_mode=2"
-        return Cause("transient message", queue, text, message)
-    return None
+# -- consumers that do not recover
 
 
 def _no_reconnect(evidence: Evidence) -> Cause | None:
-    recovery = evidence.trial.recovery
-    if recovery is None or not recovery.missing:
+    trial = evidence.trial
+    if not trial.end.missing:
         return None
-    consumer = f"the consumer of queue {recovery.missing[0]!r}"
-    if recovery.exit_errors:
+    consumer, error = trial.end.missing[0]
+    if evidence.point.failure.is_crash:
+        return _undecided(NOT_RESTARTABLE)
+    origin = evidence.application.origin_of(consumer.channel.connection)
+    if trial.options.supervised and origin.owner is None and error is not None:
+        return _undecided(NOT_SUPERVISED)
+    subject = f"the consumer of queue {consumer.queue.name!r}"
+    if error is not None:
         text = (
-            f"{consumer} exited with {truncated_repr(recovery.exit_errors[0])}: catch that error, "
-            "and connect and consume again in a loop. If a supervisor restarts its process, pass "
-            "supervised=True to the broker_explore marker"
+            f"{subject} exited with {truncated_repr(error)}: catch that error, also while "
+            "connecting, and connect and consume again in a loop. If a supervisor restarts its "
+            "process, set supervised=True"
         )
     else:
         text = (
-            f"{consumer} did not reconnect: connect and consume again in a loop, or use a client "
-            "that does, such as aio_pika.connect_robust. If it waits longer than "
-            f"{evidence.trial.options.reconnect_timeout:g} s, pass reconnect_timeout to the "
-            "broker_explore marker"
+            f"{subject} did not consume again: connect and consume in a loop until that succeeds, "
+            "or use a client that does, such as aio_pika.connect_robust. If it waits longer than "
+            f"{trial.options.reconnect_timeout:g} s, set reconnect_timeout"
         )
-    return Cause(NO_RECONNECT, recovery.missing[0], text)
+    return Cause(NO_RECONNECT, trial.places.of_queue(consumer.queue), text, site=origin.site)
+
+
+def _reconnect_loop(evidence: Evidence) -> Cause | None:
+    trial = evidence.trial
+    message = looping_message(trial, 2) if evidence.has_timed_out else looping_message(trial)
+    if message is None or not evidence.extra_backlog[place := trial.traffic.repeated[message]]:
+        return None
+    times = pluralize(trial.traffic.repeats[message], "time")
+    text = (
+        f"the consumer lost its channel {times} while it had {name_of(message)}, and never "
+        "finished that message: check the handler's exceptions, such as one for a duplicate or "
+        "for a channel of the old connection"
+    )
+    return evidence.of_consumer(RECONNECT_LOOP, place, text, message)
+
+
+def _stalled(evidence: Evidence) -> Cause | None:
+    end, usual = evidence.trial.end, evidence.reference.end
+    for place, count in evidence.extra_backlog.items():
+        if end.consumer_counts[place] and not usual.backlog[place]:
+            is_requeued = place in evidence.trial.traffic.requeued.values()
+            text = (
+                f"the consumer of queue {place!r} is connected, but has not finished "
+                f"{pluralize(count, 'message')} since the fault"
+                f"{', and keeps requeuing' * is_requeued}: check that its handler does not use a "
+                "channel or connection from before the fault"
+            )
+            return evidence.of_consumer(STALLED, place, text)
+    return None
 
 
 def _leaked_consumer(evidence: Evidence) -> Cause | None:
-    expected = evidence.baseline.end.consumer_counts
+    expected = evidence.reference.end.consumer_counts
     for place, count in evidence.trial.end.consumer_counts.items():
         if count > expected[place] > 0:
             text = (
                 f"queue {place!r} has {count} consumers instead of {expected[place]}: close the "
                 "old connection before reconnecting, and consume only once on the new one"
             )
-            return Cause("leaked consumer", place, text)
+            return evidence.of_consumer("leaked consumer", place, text)
     return None
 
 
 def _stale_tag(evidence: Evidence) -> Cause | None:
-    if not evidence.trial.end.has_unknown_tag or evidence.baseline.end.has_unknown_tag:
+    if not evidence.has_new_error("unknown delivery tag"):
         return None
     text = (
         "the broker closed a channel because of an unknown delivery tag: a tag is valid only once, "
@@ -145,9 +113,77 @@ def _stale_tag(evidence: Evidence) -> Cause | None:
     return Cause("stale delivery tag", evidence.place, text)
 
 
+# -- errors that reach the caller
+
+
+def _not_silent(evidence: Evidence, reason: str) -> Cause:
+    is_publish = evidence.point.failure.kind == "publish"
+    advice = "publish again" if is_publish else "reconnect and try again"
+    text = f"{reason}, so this is not a silent loss: check that callers handle it, or {advice}"
+    verdict = Verdict.NOTE if evidence.trial.options.allow_publish_errors else Verdict.PROBLEM
+    return Cause("error in the caller", evidence.place, text, verdict=verdict)
+
+
+def _caller_error(evidence: Evidence) -> Cause | None:
+    reason = f"the application raised {type(evidence.raised).__name__} to its caller"
+    return None if evidence.caller_error is None else _not_silent(evidence, reason)
+
+
+def _reported_to_caller(evidence: Evidence) -> Cause | None:
+    """Report an error that is due to the fault itself, and not to a message that it has lost."""
+    is_direct = evidence.caller_error is CallerError.CONNECTION or evidence.event.is_rpc
+    return _caller_error(evidence) if is_direct else None
+
+
+# -- lost messages
+
+
+def _transient(lost: Lost, effect: str) -> Cause:
+    text = (
+        f"{lost.kind} {lost.name!r} did not survive the restart, {effect}: declare it with "
+        "durable=True"
+    )
+    return Cause("transient topology", lost.place, text)
+
+
+def _not_found(evidence: Evidence) -> Cause | None:
+    for lost in evidence.trial.losses.topology:
+        if evidence.has_new_error(f"no {lost.kind} '{lost.name}'"):
+            return _transient(lost, "and a client then received 404 NOT_FOUND for it")
+    return None
+
+
+def _restart_losses(evidence: Evidence) -> Iterator[Cause]:
+    trial = evidence.trial
+    for lost in trial.losses.topology:
+        missed = [it for it in trial.traffic.missed if it[lost.kind == "queue"] == lost.place]
+        if lost.had_messages:
+            yield _transient(lost, "and neither did its messages")
+        elif missed:
+            yield _transient(lost, f"so a later message did not reach queue {missed[0][1]!r}")
+    for message, place in trial.losses.messages.items():
+        text = f"{name_of(message)} was lost in the restart: publish it with delivery_mode=2"
+        site = evidence.application.origin_of(trial.publishes.cases[message].connection).site
+        yield Cause("transient message", place, text, message, site=site)
+
+
+def _needed_restart_loss(evidence: Evidence) -> Cause | None:
+    """Report the loss of a message that a client or the test reads in the reference run."""
+    usual, missed = evidence.reference, evidence.trial.traffic.missed
+    needed = {*+usual.traffic.sent, *usual.end.inspected}
+    needed |= {exchange for exchange, queue in missed if queue in needed}
+    return next((each for each in _restart_losses(evidence) if each.subject in needed), None)
+
+
+def _any_restart_loss(evidence: Evidence) -> Cause | None:
+    return next(_restart_losses(evidence), None)
+
+
 def _no_confirms(evidence: Evidence) -> Cause | None:
-    event = evidence.trial.target_event
-    if not evidence.is_unpublished or event is None or event.has_confirms or event.in_transaction:
+    event = evidence.event
+    if not evidence.is_unpublished or event.has_confirms or event.in_transaction:
+        return None
+    if event.is_rpc and evidence.caller_error is not None:
         return None
     how = "enable publisher confirms, and publish again unless the broker confirms"
     if "task" in evidence.trial.target_message.headers:
@@ -156,49 +192,50 @@ def _no_confirms(evidence: Evidence) -> Cause | None:
     return Cause("no confirms", evidence.place, text)
 
 
-def _caller_error(evidence: Evidence) -> Cause | None:
-    raised = evidence.raised
-    if raised is None or isinstance(raised, TimeoutError) or not comes_from_client(raised):
-        return None
-    text = (
-        "the client's error reached the caller, so this is not a silent loss: reconnect and "
-        "publish again. If callers are meant to handle the error, pass allow_publish_errors=True "
-        "to the broker_explore marker"
-    )
-    return Cause(CALLER_ERROR, evidence.place, text)
-
-
 def _rejected(evidence: Evidence) -> Cause | None:
     rejected = evidence.trial.end.rejected
-    if len(rejected) <= len(evidence.baseline.end.rejected):
+    if len(rejected) <= len(evidence.reference.end.rejected):
         return None
     death = rejected[-1]
-    if death.message in evidence.trial.deliveries.repeated:
+    if death.message in evidence.trial.traffic.repeated:
         return None  # the handler has failed on the duplicate, not because of the broker
     text = (
         f"{name_of(death.message)} was rejected after the fault, and was "
         f"{'dead-lettered' if death.to else 'dropped'}: requeue a message if its handler fails "
         "because of the broker, for example with message.process(requeue=True)"
     )
-    return Cause("rejected", death.queue, text, death.message)
+    place = evidence.trial.places.of_key(death.queue)
+    return evidence.of_consumer("rejected", place, text, death.message)
 
 
-def _ignored_nack(evidence: Evidence) -> Cause | None:
-    is_retried = evidence.trial.deliveries.repeated  # through the redelivery of its input
-    if not evidence.is_unpublished or is_retried:
-        return None
-    text = (
-        f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
-        "and retry after a nack or a lost connection. A consumer must ack its input only after "
-        "that. If the application reports the failure to its caller, for example as HTTP 503, "
-        "test that separately and list the publish faults in exclude_faults"
-    )
-    return Cause("ignored nack" if evidence.fault == "nack" else "no retry", evidence.place, text)
+def _temporary_queue(evidence: Evidence) -> Cause | None:
+    trial, traffic = evidence.trial, evidence.trial.traffic
+    for queue in trial.temporary_queues:
+        place = trial.places.of_queue(queue)
+        is_withheld = evidence.event.kind == "delivery" and evidence.place == place
+        unsent = traffic.entered[place] - traffic.sent[place] - trial.end.backlog[place]
+        if evidence.is_unpublished:  # its input cannot be redelivered
+            unsent += (place in trial.inputs.values()) - (evidence.place == place)
+        has_lost = is_withheld or unsent > 0 or any(it[1] == place for it in traffic.missed)
+        if has_lost and queue.deleted and not trial.options.excludes_queue(queue.name):
+            text = (
+                f"queue {queue.name!r} is exclusive or auto-delete, so it was deleted with its "
+                "connection, and a message for it was lost: use a durable queue, or list it in "
+                "exclude_queues if it may lose messages"
+            )
+            if evidence.application.is_for_replies(queue):
+                text = (
+                    f"the reply queue {queue.name!r} was deleted with its connection, and the call "
+                    "received neither its reply nor an error: fail or repeat the pending calls "
+                    "when the connection is lost"
+                )
+            return evidence.of_consumer("temporary queue", place, text)
+    return None
 
 
 def _auto_ack(evidence: Evidence) -> Cause | None:
-    event, source = evidence.trial.target_event, evidence.settled_input
-    if event is not None and event.auto_ack:
+    source = evidence.settled_input
+    if evidence.event.auto_ack:
         lost, place = f"{evidence.name} was lost", evidence.place
     elif source is not None and source.auto_ack:
         lost, place = f"a message from queue {source.place!r} was not redelivered", source.place
@@ -208,39 +245,78 @@ def _auto_ack(evidence: Evidence) -> Cause | None:
         f"{lost}, because auto-ack removes a message when the broker sends it: turn auto-ack off, "
         "and ack after the work"
     )
-    return Cause("auto-ack", place, text)
+    return evidence.of_consumer("auto-ack", place, text)
+
+
+def _ack_before(evidence: Evidence, name: str, place: str) -> Cause:
+    text = (
+        f"{name} was acked before its work was done, so it was not redelivered: ack as the last "
+        "step of the work, also if a thread or task does that work"
+    )
+    return evidence.of_consumer("ack before the work", place, text)
+
+
+def _discarded_work(evidence: Evidence) -> Cause | None:
+    handoffs = evidence.trial.handoffs
+    if handoffs is None or not handoffs.discarded or evidence.may_be_duplicate(DUPLICATE):
+        return None
+    return _ack_before(evidence, evidence.name, evidence.place)
 
 
 def _early_ack(evidence: Evidence) -> Cause | None:
-    # A crash also redelivers the other messages that the consumer was working on.
-    may_be_duplicate = evidence.trial.deliveries.repeated and DUPLICATE in evidence.known
-    if evidence.fault == "crash-after-ack" and not may_be_duplicate:
-        name, place = evidence.name, evidence.place
-    elif (source := evidence.settled_input) is not None:
-        name, place = f"a message from queue {source.place!r}", source.place
-    else:
+    if evidence.fault == "crash-after-ack" and not evidence.may_be_duplicate(DUPLICATE):
+        return _ack_before(evidence, evidence.name, evidence.place)
+    if (source := evidence.settled_input) is not None:
+        return _ack_before(evidence, f"a message from queue {source.place!r}", source.place)
+    return None
+
+
+def _ignored_nack(evidence: Evidence) -> Cause | None:
+    if not evidence.is_unpublished or evidence.retried:
+        return None
+    if evidence.is_reported_in_result():
+        return _not_silent(
+            evidence, "the test noticed the failed publish before the missing message"
+        )
+    text = (
+        f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
+        "and retry after a nack or a lost connection, or report the failure to the caller"
+    )
+    return Cause("ignored nack" if evidence.fault == "nack" else "no retry", evidence.place, text)
+
+
+def _skipped_publish(evidence: Evidence) -> Cause | None:
+    if not (evidence.is_unpublished and evidence.retried) or evidence.extra_backlog:
+        return None
+    source, place = next(iter(evidence.retried.items()))
+    text = (
+        f"{name_of(source)} was redelivered, but its handler did not repeat the failed publish: "
+        f"publish the result again even for a known message, or use an outbox table. {COUNTING}"
+    )
+    return evidence.of_consumer("skipped redelivery", place, text, source)
+
+
+def _redelivered_flag(evidence: Evidence) -> Cause | None:
+    trial = evidence.trial
+    if not trial.has_withheld_message or evidence.duplicates:
+        return None
+    if "redelivered" in str(evidence.raised):  # the test asserts the flag
+        return _undecided(REQUEUED)
+    if not evidence.passes_without_flag():
         return None
     text = (
-        f"{name} was acked before its work was done, so it was not redelivered: ack as the last "
-        "step of the handler"
+        f"{evidence.name} arrived with the redelivered flag, although no handler had seen it, and "
+        "the test passes without that flag: do not take it as proof of a duplicate"
     )
-    return Cause("ack before the work", place, text)
+    return evidence.of_consumer("skipped redelivery", evidence.place, text)
 
 
-def _temporary_queue(evidence: Evidence) -> Cause | None:
-    for queue in evidence.trial.temporary_queues:
-        if queue.deleted and not evidence.trial.options.excludes_queue(queue.name):
-            text = (
-                f"queue {queue.name!r} is exclusive or auto-delete, so it was deleted with its "
-                "messages: use a durable queue, or list it in exclude_queues if it may lose them"
-            )
-            return Cause("temporary queue", evidence.place, text)
-    return None
+# -- duplicates
 
 
 def _new_message_id(evidence: Evidence) -> Cause | None:
     first = evidence.trial.target_message
-    for copy in evidence.trial.deliveries.repeated if evidence.fault == "lose-confirm" else ():
+    for copy in evidence.duplicates if evidence.fault == "lose-confirm" else ():
         is_copy = copy in evidence.trial.publishes.duplicates and copy.body == first.body
         if is_copy and copy.properties.message_id != first.properties.message_id:
             text = (
@@ -251,40 +327,22 @@ def _new_message_id(evidence: Evidence) -> Cause | None:
     return None
 
 
-def _skipped_redelivery(evidence: Evidence) -> Cause | None:
-    trial = evidence.trial
-    if trial.deliveries.has_withheld_message and not trial.deliveries.repeated:
-        text = (
-            f"{evidence.name} arrived with the redelivered flag, although no handler had seen it: "
-            "do not take that flag as proof of a duplicate"
-        )
-        return Cause("skipped redelivery", evidence.place, text)
-    if not (evidence.is_unpublished and trial.deliveries.repeated):
-        return None
-    source, queue = next(iter(trial.deliveries.repeated.items()))
-    text = (
-        f"{name_of(source)} was redelivered, but its handler did not repeat the failed publish: "
-        f"publish the result again even for a known message, or use an outbox table. {COUNTING}"
-    )
-    return Cause("skipped redelivery", queue, text, source)
-
-
 def _duplicate(evidence: Evidence) -> Cause | None:
-    trial = evidence.trial
-    if not trial.deliveries.repeated:
+    if not (duplicates := evidence.duplicates):
         return None
-    own = trial.target_message
-    message = own if own in trial.deliveries.repeated else next(iter(trial.deliveries.repeated))
+    own = evidence.trial.target_message
+    message: Message = own if own in duplicates else next(iter(duplicates))
     text = (
         f"{name_of(message)} was handled twice: make the handler idempotent, for example by "
         f"storing the IDs of handled messages together with their effects. {COUNTING}"
     )
-    return Cause(DUPLICATE, trial.deliveries.repeated[message], text, message)
+    return evidence.of_consumer(DUPLICATE, duplicates[message], text, message)
 
 
 def _duplicate_publish(evidence: Evidence) -> Cause | None:
-    stored, expected = evidence.trial.publishes.counts(), evidence.baseline.publishes.counts()
-    if stored[evidence.place] <= expected[evidence.place]:
+    stored, expected = evidence.trial.publishes.counts(), evidence.reference.publishes.counts()
+    is_hidden = not evidence.trial.options.exactly_once and evidence.trial.publishes.duplicates
+    if stored[evidence.place] <= expected[evidence.place] or is_hidden:
         return None
     text = (
         f"{evidence.name} was published twice, which a lost confirm makes unavoidable: send the "
@@ -293,56 +351,71 @@ def _duplicate_publish(evidence: Evidence) -> Cause | None:
     return Cause("published twice", evidence.place, text)
 
 
+# -- failures that prove nothing, or that the broker cannot explain
+
+
+def _too_early(evidence: Evidence) -> Cause | None:
+    end = evidence.trial.end
+    if end.was_behind and not evidence.has_timed_out:
+        return _undecided(DID_NOT_WAIT)
+    is_delayed = end.has_delayed_message and not evidence.reference.end.has_delayed_message
+    return _undecided(DELAYED) if is_delayed else None
+
+
+def _left_in_queue(evidence: Evidence) -> Cause | None:
+    """Detect a message that is back in its queue after the test has stopped the consumer."""
+    consumed = evidence.reference.traffic.consumer_sites.keys()
+    is_left = not evidence.has_timed_out and evidence.extra_backlog.keys() & consumed
+    return _undecided(REQUEUED) if is_left else None
+
+
+def _own_requeue(evidence: Evidence) -> Cause | None:
+    requeued, usual = evidence.trial.traffic.requeued, evidence.reference.traffic.requeued
+    return _undecided(REQUEUED) if len(requeued) > len(usual) else None
+
+
+def _hang(evidence: Evidence) -> Cause | None:
+    text = "the test did not finish: the stacks show the call that still waits after the fault"
+    return Cause("hang", evidence.place, text) if evidence.has_timed_out else None
+
+
 CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
-    _transient_topology,
-    _transient_message,
+    _not_found,
     _no_reconnect,
+    _reconnect_loop,
     _no_confirms,
-    _caller_error,
+    _reported_to_caller,
+    _needed_restart_loss,
+    _temporary_queue,
     _rejected,
     _auto_ack,
-    _early_ack,
+    _discarded_work,
+    _caller_error,
+    _too_early,  # the checks above do not depend on how long the test has waited
     _leaked_consumer,
-    _ignored_nack,
-    _temporary_queue,
-    _new_message_id,
     _stale_tag,
-    _skipped_redelivery,
+    _stalled,
+    _left_in_queue,
+    _early_ack,
+    _ignored_nack,
+    _skipped_publish,
+    _new_message_id,
+    _hang,
     _duplicate,
     _duplicate_publish,
+    _own_requeue,
+    _redelivered_flag,
+    _any_restart_loss,
 )
 """The checks for each cause. An earlier cause often produces the symptoms of later ones."""
 
 
 def diagnose(evidence: Evidence) -> Cause:
     """Return the most likely cause of a failed run."""
-    text = "no message was lost or repeated at the broker: check how the application reconnects"
+    text = "the test failed, although no message was lost or repeated at the broker"
     causes = filter(None, (check(evidence) for check in CHECKS))
-    cause = next(causes, Cause("unknown cause", evidence.place, text))
-    for place in evidence.trial.publishes.reordered(evidence.baseline.publishes):
-        return cause._replace(text=f"{cause.text}. {REORDERED.format(place)}")
+    cause = next(causes, Cause("unknown cause", evidence.place, text, verdict=Verdict.NOTE))
+    for place in evidence.trial.publishes.reordered(evidence.reference.publishes):
+        if cause.verdict is not Verdict.UNDECIDED and isinstance(evidence.raised, AssertionError):
+            return cause._replace(text=f"{cause.text}. {REORDERED.format(place)}")
     return cause
-
-
-def describe_fault(trial: Trial) -> str:
-    """Return one sentence about the injected failure."""
-    case = trial.target
-    assert case is not None
-    assert trial.point is not None
-    place = describe_queues(case.queues) or describe_exchange(case.exchange)
-    return trial.point.failure.text.format(message=name_of(trial.target_message), place=place)
-
-
-def history_of(trial: Trial, message: Message) -> list[str]:
-    """Return the steps of a message, one line each, or only those around the fault."""
-    assert trial.application is not None
-    broker = trial.application.broker
-    with broker._model.lock:
-        trail = broker.recorder.find_trail(message)
-        steps = [] if trail is None else [step.text for step in trail.root.all_steps()]
-    if len(steps) > MAX_STEPS:
-        at_fault = next((n for n, text in enumerate(steps) if text.startswith("fault ")), 0)
-        start = min(max(at_fault - MAX_STEPS // 2, 0), len(steps) - MAX_STEPS)
-        before, after = ["..."] * (start > 0), ["..."] * (start + MAX_STEPS < len(steps))
-        return [*before, *steps[start : start + MAX_STEPS], *after]
-    return steps

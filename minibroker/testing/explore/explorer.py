@@ -5,69 +5,35 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from functools import cache, partial
 
 from ...common.real_time import monotonic
-from ..waiting.settling import NotSettled
-from .diagnosis import CALLER_ERROR, NO_RECONNECT, Cause, Evidence, describe_fault, diagnose
+from .diagnosis import NO_RECONNECT, RECONNECT_LOOP, STALLED, diagnose
+from .evidence import Cause, Evidence, Run, Verdict
 from .failures import FAILURES, Event, Failure, Point
-from .trial import Trial
+from .findings import Finding, describe
+from .trial import Trial, Variant
 
 CONFIRMATIONS = 2
 """The number of attempts to reproduce a failure before it counts as not reproducible."""
-KEEP_CONNECTIONS = ("nack", "crash-before-ack", "crash-after-ack")
-"""The failures that do not require the application to reconnect."""
 
 SIMILAR = "similar to an explored point"
 EXCLUDED = "excluded"
 IN_FIXTURE = "the event occurs in a fixture, and faults apply only in the test function"
+OUTLIVES_TEST = (
+    "the connection outlives the test, as in a global pool; if the application replaces it after a "
+    "failure, set shared_connections=True"
+)
 CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed"
+SURVIVED_CRASH = "the crash could not end the work of {}"
 NOT_REACHED = "the event did not occur in the rerun"
-AFTER_NO_RECONNECT = "a consumer does not reconnect"
-DID_NOT_WAIT = (
-    "the test failed before the application had recovered, so it may not wait long enough"
-)
-DELAYED = (
-    "the application delayed a message after the fault, and the test did not advance the clock"
-)
-NOT_RESTARTABLE = "the consumer's function cannot be called a second time"
+SAME_CAUSE = "a confirmed cause would fail the test in the same way"
 NOT_REPRODUCED = "the test failed once, but not again"
+BROKEN_BY_FAULT = "an earlier fault has left state behind that fails the test"
 NOT_REPEATABLE = (
     "it fails when it runs a second time without a fault, so its fixtures or the application keep "
     "state between runs"
 )
-
-
-@dataclass(slots=True)
-class Run:
-    """The result of running a test once."""
-
-    trial: Trial
-    failures: list[str] = field(default_factory=list)
-    """A short description of each phase of the test that failed."""
-    raised: BaseException | None = None
-    """The exception that ended the test function, if any."""
-    reports: list[Any] = field(default_factory=list)
-
-    @property
-    def failed(self) -> bool:
-        """Whether the test failed, or a consumer that should still be running is not."""
-        recovery, baseline = self.trial.recovery, self.trial.baseline
-        if self.failures or recovery is None or baseline is None:
-            return bool(self.failures)
-        return not baseline.end.consumed.isdisjoint(recovery.missing)
-
-
-@dataclass(slots=True)
-class Finding:
-    """A bug, with the run that has shown it."""
-
-    cause: Cause
-    point: Point
-    fault: str
-    """One sentence about the injected failure."""
-    run: Run
-    other_points: list[Point] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -78,11 +44,20 @@ class Exploration:
     reruns: int = 0
     skipped: Counter[str] = field(default_factory=Counter)
     """The number of points that were skipped, by reason."""
-    undecided: list[tuple[Point, str]] = field(default_factory=list)
-    """The skipped points at which the test failed, each with the reason why that proves nothing."""
+    undecided: list[tuple[str, str]] = field(default_factory=list)
+    """The skipped cases at which the test failed, each with the reason why that proves nothing."""
+    open_cases: list[str] = field(default_factory=list)
+    """The cases that would have been explored, but are not known to pass."""
+    places: list[str] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
+    failed_runs: list[Run] = field(default_factory=list)
+    """The run that has shown each finding."""
     obstacle: str = ""
     """The reason why the test was not explored, if it was not."""
+    detail: str = ""
+    """The failure behind `obstacle`, if any."""
+    notice: str = ""
+    """A remark about the requested case."""
     seconds: float = 0.0
     reconnect_seconds: float = 0.0
     """The part of `seconds` that was spent waiting for consumers which did return."""
@@ -92,44 +67,82 @@ class Explorer:
     """Explores one test.
 
     Args:
-        baseline: The passing run without a fault.
+        reference: The passing run without a fault.
         rerun: Runs the test again with fresh fixtures.
+        confirmed: The findings of earlier tests, which need not be reproduced. It is extended.
+        on_progress: Receives a short description before each rerun.
     """
 
-    def __init__(self, baseline: Trial, rerun: Callable[[Trial], Run]) -> None:
-        self._baseline = baseline
-        self._options = baseline.options
-        self._rerun = rerun
-        self._is_repeatable = False
+    def __init__(
+        self,
+        reference: Trial,
+        rerun: Callable[[Trial], Run],
+        confirmed: list[Finding],
+        on_progress: Callable[[str], object],
+    ) -> None:
+        self._reference, self._options = reference, reference.options
+        self._rerun, self._confirmed, self._on_progress = rerun, confirmed, on_progress
         self._result = Exploration()
+        self._position = ""
+        self._variant_run = cache(self._run)
+        self._omissions: list[tuple[Callable[[Point], bool], str]] = []
+        """The tests for points that are no longer worth a rerun, each with its reason."""
 
-    def explore(self, only: str | None = None) -> Exploration:
-        """Rerun the test for the first and the last of similar points, or for the named point."""
+    def explore(self, only: str | None = None, renews_reference: bool = False) -> Exploration:
+        """Rerun the test for the first and the last of similar points, or for the named case.
+
+        With `renews_reference`, the first run had other connections than a rerun has.
+        """
         result = self._result
+        if (failed := self._prepare(renews_reference)) is not None:
+            detail = "\n".join([*failed.failures, failed.stacks]).strip()
+            return Exploration(reruns=result.reruns, obstacle=NOT_REPEATABLE, detail=detail)
         groups = self._similar_points()
         if only is not None:
-            groups = [[point] for group in groups for point in group if str(point) == only][:1]
-        for group in groups:
+            groups = [[point] for point in self._select(groups, only)]
+        for number, group in enumerate(groups, 1):
+            self._position = f"{number}/{len(groups)} "
             ends = list(dict.fromkeys([group[0], group[-1]]))
-            while ends and not result.obstacle and not self._explore_point(ends.pop(0)):
+            result.open_cases += map(str, ends)
+            while ends and self._explore_point(ends.pop(0)):
                 pass
             result.skipped[SIMILAR] += max(len(group) - 2, 0) + len(ends)
-        if result.obstacle:
-            return Exploration(reruns=result.reruns, obstacle=result.obstacle)
-        result.skipped = +result.skipped
+        result.skipped, result.places = +result.skipped, self._reference.places.labels()
         return result
+
+    def _prepare(self, renews_reference: bool) -> Run | None:
+        """Repeat the test without a fault, to learn what differs. Return the run if it fails."""
+        if renews_reference:
+            if (renewed := self._run(None)).failed:
+                return renewed
+            self._reference = renewed.trial
+        reference = self._reference
+        if all(
+            each.is_excluded or each.in_fixture or each.outlives_test for each in reference.events
+        ):
+            return None
+        if (control := self._run(None)).failed:
+            return control
+        reference.places.find_generated(control.trial.places)
+        # A consumer that was just stopping at the end of one run is not a permanent one.
+        counts, again = reference.end.consumer_counts, control.trial.end.consumer_counts
+        for place in counts.keys() - again.keys():
+            if not (reference.places.is_generated(place) and again.keys() - counts.keys()):
+                del counts[place]
+        return None
 
     def _similar_points(self) -> list[list[Point]]:
         groups: dict[tuple[int, str], list[Point]] = {}
-        for event in self._baseline.events:
+        for event in self._reference.events:
+            label = self._reference.places.label(event.place)
             for number, failure in enumerate(FAILURES):
                 if failure.kind != event.kind or not failure.applies(event):
                     continue
                 if reason := self._why_omitted(event, failure):
                     self._result.skipped[reason] += 1
                 else:
-                    point = Point(failure, event.place, event.number)
-                    groups.setdefault((number, event.place), []).append(point)
+                    point = Point(failure, event.place, event.number, label)
+                    groups.setdefault((number, label), []).append(point)
         return [groups[key] for key in sorted(groups)]
 
     def _why_omitted(self, event: Event, failure: Failure) -> str:
@@ -137,81 +150,100 @@ class Explorer:
             return EXCLUDED
         if event.in_fixture:
             return IN_FIXTURE
+        if event.outlives_test:
+            return OUTLIVES_TEST
         return CANNOT_CRASH if failure.is_crash and not event.can_crash else ""
 
-    def _run(self, point: Point | None) -> Run:
+    def _select(self, groups: list[list[Point]], case: str) -> list[Point]:
+        """Return the named point. A name may be constant within a process, but not across them."""
+        points = [point for group in groups for point in group]
+        if found := [each for each in points if str(each) == case]:
+            return found[:1]
+        fault, number = case.partition(":")[0], case.rpartition(":")[2]
+        found = [it for it in points if (it.failure.name, str(it.number)) == (fault, number)]
+        self._result.notice = f"it has no case {case!r}"
+        return found
+
+    def _run(self, point: Point | None, variant: Variant | None = None) -> Run:
         result, began = self._result, monotonic()
-        run = self._rerun(Trial(self._options, point, self._baseline))
+        self._on_progress(f"{self._position}{point}" if point else "without a fault")
+        trial = Trial(self._options, point, None if point is None else self._reference)
+        trial.variant = variant
+        run = self._rerun(trial)
         result.reruns += 1
         result.seconds += monotonic() - began
-        result.reconnect_seconds += 0 if run.trial.recovery is None else run.trial.recovery.waited
+        result.reconnect_seconds += 0 if trial.returning is None else trial.returning.watch.waited
         return run
 
     def _explore_point(self, point: Point) -> bool:
-        """Rerun the test with one failure. Return whether that has shown a bug."""
+        """Rerun the test with one failure. Return whether a similar point may show more."""
         result = self._result
-        if NO_RECONNECT in self._known() and point.failure.name not in KEEP_CONNECTIONS:
-            result.skipped[AFTER_NO_RECONNECT] += 1  # each would wait for the whole timeout
-            return False
+        if reason := next((why for is_omitted, why in self._omissions if is_omitted(point)), ""):
+            result.skipped[reason] += 1
+            return True
         run = self._run(point)
-        if run.failed and not self._check_repeatable():
-            return False
         if run.trial.target is None:
+            if run.failed and self._run(None).failed:
+                self._omissions.append((lambda _: True, BROKEN_BY_FAULT))
             result.skipped[NOT_REACHED] += 1
-            return False
-        cause = self._cause_of(run)
-        if cause is None:
-            result.explored += 1
-            return False
-        reason = self._why_undecided(run, cause) or self._record(point, run, cause)
+            return True
+        if not run.failed:
+            self._on_pass(point, run.trial)
+            return True
+        cause = self._diagnose(run)
+        reason = cause.text if cause.verdict is Verdict.UNDECIDED else self._record(run, cause)
         if reason:
             result.skipped[reason] += 1
-            result.undecided.append((point, reason))
+            result.undecided.append((str(point), reason))
         else:
             result.explored += 1
-        return not reason
+            self._omit_after(point, run, cause)
+        return reason == NOT_REPRODUCED
 
-    def _known(self) -> set[str]:
-        return {each.cause.name for each in self._result.findings}
+    def _on_pass(self, point: Point, trial: Trial) -> None:
+        survivor = "" if trial.handoffs is None else trial.handoffs.survivor
+        if survivor and point.failure.name == "crash-after-ack":
+            self._result.skipped[SURVIVED_CRASH.format(survivor)] += 1
+        else:
+            self._result.explored += 1
+            self._result.open_cases.remove(str(point))
 
-    def _check_repeatable(self) -> bool:
-        if not self._is_repeatable and self._run(None).failed:
-            self._result.obstacle = NOT_REPEATABLE
-            return False
-        self._is_repeatable = True
-        return True
+    def _omit_after(self, point: Point, run: Run, cause: Cause) -> None:
+        """Omit the points at which the test would wait out the same timeout again."""
 
-    def _cause_of(self, run: Run) -> Cause | None:
-        """Return the likely cause if a run has failed, unless the options allow that failure."""
-        if not run.failed or run.trial.target is None:
-            return None
-        cause = diagnose(Evidence(run.trial, self._baseline, run.raised, self._known()))
-        return None if cause.name == CALLER_ERROR and self._options.allow_publish_errors else cause
+        def is_omitted(other: Point) -> bool:
+            failure = other.failure
+            if cause.name == RECONNECT_LOOP:
+                return failure.name != "crash-after-ack"
+            if cause.name == NO_RECONNECT:
+                return failure.is_restart if point.failure.is_restart else failure.disconnects
+            is_similar = (failure.kind, other.place) == (point.failure.kind, point.place)
+            return is_similar and (run.has_timed_out or cause.name == STALLED)
 
-    def _why_undecided(self, run: Run, cause: Cause) -> str:
-        """Return why the test may have failed although the application is correct, or ""."""
-        trial = run.trial
-        assert trial.point is not None
-        if cause.name == NO_RECONNECT:
-            return NOT_RESTARTABLE if trial.point.failure.is_crash else ""
-        if cause.name == CALLER_ERROR or trial.losses.topology or trial.losses.messages:
-            return ""
-        has_timed_out = isinstance(run.raised, TimeoutError) and not isinstance(
-            run.raised, NotSettled
-        )
-        is_early = trial.end.was_recovering or (has_timed_out and trial.end.has_work_left)
-        if is_early and cause.name != "no confirms":
-            return DID_NOT_WAIT
-        is_delayed = trial.end.has_delayed_message and not self._baseline.end.has_delayed_message
-        return DELAYED if is_delayed else ""
+        self._omissions.append((is_omitted, SAME_CAUSE))
 
-    def _record(self, point: Point, run: Run, cause: Cause) -> str:
+    def _diagnose(self, run: Run) -> Cause:
+        known = {each.cause for each in self._result.findings}
+        return diagnose(Evidence(run, known, partial(self._variant_run, run.trial.point)))
+
+    def _record(self, run: Run, cause: Cause) -> str:
         """Add a finding if it is known or can be reproduced. Otherwise return the reason."""
-        for finding in self._result.findings:
-            if finding.cause[:2] == cause[:2]:
-                finding.other_points.append(point)
+        result, finding = self._result, describe(run, cause)
+        for known in result.findings:
+            if (known.cause, known.subject) == (finding.cause, finding.subject):
+                known.other_cases.append(finding.case)
                 return ""
-        if not any(self._cause_of(self._run(point)) for _ in range(CONFIRMATIONS)):
+        # A consumer that stays away, or fails again and again, is not a matter of chance.
+        is_certain = cause.name in {NO_RECONNECT, RECONNECT_LOOP}
+        is_known = is_certain or any(map(finding.has_same_cause, self._confirmed))
+        if not (is_known or any(self._recurs(run, cause) for _ in range(CONFIRMATIONS))):
             return NOT_REPRODUCED
-        self._result.findings.append(Finding(cause, point, describe_fault(run.trial), run))
+        self._confirmed.append(finding)
+        result.findings.append(finding)
+        result.failed_runs.append(run)
         return ""
+
+    def _recurs(self, run: Run, cause: Cause) -> bool:
+        again = self._run(run.trial.point)
+        has_failed = again.failed and again.trial.target is not None
+        return has_failed and self._diagnose(again).name == cause.name

@@ -2,33 +2,18 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from ...model.queues import BaseQueue
-from ..faults.case import Kind
+from ..faults.case import Case, Kind
 from ..faults.fault import Fault
 
-RANDOM_PART = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}|[0-9a-f]{12,}", re.IGNORECASE)
-"""A UUID or a random hexadecimal string, which differs in each run."""
-SERVER_NAMED = "amq.gen"
+if TYPE_CHECKING:
+    from .application import Application
 
-
-def stable_name(name: str) -> str:
-    """Return a name without the parts that differ in each run."""
-    return RANDOM_PART.sub("_", name)
-
-
-def place_of(queue: BaseQueue) -> str:
-    """Return the name under which a queue is recognized in another run."""
-    return SERVER_NAMED if queue.declaration.server_named else stable_name(queue.name)
-
-
-def place_of_publish(exchange: str, queues: Iterable[BaseQueue]) -> str:
-    """Return the names of the queues that a message is routed to, or else of its exchange."""
-    return "+".join(sorted(set(map(place_of, queues)))) or stable_name(exchange) or "amq.default"
+CLEAN_RESTART = " It closed the connections with 320, and then refused new ones for a while."
+ABRUPT_RESTART = " It dropped the connections, and then refused new ones for a while."
 
 
 @dataclass(slots=True)
@@ -41,6 +26,10 @@ class Event:
     """The position among the events of this kind and place, from 1."""
     is_excluded: bool = False
     in_fixture: bool = False
+    outlives_test: bool = False
+    """Whether the connection is older than the run."""
+    is_rpc: bool = False
+    """Whether the message is a request or a reply."""
     is_follow_up: bool = False
     """Whether this is a retry, dead letter or reply of `Worker`, which takes a nack as final."""
     has_confirms: bool = False
@@ -50,6 +39,36 @@ class Event:
     auto_ack: bool = False
     can_crash: bool = False
     """Whether the client is a consumer that the test kit can start again."""
+
+    @classmethod
+    def of(cls, application: Application, case: Case, place: str, number: int) -> Event:
+        """Describe an event. `number` is 0 in a fixture."""
+        channel, entry, message, options = (
+            case.channel,
+            case.entry,
+            case.message,
+            application.options,
+        )
+        assert channel is not None
+        assert message is not None
+        is_excluded = options.lists("exclude_connections", case.connection) or all(
+            map(options.excludes_queue, case.queues or (case.exchange,))
+        )
+        is_reply = place in application.reply_places
+        return cls(
+            case.kind,
+            place,
+            number,
+            is_excluded=is_excluded,
+            in_fixture=not number,
+            outlives_test=application.outlives_test(case.connection),
+            is_rpc=is_reply or bool(message.properties.reply_to and "task" not in message.headers),
+            is_follow_up="x-original-queue" in message.headers or place.startswith("rpc-reply-"),
+            has_confirms=channel._confirm_mode,
+            in_transaction=channel._transaction is not None,
+            auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,
+            can_crash=application.origin_of(case.connection).owner is not None,
+        )
 
 
 class Failure(NamedTuple):
@@ -67,6 +86,16 @@ class Failure(NamedTuple):
     def is_crash(self) -> bool:
         """Whether the failure kills a consumer."""
         return self.name.startswith("crash")
+
+    @property
+    def is_restart(self) -> bool:
+        """Whether the failure restarts the broker."""
+        return self.name.startswith("restart")
+
+    @property
+    def disconnects(self) -> bool:
+        """Whether the failure requires the application to reconnect."""
+        return self.name != "nack" and not self.is_crash
 
 
 FAILURES = (
@@ -92,13 +121,6 @@ FAILURES = (
         lambda event: event.has_confirms and not event.is_follow_up,
     ),
     Failure(
-        "restart-after-publish",
-        "publish",
-        "The broker restarted after {message} had been published to {place}.",
-        Fault._restart_with,
-        lambda event: event.stays_queued,
-    ),
-    Failure(
         "lose-delivery",
         "delivery",
         "The connection dropped while {message} was on its way from {place} to the consumer.",
@@ -113,16 +135,23 @@ FAILURES = (
         lambda event: event.auto_ack,
     ),
     Failure(
-        "restart-before-delivery",
-        "delivery",
-        "The broker restarted before {message} from {place} had reached the consumer.",
-        Fault._restart_with,
-    ),
-    Failure(
         "lose-ack",
         "ack",
         "The connection dropped before the broker had received the ack of {message} from {place}.",
         lambda fault, _: fault.lose_ack().abort(),
+    ),
+    Failure(
+        "restart-after-publish",
+        "publish",
+        "The broker restarted after {message} had been published to {place}.",
+        Fault._restart_with,
+        lambda event: event.stays_queued,
+    ),
+    Failure(
+        "restart-before-delivery",
+        "delivery",
+        "The broker restarted before {message} from {place} had reached the consumer.",
+        Fault._restart_with,
     ),
     Failure(
         "crash-before-ack",
@@ -149,6 +178,19 @@ class Point(NamedTuple):
     failure: Failure
     place: str
     number: int
+    label: str
+    """The form of `place` that is the same in every run of pytest."""
+
+    @property
+    def is_clean_restart(self) -> bool:
+        """Whether a restart is a shutdown. At the later of similar points, it follows a crash."""
+        return self.number == 1
+
+    def describe(self, message: str, place: str) -> str:
+        """Return a description of the failure."""
+        restart = CLEAN_RESTART if self.is_clean_restart else ABRUPT_RESTART
+        text = self.failure.text.format(message=message, place=place)
+        return text + restart * self.failure.is_restart
 
     def __str__(self) -> str:
-        return f"{self.failure.name}:{self.place}:{self.number}"
+        return f"{self.failure.name}:{self.label}:{self.number}"

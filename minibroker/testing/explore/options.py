@@ -1,8 +1,9 @@
-"""The arguments of the `broker_explore` marker."""
+"""The arguments of the `broker_explore` marker, which a project can also set for all tests."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+import ast
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from functools import partial
 from typing import Any
@@ -11,7 +12,7 @@ from ...common.advice import list_choices
 from ...model.connection import Connection
 from ..faults.trigger import connection_matches
 from ..matching import require_list
-from ..waiting.settling import matches_any
+from ..waiting.activity import matches_any
 from .failures import FAILURE_NAMES
 
 CONTROL_TRAFFIC = ("*.pidbox", "celeryev", "celeryev.*", "amq.rabbitmq.reply-to*")
@@ -27,10 +28,13 @@ class Options:
     exclude_queues: Collection[str] = ()
     exclude_faults: Collection[str] = ()
     include_connections: Collection[str] = ()
+    shared_connections: bool = False
     exactly_once: bool = False
-    allow_publish_errors: bool = False
+    allow_publish_errors: bool = True
     supervised: bool = False
     reconnect_timeout: float = 12.0
+    restart_downtime: float = 0.5
+    rerun_timeout: float | None = None
     always: bool = True
     skip: bool = False
     _matched: set[tuple[str, str]] = field(default_factory=set, init=False)
@@ -50,10 +54,15 @@ class Options:
         for name in options.exclude_faults:
             if not any(_selects(name, each) for each in FAILURE_NAMES):
                 raise ValueError(f"unknown fault {name!r}{list_choices(name, FAILURE_NAMES)}")
-        timeout: object = options.reconnect_timeout
-        if not isinstance(timeout, int | float) or not timeout > 0:
-            raise ValueError(f"reconnect_timeout must be a number of seconds, not {timeout!r}")
+        options._check_seconds()
         return options
+
+    def _check_seconds(self) -> None:
+        for name in ("reconnect_timeout", "restart_downtime", "rerun_timeout"):
+            value: object = getattr(self, name)
+            is_off = (name, value) in (("restart_downtime", 0), ("rerun_timeout", None))
+            if not (is_off or (isinstance(value, int | float) and value > 0)):
+                raise ValueError(f"{name} must be a number of seconds, not {value!r}")
 
     def excludes_fault(self, name: str) -> bool:
         """Return whether the test has excluded a kind of failure."""
@@ -81,6 +90,24 @@ class Options:
             if option != "exclude_faults"
             for pattern in getattr(self, option)
         }
+
+
+def parse_settings(lines: Iterable[str]) -> dict[str, Any]:
+    """Return the arguments in lines such as `supervised=True`. Raises ValueError or TypeError."""
+    settings: dict[str, Any] = {}
+    for line in lines:
+        try:
+            call = ast.parse(f"marker({line}\n)", mode="eval").body
+            if not isinstance(call, ast.Call) or call.args:
+                raise SyntaxError(line)
+            settings |= {str(each.arg): ast.literal_eval(each.value) for each in call.keywords}
+        except (SyntaxError, ValueError):
+            raise ValueError(
+                f"cannot read {line!r}: write each option as in the broker_explore marker, such as "
+                "supervised=True or exclude_faults=['nack']"
+            ) from None
+    Options.parse(settings)
+    return settings
 
 
 def _selects(pattern: str, fault: str) -> bool:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from ...model.message import Message
 from ..faults.case import Case
+from .places import Places
 
 
 class _Identities(NamedTuple):
@@ -25,8 +26,8 @@ class _Identities(NamedTuple):
     message_id: Hashable
 
 
-def _identities(message: Message, place: str) -> _Identities:
-    route = place, message.exchange, message.routing_key
+def _identities(message: Message, place: str, places: Places) -> _Identities:
+    route = place, places.of("exchange", message.exchange), places.of_key(message.routing_key)
     message_id = message.properties.message_id or object()  # a missing ID equals no other
     return _Identities(
         (route, message_id, message.body), (route, None, message.body), (route, message_id, None)
@@ -36,7 +37,8 @@ def _identities(message: Message, place: str) -> _Identities:
 class Publishes:
     """The application's publishes in one run. Call with the broker's lock held."""
 
-    def __init__(self) -> None:
+    def __init__(self, places: Places) -> None:
+        self._places = places
         self._by_place: defaultdict[str, list[Case]] = defaultdict(list)
         self._by_identity: defaultdict[Hashable, list[Case]] = defaultdict(list)
         self.cases: dict[Message, Case] = {}
@@ -49,7 +51,7 @@ class Publishes:
         """Record a publish, and return whether it has more copies than it had in `expected`."""
         message = case.message
         assert message is not None
-        identities = _identities(message, place)
+        identities = _identities(message, place, self._places)
         if expected is not None and self._exceeds(expected, identities, place):
             self.duplicates.add(message)
         for each in identities:

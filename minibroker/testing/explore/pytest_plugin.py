@@ -3,31 +3,36 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from collections.abc import Generator
 from contextlib import nullcontext
+from functools import partial
 from typing import Any
 
 import pytest
 
+from ...common.real_time import monotonic
+from ..formatting import pluralize
 from ..plugin_fixtures import REAL
-from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, is_exploring
-from .explorer import Exploration, Explorer, Run
-from .failures import Point
-from .options import Options
+from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, UPDATE_BASELINE, is_exploring
+from .evidence import Run
+from .explorer import Exploration, Explorer
+from .findings import Finding, format_report
+from .options import Options, parse_settings
 from .pytest_runs import (
     ItemRunner,
     collect_garbage,
     garbage_collection_disabled,
     is_unexpected_pass,
 )
-from .summary import describe_findings, to_record
+from .summary import headline, load_baseline, to_record
 from .trial import Trial
 
 MARKER = "broker_explore"
 NO_BROKER = "it does not use a test broker"
 SHARED_BROKER = (
-    "its broker outlives the test, so a fault could break other tests: use the broker or "
-    "broker_vhost fixture"
+    "its own TestBroker outlives the test, so a fault could break other tests: use the broker, "
+    "broker_vhost or broker_server fixture"
 )
 OWN_FAULTS = "it injects faults of its own"
 NO_TRAFFIC = "the application did not publish or receive a message during the test function"
@@ -40,6 +45,10 @@ SKIPPED = f"its {MARKER} marker has skip=True"
 ON_REAL_BROKER = "a real broker has no faults"
 INTENDED = (OWN_FAULTS, SKIPPED, ON_REAL_BROKER)
 """The obstacles that do not fail a test with the marker."""
+PROGRESS_INTERVAL = 5.0
+"""Seconds between lines about the progress, unless pytest is verbose."""
+REPEATED_OPTIONS = ("--minibroker-localhost", "--minibroker-clock", "--minibroker-profile")
+"""The options that the command for a rerun repeats."""
 
 
 def register(config: pytest.Config) -> None:
@@ -54,13 +63,13 @@ def _is_dry_run(config: pytest.Config) -> bool:
     return bool(config.getoption("collectonly") or config.getoption("setuponly", False))
 
 
-def _options_of(item: pytest.Item) -> Options:
+def _options_of(item: pytest.Item, defaults: dict[str, Any]) -> Options:
     markers = list(item.iter_markers(MARKER))[::-1]  # the closest marker wins
     try:
         if any(marker.args for marker in markers):
             raise TypeError("only keyword arguments are accepted")
         return Options.parse(
-            {name: value for each in markers for name, value in each.kwargs.items()}
+            defaults | {name: value for each in markers for name, value in each.kwargs.items()}
         )
     except (TypeError, ValueError) as error:
         raise pytest.fail.Exception(f"@pytest.mark.{MARKER}: {error}", pytrace=False) from None
@@ -72,7 +81,17 @@ class ExplorationPlugin:
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
         self._runner: ItemRunner | None = None
-        self._explored = 0
+        self._records: dict[str, dict[str, Any]] = {}
+        self._confirmed: list[Finding] = []
+        self._start = self._last_progress = monotonic()
+        try:
+            self._defaults = parse_settings(config.getini("minibroker_explore_options"))
+        except (TypeError, ValueError) as error:
+            raise pytest.UsageError(f"minibroker_explore_options: {error}") from None
+        try:
+            self._baseline = load_baseline(config)
+        except ValueError as error:
+            raise pytest.UsageError(str(error)) from None
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(
@@ -80,7 +99,7 @@ class ExplorationPlugin:
     ) -> bool | None:
         """Run and explore a test, and then report it once."""
         try:
-            options = _options_of(item)
+            options = _options_of(item, self._defaults)
         except pytest.fail.Exception:
             return None  # `pytest_runtest_setup` reports it
         is_marked = item.get_closest_marker(MARKER) is not None and options.always
@@ -106,39 +125,64 @@ class ExplorationPlugin:
         first = runner.run(Trial(options))
         if first.failures or any(each.skipped for each in first.reports):
             return first.reports
-        result = Exploration(obstacle=self._obstacle(item, first))
+        result = Exploration(obstacle=self._obstacle(runner, first))
         if not result.obstacle:
             # The limit of pytest-timeout is meant for one run. Reruns have their own.
             getattr(item.ihook, "pytest_timeout_cancel_timer", lambda **_: None)(item=item)
-            result = Explorer(first.trial, runner.run).explore(only)
+            on_progress = partial(self._show_progress, item)
+            explorer = Explorer(first.trial, runner.run, self._confirmed, on_progress)
+            result = explorer.explore(only, runner.prepare_reruns(first.trial))
         if not (result.obstacle or result.explored):
-            is_unknown = only and not result.reruns
-            result.obstacle = f"it has no case {only!r}" if is_unknown else ALL_SKIPPED
-        report = first.reports[1]
-        if result.findings and is_unexpected_pass(report):
-            reason = str(report.longrepr or "").removeprefix("[XPASS(strict)] ")
-            report.outcome, report.wasxfail = "skipped", getattr(report, "wasxfail", reason)
-        elif result.findings:
-            report.outcome = "failed"
-            report.longrepr = describe_findings(
-                result, lambda each: _command(item, each), bool(only)
-            )
-            report.sections = result.findings[0].run.reports[-1].sections if only else []
-        elif is_marked and result.obstacle and result.obstacle not in INTENDED and not only:
-            report.outcome = "failed"
-            report.longrepr = f"no fault was explored in this test, because {result.obstacle}"
+            result.obstacle = result.notice or ALL_SKIPPED
+        call = first.reports[1]
+        self._judge(item, result, call)
+        if is_marked and result.obstacle and result.obstacle not in INTENDED and not only:
+            call.outcome = "failed"
+            call.longrepr = f"no fault was explored in this test, because {result.obstacle}"
         if result.obstacle != NO_BROKER:
-            setattr(
-                report,
-                EXPLORATION,
-                to_record(result, options.pattern_use(), lambda each: _command(item, each)),
-            )
+            record = to_record(result, options.pattern_use(), partial(_command, item))
+            setattr(call, EXPLORATION, record)
+        first.reports[-1].user_properties += map(_as_property, result.findings)
         return first.reports
 
-    def _obstacle(self, item: pytest.Item, first: Run) -> str:
+    def _judge(self, item: pytest.Item, result: Exploration, call: Any) -> None:
+        """Fail the test if it has a finding that is not accepted."""
+        only, is_expected = self._config.getoption(CASE), is_unexpected_pass(call)
+        accepts_all = is_expected or self._config.getoption(UPDATE_BASELINE)
+        for each in result.findings:
+            each.test, each.command = item.nodeid, _command(item, each.case)
+            is_known = not only and self._baseline.entry_of(each, result.places) is not None
+            each.is_accepted = not each.is_note and (accepts_all or is_known)
+        if is_expected and any(each.is_accepted for each in result.findings):
+            reason = str(call.longrepr or "").removeprefix("[XPASS(strict)] ")
+            call.outcome, call.wasxfail = "skipped", getattr(call, "wasxfail", reason)
+        elif problems := [each for each in result.findings if each.is_problem]:
+            parts = [format_report(f"{number}.", [each]) for number, each in enumerate(problems, 1)]
+            failed = [each for run in result.failed_runs for each in run.reports if each.failed]
+            parts += [each.longreprtext for each in failed if only]
+            call.outcome, call.longrepr = "failed", "\n\n".join([headline(problems), *parts])
+            call.sections = result.failed_runs[0].reports[-1].sections if only else []
+
+    def _show_progress(self, item: pytest.Item, text: str) -> None:
+        config, now = self._config, monotonic()
+        if config.getoption("verbose") < 1 and now < self._last_progress + PROGRESS_INTERVAL:
+            return
+        self._last_progress, line = (
+            now,
+            f"exploring {item.nodeid}: {text} ({now - self._start:.0f} s)",
+        )
+        terminal = config.pluginmanager.get_plugin("terminalreporter")
+        if hasattr(config, "workerinput"):  # pytest-xdist discards a worker's standard output
+            sys.stderr.write(f"\n{line}")
+        elif terminal is not None:
+            terminal.ensure_newline()
+            terminal.write(
+                "\n" * bool(terminal._tw.width_of_current_line) + line + "\n", flush=True
+            )
+
+    def _obstacle(self, runner: ItemRunner, first: Run) -> str:
         """Return why a passing test cannot be explored, or ""."""
-        trial, fixtures = first.trial, getattr(item, "fixturenames", ())
-        application = trial.application
+        trial, application = first.trial, first.trial.application
         if trial.options.skip:
             return SKIPPED
         if self._config.getoption(REAL):
@@ -146,27 +190,39 @@ class ExplorationPlugin:
         if trial.end.has_own_faults:
             return OWN_FAULTS
         if application is not None:
-            return "" if application.vhost or application.broker.closed else SHARED_BROKER
-        if not any(each.closed for each in trial.brokers) and "broker_vhost" not in fixtures:
-            uses_shared = "broker_server" in fixtures or trial.test_events
-            return SHARED_BROKER if uses_shared else NO_BROKER
-        return ONLY_TEST_TRAFFIC if trial.test_events else NO_TRAFFIC
+            is_private = application.vhost or application.broker.closed
+            return "" if is_private or runner.is_on_shared_broker(trial) else SHARED_BROKER
+        if trial.test_events:
+            return ONLY_TEST_TRAFFIC
+        fixtures = {"broker_vhost", "broker_server"} & set(getattr(runner.item, "fixturenames", ()))
+        return NO_TRAFFIC if fixtures or any(it.closed for it in trial.applications) else NO_BROKER
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
         """Fail a test whose marker is invalid."""
-        _options_of(item)
+        _options_of(item, self._defaults)
+
+    @pytest.hookimpl(hookwrapper=True, trylast=True)
+    def pytest_fixture_setup(self, request: pytest.FixtureRequest) -> Generator[None, Any, None]:
+        """Note the wider fixtures that connect, and limit the time of a rerun's set-up."""
+        if self._runner is None:
+            yield
+            return
+        with self._runner.setting_up(request), self._runner.phase():
+            yield
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtest_call(self) -> Generator[None, Any, None]:
         """Inject faults only while the test function runs."""
         with nullcontext() if self._runner is None else self._runner.calling():
-            yield
+            outcome = yield
+        if self._runner is not None:
+            self._runner.after_call(outcome.excinfo[1] if outcome.excinfo else None)
 
     @pytest.hookimpl(hookwrapper=True, trylast=True)
     def pytest_runtest_teardown(self) -> Generator[None, Any, None]:
         """Limit the time in which a rerun stops its application."""
-        with nullcontext() if self._runner is None else self._runner.time_limit():
+        with nullcontext() if self._runner is None else self._runner.phase():
             yield
 
     @pytest.hookimpl(hookwrapper=True, tryfirst=True)
@@ -178,18 +234,39 @@ class ExplorationPlugin:
             self._runner.on_result(call, outcome.get_result())
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        """Count the explored points, also those of pytest-xdist's workers."""
-        self._explored += getattr(report, EXPLORATION, {}).get("explored", 0)
+        """Collect the results, also those of pytest-xdist's workers."""
+        if hasattr(report, EXPLORATION):
+            self._records[report.nodeid] = getattr(report, EXPLORATION)
 
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        """Fail a run that was asked to explore, but has explored nothing."""
+        """Write the baseline, and fail a run that was asked to explore but has explored nothing."""
         config = self._config
-        is_empty = is_exploring(config) and not self._explored and not _is_dry_run(config)
-        if is_empty and not hasattr(config, "workerinput") and not session.exitstatus:
+        if hasattr(config, "workerinput") or _is_dry_run(config) or not is_exploring(config):
+            return
+        if not (session.exitstatus or any(each["explored"] for each in self._records.values())):
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
+        if config.getoption(UPDATE_BASELINE):
+            self._baseline.update(self._records)
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        """Name the baseline that was written."""
+        if self._config.getoption(UPDATE_BASELINE) and not _is_dry_run(self._config):
+            count = pluralize(self._baseline.entries, "finding")
+            terminalreporter.line(f"wrote {count} to {self._baseline.path}")
 
 
-def _command(item: pytest.Item, point: Point) -> str:
+def _as_property(finding: Finding) -> tuple[str, str]:
+    """Return a finding as a property for JUnit XML."""
+    kind = "note" if finding.is_note else "accepted" if finding.is_accepted else "problem"
+    return f"minibroker_{kind}", f"{finding.cause} ({finding.subject}): {finding.command}"
+
+
+def _command(item: pytest.Item, case: str) -> str:
     config: Any = item.config  # the type of a node ID depends on the version of pytest
+    given = {name: value for name in REPEATED_OPTIONS if (value := config.getoption(name))}
+    options = [name if value is True else f"{name}={value}" for name, value in given.items()]
+    overrides = config.getoption("override_ini", None) or ()
+    options += [f"-o{each}" for each in overrides if each.startswith("minibroker_")]
     test = str(config.cwd_relative_nodeid(item.nodeid))
-    return shlex.join(["pytest", test, f"{CASE}={point}"])
+    return shlex.join(["pytest", test, *options, f"{CASE}={case}"])

@@ -3,18 +3,31 @@
 from __future__ import annotations
 
 import asyncio
+import queue
 import threading
+import traceback
 from collections.abc import Collection
 from fnmatch import fnmatch
 from functools import cache
 from pathlib import Path
 from types import FrameType
 
-from ..libraries import Role, callers, module_of, role_of
+from ..consumers.errors import comes_from_client
+from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
+from ..patches.origins import Origin
 from ..waiting.threads import running_loop
+from .evidence import CallerError
 
-RUNNER_PACKAGES = ("_pytest", "pytest_")
+RUNNER_PACKAGES = ("_pytest", "pytest", "pluggy")
+CONSUMERS = "minibroker.testing.consumers.background"
+"""The module that re-raises the exceptions of background consumers."""
 TEST_DIRECTORIES = frozenset({"test", "tests"})
+
+
+def is_runner(frame: FrameType) -> bool:
+    """Return whether a frame is in pytest or in one of its plugins."""
+    name = getattr(frame.f_globals.get("__spec__"), "name", None) or module_of(frame)
+    return name.startswith(RUNNER_PACKAGES) or Path(frame.f_code.co_filename).stem == "pytest"
 
 
 class Classifier:
@@ -33,8 +46,8 @@ class Classifier:
         self.test_loop: asyncio.AbstractEventLoop | None = None
         """The event loop in the test's thread, in which the application may be running."""
 
-    def __call__(self, innermost: FrameType) -> bool | None:
-        """Return whether a stack belongs to the test, or `None` if it has only library frames."""
+    def __call__(self, innermost: FrameType) -> Origin | None:
+        """Return the origin that a stack shows, or `None` if it has only library frames."""
         in_loop = (loop := running_loop()) is not None
         if in_loop and threading.current_thread() is self._test_thread:
             self.test_loop = loop
@@ -42,14 +55,35 @@ class Classifier:
         outermost = None if task is None else getattr(task.get_coro(), "cr_frame", None)
         for frame in callers(innermost):
             module = module_of(frame)
-            if role_of(frame) is Role.FRAMEWORK:
-                return False
-            if role_of(frame) is Role.USER:
-                file = frame.f_code.co_filename
-                return module.startswith(RUNNER_PACKAGES) or self._is_test_file(file)
+            if role_of(frame) in APPLICATION_ROLES:
+                return Origin(None, self._is_test(frame), f"{module}.{frame.f_code.co_qualname}")
             if frame is outermost or module == "asyncio.events":
                 break  # the remaining frames only run the loop
         return None
+
+    def _is_test(self, frame: FrameType) -> bool:
+        if role_of(frame) is not Role.USER:
+            return False
+        return is_runner(frame) or self._is_test_file(frame.f_code.co_filename)
+
+    def has_test_loop(self) -> bool:
+        """Return whether the test's event loop can still run after the test function."""
+        return self.test_loop is not None and not self.test_loop.is_closed()
+
+    def caller_error(self, error: BaseException) -> CallerError | None:
+        """Return the kind of an exception that the application or a client raised to the test."""
+        if isinstance(error, BaseExceptionGroup):
+            return next(filter(None, map(self.caller_error, error.exceptions)), None)
+        frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+        in_background = any(module_of(each).startswith(CONSUMERS) for each in frames)
+        if in_background or isinstance(error, AssertionError) or not isinstance(error, Exception):
+            return None
+        # These report a message that has not arrived, and not the fault itself.
+        is_empty = isinstance(error, TimeoutError | queue.Empty | asyncio.QueueEmpty)
+        if comes_from_client(error) and not is_empty:
+            return CallerError.CONNECTION
+        innermost = [each for each in frames if role_of(each) in APPLICATION_ROLES][-1:]
+        return None if all(map(self._is_test, innermost)) else CallerError.OTHER
 
     def _classify_file(self, name: str) -> bool:
         path = Path(name)

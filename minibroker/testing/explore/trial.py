@@ -2,45 +2,62 @@
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from enum import Enum, auto
 
+from ...common.real_time import monotonic
+from ...model.connection import Connection
 from ...model.message import Message
 from ...model.queues import BaseQueue
+from ...model.queues.entry import ExtendedEntry
 from ..faults.case import Case
 from ..faults.fault import Fault
-from ..faults.lost_consumers import is_temporary
+from ..faults.reconnects import is_temporary
 from ..faults.trigger import Filters, Trigger
 from ..kit_broker import TestBroker
-from ..reports import has_pending_deadline
-from ..watching.messages import DeadMessage, MessageView, PublishedMessage, original_of
+from ..patches.origins import HandedOffWork
+from ..watching import SentError
+from ..watching.messages import (
+    DeadMessage,
+    MessageView,
+    PublishedMessage,
+    original_of,
+    ready_entries,
+)
 from .application import Application, RestartLosses
-from .deliveries import Deliveries
-from .failures import Event, Point, place_of, place_of_publish
+from .failures import Event, Point
 from .options import Options
+from .places import Places
 from .publishes import Publishes
-from .recovery import ConsumerRecovery
+from .returning import Missing, Returning
+from .traffic import Input, Traffic
 
-POLL_INTERVAL = 0.005
+
+class Variant(Enum):
+    """A change to a failure, which shows whether a test fails for the suspected reason."""
+
+    WITHOUT_FLAG = auto()
+    """The withheld message does not get the redelivered flag."""
+    SILENT_LOSS = auto()
+    """The discarded message is confirmed, so its publisher has nothing to report."""
 
 
 @dataclass(slots=True)
 class EndState:
-    """The state of the broker when the test function has returned."""
+    """The state of the broker when the test function has returned and the recovery is over."""
 
-    consumed: set[str] = field(default_factory=set)
     consumer_counts: Counter[str] = field(default_factory=Counter)
-    has_unknown_tag: bool = False
-    """Whether the broker has closed a channel because of an unknown delivery tag."""
-    with_messages: set[str] = field(default_factory=set)
+    missing: list[Missing] = field(default_factory=list)
+    backlog: Counter[str] = field(default_factory=Counter)
+    was_behind: bool = False
+    """Whether the application was still recovering or working when the test function ended."""
+    inspected: set[str] = field(default_factory=set)
+    """The places that the test has queried through the kit."""
+    errors: list[SentError] = field(default_factory=list)
     rejected: list[DeadMessage] = field(default_factory=list)
     has_delayed_message: bool = False
-    was_recovering: bool = False
-    """Whether the test function ended before the application had recovered from the fault."""
-    has_work_left: bool = False
-    """Whether the application had not finished a message that it had received."""
     has_own_faults: bool = False
 
 
@@ -49,7 +66,11 @@ class _AtTarget(Trigger):
 
     def __init__(self, trial: Trial, point: Point) -> None:
         super().__init__(point.failure.kind, Filters(), remaining=1, text=f"explore({point})")
-        self._trial = trial
+        self._trial, self._point = trial, point
+
+    @property
+    def is_due(self) -> bool:
+        return self._trial._counts[self.kind, self._point.place] + 1 >= self._point.number
 
     def hits(self, case: Case) -> bool:
         if case is self._trial.target:
@@ -63,58 +84,75 @@ class Trial:
     Args:
         options: The settings for the test.
         point: The failure to inject.
-        baseline: The run without a fault, if `point` is given.
+        reference: The run without a fault, if `point` is given.
     """
 
     def __init__(
-        self, options: Options, point: Point | None = None, baseline: Trial | None = None
+        self, options: Options, point: Point | None = None, reference: Trial | None = None
     ) -> None:
-        self.options, self.point, self.baseline = options, point, baseline
-        self._applications: dict[TestBroker, Application] = {}
+        self.options, self.point, self.reference = options, point, reference
+        self.variant: Variant | None = None
+        self.applications: dict[TestBroker, Application] = {}
         self._undo: list[Callable[[], object]] = []
         self._fault_counts: dict[TestBroker, int] = {}
         self.application: Application | None = None
         """The application on the first broker that it used during the test function."""
-        self._is_active = self._has_begun = False
+        self.is_active = self._has_begun = False
         self.events: list[Event] = []
         self.test_events = 0
         """The number of publishes, deliveries and acks on the test's own connections."""
+        self.connections: set[Connection] = set()
+        """The application's connections that have had such an event."""
         self._counts: Counter[tuple[str, str]] = Counter()
-        self.publishes = Publishes()
-        self.deliveries = Deliveries()
+        self.places: Places = Places(None if reference is None else reference.places)
+        self.publishes, self.traffic = Publishes(self.places), Traffic()
         self.target: Case | None = None
         """The event at which the failure was injected."""
         self.target_event: Event | None = None
+        self.target_time = 0.0
+        self.has_withheld_message = False
+        """Whether the message of a delivery that the fault withheld has arrived since."""
         self.temporary_queues: list[BaseQueue] = []
         """The temporary queues that the application consumed from at the fault."""
+        self.inputs: dict[Message, str] = {}
+        """The deliveries that the client held at the fault, with their places."""
+        self.handoffs: HandedOffWork | None = None
         self.losses = RestartLosses()
-        self.recovery: ConsumerRecovery | None = None
+        self.returning: Returning | None = None
+        self._earlier_errors: list[SentError] = []
+        self.is_finishing = False
+        """Whether the test function has ended, and `ending` is waiting with its own timeouts."""
+        self.is_interrupted = False
+        """Whether the run was ended early, so that nothing is waited for any more."""
         self.end = EndState()
 
     # -- brokers
 
-    def attach(self, broker: TestBroker) -> None:
+    def attach(self, broker: TestBroker, has_test_loop: Callable[[], bool] = bool) -> None:
         """Start observing a broker, and prepare the fault."""
-        application = self._applications[broker] = Application(broker, self.options)
         faults = broker.faults
-        self._fault_counts[broker] = faults.count
 
         def watch(case: Case) -> None:
             self._on_event(application, case)
 
         with faults.lock:
+            application = self.applications[broker] = Application(broker, self.options, self.places)
+            application.has_test_loop = has_test_loop
+            if self.reference is not None and self.reference.application is not None:
+                application.reply_places |= self.reference.application.reply_places
+            self._fault_counts[broker] = faults.count
+            self._earlier_errors += _errors_of(application)
             faults._watchers.append(watch)
             self._undo.append(lambda: faults._watchers.remove(watch))
             if self.point is not None:
                 fault = Fault(_AtTarget(self, self.point), faults)
-                self.point.failure.add_actions(fault, self._restart)
+                if self.variant is Variant.SILENT_LOSS:
+                    fault.drop_message()
+                else:
+                    self.point.failure.add_actions(fault, self._restart)
                 waiting = faults.at[fault.trigger.kind]
                 waiting.append(fault)
                 self._undo.append(lambda: waiting.remove(fault) if fault in waiting else None)
-
-    def restrict(self, broker: TestBroker, vhost: str) -> None:
-        """Explore only one virtual host of a broker that other tests share."""
-        self._applications[broker].vhost = vhost
 
     def detach(self) -> None:
         """Stop observing the brokers."""
@@ -122,142 +160,165 @@ class Trial:
             self._undo.pop()()
         if self.target is not None and self.application is not None:
             broker = self.application.broker
-            broker.settler.recovery = broker.recorder.is_hidden = None
-            broker.faults._forget(self.application.vhost)
+            broker.faults._when_idle.wait()
+            with broker._model.lock:
+                self.stop_waiting()
+                broker.recorder.is_hidden = None
+                broker.faults._forget(self.application.vhost)
 
-    @property
-    def brokers(self) -> list[TestBroker]:
-        """The observed brokers."""
-        return list(self._applications)
+    def stop_waiting(self) -> None:
+        """End the downtime and the kit's waits for a recovery. Call with the broker's lock held."""
+        assert self.application is not None
+        faults = self.application.broker.faults
+        faults.reconnects.watch, faults._restarts_consumers = None, False
+        faults.reconnects.clear()
+        faults._downtime.end()
 
     # -- the test function
 
     def begin(self) -> None:
         """Start counting events, because the fixtures are set up and the test function starts."""
-        for broker in self.brokers:
+        for broker in list(self.applications):
             broker.settler.read_pending()
-        self._is_active = self._has_begun = True
+        self.is_active = self._has_begun = True
 
-    def finish(self, pause: Callable[[float], object] = time.sleep) -> None:
-        """Wait until the fault and the recovery are over, and record the state of the broker."""
-        for broker in self.brokers:
-            broker.settler.read_pending()
-            own = broker.faults.awaited or broker.faults.count > self._fault_counts[broker]
-            self.end.has_own_faults |= bool(own)
-        self._is_active = False
-        if (application := self.application) is None or application.broker.closed:
-            return
-        broker, recovery = application.broker, self.recovery
-        if recovery is not None:
-            self.end.was_recovering = broker.settler._is_recovering()
-            recovery.forget_stopped()
-            while broker.settler._is_recovering():
-                pause(POLL_INTERVAL)
-        with broker._model.lock:
-            broker.faults._restarts_consumers = False
-            vhosts = application.vhosts()
-            self.end.consumed = set(application.consumed())
-            self.end.consumer_counts = application.consumer_counts()
-            sent = (each for one in vhosts for each in broker.recorder.errors.for_vhost(one.name))
-            self.end.has_unknown_tag = any("unknown delivery tag" in each.text for each in sent)
-            self.end.with_messages = application.with_ready_messages()
-            held = any(application.owns(each.connection) for each in broker.settler.held())
-            self.end.has_work_left = held or bool(self.end.with_messages & self.deliveries.places)
-            deaths = [each for vhost in vhosts for each in broker.recorder.dead_letters(vhost.name)]
-            self.end.rejected = [
-                each
-                for each in deaths
-                if each.reason == "rejected" and not each.by_worker and not self._is_duplicate(each)
-            ]
-            self.end.has_delayed_message = any(map(has_pending_deadline, vhosts))
+    def deactivate(self) -> None:
+        """Stop counting events, because the test function has ended."""
+        for broker, before in self._fault_counts.items():
+            self.end.has_own_faults |= bool(broker.faults.awaited or broker.faults.count > before)
+        self.is_active = False
+
+    def new_errors(self) -> list[SentError]:
+        """Return the errors that the broker has sent during this run."""
+        sent = [] if self.application is None else _errors_of(self.application)
+        return [each for each in sent if each not in self._earlier_errors]
 
     # -- events; called with the broker's lock held
 
     def _on_event(self, application: Application, case: Case) -> None:
+        is_elsewhere = application.vhost not in {None, case.connection.vhost.name}
         if case.kind in {"connect", "requeue"}:
             return
-        if case.message is not None and (reply_to := case.message.properties.reply_to):
-            application.reply_queues.add(reply_to)
-        if not application.owns(case.connection):
-            self.test_events += self._is_active and case.kind != "declare"
-        elif case.kind == "declare":
-            kind, name = ("queue", case.queues[0]) if case.queues else ("exchange", case.exchange)
-            if not case.passive:
-                application.declared.add((case.connection.vhost.name, kind, name))
-        else:
-            if self.application is None and self._is_active:
-                self.application = application
-            if self.application in {None, application}:
-                self._on_message_event(application, case)
+        is_own = application.owns(case.connection)
+        self.test_events += self.is_active and not is_own and case.kind != "declare"
+        if is_elsewhere:
+            return
+        if case.kind == "declare":
+            self._on_declare(application, case)
+            return
+        assert case.message is not None
+        if reply_to := case.message.properties.reply_to:
+            application.reply_addresses.add(reply_to)
+        if self.application is None and self.is_active and is_own:
+            self.application = application
+        if self.application in {None, application}:
+            self._on_message_event(application, case, is_own)
 
-    def _on_message_event(self, application: Application, case: Case) -> None:
+    def _on_declare(self, application: Application, case: Case) -> None:
+        vhost = case.connection.vhost
+        if case.queues:
+            renamed = None if self.returning is None else self.returning.renamed_place()
+            self.places.of_queue(vhost.queues[case.queues[0]], renamed)
+        else:
+            self.places.of("exchange", case.exchange)
+        if not case.passive and application.is_explored(case.connection):
+            kind, name = ("queue", case.queues[0]) if case.queues else ("exchange", case.exchange)
+            application.declared.add((vhost.name, kind, name))
+
+    def _on_message_event(self, application: Application, case: Case, is_own: bool) -> None:
+        assert case.message is not None
         known = case.connection.vhost.queues
         queues = [known[name] for name in case.queues if name in known]
-        place = place_of_publish(case.exchange, queues)
+        place = self.places.of_route(case.exchange, queues)
+        addresses = case.exchange, case.routing_key, *case.queues
+        if (
+            not application.reply_addresses.isdisjoint(addresses)
+            and not case.message.properties.reply_to
+        ):
+            application.reply_places.add(place)
         if case.kind == "publish":
-            self._on_publish(case, place, queues)
+            self._on_publish(case, place, queues, is_own)
         elif case.kind != "ack":
-            self._on_delivery(case, place)
-        if not self._is_active:
-            if self.point is None and not self._has_begun:
-                self.events.append(_describe(application, self.options, case, place, 0))
+            self._on_delivery(application, case, place, is_own)
+        if not is_own or (self._has_begun and not self.is_active):
             return
-        earlier = self._counts[case.kind, place]
-        self._counts[case.kind, place] += case.count
-        event = _describe(application, self.options, case, place, earlier + 1)
+        self.connections.add(case.connection)
+        number = self.is_active and self._counts[case.kind, place] + 1
+        self._counts[case.kind, place] += self.is_active and case.count
+        event = Event.of(application, case, place, number)
+        self._note_order(application, case, event)
         if self.point is None:
-            self.deliveries.note_order(application, case, event)
             event.stays_queued = not all(map(application.consumes, queues))
             self.events.append(event)
-        elif (
-            self.target is None
-            and not event.is_excluded
-            and self._is_target(case, place, self.point)
-        ):
+        elif self.target is None and self._is_target(event, self.point):
             self._on_target(application, case, event)
 
-    def _is_target(self, case: Case, place: str, point: Point) -> bool:
-        is_similar = (case.kind, place) == (point.failure.kind, point.place)
-        return is_similar and self._counts[case.kind, place] >= point.number
+    def _is_target(self, event: Event, point: Point) -> bool:
+        is_similar = (event.kind, event.place) == (point.failure.kind, point.place)
+        is_allowed = not (event.is_excluded or event.outlives_test)
+        return is_similar and is_allowed and self._counts[event.kind, event.place] >= point.number
 
-    def _on_publish(self, case: Case, place: str, queues: list[BaseQueue]) -> None:
-        baseline = None if self.target is None else self.baseline
-        is_duplicate = self.publishes.add(
-            case, place, None if baseline is None else baseline.publishes
-        )
-        if is_duplicate and baseline is not None and not self.options.exactly_once:
+    def _note_order(self, application: Application, case: Case, event: Event) -> None:
+        """Detect a consumer that publishes while it holds no unacked delivery."""
+        consumer = application.consumer_of(case.connection)
+        if case.kind in {"delivery", "get"} and not (event.is_excluded or event.is_rpc):
+            self.traffic.add_input(consumer, Input(event.place, event.auto_ack))
+        is_output = case.kind == "publish" and self.target is None
+        if is_output and not any(application.deliveries_of(consumer)):
+            self.traffic.add_output(consumer, event.place)
+
+    def _on_publish(self, case: Case, place: str, queues: list[BaseQueue], is_own: bool) -> None:
+        reference = None if self.target is None else self.reference
+        places = [self.places.of_queue(each) for each in queues]
+        route = self.places.of("exchange", case.exchange), self.places.of_key(case.routing_key)
+        self.traffic.add_route(*route, places, reference.traffic if reference else None)
+        usual = reference.publishes if reference else None
+        is_duplicate = is_own and self.publishes.add(case, place, usual)
+        if not is_duplicate:
+            self.traffic.entered.update(places)
+        elif reference is not None and not self.options.exactly_once:
             # The application must cope with the copy in its own queues, and in its delay queues.
             case.bypassed = frozenset(
                 queue.name
-                for queue in queues
-                if place_of(queue) not in baseline.deliveries.places
+                for queue, each in zip(queues, places, strict=True)
+                if each not in reference.traffic.consumer_sites
                 and queue.settings.dead_letter_exchange is None
             )
 
-    def _on_delivery(self, case: Case, place: str) -> None:
+    def _on_delivery(self, application: Application, case: Case, place: str, is_own: bool) -> None:
         assert case.entry is not None
-        message = original_of(case.entry)
-        is_known = self.deliveries.add(place, message)
-        if self.target is None or self.recovery is None or self.baseline is None:
+        assert case.channel is not None
+        message, traffic = original_of(case.entry), self.traffic
+        earlier = traffic.add_delivery(place, message, case.channel)
+        if not is_own:
             return
-        if self.target.kind == "delivery" and message is self.target_message:
-            self.deliveries.has_withheld_message = True
-        elif is_known or message in self.publishes.duplicates:
-            self.deliveries.repeated[message] = case.queues[0]
-        self.recovery.expect_current_consumers()
-        has_returned = case.connection is not self.target.connection
-        if has_returned and place in self.baseline.end.with_messages:
-            self.recovery.forget_stopped([place])  # the test will stop it with work left
+        traffic.consumer_sites[place] = application.origin_of(case.connection).site
+        target = self.target
+        if self.returning is not None and target and case.connection is not target.connection:
+            self.returning.served.add(place)
+        if (
+            target
+            and target.kind == "delivery"
+            and earlier is target.channel
+            and message is self.target_message
+        ):
+            self.has_withheld_message = True
+        elif self.is_active and (earlier is not None or message in self.publishes.duplicates):
+            traffic.add_repeat(place, message, earlier is not None and not earlier.closed)
 
     def _on_target(self, application: Application, case: Case, event: Event) -> None:
-        assert self.baseline is not None
-        self.target, self.target_event = case, event
-        self.temporary_queues = list(filter(is_temporary, application.consumed_queues()))
-        broker, timeout = application.broker, self.options.reconnect_timeout
-        self.recovery = ConsumerRecovery(application, self.baseline.end.consumed, timeout)
-        broker.settler.recovery = self.recovery
-        broker.recorder.is_hidden = self._is_hidden
-        broker.faults._restarts_consumers = self.options.supervised
+        assert self.reference is not None
+        self.target, self.target_event, self.target_time = case, event, monotonic()
+        consumed = (each.queue for each in application.consumers())
+        self.temporary_queues = list(filter(is_temporary, consumed))
+        held = application.deliveries_of(application.consumer_of(case.connection))
+        self.inputs = {original_of(each): self.places.find(each.queue) for each in held}
+        owner = application.origin_of(case.connection).owner
+        self.handoffs = None if owner is None else owner.handoffs
+        end = self.reference.end
+        self.returning = Returning(application, end.consumer_counts, end.backlog)
+        application.broker.recorder.is_hidden = self._is_hidden
+        application.broker.faults._restarts_consumers = self.options.supervised
 
     @property
     def target_message(self) -> Message:
@@ -267,7 +328,7 @@ class Trial:
         assert case.message is not None
         return case.message if case.entry is None else original_of(case.entry)
 
-    def _is_duplicate(self, view: MessageView) -> bool:
+    def is_duplicate(self, view: MessageView) -> bool:
         """Return whether a message is a copy that the fault explains, or its dead letter."""
         assert self.application is not None
         trail = self.application.broker.recorder.find_trail(view.message)
@@ -276,36 +337,25 @@ class Trial:
     def _is_hidden(self, view: MessageView) -> bool:
         if isinstance(view, PublishedMessage) and self.publishes.is_lost(view.message):
             return True
-        return not self.options.exactly_once and self._is_duplicate(view)
+        return not self.options.exactly_once and self.is_duplicate(view)
 
     def _restart(self) -> None:
-        assert self.application is not None
-        with self.application.broker._model.lock:
-            if self.recovery is not None:
-                self.recovery.expect_current_consumers()
-            self.losses = self.application.restart(self.publishes.cases)
+        application, target = self.application, self.target
+        assert application is not None
+        with application.broker._model.lock:
+            is_clean = self.point is None or self.point.is_clean_restart
+            self.losses = application.restart(self.publishes.cases, is_clean)
             self.publishes.lost.update(self.losses.messages)
+            if (
+                self.variant is Variant.WITHOUT_FLAG
+                and target is not None
+                and target.entry is not None
+            ):
+                for entry in ready_entries(target.entry.queue):
+                    if isinstance(entry, ExtendedEntry):
+                        entry.redelivered = False
 
 
-def _describe(
-    application: Application, options: Options, case: Case, place: str, number: int
-) -> Event:
-    channel, entry = case.channel, case.entry
-    assert channel is not None
-    assert case.message is not None
-    names = case.queues or (case.exchange,)
-    is_excluded = application.is_excluded(case.connection) or all(
-        map(options.excludes_queue, names)
-    )
-    return Event(
-        case.kind,
-        place,
-        number,
-        is_excluded=is_excluded,
-        in_fixture=not number,
-        is_follow_up="x-original-queue" in case.message.headers or place.startswith("rpc-reply-"),
-        has_confirms=channel._confirm_mode,
-        in_transaction=channel._transaction is not None,
-        auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,
-        can_crash=application.broker.faults._owner_of(case.connection) is not None,
-    )
+def _errors_of(application: Application) -> list[SentError]:
+    errors = application.broker.recorder.errors
+    return [each for vhost in application.vhosts() for each in errors.for_vhost(vhost.name)]

@@ -61,7 +61,7 @@ class Action:
     closes: bool = False
     """Whether the action closes the client's channel or connection."""
     later: Callable[[Case], None] | None = None
-    """A hook that runs without the broker's lock once the clients are idle; see `postponed`."""
+    """A hook that runs without the broker's lock once the clients are idle; see `when_idle`."""
 
     @property
     def name(self) -> str:

@@ -164,7 +164,7 @@ class Fault:
         error_for_code("connection", code, text)
 
         def after_event(case: Case) -> None:
-            self._faults.lost_consumers.add(case.connection.channels)
+            self._faults.reconnects.add(case.connection.channels)
             case.error = error_for_code("connection", code, text)
 
         return self._add_action(
@@ -187,7 +187,7 @@ class Fault:
         error_for_code("channel", code, text)
 
         def after_event(case: Case) -> None:
-            self._faults.lost_consumers.add(filter(None, [case.channel]))
+            self._faults.reconnects.add(filter(None, [case.channel]))
             case.error = case.error or error_for_code("channel", code, text)
 
         return self._add_action(
@@ -207,7 +207,7 @@ class Fault:
         """
 
         def after_event(case: Case) -> None:
-            self._faults.lost_consumers.add(case.connection.channels)
+            self._faults.reconnects.add(case.connection.channels)
             abort_connection(case.connection)
             case.error = ConnectionForced(DEFAULT_REPLY_TEXT)
 
@@ -229,7 +229,7 @@ class Fault:
 
         def after_event(case: Case) -> None:
             self._faults.clients.freeze(case.connection)
-            self._faults.lost_consumers.add(case.connection.channels)
+            self._faults.reconnects.add(case.connection.channels)
 
         return self._add_action(Action("half_open()", after=after_event), CONNECTION_KINDS)
 
@@ -530,7 +530,7 @@ class Fault:
                 f"{action.text} does not apply to {kind} events, only to: {', '.join(kinds)}"
             )
         if action.later is not None:
-            self._faults._postponed.prepare()
+            self._faults._when_idle.prepare()
         with self._faults.lock:
             self.actions.append(action)
         return self

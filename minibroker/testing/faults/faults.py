@@ -21,16 +21,18 @@ from ...model.queues import BaseQueue
 from ...model.users import Users
 from ..consumers.acks import patch_acks
 from ..matching import ANYTHING, matches
+from ..patches.client_sockets import ClientSocket
 from ..patches.origins import UNKNOWN, ConsumerCrashed, Origin, Owner
 from ..watching.messages import original_of
+from .after_handler import AfterHandlerFaults
 from .case import CRASHED, KINDS, Case, Kind
-from .deferred import DeferredFaults
 from .delays import DelayedConfirms, PublisherBlock
+from .downtime import Downtime
 from .fault import LOSE_PUBLISH, Fault, error_for_code
-from .faulty_socket import ClientSockets, Split, abort_connection, origin_of
-from .lost_consumers import LostConsumers
-from .postponed import PostponedFaults
+from .faulty_socket import ClientSockets, Split, abort_connection, origin_of, socket_of
+from .reconnects import Reconnects
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, connection_matches, explain_unused
+from .when_idle import WhenIdleFaults
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -88,13 +90,15 @@ class Faults:
         self.lock = broker._model.lock
         self.at: dict[Kind, list[Fault]] = {kind: [] for kind in KINDS}
         """The faults that can still fire, by kind of event."""
-        self.clients = ClientSockets()
+        self._downtime = Downtime()
+        self.clients = ClientSockets(self._downtime.refuses)
         self.delayed_confirms = DelayedConfirms(broker._model)
-        self.deferred = DeferredFaults(broker)
-        self._postponed = PostponedFaults(broker)
-        self.lost_consumers = LostConsumers()
+        self.after_handler = AfterHandlerFaults(broker)
+        self._when_idle = WhenIdleFaults(broker)
+        self.reconnects = Reconnects()
         self._origins: WeakKeyDictionary[Connection, Origin] = WeakKeyDictionary()
         """The origin of each connection that was opened in this process."""
+        self._client_sockets: WeakKeyDictionary[Connection, ClientSocket] = WeakKeyDictionary()
         self._watchers: list[Callable[[Case], None]] = []
         """Functions that receive every event before the triggers do."""
         self._restarts_consumers = False
@@ -335,10 +339,10 @@ class Faults:
                 `vhost` filter names them.
         """
         self.broker.settler.read_pending()
-        self._postponed.wait()
+        self._when_idle.wait()
         with self.lock:
             others = self._other_vhosts(vhost)
-            self.deferred.finish_all(except_vhosts=others)
+            self.after_handler.finish_all(except_vhosts=others)
             for faults in self.at.values():
                 faults[:] = [each for each in faults if _vhost_of(each) in others]
             self._refusals.clear()
@@ -422,12 +426,20 @@ class Faults:
 
     def _is_armed(self, kind: Kind) -> bool:
         """Return whether events of this kind must be passed to `_hit`."""
-        return bool(self.at[kind] or self._watchers or self._postponed.pending)
+        return bool(self.at[kind] or self._watchers or self._when_idle.pending)
 
     def _has_action(self, kind: Kind, name: str) -> bool:
         """Return whether a fault that can still fire has the action with this name."""
         with self.lock:  # so that a fault which is firing has finished
             return any(action.name == name for each in self.at[kind] for action in each.actions)
+
+    def _crashes_after_next_ack(self) -> bool:
+        """Return whether the next ack may take effect and then crash its consumer."""
+        with self.lock:
+            actions = (
+                {it.name for it in each.actions} for each in self.at["ack"] if each.trigger.is_due
+            )
+            return any("crash_consumer" in each and "lose_ack" not in each for each in actions)
 
     def _hit(self, case: Case) -> Case:
         """Apply the actions of all triggered faults to an event that is about to happen.
@@ -438,7 +450,7 @@ class Faults:
             return case
         for watch in self._watchers:
             watch(case)
-        if case.kind == "publish" and self._postponed.is_dropping("publish", case.connection):
+        if case.kind == "publish" and self._when_idle.is_dropping("publish", case.connection):
             case.actions.append(LOSE_PUBLISH)
         faults = self.at[case.kind]
         for fault in [each for each in faults if each.actions and each.trigger.hits(case)]:
@@ -456,13 +468,13 @@ class Faults:
             message = case.message if case.entry is None else original_of(case.entry)
             self.broker.recorder.note(message, case.connection.vhost.name, "fault", text)
         if any(action.later for action in case.prepare().actions):
-            self._postponed.add(case)
+            self._when_idle.add(case)
         return case
 
     def _on_kill(self, keep: bool) -> None:
         """Discard duplicates and delays after a kill, and record it. Call with the lock held."""
         self.copies.clear()
-        self.deferred.discard_all()
+        self.after_handler.discard_all()
         self.release()
         data = "keeping" if keep else "discarding"
         self._record("kill", f"killed the broker, {data} its data")
@@ -475,10 +487,14 @@ class Faults:
         origin = origin_of(connection)
         if origin is not None:
             self._origins[connection] = origin
+            if (socket := socket_of(connection)) is not None and (client := socket.client):
+                self._client_sockets[connection] = client
             if origin.must_exit and connection._is_local:
                 raise ConsumerCrashed
             if origin.is_crashed:
                 raise ConnectionForced(CRASHED)
+            if connection._is_local and self._downtime.refuses(origin):
+                raise ConnectionForced("the broker is restarting")
             if self._has_action("ack", "crash_consumer"):
                 patch_acks(self.broker)  # the client may be imported later than the fault
         self._hit(Case("connect", connection)).finish()
@@ -490,7 +506,7 @@ class Faults:
     def _drop_connections(self, connections: Iterable[Connection], text: str) -> None:
         """Abort connections, and expect their consumers to return. Call with the lock held."""
         for each in self.broker._model.stop_deliveries(list(connections)):
-            self.lost_consumers.add(each.channels)
+            self.reconnects.add(each.channels)
             abort_connection(each, text)
 
     def _refuses_login(self, user: str) -> bool:
@@ -550,7 +566,7 @@ class ChosenConnections:
             )
         action = text.partition("(")[0]
         for each in found:
-            self._faults.lost_consumers.add(each.channels)
+            self._faults.reconnects.add(each.channels)
             self._faults._record(action, f"{text} of {describe_connection(each)}", each.vhost.name)
         return found
 

@@ -21,8 +21,8 @@ from ...model.settlement import Settlement
 from ...model.transaction import Destinations, Transaction
 from ..watching import RecordingObserver, records_errors
 from ..watching.messages import original_of
+from .after_handler import waits_for_handler
 from .case import Case, ConfirmOutcome
-from .deferred import must_defer
 from .faults import Faults
 from .faulty_socket import socket_of
 
@@ -203,7 +203,7 @@ class FaultyChannel(Channel):
         if consumer.tag.startswith(WORKER_TAG_PREFIX):
             self.worker_queue = consumer.queue
         super()._subscribe(consumer)
-        self.faults.lost_consumers.on_consume(consumer.queue)
+        self.faults.reconnects.on_consume(consumer)
 
     def _cancel_overdue(self, consumer: Consumer) -> None:
         self.recorder.errors.cancelled(self, consumer.tag)
@@ -212,7 +212,7 @@ class FaultyChannel(Channel):
     def ack(self, tag: int, multiple: bool = False) -> None:
         """Ack one or several deliveries, and apply `ack` faults."""
         with self.lock:
-            self._finish_deferred_fault(tag, multiple)
+            self._finish_waiting_fault(tag, multiple)
             last = max(self._unacked, default=0) if multiple and not tag else tag
             is_counted = multiple and last in self._unacked and self.faults._is_armed("ack")
             count = len(self._resolve_tags(tag, multiple)) if is_counted else 1
@@ -222,7 +222,7 @@ class FaultyChannel(Channel):
         """Accept deliveries for an AMQP 1.0 client, and apply `ack` faults."""
         with self.lock:
             known = [tag for tag in tags if tag in self._unacked]
-            self.faults.deferred.on_settle(self, known)
+            self.faults.after_handler.on_settle(self, known)
             again = self.duplicate_tags.intersection(known)
 
             def settle() -> None:
@@ -233,13 +233,13 @@ class FaultyChannel(Channel):
             self._ack_unless_lost(self._unacked[known[-1]] if known else None, len(known), settle)
 
     def _settle(self, tag: int, multiple: bool, cause: str, requeue: bool = False) -> None:
-        self._finish_deferred_fault(tag, multiple)
+        self._finish_waiting_fault(tag, multiple)
         super()._settle(tag, multiple, cause, requeue)
 
-    def _finish_deferred_fault(self, tag: int, multiple: bool) -> None:
+    def _finish_waiting_fault(self, tag: int, multiple: bool) -> None:
         """Raise the error of a delivery fault that was waiting for this ack, nack or reject."""
-        if self.faults.deferred.by_consumer:
-            self.faults.deferred.on_settle(self, self._resolve_tags(tag, multiple))
+        if self.faults.after_handler.by_consumer:
+            self.faults.after_handler.on_settle(self, self._resolve_tags(tag, multiple))
 
     def _ack_unless_lost(self, entry: Entry | None, count: int, settle: Callable[[], None]) -> None:
         """Trigger `ack` faults for `entry`, and call `settle` unless a fault drops the ack."""
@@ -332,7 +332,7 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
     Items are appended with the broker's lock held; `popleft` acquires the lock when necessary. A
     delivery fault takes effect when the delivery is popped rather than appended, because a queue
     must not be modified while it is delivering. A fault that closes the client can take effect
-    later still; see `deferred`.
+    later still; see `after_handler`.
     """
 
     def __init__(self, faults: Faults, connection: Connection) -> None:
@@ -361,11 +361,11 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
 
     def _is_withheld(self, entry: Entry) -> bool:
         """Return whether a fault is going to close the consumer, so a delivery is not sent."""
-        consumer, postponed = entry.consumer, self.faults._postponed
+        consumer, when_idle = entry.consumer, self.faults._when_idle
         assert consumer is not None
-        if postponed.pending and postponed.is_dropping("delivery", consumer.channel.connection):
+        if when_idle.pending and when_idle.is_dropping("delivery", consumer.channel.connection):
             return True
-        return consumer in self.faults.deferred.by_consumer and not consumer.no_ack
+        return consumer in self.faults.after_handler.by_consumer and not consumer.no_ack
 
     def _match_delivery_faults(self, entry: Entry) -> Case:
         consumer = entry.consumer
@@ -377,8 +377,8 @@ class FaultyDeliveryQueue(deque["Entry | Event"]):
             return case
         if case.duplicate and not consumer.no_ack:
             channel.duplicate_tags.add(entry.tag)
-        if must_defer(case):
-            self.faults.deferred.add(case)
+        if waits_for_handler(case):
+            self.faults.after_handler.add(case)
         else:
             self._pending_cases[entry] = case
         return case

@@ -19,7 +19,7 @@ from ...server.protocol import MISSED_HEARTBEATS, server_connection_of
 from ..patches.addresses import patch_sockets
 from ..patches.client_sockets import ClientSocket, unwatch_port, watch_port
 from ..patches.installer import release
-from ..patches.origins import Origin, current_origin
+from ..patches.origins import UNKNOWN, Origin, current_origin
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
 
@@ -247,8 +247,12 @@ class FaultySocket(_Socket):
         super().log(event, **fields)
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Process received bytes, unless the socket is half-open."""
-        if not self.half_open:
+        """Process received bytes, unless the socket is half-open or the broker is restarting."""
+        # A client in this process is refused when it connects.
+        is_new = not self.protocol.peer.received and self.client is None
+        if is_new and self._clients.refuses(UNKNOWN):
+            self.wire.abort()
+        elif not self.half_open:
             super().buffer_updated(nbytes)
 
 
@@ -278,7 +282,9 @@ def abort_connection(connection: Connection, text: str = DEFAULT_REPLY_TEXT) -> 
 class ClientSockets:
     """Fault state shared by all client sockets of a broker. Call with the broker's lock held."""
 
-    def __init__(self) -> None:
+    def __init__(self, refuses: Callable[[Origin], bool]) -> None:
+        self.refuses = refuses
+        """Returns whether the broker is down for a client that is connecting."""
         self.split: Split | None = None
         """How writes are split, or `None` if they are not."""
         self.down = False
@@ -292,7 +298,7 @@ class ClientSockets:
     def watch(self, ports: Iterable[int]) -> None:
         """Record this process's connections to these ports."""
         patch_sockets(self)
-        self.by_port.update({port: watch_port(port) for port in ports})
+        self.by_port.update({port: watch_port(port, self.refuses) for port in ports})
 
     def unwatch(self) -> None:
         """Stop recording connections, because the servers are closed."""

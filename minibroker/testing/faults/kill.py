@@ -59,7 +59,7 @@ def kill_nowait(broker: TestBroker, keep: bool) -> None:
             snapshot = after_restart(take(broker)) if keep else take(broker).emptied()
         broker.faults.clients.down = True
         for connection in list(broker._model.connections()):
-            broker.faults.lost_consumers.add(connection.channels)
+            broker.faults.reconnects.add(connection.channels)
             abort_connection(connection, KILLED)
         broker.faults._on_kill(keep)
         if snapshot is not None:

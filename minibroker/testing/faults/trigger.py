@@ -118,6 +118,11 @@ class Trigger:
     text: str = ""
     """The call that created the trigger, such as `after(publish=3)`."""
 
+    @property
+    def is_due(self) -> bool:
+        """Whether the fault may fire at the next matching event."""
+        return self.seen + 1 >= self.first
+
     def hits(self, case: Case) -> bool:
         """Count an event if it matches the filters, and return whether the fault fires."""
         if self.remaining == 0:

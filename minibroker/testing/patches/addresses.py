@@ -6,6 +6,7 @@ patches report each connection to `client_sockets`.
 
 from __future__ import annotations
 
+import errno
 import socket
 import sys
 import threading
@@ -102,7 +103,7 @@ def patch_sockets(holder: object) -> None:
     """
     patches: list[Patch] = [
         (socket.socket, "connect", _wrap_connect),
-        (socket.socket, "connect_ex", _wrap_connect),
+        (socket.socket, "connect_ex", _wrap_connect_ex),
         (socket, "getaddrinfo", _wrap_getaddrinfo),
         (threading.Thread, "start", _wrap_thread_start),
     ]
@@ -142,6 +143,17 @@ def _wrap_connect(real: Callable[..., Any]) -> Callable[..., Any]:
         return _connect(self, address, partial(real, self))
 
     return connect
+
+
+def _wrap_connect_ex(real: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(real)
+    def connect_ex(self: socket.socket, address: Any) -> Any:
+        try:
+            return _connect(self, address, partial(real, self))
+        except ConnectionRefusedError:
+            return errno.ECONNREFUSED
+
+    return connect_ex
 
 
 def _wrap_proactor_connect(real: Callable[..., Any]) -> Callable[..., Any]:

@@ -7,15 +7,17 @@ Only the sockets that connect to a test broker are changed.
 
 from __future__ import annotations
 
+import errno
 import socket
+import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from functools import cache
+from dataclasses import dataclass, field
+from functools import cache, partial
 from typing import Any
 
-from .origins import ConsumerCrashed, Origin, current_origin
+from .origins import ConsumerCrashed, Origin, current_origin, current_owner
 
 
 @dataclass(slots=True, eq=False)
@@ -28,34 +30,52 @@ class ClientSocket:
     sent: int = 0
     """The bytes that the client has sent. It stays 0 if the client bypasses Python's sockets."""
     received: int = 0
+    is_receiving: bool = False
+    """Whether the client is blocked in a read."""
+    threads: set[threading.Thread] = field(default_factory=set)
+    """The threads that have used the socket."""
 
 
 _clients_by_port: dict[int, dict[int, ClientSocket]] = {}
 """For the port of each test broker, its clients by their own ports."""
+_refusals: dict[int, Callable[[Origin], bool]] = {}
 _counted: weakref.WeakKeyDictionary[Any, ClientSocket] = weakref.WeakKeyDictionary()
 
 
-def watch_port(port: int) -> dict[int, ClientSocket]:
-    """Start recording the connections to a port. Return the clients, by their own ports."""
+def watch_port(port: int, refuses: Callable[[Origin], bool]) -> dict[int, ClientSocket]:
+    """Start recording the connections to a port. Return the clients, by their own ports.
+
+    `refuses` returns whether an attempt to connect must fail.
+    """
+    _refusals[port] = refuses
     return _clients_by_port.setdefault(port, {})
 
 
 def unwatch_port(port: int) -> None:
     """Stop recording the connections to a port."""
     _clients_by_port.pop(port, None)
+    _refusals.pop(port, None)
 
 
 def before_connect(port: object) -> ClientSocket | None:
     """Return the record for a new connection, or `None` if no test broker has this port.
 
     Raises:
-        ConsumerCrashed: The caller belongs to a consumer that a fault has crashed.
+        ConsumerCrashed: The caller belongs to a crashed or stopped consumer, or a failed rerun.
+        ConnectionRefusedError: The test broker is restarting.
     """
-    if not isinstance(port, int) or port not in _clients_by_port:
+    if (owner := current_owner()) is not None and owner.is_forced_to_exit:
+        raise ConsumerCrashed
+    if not isinstance(port, int) or (refuses := _refusals.get(port)) is None:
         return None
     origin = current_origin()
     if origin.must_exit:
         raise ConsumerCrashed
+    is_abandoned = origin.lifetime is not None and origin.lifetime.is_abandoned
+    if is_abandoned and threading.current_thread() is not threading.main_thread():
+        raise ConsumerCrashed
+    if is_abandoned or refuses(origin):
+        raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
     return ClientSocket(origin)
 
 
@@ -75,27 +95,25 @@ def _counting(kind: Any) -> Any:
     def sender(name: str) -> Callable[..., int]:
         def send(self: Any, *arguments: Any, **options: Any) -> int:
             size: int = getattr(kind, name)(self, *arguments, **options)
-            if client := _counted.get(self):
+            if client := _in_use(self):
                 client.sent += size
             return size
 
         return send
 
     def sendall(self: Any, data: Any, *arguments: Any) -> None:
-        client = _counted.get(self)
+        client = _in_use(self)
         total = memoryview(data).nbytes + (client.sent if client else 0)
         kind.sendall(self, data, *arguments)
         if client:  # the `sendall` of eventlet and gevent calls `send`, which has counted it
             client.sent = max(client.sent, total)
 
     def recv(self: Any, size: int, flags: int = 0) -> bytes:
-        data: bytes = kind.recv(self, size, flags)
-        _count_received(self, len(data), flags)
+        data: bytes = _receive(self, partial(kind.recv, self, size, flags), flags)
         return data
 
     def recv_into(self: Any, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
-        size: int = kind.recv_into(self, buffer, nbytes, flags)
-        _count_received(self, size, flags)
+        size: int = _receive(self, partial(kind.recv_into, self, buffer, nbytes, flags), flags)
         return size
 
     members: dict[str, Any] = {each.__name__: each for each in (sendall, recv, recv_into)}
@@ -103,6 +121,19 @@ def _counting(kind: Any) -> Any:
     return type(kind.__name__, (kind,), {"__slots__": (), "__module__": kind.__module__, **members})
 
 
-def _count_received(sock: Any, size: int, flags: int) -> None:
-    if not flags & socket.MSG_PEEK and (client := _counted.get(sock)):
-        client.received += size
+def _in_use(sock: Any) -> ClientSocket | None:
+    if client := _counted.get(sock):
+        client.threads.add(threading.current_thread())
+    return client
+
+
+def _receive(sock: Any, receive: Callable[[], bytes | int], flags: int) -> Any:
+    if flags & socket.MSG_PEEK or not (client := _in_use(sock)):
+        return receive()
+    client.is_receiving = True
+    try:
+        result = receive()
+    finally:
+        client.is_receiving = False
+    client.received += result if isinstance(result, int) else len(result)
+    return result

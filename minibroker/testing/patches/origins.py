@@ -13,10 +13,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import wraps
+from dataclasses import dataclass
+from functools import partial, wraps
 from types import FrameType
 from typing import Any, NamedTuple, Protocol
 
+from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
 from .installer import Function, Patch, install, release, uvloop_class
 
 KIT_THREAD = "minibroker-fault"
@@ -33,21 +35,44 @@ class ConsumerCrashed(SystemExit):
     """
 
 
+class HandedOffWork(Protocol):
+    """The work that a consumer passes to pools, threads and tasks; see `consumers.handoffs`."""
+
+    discarded: int
+    survivor: str
+
+    def of_function(self, function: Function) -> Function:
+        """Return a function that calls `function`, unless the consumer crashes first."""
+        ...
+
+    def of_coroutine(self, work: Any) -> Any:
+        """Return a coroutine that awaits `work`, unless the consumer crashes first."""
+
+
 class Owner(Protocol):
     """One run of a background consumer, to which its threads, tasks and connections belong."""
 
     crashed: bool
     """Whether a fault has crashed the run, so that it must not connect again."""
+    is_forced_to_exit: bool
+    """Whether the run was stopped but did not exit, so that it must not connect anywhere."""
+    exit_error: BaseException | None
+    """The exception that has ended the run before it was stopped, if any."""
     thread: threading.Thread
+
+    @property
+    def handoffs(self) -> HandedOffWork | None:
+        """The work that a crash must end, unless no crash is expected or in progress."""
+        ...
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the test has stopped the consumer."""
+        ...
 
     @property
     def has_ended(self) -> bool:
         """Whether the consumer has exited and will not be started again."""
-        ...
-
-    @property
-    def exit_error(self) -> BaseException | None:
-        """The exception that has ended the consumer, if any."""
         ...
 
     @property
@@ -68,12 +93,25 @@ class Owner(Protocol):
         """End the run, and start the consumer again. Does not block."""
 
 
+@dataclass(slots=True, eq=False)
+class Lifetime:
+    """One run of a test or of a wider fixture, to which threads, tasks and connections belong."""
+
+    fixture: object = None
+    is_abandoned: bool = False
+    """Whether the run has failed before its clean-up, so that its threads must not reconnect."""
+    is_rerun: bool = False
+
+
 class Origin(NamedTuple):
     """The party for which some code runs."""
 
     owner: Owner | None = None
     is_test: bool | None = None
     """Whether the test's own code is responsible. `None` unless a classifier has decided."""
+    site: str = ""
+    """The name of the responsible function, with its module."""
+    lifetime: Lifetime | None = None
 
     @property
     def is_crashed(self) -> bool:
@@ -88,7 +126,7 @@ class Origin(NamedTuple):
 
 UNKNOWN = Origin()
 _inherited: ContextVar[Origin] = ContextVar("minibroker_origin", default=UNKNOWN)
-_classifiers: list[Callable[[FrameType], bool | None]] = []
+_classifiers: list[tuple[Callable[[FrameType], Origin | None], Lifetime]] = []
 
 
 def _inherited_origin() -> Origin:
@@ -104,6 +142,17 @@ def set_thread_origin(origin: Origin) -> None:
     vars(threading.current_thread())["_minibroker_origin"] = origin
 
 
+def owner_of_thread(thread: threading.Thread) -> Owner | None:
+    """Return the run of the background consumer that has started a thread, if any."""
+    origin: Origin = getattr(thread, "_minibroker_origin", UNKNOWN)
+    return origin.owner
+
+
+def error_of_thread(thread: threading.Thread) -> BaseException | None:
+    """Return the exception that has ended a thread, if that thread had an origin."""
+    return getattr(thread, "_minibroker_error", None)
+
+
 def current_owner() -> Owner | None:
     """Return the run of the background consumer that the calling code belongs to, if any."""
     return _inherited_origin().owner
@@ -112,10 +161,13 @@ def current_owner() -> Owner | None:
 def current_origin() -> Origin:
     """Return the origin of the calling code."""
     origin = _inherited_origin()
-    if origin.owner is None:
-        for classify in _classifiers[-1:]:
-            if (is_test := classify(sys._getframe())) is not None:
-                return Origin(None, is_test)
+    for classify, lifetime in _classifiers[-1:] if origin.owner is None else ():
+        if (found := classify(sys._getframe())) is not None:
+            inherited = origin.lifetime
+            # The test's thread may still have the context of an earlier run.
+            is_main = threading.current_thread() is threading.main_thread()
+            is_stale = inherited is None or (is_main and inherited.is_abandoned)
+            return found._replace(lifetime=lifetime if is_stale else inherited)
     return origin
 
 
@@ -130,19 +182,21 @@ def _running_for(origin: Origin) -> Iterator[None]:
 
 
 @contextmanager
-def classifying(classify: Callable[[FrameType], bool | None]) -> Iterator[None]:
+def classifying(
+    classify: Callable[[FrameType], Origin | None], lifetime: Lifetime
+) -> Iterator[None]:
     """Distinguish the test from the application within a `with` block.
 
-    `classify` receives the innermost frame. It returns whether the stack belongs to the test, or
-    `None` if the inherited origin applies.
+    `classify` receives the innermost frame. It returns the origin that the stack shows, or `None`
+    if the inherited origin applies.
     """
-    track_origins(classify)
-    _classifiers.append(classify)
+    track_origins(lifetime)
+    _classifiers.append((classify, lifetime))
     try:
         yield
     finally:
-        _classifiers.remove(classify)
-        release(classify)
+        _classifiers.remove((classify, lifetime))
+        release(lifetime)
 
 
 def track_origins(holder: object) -> None:
@@ -150,11 +204,26 @@ def track_origins(holder: object) -> None:
     patches: list[Patch] = [
         (threading.Thread, "start", _wrap_start),
         (ThreadPoolExecutor, "submit", _wrap_submit),
-        (asyncio, "run_coroutine_threadsafe", _wrap_submit),
+        (asyncio, "run_coroutine_threadsafe", _wrap_run_coroutine),
     ]
     for loop in filter(None, [asyncio.BaseEventLoop, uvloop_class()]):
         patches += [(loop, name, _wrap_create_task) for name in ("create_task", "run_in_executor")]
     install(holder, patches)
+
+
+def _handoffs_of(origin: Origin, is_direct: bool = False) -> HandedOffWork | None:
+    """Return the consumer's handoffs if its own code, and not its client, is handing off work.
+
+    With `is_direct`, a call by the standard library does not count.
+    """
+    if origin.owner is None or (handoffs := origin.owner.handoffs) is None:
+        return None
+    for frame in callers(sys._getframe()):
+        if module_of(frame).startswith("minibroker.testing.patches"):
+            continue
+        if is_direct or role_of(frame) is not Role.RUNTIME or module_of(frame) == "asyncio.events":
+            return handoffs if role_of(frame) in APPLICATION_ROLES else None
+    return None
 
 
 def _wrap_start(real: Function) -> Function:
@@ -165,15 +234,16 @@ def _wrap_start(real: Function) -> Function:
             is_main = origin.owner is not None and origin.owner.thread is threading.current_thread()
             if is_main and origin.must_exit:
                 raise ConsumerCrashed  # it is reconnecting with a client that has an I/O thread
-            _run_for(self, origin)
+            if origin.lifetime is not None and origin.lifetime.is_rerun:
+                self.daemon = True  # a failed rerun may never stop it
+            handoffs = _handoffs_of(origin, is_direct=True)  # a pool's own threads must start
+            _run_for(self, self.run if handoffs is None else handoffs.of_function(self.run), origin)
         real(self)
 
     return start
 
 
-def _run_for(thread: Any, origin: Origin) -> None:
-    real = thread.run
-
+def _run_for(thread: Any, real: Function, origin: Origin) -> None:
     def run() -> None:
         del thread.run  # breaks the reference cycle
         set_thread_origin(origin)
@@ -182,6 +252,7 @@ def _run_for(thread: Any, origin: Origin) -> None:
         except ConsumerCrashed:
             pass
         except Exception as error:
+            thread._minibroker_error = error
             if origin.owner is None or origin.owner.has_ended:
                 raise
             origin.owner.on_error(error)
@@ -195,21 +266,44 @@ def _wrap_create_task(real: Function) -> Function:
         origin = current_origin()
         if origin is UNKNOWN:
             return real(self, *arguments, **options)
+        if arguments and (handoffs := _handoffs_of(origin)):
+            arguments = handoffs.of_coroutine(arguments[0]), *arguments[1:]
         with _running_for(origin):
-            task = real(self, *arguments, **options)
-        if origin.owner is not None:
-            origin.owner.watch_future(task)
-        return task
+            return _watched(real(self, *arguments, **options), origin)
 
     return create_task
 
 
+def _wrap_run_coroutine(real: Function) -> Function:
+    @wraps(real)
+    def run_coroutine_threadsafe(coro: Any, loop: Any) -> Any:
+        origin = _inherited_origin()
+        if handoffs := _handoffs_of(origin):
+            coro = handoffs.of_coroutine(coro)
+        return _watched(real(coro, loop), origin)
+
+    return run_coroutine_threadsafe
+
+
 def _wrap_submit(real: Function) -> Function:
     @wraps(real)
-    def submit(*arguments: Any, **options: Any) -> Any:
-        future = real(*arguments, **options)
-        if (owner := current_owner()) is not None:
-            owner.watch_future(future)
-        return future
+    def submit(self: Any, function: Function, /, *arguments: Any, **options: Any) -> Any:
+        origin = current_origin()
+        if handoffs := _handoffs_of(origin):
+            function = handoffs.of_function(function)
+        if origin is not UNKNOWN:  # the pool's threads may belong to another party
+            function = partial(_call_for, origin, function)
+        return _watched(real(self, function, *arguments, **options), origin)
 
     return submit
+
+
+def _call_for(origin: Origin, function: Function, /, *arguments: Any, **options: Any) -> Any:
+    with _running_for(origin):
+        return function(*arguments, **options)
+
+
+def _watched(future: Any, origin: Origin) -> Any:
+    if origin.owner is not None:
+        origin.owner.watch_future(future)
+    return future

@@ -31,7 +31,7 @@ from ...recording.events import (
 from ...wire.fields import Table
 from ...wire.properties import PLAIN
 from ..formatting import samples
-from ..waiting.settling import matches_any
+from ..waiting.activity import matches_any
 from ..watching.messages import PublishedMessage, QueuedMessage
 from .dead_letters import DeadLetterTracker
 from .skips import FetchedMessage, skip

@@ -11,26 +11,24 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from types import FrameType
 from typing import TYPE_CHECKING
 
 from ...common.advice import caller_location, warn_at
 from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Entry
+from .activity import Busy, Scope
 from .deadline import Deadline
-from .in_transit import in_transit_to_servers, is_in_transit_to_clients, received_by_clients
-from .settling import blocked_loop_hint, matches_any
+from .settling import blocked_loop_hint
 from .threads import (
     IDLE_IS_EXACT,
     StackPosition,
     busy_positions,
     has_no_other_threads,
     has_unstarted_task,
-    running_callbacks,
     wait_until_idle,
 )
-from .unread_bytes import external_connections, unread_by_clients
+from .unread_bytes import unread_by_clients
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -43,6 +41,8 @@ DRIVE_TIMEOUT = 0.25
 """Seconds for which `drive` is called before the clock first moves."""
 INITIAL_DELAY_FACTOR, MAX_INITIAL_DELAY = 0.5, 0.002
 """The delay before the first check, as a fraction of the last wait, and its maximum in seconds."""
+IN_PROGRESS = Busy.OTHER_PROCESSES | Busy.SENT_TO_CLIENTS | Busy.HANDLERS | Busy.SENT_TO_BROKER
+"""The reasons why deliveries may still be in progress although all threads are idle."""
 WARNING_STACKLEVEL = 6
 """The `stacklevel` that attributes a warning to the test's call of `advance`."""
 
@@ -52,7 +52,7 @@ class ClockWaits:
 
     def __init__(self, broker: TestBroker) -> None:
         self._broker = broker
-        self._settler = broker.settler
+        self._settler, self._activity = broker.settler, broker._activity
         self._handled_count: int | None = None
         """The value of `Recorder.sent_to_clients` when all clients had last caught up."""
         self._busy_timeout = BUSY_THREAD_TIMEOUT
@@ -66,8 +66,6 @@ class ClockWaits:
         """Channels that are not waited for until they have settled the given delivery."""
         self._holding: dict[Channel, int] = {}
         """The tag of a delivery that each channel has held for the whole `SCHEDULING_TIMEOUT`."""
-        self._skipped_callbacks: set[FrameType] = set()
-        """The running callbacks that have exceeded the timeout."""
         self._checked_count: int | None = None
         """The value of `Recorder.sent_to_clients` at the last check for a blocked event loop."""
         self._external_timeout: float | None = None
@@ -104,12 +102,8 @@ class ClockWaits:
         held = self._held()
         if not held:
             self._idle_positions = busy_positions()
-        if (
-            idle
-            and not self._auto_ack_callbacks(idle)
-            and not self._is_in_progress(held)
-            and not self._resumes(Deadline(DRIVE_TIMEOUT), held)
-        ):
+        is_busy = not idle or self._is_busy(IN_PROGRESS | Busy.CALLBACKS)
+        if not (is_busy or self._resumes(Deadline(DRIVE_TIMEOUT), held)):
             self._handled_count = self._broker.recorder.sent_to_clients
 
     def _after_step(self) -> bool:
@@ -143,7 +137,7 @@ class ClockWaits:
             lines = [
                 hint,
                 "the clock advanced without waiting for:",
-                *self._settler.describe_unacked(held),
+                *self._activity.describe_unacked(held),
             ]
             warn_at("\n  ".join(lines), caller_location())
 
@@ -157,17 +151,17 @@ class ClockWaits:
             self._initial_delay = min(
                 INITIAL_DELAY_FACTOR * (monotonic() - began), MAX_INITIAL_DELAY
             )
-            if deadline.remaining and self._wait_for_callbacks(deadline, idle):
+            if deadline.remaining and self._wait_for_callbacks(deadline):
                 continue
             held = self._held()
             if not idle and not held:
                 self._busy_timeout = 0.0  # the threads are busy with unrelated work
                 return
-            if idle and not self._is_in_progress(held):
+            if idle and not self._is_busy(IN_PROGRESS):
                 if not self._resumes(deadline, held):
                     return
                 held = self._held()
-            if external := self._external(held):
+            if external := self._activity.held_by_other_processes(self._scope()):
                 if not external_deadline.remaining:
                     self._skip_external(external, external_deadline)
             elif not deadline.remaining:
@@ -175,83 +169,35 @@ class ClockWaits:
                 return
             self._settler.wait_for_change()
 
-    def _wait_for_callbacks(self, deadline: Deadline, idle: bool) -> bool:
-        """Wait until the running callbacks have returned. Return whether there were any."""
-        running = self._auto_ack_callbacks(idle)
-        if not running:
-            return False
-        while running and deadline.remaining:
+    def _wait_for_callbacks(self, deadline: Deadline) -> bool:
+        """Wait until no callback is running. Return whether there was any."""
+        scope, waited = self._scope(Busy.CALLBACKS), False
+        while self._activity.may_run_callbacks(scope) and self._activity.is_busy(scope):
+            if not deadline.remaining:
+                if text := self._activity.abandon_callbacks(scope, "the clock"):
+                    self._warn(text)
+                break
+            waited = True
             self._settler.wait_for_change()
-            running &= running_callbacks()
-        if running:
-            self._skipped_callbacks |= running
-            names = ", ".join(sorted({each.f_code.co_qualname for each in running}))
-            self._warn(
-                f"the clock stopped waiting for callbacks that are still running: {names}\n  "
-                "increase the timeout, or use ignore_unacked for the queues of auto-ack consumers "
-                "that block on purpose"
-            )
-        return True
+        return waited
 
-    def _auto_ack_callbacks(self, idle: bool) -> set[FrameType]:
-        """Return the running callbacks if a consumer uses auto-ack, and so holds no delivery."""
-        if has_no_other_threads() or not self._has_auto_ack_consumer():
-            return set()
-        running = running_callbacks()
-        if idle and not running:  # one may have returned since the threads were found idle
-            wait_until_idle(self._busy_timeout)
-            running = running_callbacks()
-        self._skipped_callbacks &= running
-        return running - self._skipped_callbacks
+    def _scope(self, kinds: Busy = Busy.UNACKED) -> Scope:
+        for channel, entry in list(self._skipped.items()):
+            if channel._unacked.get(entry.tag) is not entry or channel.closed:
+                del self._skipped[channel]
+        return Scope(
+            kinds,
+            counts=lambda it, entry: it not in self._skipped and entry.tag in it._unacked,
+            idle_positions=self._idle_positions,
+            thread_timeout=self._busy_timeout,
+        )
 
-    def _has_auto_ack_consumer(self) -> bool:
-        ignored = self._settler.ignored_queues
-        with self._broker._model.lock:
-            return any(
-                consumer.no_ack
-                and (vhost.name, consumer.queue.name) in self._broker.recorder.read
-                and not matches_any(consumer.queue.name, ignored.get(vhost.name, ()))
-                for vhost in self._broker.vhosts.values()
-                for connection in vhost.connections
-                for channel in connection.channels
-                for consumer in channel.consumers.values()
-            )
+    def _is_busy(self, kinds: Busy) -> bool:
+        return self._activity.is_busy(self._scope(kinds))
 
     def _held(self) -> dict[Channel, Entry]:
         """Return the channels to wait for, each with one of its unacked deliveries."""
-        held = self._settler.held()
-        for channel, entry in list(self._skipped.items()):
-            if channel._unacked.get(entry.tag) is entry and not channel.closed:
-                held.pop(channel, None)
-            else:
-                del self._skipped[channel]
-        return held
-
-    def _external(self, held: dict[Channel, Entry]) -> dict[Channel, Entry]:
-        """Return the items of `held` whose clients are in other processes."""
-        outside = external_connections(self._broker._hosted) if held else ()
-        return {each: entry for each, entry in held.items() if each.connection in outside}
-
-    def _is_in_progress(self, held: dict[Channel, Entry]) -> bool:
-        """Return whether deliveries may still be in progress even though all threads are idle."""
-        hosted = self._broker._hosted
-        received = received_by_clients(hosted)
-        if is_in_transit_to_clients(hosted) or in_transit_to_servers(hosted):
-            return True
-        if self._external(held):
-            return True
-        # The data that a client has read meanwhile may have hidden more data in transit.
-        return bool(held) and (self._is_working(held) or received_by_clients(hosted) != received)
-
-    def _is_working(self, held: dict[Channel, Entry]) -> bool:
-        """Return whether a consumer in this process may still be working on a delivery."""
-        if busy_positions() - self._idle_positions:
-            return True
-        # A consumer may have woken up and finished since the threads were found idle, and its ack
-        # may still be on the way to the broker.
-        if not wait_until_idle(self._busy_timeout):
-            return True
-        return bool(in_transit_to_servers(self._broker._hosted)) or self._held() != held
+        return self._activity.held(self._scope())
 
     def _resumes(self, deadline: Deadline, held: dict[Channel, Entry]) -> bool:
         """Give consumers that seem idle a chance to run. Return whether any made progress."""
@@ -295,7 +241,7 @@ class ClockWaits:
         self._skipped.update(held)
         lines = [
             f"the clock stopped waiting for another process after {deadline.seconds:g} seconds:",
-            *self._settler.describe_unacked(held),
+            *self._activity.describe_unacked(held),
             "increase the timeout, or use ignore_unacked if it holds these messages on purpose",
         ]
         self._warn("\n  ".join(lines))
@@ -307,6 +253,6 @@ class ClockWaits:
         self._skipped.update(held)
         lines = [
             "the clock stopped waiting for consumers that are still busy:",
-            *self._settler.describe_unacked(held),
+            *self._activity.describe_unacked(held),
         ]
         warnings.warn("\n  ".join(lines), stacklevel=WARNING_STACKLEVEL)

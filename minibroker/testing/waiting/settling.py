@@ -1,42 +1,28 @@
 """Waits until no messages are in flight, so that tests do not need to sleep.
 
-Nothing is in flight when no delivery is unacked or waiting to be written or drained, no client data
-is unread, and no deadline is due. A broker cannot see the work that a client does after an early
-ack or for an auto-ack delivery.
+A broker cannot see the work that a client does after an early ack.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, replace
-from fnmatch import fnmatchcase
-from itertools import filterfalse
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from ...clock import ManualClock
 from ...common.advice import caller_location, warn_at
 from ...history.trail import format_time
-from ...model.channel import Channel
-from ...model.connection import Connection
-from ...model.naming import describe_channel, describe_connection, describe_consumer
-from ...model.queues import Consumer, Entry
 from ...model.vhost import VHost
-from ..formatting import MAX_RECENT, requeued_text, samples, section
+from ..formatting import MAX_RECENT, requeued_text, section
 from ..watching.messages import MessageView
+from .activity import KEEPS_CHANGING, THREAD_TIMEOUT, Busy, Scope
 from .deadline import Deadline
 from .greenlets import greenlets
-from .in_transit import in_transit_to_servers, wait_until_arrived
+from .in_transit import wait_until_arrived
 from .threads import has_no_other_threads, running_loop, wait_until_idle
-from .unread_bytes import (
-    QUIET_ITERATIONS,
-    external_connections,
-    read_pending,
-    unread_by,
-    wait_until_read,
-)
+from .unread_bytes import QUIET_ITERATIONS, external_connections, read_pending, wait_until_read
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
@@ -45,8 +31,9 @@ POLL_INTERVAL = 0.02
 """Seconds until the next check, unless the broker's state changes first."""
 SHORT_POLL_INTERVAL = 0.001
 """Seconds until the next check when only socket data is pending."""
-BUSY_THREAD_TIMEOUT = 0.05
-"""Seconds that a query waits for busy threads. The wait is halved each time that it expires."""
+DISPATCH_ITERATIONS = 32
+"""The event-loop iterations in which a client passes the data in its socket to a callback."""
+IN_FLIGHT = Busy.UNACKED | Busy.UNFINISHED | Busy.FAULTS | Busy.TASKS | Busy.TO_BROKER
 RECONNECT_HINT = (
     "if the consumer is not expected to reconnect, pass wait_for_reconnect=False; if it waits "
     "before it reconnects, pass a longer timeout"
@@ -75,23 +62,7 @@ class SettleRequest:
     consumed: Collection[str] = ()
     wait_for_reconnect: bool = True
     warn: Callable[[str], object] = lambda text: warn_at(text, caller_location())
-    """Receives the report about consumers that did not reconnect."""
-
-
-class Recovery(Protocol):
-    """The application's recovery from a fault that the test itself does not know about."""
-
-    def reasons(self) -> list[str]:
-        """Describe the consumers that have yet to return. Empty after the reconnect timeout."""
-        ...
-
-    def wait(self) -> None:
-        """Block until the application has reconnected and has caught up."""
-
-
-def matches_any(queue: str, patterns: Collection[str]) -> bool:
-    """Return whether a queue name is among `patterns` or matches one of them as a glob."""
-    return queue in patterns or any(fnmatchcase(queue, each) for each in patterns)
+    """Receives the report about consumers that did not reconnect, or are still in a callback."""
 
 
 def checked_patterns(patterns: tuple[str, ...]) -> tuple[str, ...]:
@@ -109,32 +80,10 @@ class Settler:
 
     def __init__(self, broker: TestBroker) -> None:
         self.broker = broker
-        self._extra_reasons: list[Callable[[], list[str]]] = []
-        self._parked: list[Callable[[Entry], bool]] = []
-        self.ignored_queues: dict[str, tuple[str, ...]] = {}
-        """The patterns from `ignore_unacked`, by virtual host."""
-        self.recovery: Recovery | None = None
-        """Set during fault exploration, where it replaces the wait for lost consumers."""
-        self._busy_timeout = BUSY_THREAD_TIMEOUT
+        self._activity = broker._activity
+        self._busy_timeout = THREAD_TIMEOUT
+        """Seconds that a query waits for busy threads. It is halved each time that it expires."""
         self._changed = broker.recorder.activity
-
-    @contextmanager
-    def customized(
-        self, parked: Callable[[Entry], bool], extra: Callable[[], list[str]]
-    ) -> Iterator[None]:
-        """Adjust the definition of "settled" within a `with` block.
-
-        Args:
-            parked: Returns true for unacked deliveries that are not to be waited for.
-            extra: Returns additional reasons why the broker is not settled.
-        """
-        self._parked.append(parked)
-        self._extra_reasons.append(extra)
-        try:
-            yield
-        finally:
-            self._parked.remove(parked)
-            self._extra_reasons.remove(extra)
 
     def catch_up(self) -> bool:
         """Wait until the broker has received the data that clients are sending.
@@ -154,7 +103,7 @@ class Settler:
             idle = False  # the thread that advances the clock is waiting for this one
         else:
             idle = has_no_other_threads() or wait_until_idle(self._busy_timeout)
-            self._busy_timeout = BUSY_THREAD_TIMEOUT if idle else self._busy_timeout / 2
+            self._busy_timeout = THREAD_TIMEOUT if idle else self._busy_timeout / 2
         changes, hosted = self.broker.recorder.changes, self.broker._hosted
         # With all threads idle, split data has fully arrived, unless its sender is another process.
         wait_until_read(
@@ -164,26 +113,36 @@ class Settler:
         return idle and self.broker.recorder.changes == changes
 
     def wait_for_faults(self) -> bool:
-        """Block until postponed faults and any recovery are over. Return whether there were any."""
-        postponed, recovery = self.broker.faults._postponed, self.recovery
-        if not (postponed.pending or recovery) or self.holds_lock():
+        """Block until pending faults and any recovery are over. Return whether there were any."""
+        faults = self.broker.faults
+        watch = faults.reconnects.watch
+        if not (faults._when_idle.pending or watch) or self.holds_lock():
             return False
-        waited = bool(postponed.pending) or self._is_recovering()
-        postponed.wait()
-        if recovery is not None and running_loop() is None:
-            recovery.wait()
+        waited = bool(faults._when_idle.pending) or self.is_recovering()
+        faults._when_idle.wait()
+        if watch is None or running_loop() is not None:
+            return waited
+        backlog = Scope(
+            Busy.UNACKED | Busy.RECONNECTS, counts=lambda channel, _: watch.owns(channel)
+        )
+        deadline = Deadline(None)
+        while deadline.remaining and (self.is_recovering() or not watch.has_caught_up):
+            deadline = self._extended(deadline)
+            self.catch_up()
+            watch.has_caught_up = not (self.is_recovering() or self._activity.is_busy(backlog))
+            self.wait_for_change()
+        watch.has_caught_up = True
         return waited
 
-    def _is_recovering(self) -> bool:
+    def is_recovering(self) -> bool:
         """Return whether an explored fault is causing a delay that the test cannot expect."""
-        recovery = self.recovery
-        if recovery is None:
-            return False
-        return bool(self.broker.faults._postponed.pending or recovery.reasons())
+        is_explored = self.broker.faults.reconnects.watch is not None
+        scope = Scope(Busy.FAULTS | Busy.RECONNECTS)
+        return is_explored and any(self._activity.in_broker(scope))
 
     def _extended(self, deadline: Deadline) -> Deadline:
         """Return a new deadline during a recovery, so that it does not count toward a timeout."""
-        if not self._is_recovering():
+        if not self.is_recovering():
             return deadline
         return max(Deadline(deadline.seconds), Deadline(None), key=lambda each: each.seconds)
 
@@ -202,11 +161,6 @@ class Settler:
         if wait_until_arrived(servers):
             read_pending(servers)
 
-    def unread(self) -> list[str]:
-        """Describe the data that is in or between the sockets, one line each."""
-        hosted = self.broker._hosted
-        return [*in_transit_to_servers(hosted), *unread_by(hosted)]
-
     def holds_lock(self) -> bool:
         """Return whether the calling thread holds the broker's lock."""
         try:
@@ -221,17 +175,19 @@ class Settler:
         """Block until nothing is in flight; see `VHostInspector.settle`."""
         __tracebackhide__ = True
         self.catch_up()
-        deadline = Deadline(timeout)
-        while not self._is_settled(request):
+        deadline, scope = Deadline(timeout), self._scope_of(request)
+        while not self._is_settled(request, scope):
             deadline = self._extended(deadline)
             left = deadline.remaining
             if not left:
-                self._on_timeout(request, deadline, blocked_loop_hint())
+                self._on_timeout(request, scope, deadline)
                 return
             if drive is not None:
                 drive()
+            elif self.broker.faults._when_idle.pending or self._activity.has_deliveries(scope):
+                self.wait_for_change(min(left, POLL_INTERVAL))
             else:
-                self._wait(min(left, POLL_INTERVAL), request.vhosts())
+                self.wait_for_change()
 
     async def settle_async(
         self,
@@ -239,108 +195,71 @@ class Settler:
         timeout: float | None,  # noqa: ASYNC109 -- same parameter as `settle`
     ) -> None:
         """Wait until nothing is in flight, without blocking the event loop."""
-        deadline = Deadline(timeout)
+        deadline, scope = Deadline(timeout), replace(self._scope_of(request), in_own_loop=True)
         self.catch_up()
-        while not self._is_settled(request):
+        while not (self._is_settled(request, scope) and await self._stays_settled(request, scope)):
             deadline = self._extended(deadline)
             if not deadline.remaining:
-                self._on_timeout(request, deadline)
+                self._on_timeout(request, scope, deadline)
                 return
             await asyncio.sleep(SHORT_POLL_INTERVAL)
 
-    def _on_timeout(self, request: SettleRequest, deadline: Deadline, hint: str = "") -> None:
-        """Raise `NotSettled`, or only warn if nothing but a disconnected consumer is missing."""
+    async def _stays_settled(self, request: SettleRequest, scope: Scope) -> bool:
+        """Let the auto-ack consumers in this event loop start their callbacks, and check again."""
+        if not self._activity.may_run_callbacks(scope):
+            return True
+        before = self.broker.recorder.changes
+        for _ in range(DISPATCH_ITERATIONS):
+            await asyncio.sleep(0)
+        return self._is_settled(request, scope) and self.broker.recorder.changes == before
+
+    def _scope_of(self, request: SettleRequest) -> Scope:
+        kinds = IN_FLIGHT | Busy.CALLBACKS
+        if request.wait_for_reconnect or self.broker.faults.reconnects.watch is not None:
+            kinds |= Busy.RECONNECTS
+        return Scope(kinds, request.vhosts)
+
+    def _is_settled(self, request: SettleRequest, scope: Scope) -> bool:
+        if isinstance(self.broker.clock, ManualClock):
+            self.broker.clock._run_due_now()
+        return not (self._unconsumed(request) or self._activity.is_busy(scope))
+
+    def _unconsumed(self, request: SettleRequest) -> list[str]:
+        with self._changed:
+            return [
+                f"queue {name!r} has no consumer"
+                for name in request.consumed
+                if not any(
+                    name in it.queues and it.queues[name].consumers for it in request.vhosts()
+                )
+            ]
+
+    def _on_timeout(self, request: SettleRequest, scope: Scope, deadline: Deadline) -> None:
+        """Raise `NotSettled`, or only warn about disconnected consumers and running callbacks."""
         __tracebackhide__ = True
-        missing = self._missing_consumers(request)
-        hint = "\n".join(filter(None, [hint, RECONNECT_HINT if missing else ""]))
-        error = self._not_settled(request, deadline, hint)
-        if (
-            not missing
-            or self.broker.strict
-            or not self._is_settled(replace(request, wait_for_reconnect=False))
-        ):
+        reconnects = self.broker.faults.reconnects
+        with self._changed:
+            is_awaited = Busy.RECONNECTS in scope.kinds and not self.broker.killed
+            missing = reconnects.missing(request.vhosts()) if is_awaited else {}
+        hints = "" if scope.in_own_loop else blocked_loop_hint(), RECONNECT_HINT * bool(missing)
+        error = self._not_settled(request, scope, deadline, "\n".join(filter(None, hints)))
+        if missing and self.broker.strict:
+            raise error
+        if not self._is_settled(request, replace(scope, kinds=IN_FLIGHT)):
             raise error
         with self._changed:
-            self.broker.faults.lost_consumers.forget(missing)
-        request.warn(str(error))
+            reconnects.forget(missing)
+        callbacks = self._activity.abandon_callbacks(scope, "settle")
+        for text in filter(None, [str(error) * bool(missing), callbacks]):
+            request.warn(text)
 
-    def _missing_consumers(self, request: SettleRequest) -> dict[Consumer, str]:
-        if not request.wait_for_reconnect or self.broker.killed or self.recovery is not None:
-            return {}
-        with self._changed:
-            return self.broker.faults.lost_consumers.missing(request.vhosts())
-
-    def wait_for_change(self) -> None:
-        """Block until the broker's state changes, but for at most a millisecond."""
-        self._wait(SHORT_POLL_INTERVAL, [])
-
-    def _wait(self, seconds: float, vhosts: list[VHost]) -> None:
+    def wait_for_change(self, seconds: float = SHORT_POLL_INTERVAL) -> None:
+        """Block until the broker's state changes, but for at most `seconds`."""
         if (green := greenlets()) is not None:  # with unpatched threads, a lock would block them
             green.sleep(min(seconds, SHORT_POLL_INTERVAL))
             return
         with self._changed:
-            self._changed.wait(
-                seconds
-                if self.broker.faults._postponed.pending or self._has_deliveries_in_flight(vhosts)
-                else min(seconds, SHORT_POLL_INTERVAL)
-            )
-
-    def _has_deliveries_in_flight(self, vhosts: list[VHost]) -> bool:
-        """Return whether any delivery is in flight.
-
-        This stops at the first one, because it runs once for every delivery that is settled.
-        """
-        with self._changed:
-            clients = [each for vhost in vhosts for each in vhost.connections]
-            channels = (channel for each in clients for channel in each.channels)
-            held = (entry for channel in channels for entry in channel._unacked_entries())
-            return not all(map(self._is_parked, held)) or any(map(any, map(_undrained, clients)))
-
-    def _is_settled(self, request: SettleRequest) -> bool:
-        if isinstance(self.broker.clock, ManualClock):
-            self.broker.clock._run_due_now()
-        before = self.broker.recorder.changes
-        is_busy = self._has_deliveries_in_flight(request.vhosts()) or self._reasons(request)
-        if is_busy or self.unread():
-            return False
-        return not self._reasons(request) and self.broker.recorder.changes == before
-
-    def _reasons(self, request: SettleRequest) -> list[str]:
-        """Describe everything in flight in the model, and each consumer that is missing."""
-        vhosts, consumed = request.vhosts(), request.consumed
-        with self._changed:
-            held = [reason for vhost in vhosts for reason in in_flight(vhost, self._is_parked)]
-            held += self.broker.faults.delayed_confirms.reasons(vhosts)
-            held += self.broker.faults.deferred.reasons(vhosts)
-            held += self.broker.faults._postponed.reasons(vhosts)
-            held += self._missing_consumers(request).values()
-            held += [] if self.recovery is None else self.recovery.reasons()
-            queues = [queue for vhost in vhosts for queue in vhost.queues.values()]
-            busy = {queue.name for queue in queues if queue.consumers} if consumed else ()
-        held += [f"queue {name!r} has no consumer" for name in consumed if name not in busy]
-        for more in self._extra_reasons:
-            held += more()
-        return held
-
-    def held(self) -> dict[Channel, Entry]:
-        """Return the channels with unacked deliveries that are not parked, each with
-        one of them.
-        """
-        with self._changed:
-            return {
-                channel: entry
-                for vhost in self.broker.vhosts.values()
-                for connection in vhost.connections
-                for channel in connection.channels
-                if (entry := next(filterfalse(self._is_parked, channel._unacked.values()), None))
-            }
-
-    def describe_unacked(self, channels: Iterable[Channel]) -> list[str]:
-        """Describe the unacked deliveries on these channels, one line per consumer and queue."""
-        with self._changed:
-            return [
-                each for channel in channels for each in _describe_unacked(channel, self._is_parked)
-            ]
+            self._changed.wait(seconds)
 
     def celery_hint(self, vhosts: list[VHost]) -> list[str]:
         """Return a hint if Celery workers hold ETA tasks that do not follow the test's clock.
@@ -348,7 +267,7 @@ class Settler:
         Call with the broker's lock held.
         """
         held = (entry for vhost in vhosts for entry in vhost.unacked_entries())
-        headers = [entry.message.headers for entry in held if not self._is_parked(entry)]
+        headers = [entry.message.headers for entry in held if not self._activity.is_parked(entry)]
         times = sorted(str(each["eta"]) for each in headers if each.get("eta") and "task" in each)
         if not times:
             return []
@@ -360,17 +279,11 @@ class Settler:
         )
         return [hint]
 
-    def _is_parked(self, entry: Entry) -> bool:
-        ignored = self.ignored_queues.get(entry.queue.vhost.name)
-        if ignored and matches_any(entry.queue.name, ignored):
-            return True
-        return any(parks(entry) for parks in self._parked)
-
-    def _not_settled(self, request: SettleRequest, deadline: Deadline, hint: str) -> NotSettled:
+    def _not_settled(
+        self, request: SettleRequest, scope: Scope, deadline: Deadline, hint: str
+    ) -> NotSettled:
         vhosts = request.vhosts()
-        reasons = [*self._reasons(request), *self.unread()]
-        if not reasons:
-            reasons.append("messages are circulating endlessly, or new activity keeps occurring")
+        reasons = [*self._activity.reasons(scope), *self._unconsumed(request)] or [KEEPS_CHANGING]
         lines: list[str] = []
         due = self.broker._next_deadline()
         if due is not None:
@@ -393,51 +306,3 @@ def blocked_loop_hint(called: str = "settle()", instead: str = "settle_async()")
         f"{called} was called in a coroutine and blocked its event loop: use `await "
         f"{instead}` instead"
     )
-
-
-def in_flight(vhost: VHost, parked: Callable[[Entry], bool] = lambda _: False) -> Iterator[str]:
-    """Describe unacked deliveries, undrained auto-ack deliveries and uncommitted publishes.
-
-    Deliveries for which `parked` returns true are omitted. Call with the broker's lock held.
-    """
-    for connection in vhost.connections:
-        for channel in connection.channels:
-            yield from _describe_unacked(channel, parked)
-            if channel._transaction is not None and channel._transaction.published:
-                count = len(channel._transaction.published)
-                yield f"{describe_channel(channel)} has not committed {count} publishes"
-        yield from _describe_paused_workers(connection)
-        if waiting := list(_undrained(connection)):
-            name = describe_connection(connection)
-            bodies = samples([item.message.body for item in waiting])
-            yield f"{len(waiting)} auto-ack deliveries for {name} have not been read yet{bodies}"
-
-
-def _describe_paused_workers(connection: Connection) -> Iterator[str]:
-    """Describe the messages that a `Worker` between two jobs is about to fetch."""
-    for channel in connection.channels:
-        queue = getattr(channel, "worker_queue", None)
-        if queue is None or channel.consumers or not queue.message_count:
-            continue
-        if not any(each._unacked for each in connection.channels):
-            yield f"{describe_channel(channel)} has not fetched from queue {queue.name!r} yet"
-
-
-def _undrained(connection: Connection) -> Iterator[Entry]:
-    """Yield the auto-ack deliveries that are still in a connection's delivery queue."""
-    for item in list(connection.delivery_queue):  # a copy: the client pops items without the lock
-        if isinstance(item, Entry) and item.consumer is not None and item.consumer.no_ack:
-            yield item
-
-
-def _describe_unacked(channel: Channel, parked: Callable[[Entry], bool]) -> Iterator[str]:
-    groups: dict[tuple[object, object], list[Entry]] = {}
-    for entry in channel._unacked_entries():
-        if not parked(entry):
-            groups.setdefault((entry.consumer, entry.queue), []).append(entry)
-    for entries in groups.values():
-        consumer, queue = entries[0].consumer, entries[0].queue
-        holder = describe_channel(channel) if consumer is None else describe_consumer(consumer)
-        held = samples([each.message.body for each in entries])
-        behind = f", {queue.message_count} more are ready" if queue.message_count else ""
-        yield f"{holder} holds {len(entries)} unacked from queue {queue.name!r}{held}{behind}"

@@ -23,7 +23,7 @@ from typing import Any, TypeAlias
 
 from ...common.green import patches_threads
 from ...common.real_time import monotonic
-from ..libraries import Role, callers, module_of, role_of, role_of_module
+from ..libraries import START_UPS, Role, callers, module_of, role_of, role_of_module
 from ..patches.origins import BROKER_THREADS
 from .greenlets import greenlets
 
@@ -185,10 +185,15 @@ def busy_positions() -> set[StackPosition]:
     }
 
 
-def running_callbacks() -> set[FrameType]:
-    """Return the frame of each user function that an AMQP client has called in another thread."""
+def running_callbacks(in_own_loop: bool = False) -> set[FrameType]:
+    """Return the frame of each user function that an AMQP client has called in another thread.
+
+    `in_own_loop` includes the other tasks of the caller's event loop.
+    """
     found = set()
-    for _, frames in _user_stacks():
+    own = _tasks(asyncio.get_running_loop()) if in_own_loop else {}
+    own.pop(id(asyncio.current_task()) if own else 0, None)
+    for _, frames in [*_user_stacks(), *(it for it in own.items() if _is_in_user_code(it[1]))]:
         outside = [each for each in frames if role_of(each) is not Role.RUNTIME]
         called = next((each for each in pairwise(outside) if role_of(each[1]) is not Role.USER), ())
         if called and role_of(called[1]) is Role.CLIENT:
@@ -206,6 +211,25 @@ def _user_stacks() -> Iterator[tuple[int, list[FrameType]]]:
         loop = next(filter(None, map(_loop_of, stack)), None)
         stacks = {thread: stack} if loop is None else _tasks(loop)
         yield from (each for each in stacks.items() if _is_in_user_code(each[1]))
+
+
+def is_starting_up() -> bool:
+    """Return whether a framework is in a part of its start-up that must not be interrupted."""
+    frames = (each for thread in current_frames().values() for each in callers(thread))
+    return any(f"{module_of(each)}.{each.f_code.co_name}" in START_UPS for each in frames)
+
+
+def all_stacks() -> Iterator[tuple[str, list[FrameType]]]:
+    """Yield the name and the frames of each thread, or of its tasks if it runs an event loop."""
+    names = {each.ident: each.name for each in threading.enumerate()}
+    for thread, frame in sorted(
+        current_frames().items(), key=lambda it: it[0] != threading.main_thread().ident
+    ):
+        name, stack = f"thread {names.get(thread, thread)}", list(callers(frame))
+        loop = next(filter(None, map(_loop_of, stack)), None)
+        if loop is not None:
+            yield from ((f"a task in {name}", each) for each in _tasks(loop).values())
+        yield name, stack
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:

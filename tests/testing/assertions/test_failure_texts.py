@@ -84,7 +84,7 @@ def test_celery_eta_task_suggests_follow_clock(broker, channel):
     assert text in broker._summary()
     with pytest.raises(NotSettled, match=r"follow_clock\(app, broker\)"):
         broker.settle(0)
-    with broker.settler.customized(lambda _: True, list):
+    with broker._activity.customized(lambda _: True, list):
         assert "follow_clock" not in broker._summary()
 
 

@@ -87,5 +87,5 @@ def test_clock_waits_for_a_task_sent_just_before_another_ends(
     monkeypatch.setattr("minibroker.testing.celery._running_tasks", running)
     with follow_clock(application.app, application.broker, timeout=0.01):
         pause = application.clock._settle_hooks[-1]
-        with pytest.raises(NotSettled, match="task 'next' is unacked"):
+        with pytest.raises(NotSettled, match="holds 1 unacked from queue 'q'"):
             pause()

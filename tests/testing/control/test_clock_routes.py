@@ -10,7 +10,7 @@ import pika
 from minibroker.clock import SystemClock
 from minibroker.testing import TestBroker
 from minibroker.testing.control import Target, serve_control
-from minibroker.testing.waiting import clock_waits
+from minibroker.testing.waiting import activity
 
 from .http_client import ControlClient
 
@@ -115,7 +115,7 @@ def test_system_clock_is_reported_but_cannot_be_advanced() -> None:
 
 
 def test_reply_warns_if_the_clock_moves_on_without_a_consumer(api, broker, monkeypatch) -> None:
-    monkeypatch.setattr(clock_waits, "external_connections", lambda _: broker.connections())
+    monkeypatch.setattr(activity, "external_connections", lambda _: broker.connections())
     channel = broker.connect().channel()
     channel.declare_queue("q", durable=True)
     assert "warning" not in api.post("/clock/advance", by="1s")

@@ -13,7 +13,8 @@ from minibroker_client import Connection, Queue
 from minibroker_client.exceptions import ConnectionException, MessageNacked, MiniBrokerClientError
 
 def connect(target, **options):
-    return Connection(target, transport_options={"confirm_publish": True}, **options)
+    retries = {"interval_start": 0.01, "interval_step": 0}
+    return Connection(target, transport_options={"confirm_publish": True, **retries}, **options)
 
 def send(target, body, queue="orders", attempts=3, **options):
     for attempt in range(1, attempts + 1):
@@ -64,6 +65,7 @@ def put(broker_connection):
 def explore(project, pytester):
     """Return a function that explores tests, which can use the application and `PRELUDE`."""
     pytester.syspathinsert()
+    project.configure("minibroker_explore_options = restart_downtime=0.01")
     pytester.makepyfile(service=APPLICATION)
 
     def run(tests, *arguments, option="--minibroker-explore", in_subprocess=False):

@@ -27,6 +27,7 @@ def run_corpus(pytester, monkeypatch):
     shutil.copytree(CORPUS, pytester.path, dirs_exist_ok=True)
     plugins = ["-pminibroker", "-ppytest_asyncio.plugin", "-pxdist", "-pno:cacheprovider"]
     options = ["-rA", "--minibroker-strict", "-ominibroker_timeout=30", "--minibroker-explore"]
+    options.append("-ominibroker_explore_options=restart_downtime=0.05")
     return lambda *arguments: pytester.runpytest_subprocess(*plugins, *options, *arguments)
 
 

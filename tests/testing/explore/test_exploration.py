@@ -68,7 +68,7 @@ class TestPoints:
             """
         )
         result.assert_outcomes(passed=2)
-        result.stdout.fnmatch_lines(["44 points explored in 2 tests (44 reruns), 319 skipped*"])
+        result.stdout.fnmatch_lines(["44 points explored in 2 tests (46 reruns), 319 skipped*"])
 
     def test_fixtures_are_fresh_but_wider_ones_are_set_up_once(self, explore):
         result = explore(
@@ -114,7 +114,7 @@ class TestPoints:
         )
         result.assert_outcomes(passed=1)
         result.stdout.fnmatch_lines(
-            ["8 points explored in 1 test*", "*3 skipped: the event occurs in a fixture*"]
+            ["8 points explored in 1 test*", "*4 skipped: the event occurs in a fixture*"]
         )
 
     @pytest.mark.sample(2)
@@ -122,11 +122,12 @@ class TestPoints:
         "test",
         [
             "def test_it(broker_vhost): check(broker_vhost, broker_vhost.url)",
+            "def test_it(broker_server): check(broker_server, broker_server)",
             "def test_it():\n with TestBroker() as it: check(it, it)",
             "class TestIt(BrokerTestCase):\n def test_it(self): check(self.broker, self.broker)",
             "@pytest.mark.broker(data=True)\ndef test_it(broker): check(broker, broker)",
         ],
-        ids=["broker_vhost", "own broker", "unittest", "data directory"],
+        ids=["broker_vhost", "broker_server", "own broker", "unittest", "data directory"],
     )
     def test_each_kind_of_broker_is_explored(self, explore, test):
         result = explore(
@@ -255,6 +256,53 @@ class TestDiagnosis:
         result = explore(tests, "--minibroker-case=lose-ack:orders:1")
         result.stdout.fnmatch_lines([f"fault exploration found 1 problem: {cause}"])
 
+    def test_unused_transient_exchange_is_not_blamed(self, explore):
+        tests = """
+            def test_it(broker, broker_consumer, put):
+                def main():
+                    broker.connect().channel().declare_exchange("metrics", "fanout")
+                    consume(broker, orders.add)
+
+                orders = set()
+                broker_consumer(main)
+                put(7)
+                broker.settle()
+                assert orders == {7}
+        """
+        result = explore(tests, "--minibroker-case=restart-before-delivery:orders:1")
+        result.stdout.fnmatch_lines(["fault exploration found 1 problem: no reconnect"])
+
+    @pytest.mark.sample(1)
+    @pytest.mark.parametrize(
+        ("handle", "check", "summary"),
+        [
+            ("entry.redelivered or done.append(7)", "done", "*1 problem: skipped redelivery"),
+            ("done.append(entry)", "not done[0].redelivered", "*1 skipped: *requeued correctly*"),
+        ],
+        ids=["handler skips it", "test asserts it"],
+    )
+    def test_redelivered_flag_is_blamed_only_in_a_handler(self, explore, handle, check, summary):
+        tests = f"""
+            def test_it(broker, broker_consumer, put):
+                def main():
+                    while True:
+                        with suppress(Exception):
+                            channel = broker.connect().channel()
+                            channel.declare_queue("orders", durable=True)
+                            channel.consume("orders")
+                            while entry := channel.connection.drain():
+                                {handle}
+                                channel.ack(entry.tag)
+
+                done = []
+                broker_consumer(main)
+                put(7)
+                broker.settle()
+                assert {check}
+        """
+        result = explore(tests, "--minibroker-case=restart-before-delivery:orders:1")
+        result.stdout.fnmatch_lines([summary])
+
     def test_changed_order_is_mentioned(self, explore):
         tests = """
             def test_it(broker):
@@ -358,12 +406,35 @@ class TestOptions:
         """
         explore(tests).assert_outcomes(passed=1)
 
-    def test_error_that_reaches_the_caller_is_a_kind_of_its_own(self, explore):
+    def test_error_that_reaches_the_caller_is_a_note_by_default(self, explore):
         test = SEND.format("attempts=1")
-        explore(test).stdout.fnmatch_lines(
+        result = explore(test)
+        result.assert_outcomes(passed=1)
+        result.stdout.fnmatch_lines(["Note: error in the caller (orders)", "*found, 1 note"])
+        explore(marked("allow_publish_errors=False", test)).stdout.fnmatch_lines(
             ["fault exploration found 1 problem: error in the caller"]
         )
-        explore(marked("allow_publish_errors=True", test)).assert_outcomes(passed=1)
+
+    @pytest.mark.sample(1)
+    @pytest.mark.parametrize(
+        ("status", "summary"), [(503, "*found, 1 note"), (202, "*problem found")]
+    )
+    def test_failure_that_is_reported_in_a_result_is_a_note(self, explore, status, summary):
+        tests = f"""
+            def post(broker):
+                try:
+                    send(broker, 7, attempts=1)
+                except MiniBrokerClientError:
+                    return {status}
+                return 202
+
+            def test_it(broker):
+                assert post(broker) == 202
+                broker.assert_queue("orders", bodies=[7])
+        """
+        result = explore(tests, "--minibroker-case=nack:orders:1")
+        result.stdout.fnmatch_lines([summary])
+        assert result.ret == (status == 202)
 
     def test_consumer_that_exits_needs_a_supervisor(self, explore):
         test = """
@@ -410,7 +481,11 @@ class TestNothingExplored:
             ("def test_it(): pass", "no passing test used a test broker"),
             ("def test_it(broker): pass", "did not publish or receive a message"),
             ("def test_it(put): put(7)", "connections that test code had opened"),
-            ("def test_it(broker_server): send(broker_server, 7)", "its broker outlives the test"),
+            (
+                "@pytest.fixture(scope='module')\ndef own():\n with TestBroker() as it: yield it\n"
+                "def test_it(own): send(own, 7)",
+                "its own TestBroker outlives the test",
+            ),
             (
                 "def test_it(broker): broker.faults.after(publish=1).nack(); send(broker, 7)",
                 "faults of its own",
@@ -448,13 +523,43 @@ class TestUndecided:
             def test_it(broker):
                 send(broker, 7)
                 runs.append(1)
-                assert len(runs) != 2
+                assert len(runs) != 3
             """
         )
         result.assert_outcomes(passed=1)
         result.stdout.fnmatch_lines(
             ["*1 skipped: the test failed once*", "*=lose-publish:orders:1"]
         )
+
+    def test_correct_requeue_is_no_finding(self, explore):
+        tests = """
+            from minibroker_client import Queue
+            from service import connect
+
+            def test_it(broker, broker_consumer, put):
+                def handle(order, message):
+                    calls.append(order)
+                    try:
+                        send(broker, order, "invoices", attempts=1)
+                    except MiniBrokerClientError:
+                        return message.requeue()
+                    message.ack()
+
+                def main():
+                    with connect(broker) as connection:
+                        connection.Consumer(Queue("orders"), callbacks=[handle]).consume()
+                        while True:
+                            connection.drain_events()
+
+                calls = []
+                broker_consumer(main)
+                put(7)
+                broker.settle()
+                assert calls == [7]
+        """
+        result = explore(tests, "--minibroker-case=nack:invoices:1")
+        result.assert_outcomes(passed=1)
+        result.stdout.fnmatch_lines(["*1 skipped: a message was requeued correctly*"])
 
     def test_test_that_does_not_wait_for_the_reconnect_is_not_blamed(self, explore):
         result = explore(
@@ -484,15 +589,44 @@ class TestUndecided:
         )
         result.stdout.fnmatch_lines(["*1 skipped: the test failed before the application had*"])
 
-    @requires("SIGALRM")
-    def test_rerun_that_waits_forever_fails(self, explore, project):
-        project.configure("minibroker_timeout = 0.5")
+
+@pytest.mark.integration
+@requires("SIGALRM")
+class TestDeadline:
+    def test_rerun_that_waits_forever_shows_its_stacks(self, explore):
         tests = """
-            @pytest.mark.broker_explore(reconnect_timeout=0.1, exclude_faults=["lose-*", "nack"])
+            @pytest.mark.broker_explore(rerun_timeout=0.5, exclude_faults=["lose-*", "nack"])
             def test_it(broker):
                 send(broker, 7, delivery_mode=1)
                 if not broker.messages("orders"):
                     threading.Event().wait()
         """
         result = explore(tests, in_subprocess=True)
-        result.stdout.fnmatch_lines(["*transient message", "*the test did not finish within*"])
+        result.stdout.fnmatch_lines(
+            ["*transient message", "*did not finish within*", "*Stacks*", "*Event().wait()"]
+        )
+
+    def test_service_that_keeps_reconnecting_and_failing_is_explored_once(self, explore, project):
+        project.configure("minibroker_timeout = 1")
+        tests = """
+            def test_it(broker, broker_consumer, put):
+                rows = []
+
+                def insert(order):
+                    if order in rows:
+                        raise KeyError(order)
+                    rows.append(order)
+
+                def main():
+                    while True:
+                        with suppress(Exception):
+                            consume(broker, insert)
+                        threading.Event().wait(0.01)
+
+                broker_consumer(main)
+                put(1), put(2), put(3)
+                while len(rows) < 3 or broker.unacked("orders") or broker.messages("orders"):
+                    broker.settle(100)
+        """
+        result = explore(tests, in_subprocess=True)
+        result.stdout.fnmatch_lines(["1. reconnect loop (orders)", "*(4 reruns)*1 problem found"])

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from minibroker.testing.libraries import CALLBACK_LOGS, LIBRARIES, ack_methods
+from minibroker.testing.libraries import CALLBACK_LOGS, LIBRARIES, START_UPS, ack_methods
 from minibroker.testing.patches.installer import install, release
 
 pytest_plugins = ["pytester"]
@@ -38,6 +38,12 @@ def test_every_listed_ack_method_exists():
     for path in paths:
         import_module(path.partition(":")[0])
     assert len([kind for kind, name in ack_methods() if name in vars(kind)]) == len(paths)
+
+
+@pytest.mark.parametrize("name", sorted(START_UPS))
+def test_every_listed_start_up_function_exists(name):
+    module, _, function = name.rpartition(".")
+    assert callable(getattr(import_module(module), function))
 
 
 @pytest.mark.parametrize(("logger", "text"), CALLBACK_LOGS.items())

@@ -102,7 +102,7 @@ def test_consumer_that_finishes_between_two_checks_is_waited_for(broker, monkeyp
         may_finish.release()
         return set()
 
-    monkeypatch.setattr("minibroker.testing.waiting.clock_waits.busy_positions", busy_positions)
+    monkeypatch.setattr("minibroker.testing.waiting.activity.busy_positions", busy_positions)
     with blocking_worker(broker.url, "jobs", fail):
         publish(broker, "jobs")
         broker.clock.advance("5m")
@@ -228,6 +228,48 @@ def test_blocked_auto_ack_callback_is_waited_for_once_or_named(broker, monkeypat
             patch.setattr(broker.settler, "wait_for_change", pytest.fail)  # must not wait again
             broker.clock.advance("1m")
             assert [each.filename for each in caught] == [__file__]
+
+
+@pytest.mark.parametrize(
+    "consume", [auto_ack_with_pika, auto_ack_with_our_client, auto_ack_with_aio_pika]
+)
+def test_settle_waits_for_an_auto_ack_callback_or_names_it(broker, monkeypatch, consume):
+    started, service, ends = threading.Semaphore(0), SimpleQueue(), []
+
+    def handle(*_):
+        started.release()
+        ends.append(service.get(timeout=100))
+
+    with broker.consumers() as run, ExitStack() as cleanup:
+        run(consume, broker.url, handle)
+        publish(broker, "jobs")
+        broker.settle(60, drive=lambda: started.acquire(blocking=False) and service.put("done"))
+        assert ends == ["done"]
+
+        cleanup.callback(service.put, None)
+        publish(broker, "jobs")
+        assert started.acquire(timeout=100)
+        with pytest.warns(UsageWarning, match="settle stopped .* running: .*(handle|on_message)"):
+            broker.settle(0.01)
+        broker.settle(60, drive=pytest.fail)  # must not wait again
+
+
+def test_settle_async_waits_for_an_auto_ack_callback_in_its_own_loop(broker):
+    done = []
+
+    async def handle(message):
+        await asyncio.sleep(0.01)
+        done.append(message.body)
+
+    async def main():
+        async with await aio_pika.connect(broker.url) as connection:
+            queue = await (await connection.channel()).get_queue("jobs")
+            await queue.consume(handle, no_ack=True)
+            publish(broker, "jobs")
+            await broker.settle_async(60)
+            assert done == [b"7"]
+
+    asyncio.run(main())
 
 
 def test_auto_ack_consumer_is_waited_for(broker: TestBroker) -> None:

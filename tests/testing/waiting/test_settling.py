@@ -11,7 +11,7 @@ import pika
 import pytest
 
 from minibroker.testing import NotSettled, TestBroker
-from minibroker.testing.waiting import settling
+from minibroker.testing.waiting import activity
 
 from ...support.counting import calls
 
@@ -246,7 +246,7 @@ def test_cost_of_a_check_does_not_grow_with_deliveries_in_flight(
 
 def test_sockets_are_checked_after_running_work(broker: TestBroker, monkeypatch) -> None:
     checks = []
-    monkeypatch.setattr(settling, "unread_by", lambda _: checks.append("sockets") or [])
-    with broker.settler.customized(lambda _: False, lambda: checks.append("work") or []):
+    monkeypatch.setattr(activity, "unread_by", lambda _: checks.append("sockets") or [])
+    with broker._activity.customized(lambda _: False, lambda: checks.append("work") or []):
         broker.settle()
     assert checks[:2] == ["work", "sockets"]  # a task's last message may be in a socket

@@ -23,7 +23,12 @@ def serve(url, ledger, bug, stop):
             message.ack()
 
     while not stop.is_set():
-        connection = Connection(url, transport_options={"confirm_publish": bug != "no confirms"})
+        options = {
+            "confirm_publish": bug != "no confirms",
+            "interval_start": 0.01,
+            "interval_step": 0,
+        }
+        connection = Connection(url, transport_options=options)
         errors = () if bug == "no reconnect" else connection.connection_errors
         with suppress(*errors), connection:
             invoices(connection.default_channel).declare()

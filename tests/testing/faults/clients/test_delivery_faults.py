@@ -12,7 +12,7 @@ import pytest
 
 import minibroker_client
 from minibroker import Properties
-from minibroker.testing.faults import deferred
+from minibroker.testing.faults import after_handler
 from minibroker_client import aio
 
 from ....support.waiting import TIMEOUT, async_wait_until
@@ -182,7 +182,7 @@ def test_earlier_deliveries_are_acked_and_later_ones_are_not_handled(broker):
 @pytest.mark.integration
 def test_fault_waits_for_a_handler_that_is_busy_with_an_earlier_delivery(broker, monkeypatch):
     checks = threading.Semaphore(0)
-    has_reached_handler = deferred.DeferredFaults._has_reached_handler
+    has_reached_handler = after_handler.AfterHandlerFaults._has_reached_handler
 
     def count_check(*arguments):
         checks.release()
@@ -195,8 +195,8 @@ def test_fault_waits_for_a_handler_that_is_busy_with_an_earlier_delivery(broker,
             while not checks.acquire(blocking=False):
                 gate.acquire(timeout=0.05)
 
-    monkeypatch.setattr(deferred.DeferredFaults, "_has_reached_handler", count_check)
-    monkeypatch.setattr(deferred, "GRACE", 0)
+    monkeypatch.setattr(after_handler.AfterHandlerFaults, "_has_reached_handler", count_check)
+    monkeypatch.setattr(after_handler, "GRACE", 0)
     with worker(broker, with_pika, work_slowly) as calls:
         broker.faults.after(delivery=2).close_channel(406)
         with broker._model.lock:
@@ -225,7 +225,7 @@ def test_rejection_is_lost_like_an_ack(broker, settle):
 def test_consumer_that_settles_nothing_is_closed_after_its_handler_ran(
     broker, monkeypatch, auto_ack
 ):
-    monkeypatch.setattr(deferred, "GRACE", 0)
+    monkeypatch.setattr(after_handler, "GRACE", 0)
     broker.ignore_unacked("q")
     with worker(broker, with_pika, settle=None, auto_ack=auto_ack) as calls:
         (first,) = broker.vhosts["/"].connections

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 from ...model.connection import Connection
 from ...model.vhost import VHost
 from ..patches.origins import KIT_THREAD
+from ..waiting.activity import Busy, Scope
 from ..waiting.deadline import Deadline
-from ..waiting.in_transit import is_in_transit_to_clients
-from ..waiting.threads import StackPosition, busy_positions, wait_until_idle
-from ..waiting.unread_bytes import external_connections, unread_by_clients
+from ..waiting.threads import StackPosition, busy_positions
+from ..waiting.unread_bytes import external_connections
 from .case import Case
 
 if TYPE_CHECKING:
@@ -25,13 +25,11 @@ if TYPE_CHECKING:
 
 MAX_DELAY = 2.0
 """Seconds of real time after which a fault takes effect even though clients are still busy."""
-IDLE_TIMEOUT = 0.05
-"""Seconds for one attempt to find all threads idle."""
 EXTERNAL_DELAY = 0.25
 """Seconds for clients in other processes, whose threads cannot be inspected."""
 
 
-class PostponedFaults:
+class WhenIdleFaults:
     """The faults of one broker that are waiting for idle clients. Thread-safe."""
 
     def __init__(self, broker: TestBroker) -> None:
@@ -42,7 +40,7 @@ class PostponedFaults:
 
     def prepare(self) -> None:
         """Note the threads that already sleep in user code, so that no fault waits for them."""
-        if not self._broker.settler.held():
+        if not self._broker._activity.held(Scope(Busy.UNACKED)):
             self._unrelated = busy_positions()
 
     def add(self, case: Case) -> None:
@@ -104,25 +102,12 @@ class PostponedFaults:
     def _wait_for_clients(self, case: Case) -> None:
         is_external = external_connections(self._broker._hosted)
         deadline = Deadline(EXTERNAL_DELAY if is_external else MAX_DELAY)
-        while not self._is_closed and deadline.pause():
-            if not is_external and self._have_clients_reacted(case):
-                return
-
-    def _have_clients_reacted(self, case: Case) -> bool:
-        broker = self._broker
-        changes = broker.recorder.changes
-        if not wait_until_idle(IDLE_TIMEOUT):
-            return False
-        held = [entry for entry in broker.settler.held().values() if entry is not case.entry]
-        if held and busy_positions() - self._unrelated:  # a handler is sleeping in its own code
-            return False
-        unread = unread_by_clients(broker._hosted)
-        with broker._model.lock:
-            is_expected = any(each.consumers for one in unread for each in one.channels)
-        return not (
-            is_expected
-            or case.connection in unread
-            or is_in_transit_to_clients(broker._hosted)
-            or broker.settler.unread()
-            or broker.recorder.changes != changes
+        scope = Scope(
+            Busy.THREADS | Busy.START_UP | Busy.HANDLERS | Busy.SOCKETS,
+            counts=lambda _, entry: entry is not case.entry,
+            connection=case.connection,
+            idle_positions=self._unrelated,
         )
+        while not self._is_closed and deadline.pause():
+            if not (is_external or self._broker._activity.is_busy(scope)):
+                return

@@ -1,4 +1,4 @@
-"""Postpones a delivery fault that closes a client until the consumer's handler has the message.
+"""Delays a delivery fault that closes a client until the consumer's handler has the message.
 
 If the delivery and the close arrive together, clients such as pika discard the delivery. The fault
 therefore takes effect when the client acks or rejects the message, in place of that settlement. A
@@ -18,10 +18,8 @@ from ...common.real_time import monotonic
 from ...model.channel import Channel
 from ...model.queues import Consumer, Entry
 from ..patches.origins import KIT_THREAD
+from ..waiting.activity import Busy, Scope
 from ..waiting.deadline import Deadline, is_debugged
-from ..waiting.in_transit import is_in_transit_to_clients
-from ..waiting.threads import busy_positions, wait_until_idle
-from ..waiting.unread_bytes import unread_by_clients
 from .case import Case
 from .faulty_socket import socket_of
 
@@ -36,7 +34,7 @@ POLL_INTERVAL = 0.02
 
 
 @dataclass(slots=True, eq=False)
-class DeferredFault:
+class AfterHandlerFault:
     """A fault whose delivery is on the way to the consumer's handler."""
 
     case: Case
@@ -63,7 +61,7 @@ class DeferredFault:
             self.earlier, self.progress_at = earlier, monotonic()
 
 
-def must_defer(case: Case) -> bool:
+def waits_for_handler(case: Case) -> bool:
     """Return whether a delivery fault closes a client that buffers deliveries before handling them.
 
     All network clients do, and so do in-process clients that run in an event loop.
@@ -73,21 +71,21 @@ def must_defer(case: Case) -> bool:
     return not is_unbuffered and any(action.closes for action in case.actions)
 
 
-class DeferredFaults:
-    """The postponed delivery faults of one broker. Call with the broker's lock held."""
+class AfterHandlerFaults:
+    """The waiting delivery faults of one broker. Call with the broker's lock held."""
 
     def __init__(self, broker: TestBroker) -> None:
         self._broker = broker
-        self.by_consumer: dict[Consumer, DeferredFault] = {}
+        self.by_consumer: dict[Consumer, AfterHandlerFault] = {}
         """At most one per consumer, because its later deliveries are not sent."""
 
     def add(self, case: Case) -> None:
-        """Postpone the actions of a delivery fault."""
+        """Delay the actions of a delivery fault."""
         entry, channel = case.entry, case.channel
         assert entry is not None
         assert entry.consumer is not None
         assert channel is not None
-        fault = DeferredFault(case, entry, channel)
+        fault = AfterHandlerFault(case, entry, channel)
         if self.by_consumer.setdefault(entry.consumer, fault) is fault:
             threading.Thread(
                 target=self._watch, args=(fault,), name=KIT_THREAD, daemon=True
@@ -101,27 +99,27 @@ class DeferredFaults:
                 return
 
     def finish_all(self, except_vhosts: Container[str] = ()) -> None:
-        """Run the postponed actions now, except for those in `except_vhosts`."""
+        """Run the waiting actions now, except for those in `except_vhosts`."""
         for fault in list(self.by_consumer.values()):
             if fault.channel.vhost.name not in except_vhosts:
                 self._finish(fault)
 
     def discard_all(self) -> None:
-        """Drop the postponed actions, because all connections are being closed."""
+        """Drop the waiting actions, because all connections are being closed."""
         self.by_consumer = {}
 
     def reasons(self, vhosts: Container[VHost]) -> list[str]:
-        """Describe each postponed fault in these virtual hosts."""
+        """Describe each waiting fault in these virtual hosts."""
         return [
             f"a fault is waiting until the client has processed the {fault.case}"
             for fault in self.by_consumer.values()
             if fault.channel.vhost in vhosts
         ]
 
-    def _is_pending(self, fault: DeferredFault) -> bool:
+    def _is_pending(self, fault: AfterHandlerFault) -> bool:
         return fault in self.by_consumer.values()
 
-    def _finish(self, fault: DeferredFault, in_client_call: bool = False) -> None:
+    def _finish(self, fault: AfterHandlerFault, in_client_call: bool = False) -> None:
         if self._is_pending(fault):
             self.by_consumer = {
                 c: each for c, each in self.by_consumer.items() if each is not fault
@@ -129,7 +127,7 @@ class DeferredFaults:
             self._broker.recorder.changed()
             fault.case.finish(in_client_call)
 
-    def _watch(self, fault: DeferredFault) -> None:
+    def _watch(self, fault: AfterHandlerFault) -> None:
         """Finish a fault whose consumer does not settle the message. Runs in its own thread."""
         model, is_due = self._broker._model, False
         while True:
@@ -142,13 +140,13 @@ class DeferredFaults:
             time.sleep(POLL_INTERVAL)
             is_due = self._has_reached_handler(fault)  # without the lock, so that clients can run
 
-    def _finish_in_background(self, fault: DeferredFault) -> None:
+    def _finish_in_background(self, fault: AfterHandlerFault) -> None:
         try:
             self._finish(fault)
         except Exception as error:  # noqa: BLE001 -- from a `Fault.call` callback; logged
             self._broker._model.on_error(f"applying a fault at the {fault.case}", error)
 
-    def _has_reached_handler(self, fault: DeferredFault) -> bool:
+    def _has_reached_handler(self, fault: AfterHandlerFault) -> bool:
         waited = monotonic() - fault.progress_at
         if waited < GRACE or is_debugged():
             return False
@@ -156,11 +154,10 @@ class DeferredFaults:
             return True
         connection = fault.case.connection
         socket = socket_of(connection)
-        return (
-            not connection.delivery_queue
-            and (socket is None or socket.is_flushed)
-            and not is_in_transit_to_clients(self._broker._hosted)
-            and connection not in unread_by_clients(self._broker._hosted)
-            and wait_until_idle(0)
-            and not (fault.earlier and busy_positions())
-        )
+        if connection.delivery_queue or not (socket is None or socket.is_flushed):
+            return False
+        kinds = Busy.THREADS | Busy.SENT_TO_CLIENTS | Busy.UNREAD_BY_CLIENTS
+        if fault.earlier:
+            kinds |= Busy.HANDLERS
+        scope = Scope(kinds, counts=lambda channel, _: channel.connection is connection)
+        return not self._broker._activity.is_busy(scope)

@@ -1,0 +1,116 @@
+"""Ends a run: waits for the application to recover, or gives up, and records the final state."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ...common.real_time import monotonic
+from ...model.message import Message
+from ..reports import has_pending_deadline
+from ..waiting.deadline import POLL_INTERVAL, Deadline
+from .application import Application
+from .trial import Trial
+
+LOOP_REPEATS = 5
+"""The number of times that a message must outlast its consumer's channel to show a loop."""
+
+
+def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> None:
+    """Wait until the fault and the recovery are over, and fill in `trial.end`.
+
+    Args:
+        trial: A run whose test function has just ended.
+        needs_time: Whether to wait for the consumers' backlog, to see if the test was too quick.
+        pause: Sleeps, and lets the test's event loop run in the meantime.
+    """
+    was_behind = _is_behind(trial)
+    for broker in [each for each in trial.applications if not each.closed]:
+        pause(0)
+        broker.settler.catch_up()
+    trial.deactivate()
+    if (application := trial.application) is None or application.broker.closed:
+        return
+    _record_rejections(trial, application)  # a handler may fail once its test is over
+    if trial.returning is not None:
+        trial.returning.has_test_ended = trial.is_finishing = True
+        settler = application.broker.settler
+        while not (trial.is_interrupted or looping_message(trial)) and settler.is_recovering():
+            pause(POLL_INTERVAL)
+        deadline = Deadline(None if needs_time else 0)
+        while not trial.is_interrupted and _is_working(trial) and deadline.remaining:
+            pause(POLL_INTERVAL)
+        trial.is_finishing = False
+    with application.broker._model.lock:
+        _record_state(trial, application)
+        trial.end.was_behind = was_behind and not _is_working(trial)
+
+
+def _is_behind(trial: Trial) -> bool:
+    if trial.returning is None or trial.application is None:
+        return False
+    broker = trial.application.broker
+    with broker._model.lock:
+        return trial.returning.is_any_away() or broker.settler.is_recovering() or _is_working(trial)
+
+
+def _extra_backlog(trial: Trial) -> set[str]:
+    """Return the places that have more messages than at the end of the reference run."""
+    if trial.application is None or trial.reference is None:
+        return set()
+    return set(trial.application.backlog() - trial.reference.end.backlog)
+
+
+def _is_working(trial: Trial) -> bool:
+    assert trial.application is not None
+    with trial.application.broker._model.lock:
+        return not _extra_backlog(trial).isdisjoint(trial.application.consumer_counts())
+
+
+def _record_rejections(trial: Trial, application: Application) -> None:
+    recorder = application.broker.recorder
+    with application.broker._model.lock:
+        deaths = (it for vhost in application.vhosts() for it in recorder.dead_letters(vhost.name))
+        rejected = (each for each in deaths if each.reason == "rejected" and not each.by_worker)
+        trial.end.rejected = [each for each in rejected if not trial.is_duplicate(each)]
+
+
+def _record_state(trial: Trial, application: Application) -> None:
+    end, inspected = trial.end, application.broker.recorder.inspected
+    end.consumer_counts, end.backlog = application.consumer_counts(), application.backlog()
+    end.inspected = {trial.places.of_key(name) for _, name in inspected}
+    end.errors = trial.new_errors()
+    end.has_delayed_message = any(map(has_pending_deadline, application.vhosts()))
+    if trial.returning is not None:
+        end.missing = end.missing or trial.returning.missing()
+        trial.stop_waiting()
+
+
+def looping_message(trial: Trial, repeats: int = LOOP_REPEATS) -> Message | None:
+    """Return a message at which a consumer has lost its channel again and again."""
+    assert trial.reference is not None
+    usual = max(trial.reference.traffic.repeats.values(), default=0)
+    often = trial.traffic.repeats.most_common(1)
+    return next((message for message, count in often if count >= usual + repeats), None)
+
+
+def is_decided(trial: Trial) -> bool:
+    """Return whether a run has shown a bug that its test would only wait out. Thread-safe."""
+    if trial.returning is None or trial.application is None or not trial.is_active:
+        return False
+    with trial.application.broker._model.lock:
+        has_lasted = monotonic() - trial.target_time > Deadline(None).seconds
+        message = looping_message(trial) if has_lasted else None
+        is_looping = message is not None and trial.traffic.repeated[message] in _extra_backlog(
+            trial
+        )
+        return is_looping or trial.returning.has_given_up()
+
+
+def interrupt(trial: Trial) -> None:
+    """End the waits of the kit, because a run is being interrupted. Thread-safe."""
+    trial.is_interrupted = True
+    if trial.returning is not None and trial.application is not None:
+        with trial.application.broker._model.lock:
+            if trial.is_active:  # the test is still waiting for them
+                trial.end.missing = trial.returning.missing() or trial.returning.overdue()
+            trial.stop_waiting()

@@ -1,0 +1,175 @@
+"""The result of a run, and the facts about a failed run from which `diagnosis` draws its cause."""
+
+from __future__ import annotations
+
+import traceback
+from collections import Counter
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from ...model.message import Message
+from ..formatting import truncated_repr
+from ..libraries import Role, role_of
+from ..waiting.settling import NotSettled
+from ..watching.messages import MessageView
+from .application import Application
+from .failures import Event, Point
+from .traffic import Input
+from .trial import Trial, Variant
+
+
+class Verdict(Enum):
+    """The meaning of a failed run."""
+
+    PROBLEM = auto()
+    NOTE = auto()
+    """The failure is reported, but the application may be correct."""
+    UNDECIDED = auto()
+    """The failure proves nothing, so the point counts as skipped."""
+
+
+class CallerError(Enum):
+    """A kind of exception that the application has raised to the test."""
+
+    CONNECTION = auto()
+    """A client's report of a lost connection or a nack."""
+    OTHER = auto()
+
+
+class Cause(NamedTuple):
+    """A kind of bug, as one run has shown it."""
+
+    name: str
+    subject: str
+    """The place concerned. Causes with the same name and subject are one finding."""
+    text: str
+    message: Message | None = None
+    """The message whose history shows the bug, if it is not that of the fault."""
+    site: str = ""
+    """The function that has opened the connection concerned, if it is not that of the fault."""
+    verdict: Verdict = Verdict.PROBLEM
+
+
+@dataclass(slots=True)
+class Run:
+    """The result of running a test once."""
+
+    trial: Trial
+    failures: list[str] = field(default_factory=list)
+    """A short description of each phase of the test that failed."""
+    raised: BaseException | None = None
+    """The exception of the first phase that failed, if any."""
+    caller_error: CallerError | None = None
+    stacks: str = ""
+    """The stacks at the moment when the run was interrupted, if it was."""
+    has_timed_out: bool = False
+    reports: list[Any] = field(default_factory=list)
+
+    @property
+    def failed(self) -> bool:
+        """Whether the test failed, or a consumer that should still be running is not."""
+        return bool(self.failures or self.trial.end.missing)
+
+
+def name_of(message: Message) -> str:
+    """Return a short description of a message, by which a developer can recognize it."""
+    headers = message.headers
+    if "task" in headers and "argsrepr" in headers:
+        return f"the task {headers['task']!s}{headers['argsrepr']!s:.60}"
+    return f"the message {truncated_repr(MessageView(message).body, 60)}"
+
+
+def _lines_of(error: BaseException | None) -> list[tuple[str, int]]:
+    """Return the lines of user code through which an exception has passed."""
+    frames = traceback.walk_tb(None if error is None else error.__traceback__)
+    return [(it.f_code.co_filename, line) for it, line in frames if role_of(it) is Role.USER]
+
+
+class Evidence:
+    """A run that has failed after its fault.
+
+    Args:
+        run: The run.
+        known: The names of the causes that earlier runs of the test have shown.
+        rerun: Repeats the run with a variant of its failure.
+    """
+
+    def __init__(self, run: Run, known: Collection[str], rerun: Callable[[Variant], Run]) -> None:
+        trial = self.trial = run.trial
+        assert trial.reference is not None
+        assert trial.application is not None
+        assert trial.point is not None
+        assert trial.target_event is not None
+        self.reference: Trial = trial.reference
+        self.application: Application = trial.application
+        self.point: Point = trial.point
+        self.event: Event = trial.target_event
+        self.fault, self.place = self.point.failure.name, self.point.place
+        self.name = name_of(trial.target_message)
+        self.raised, self.caller_error = run.raised, run.caller_error
+        self.has_timed_out = run.has_timed_out
+        self._known, self._rerun = known, rerun
+        self.extra_backlog: Counter[str] = trial.end.backlog - self.reference.end.backlog
+
+    @property
+    def is_unpublished(self) -> bool:
+        """Whether the fault discarded a publish, and the application did not repeat it."""
+        stored, expected = self.trial.publishes.counts(), self.reference.publishes.counts()
+        return self.fault in {"lose-publish", "nack"} and stored[self.place] < expected[self.place]
+
+    @property
+    def retried(self) -> dict[Message, str]:
+        """The redelivered messages that the client may have been handling at the fault."""
+        traffic, inputs = self.trial.traffic, self.trial.inputs
+        again = traffic.repeated | traffic.requeued
+        if not inputs:  # a consumer may publish on a connection of its own
+            return again
+        return {message: place for message, place in again.items() if message in inputs}
+
+    @property
+    def settled_input(self) -> Input | None:
+        """The input that a consumer had settled before it made the publish that is missing."""
+        return self.trial.traffic.settled_inputs.get(self.place) if self.is_unpublished else None
+
+    @property
+    def duplicates(self) -> dict[Message, str]:
+        """The messages that the fault has repeated, unless the test was waiting for something."""
+        traffic = self.trial.traffic
+        is_timeout = isinstance(self.raised, TimeoutError) and not isinstance(
+            self.raised, NotSettled
+        )
+        is_more = traffic.repeats.total() > self.reference.traffic.repeats.total()
+        return traffic.repeated if is_more and not is_timeout else {}
+
+    def passes_without_flag(self) -> bool:
+        """Return whether the test passes if the withheld message is not marked as redelivered."""
+        again = self._rerun(Variant.WITHOUT_FLAG)
+        return again.trial.target is not None and not again.failed
+
+    def is_reported_in_result(self) -> bool:
+        """Return whether the test fails elsewhere, or not at all, if the loss is silent."""
+        if self.has_timed_out or self.raised is None:
+            return False
+        again = self._rerun(Variant.SILENT_LOSS)
+        return again.trial.target is not None and _lines_of(again.raised) != _lines_of(self.raised)
+
+    def may_be_duplicate(self, cause: str) -> bool:
+        """Return whether messages were repeated, and earlier runs have failed because of that."""
+        return bool(self.duplicates) and cause in self._known
+
+    def has_new_error(self, text: str) -> bool:
+        """Return whether the broker sent an error with this text more often than usual."""
+        own, usual = (
+            sum(text in it.text for it in each.end.errors) for each in (self.trial, self.reference)
+        )
+        return own > usual
+
+    def of_consumer(
+        self, name: str, place: str, text: str, message: Message | None = None
+    ) -> Cause:
+        """Return a cause that is in the consumer of a place."""
+        return Cause(
+            name, place, text, message, self.reference.traffic.consumer_sites.get(place, "")
+        )

@@ -1,0 +1,135 @@
+"""A finding as plain data, and the grouping of all tests' findings by their cause."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from textwrap import fill, indent
+
+from ...model.message import Message
+from ...model.naming import describe_exchange, describe_queues
+from ..formatting import pluralize
+from .evidence import Cause, Run, Verdict, name_of
+from .places import GENERATED, SERVER_NAMED
+from .trial import Trial
+
+WIDTH = 100
+MAX_STEPS = 14
+"""Maximum number of steps of a message in a report."""
+
+
+@dataclass(slots=True)
+class Finding:
+    """A cause in one test. Its fields have types that pytest-xdist can send."""
+
+    cause: str
+    subject: str
+    """The queue or exchange concerned. A generated name is described by `site` instead."""
+    site: str
+    """The function that has opened the connection concerned."""
+    is_note: bool
+    case: str
+    fault: str
+    text: str
+    details: list[str]
+    """The history of the messages, the failure of the test, and any stacks."""
+    other_cases: list[str] = field(default_factory=list)
+    test: str = ""
+    command: str = ""
+    is_accepted: bool = False
+    """Whether the baseline file or an `xfail` marker accepts the finding."""
+
+    @property
+    def is_problem(self) -> bool:
+        """Whether the finding fails its test."""
+        return not (self.is_note or self.is_accepted)
+
+    def has_same_cause(self, other: Finding) -> bool:
+        """Return whether another finding has this cause in the same queue or the same code."""
+        is_same_code = bool(self.site) and self.site == other.site
+        return self.cause == other.cause and (self.subject == other.subject or is_same_code)
+
+
+def describe(run: Run, cause: Cause) -> Finding:
+    """Return the finding of a failed run."""
+    trial, case = run.trial, run.trial.target
+    assert case is not None
+    assert trial.point is not None
+    assert trial.application is not None
+    site = cause.site or trial.application.origin_of(case.connection).site
+    subject = trial.places.label(cause.subject)
+    if subject == SERVER_NAMED or (subject.startswith(GENERATED) and subject != cause.subject):
+        subject = f"a generated name in {site or 'another process'}"
+    place = describe_queues(case.queues) or describe_exchange(case.exchange)
+    fault = trial.point.describe(name_of(trial.target_message), place)
+    is_note = cause.verdict is Verdict.NOTE
+    details = list(_details(run, cause))
+    return Finding(cause.name, subject, site, is_note, str(trial.point), fault, cause.text, details)
+
+
+def _details(run: Run, cause: Cause) -> Iterator[str]:
+    own = run.trial.target_message
+    for message in dict.fromkeys([own, cause.message or own]):
+        if cause.verdict is Verdict.PROBLEM and (steps := _history_of(run.trial, message)):
+            yield f"History of {name_of(message)}:"
+            yield from (f"  {step}" for step in steps)
+    if run.failures:
+        yield "The test failed with:"
+        yield from (indent(each, "  ") for each in run.failures)
+    if run.stacks:
+        yield "Stacks when the rerun was ended:"
+        yield indent(run.stacks, "  ")
+
+
+def _history_of(trial: Trial, message: Message) -> list[str]:
+    """Return the steps of a message, one line each, or only those around the fault."""
+    assert trial.application is not None
+    broker = trial.application.broker
+    with broker._model.lock:
+        trail = broker.recorder.find_trail(message)
+        steps = [] if trail is None else [step.text for step in trail.root.all_steps()]
+    if len(steps) > MAX_STEPS:
+        at_fault = next((n for n, text in enumerate(steps) if text.startswith("fault ")), 0)
+        start = min(max(at_fault - MAX_STEPS // 2, 0), len(steps) - MAX_STEPS)
+        before, after = ["..."] * (start > 0), ["..."] * (start + MAX_STEPS < len(steps))
+        return [*before, *steps[start : start + MAX_STEPS], *after]
+    return steps
+
+
+def by_cause(findings: Iterable[Finding]) -> list[list[Finding]]:
+    """Group the findings that have the same cause, directly or through another finding."""
+    groups: list[list[Finding]] = []
+    for finding in findings:
+        same = [each for each in groups if any(map(finding.has_same_cause, each))] or [[]]
+        if not same[0]:
+            groups.append(same[0])
+        for other in same[1:]:
+            same[0] += other
+            groups.remove(other)
+        same[0].append(finding)
+    return groups
+
+
+def format_report(title: str, group: list[Finding], max_tests: int | None = None) -> str:
+    """Format the findings of one cause. The first is the example."""
+    first = group[0]
+    subjects = ", ".join(dict.fromkeys(each.subject for each in group))
+    lines = [
+        _paragraph(f"Fault: {first.fault}"),
+        _paragraph(f"{'Result' if first.is_note else 'Likely cause'}: {first.text}."),
+        *([f"Connection opened by: {first.site}"] if first.site else []),
+        *first.details,
+        f"Rerun: {first.command}",
+    ]
+    if first.other_cases:
+        lines.append(_paragraph(f"Same cause: {', '.join(first.other_cases)}"))
+    tests = list(dict.fromkeys(each.test for each in group))
+    lines += [f"Affects {pluralize(tests, 'test')}:", *(f"  {it}" for it in tests[:max_tests])]
+    if max_tests is not None and len(tests) > max_tests:
+        lines.append(f"  ... and {len(tests) - max_tests} more; -v lists all")
+    body = indent("\n".join(lines), "   ")
+    return f"{_paragraph(f'{title} {first.cause} ({subjects})')}\n{body}"
+
+
+def _paragraph(text: str) -> str:
+    return fill(text, WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)

@@ -1,0 +1,203 @@
+"""One flag explores a suite that was written for a RabbitMQ on localhost."""
+
+from __future__ import annotations
+
+import re
+import shlex
+
+import pytest
+
+pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.integration
+
+LIBRARY = """
+import threading, pika
+
+def connect():
+    return pika.BlockingConnection(pika.ConnectionParameters("localhost"))
+
+class Publisher:
+    def __init__(self, confirms=False):
+        self.channel = connect().channel()
+        if confirms:
+            self.channel.confirm_delivery()
+
+    def send(self, queue, body):
+        self.channel.queue_declare(queue, durable=True)
+        self.channel.basic_publish("", queue, body, pika.BasicProperties(delivery_mode=2))
+        self.channel.queue_declare(queue, passive=True)
+
+    def close(self):
+        self.channel.connection.close()
+
+def send(queue, body, confirms=False):
+    publisher = Publisher(confirms)
+    publisher.send(queue, body)
+    publisher.close()
+
+class Consumer(threading.Thread):
+    def __init__(self, queue):
+        super().__init__()
+        self.received, self.is_stopped, self.channel = threading.Event(), False, connect().channel()
+        self.channel.queue_declare(queue, durable=True)
+        self.messages = self.channel.consume(queue, inactivity_timeout=0.01)
+        self.start()
+
+    def run(self):
+        for method, _, _ in self.messages:
+            if self.is_stopped:
+                return self.channel.connection.close()
+            if method:
+                self.channel.basic_ack(method.delivery_tag)
+                self.received.set()
+"""
+HELPERS = """
+    def take(queue):
+        with pika.BlockingConnection(pika.ConnectionParameters("localhost")) as connection:
+            return connection.channel().basic_get(queue, auto_ack=True)[2]
+"""
+
+
+@pytest.fixture
+def explore_suite(project, pytester):
+    pytester.makepyfile(library=LIBRARY)
+    project.configure("minibroker_explore_options = restart_downtime=0.01")
+
+    def run(tests, *arguments):
+        imports = "\n    import itertools, os, pika, pytest, library\n"
+        options = arguments or ["--minibroker-explore"]
+        return project.run_in_subprocess(imports + HELPERS + tests, "-Wignore", *options)
+
+    return run
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("extra", [[], ["--minibroker-localhost"]])
+def test_generated_names_are_matched_by_their_order(explore_suite, extra):
+    tests = """
+    names = map("name{}".format, itertools.count())
+
+    @pytest.mark.parametrize("repeat", range(2))
+    def test_it(repeat):
+        first, second = next(names), next(names)
+        library.send(first, b"7", confirms=True), library.send(second, b"8")
+        assert (take(first), take(second)) == (b"7", b"8")
+    """
+    result = explore_suite(tests, "--minibroker-explore", *extra)
+    result.stdout.fnmatch_lines(
+        ["1. no confirms (a generated name in library.connect)", "*1 problem found*"]
+    )
+    result.stdout.no_fnmatch_line("*did not occur*")
+    _, *arguments = shlex.split(re.search("Rerun: (.*)", result.stdout.str())[1])
+    assert arguments[1:] == [*extra, "--minibroker-case=lose-publish:#2:1"]
+    explore_suite(tests, *arguments).stdout.fnmatch_lines(["*found 1 problem: no confirms"])
+
+
+def test_later_tests_find_the_broker_as_the_first_run_left_it(explore_suite):
+    tests = """
+    def test_first():
+        library.send("orders", b"7")
+
+    def test_second():
+        assert take("orders") == b"7"
+        library.send("orders", b"8")
+
+    def test_third():
+        assert [take("orders"), take("orders")] == [b"8", None]
+    """
+    result = explore_suite(tests)
+    result.assert_outcomes(passed=3)
+    result.stdout.fnmatch_lines(["4 points explored in 2 tests*"])
+
+
+@pytest.mark.sample("fixture")
+@pytest.mark.parametrize(
+    ("publisher", "summary"),
+    [
+        ("yield library.Publisher()", "*explored in 2 tests*1 problem found"),
+        ("yield AT_IMPORT", "*skipped: the connection outlives the test*shared_connections=True"),
+    ],
+    ids=["fixture", "global"],
+)
+def test_connection_that_outlives_a_test_never_breaks_a_later_one(
+    explore_suite, publisher, summary
+):
+    tests = f"""
+    AT_IMPORT, set_ups = library.Publisher(), []
+
+    @pytest.fixture(scope="session")
+    def database():
+        set_ups.append(1)
+
+    @pytest.fixture(scope="session")
+    def publisher(database):
+        {publisher}
+
+    @pytest.mark.parametrize("repeat", range(2))
+    def test_it(publisher, repeat):
+        publisher.send("orders", b"7")
+        assert take("orders") == b"7"
+
+    def test_last(publisher):
+        assert publisher.channel.queue_declare("orders", passive=True) and set_ups == [1]
+    """
+    result = explore_suite(tests, "--minibroker-explore", "-v")
+    result.stdout.fnmatch_lines(["*test_last PASSED*", summary])
+
+
+def test_global_connection_that_is_replaced_after_a_failure_can_be_explored(
+    explore_suite, pytester
+):
+    pytester.makepyfile(
+        pool="""
+        import library, pika
+        publishers = [library.Publisher()]
+
+        def send(queue, body):
+            try:
+                publishers[-1].send(queue, body)
+            except pika.exceptions.AMQPError:
+                publishers.append(library.Publisher())
+                publishers[-1].send(queue, body)
+        """
+    )
+    tests = """
+    import pool
+
+    @pytest.mark.broker_explore(shared_connections=True)
+    def test_it():
+        pool.send("orders", b"7")
+        assert take("orders") == b"7"
+    """
+    explore_suite(tests).stdout.fnmatch_lines(["1. no confirms (orders)", "2 points explored*"])
+
+
+def test_consumer_thread_that_dies_is_found_and_cannot_disturb_later_runs(explore_suite):
+    tests = """
+    def test_it():
+        consumer = library.Consumer("orders")
+        library.send("orders", b"7", confirms=True)
+        while consumer.is_alive() and not consumer.received.wait(0.01):
+            pass
+        assert consumer.received.is_set()
+        consumer.is_stopped = True
+        consumer.join()
+
+    def test_later():
+        library.send("orders", b"8")
+        assert take("orders") == b"8"
+    """
+    result = explore_suite(tests, "--minibroker-case=restart-before-delivery:orders:1")
+    result.assert_outcomes(failed=1, passed=1)
+    result.stdout.fnmatch_lines(["*found 1 problem: no reconnect"])
+
+
+def test_suite_that_uses_the_kit_is_not_redirected(explore):
+    tests = """
+        import socket
+
+        def test_it(broker):
+            send(broker, 7)
+            assert socket.getaddrinfo("localhost", 5672)[0][4][1] == 5672
+    """
+    explore(tests).assert_outcomes(passed=1)
