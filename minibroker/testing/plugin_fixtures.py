@@ -6,11 +6,13 @@ Every pytest run imports this module, so the rules in `plugin` apply here, too.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from .plugin_state import HAS_PASSED, IS_SUPPORTED
+from .plugin_state import HAS_PASSED, IS_SUPPORTED, SHARED
 
 if TYPE_CHECKING:
     from minibroker_client import Connection
@@ -84,19 +86,54 @@ def broker(
 
 
 @pytest.fixture
-def broker_url(broker: TestBroker | RealBroker) -> str:
-    """The AMQP URL of `broker`, which listens on a free port of 127.0.0.1 in a
-    background thread.
-    """
-    return broker.url
+def _broker_spare(
+    request: pytest.FixtureRequest,
+    broker_clock: ManualClock | RealClock,
+    broker_topology: Callable[[Any], object] | None,
+) -> Iterator[Callable[[], TestBroker | RealBroker]]:
+    """A function that creates the test's broker, if `broker` is a fixture of the project."""
+    create = partial(_fixture_module(request.config).fresh_broker, request)
+    with ExitStack() as stack:
+        yield cache(lambda: stack.enter_context(create(broker_clock, broker_topology)))
 
 
 @pytest.fixture
-def broker_connection(request: pytest.FixtureRequest, broker: TestBroker) -> Iterator[Connection]:
+def broker_kit(
+    request: pytest.FixtureRequest,
+    _broker_spare: Callable[[], TestBroker | RealBroker],
+    broker: Any,
+) -> Iterator[TestBroker | RealBroker]:
+    """The test kit's broker for this test, even if the project has its own `broker` fixture."""
+    if _is_broker(broker):
+        yield broker
+    else:
+        yield _broker_spare()
+        _check_after_test(request, _broker_spare())
+
+
+def _is_broker(value: object) -> bool:
+    from ..broker.broker import Broker  # noqa: PLC0415 -- lazy import
+    from .assertions import Assertions  # noqa: PLC0415 -- lazy import
+
+    return isinstance(value, Broker | Assertions)
+
+
+@pytest.fixture
+def broker_url(broker_kit: TestBroker | RealBroker) -> str:
+    """The AMQP URL of `broker`, which listens on a free port of 127.0.0.1 in a
+    background thread.
+    """
+    return broker_kit.url
+
+
+@pytest.fixture
+def broker_connection(
+    request: pytest.FixtureRequest, broker_kit: TestBroker
+) -> Iterator[Connection]:
     """A `minibroker_client` connection to `broker`: in-process, or by URL for a real broker."""
     from minibroker_client import Connection  # noqa: PLC0415 -- lazy import
 
-    with Connection(broker.url if request.config.getoption(REAL) else broker) as connection:
+    with Connection(broker_kit.url if request.config.getoption(REAL) else broker_kit) as connection:
         yield connection
 
 
@@ -118,13 +155,28 @@ def broker_vhost(
 
 
 @pytest.fixture
-def broker_localhost(broker: TestBroker | RealBroker) -> Iterator[None]:
+def _broker_redirect(
+    _broker_spare: Callable[[], TestBroker | RealBroker],
+) -> Iterator[None]:
+    """Redirect localhost while the project's own `broker` fixture is set up and torn down."""
+    from .kit_broker import AMQP_PORT  # noqa: PLC0415 -- lazy import
+    from .patches.addresses import redirected  # noqa: PLC0415 -- lazy import
+
+    with redirected("localhost", AMQP_PORT, lambda: _broker_spare().port):
+        yield
+
+
+@pytest.fixture
+def broker_localhost(
+    _broker_redirect: None,
+    broker_kit: TestBroker | RealBroker,
+) -> Iterator[None]:
     """Redirect this process's connections for `amqp://localhost` to `broker` during the test.
 
     To include fixtures with a wider scope, set `minibroker_localhost` in the pytest configuration.
     For another address, use `with broker.instead_of("amqp://rabbitmq"):`.
     """
-    with broker.instead_of("amqp://localhost"):
+    with broker_kit.instead_of("amqp://localhost"):
         yield
 
 
@@ -135,8 +187,15 @@ def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
     The call returns once `work` is consuming. An exception from `work` is re-raised at the end of
     the test, or by the `stop()` method of the returned handle. See `minibroker.testing.Consumers`.
     """
-    brokers = ("broker", "broker_vhost", "broker_server")
-    name = next((each for each in brokers if each in request.fixturenames), "broker")
+    used = request.fixturenames
+    has_own = "broker_kit" in used or (
+        "broker" in used and _is_broker(request.getfixturevalue("broker"))
+    )
+    name = next((each for each in ("broker_vhost", "broker_server") if each in used), "")
+    if has_own or not name:
+        shared = request.config.stash.get(SHARED, None) if IS_SUPPORTED else None
+        is_redirected = shared is not None and shared.serves_localhost
+        name = "broker_server" if is_redirected and not has_own else "broker_kit"
     consumers = request.getfixturevalue(name).consumers()
     yield consumers
     consumers._close_in_teardown()
