@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from weakref import WeakKeyDictionary
 
+from ...common.real_time import monotonic
 from ...server import HostedServer, Server
 from .unread_bytes import clients_of, is_half_open
 
@@ -18,8 +20,11 @@ HEARTBEAT_INTERVAL = 0.1
 """Seconds of real time between heartbeats.
 
 No client can request more than one per second. However, Celery only checks for pending acks and for
-shutdown when data arrives, or else after up to ten seconds.
+shutdown when data arrives, or else after up to ten seconds. A client that is blocked in a
+read gets them at the negotiated interval.
 """
+
+_last_sent: WeakKeyDictionary[object, float] = WeakKeyDictionary()
 
 
 def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> None:
@@ -28,10 +33,17 @@ def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> Non
     Connections that are still in the handshake are skipped, because aiormq accepts only the
     expected reply there. Call in the server's event loop.
     """
+    now = monotonic()
     with server.broker._model.lock:
         for each in server.connections:
-            if each.protocol.heartbeats._half_interval and each.protocol.model is not None:
+            half_interval = each.protocol.heartbeats._half_interval
+            if not half_interval or each.protocol.model is None:
+                continue
+            # py-amqp restarts the timeout of `drain_events` at every frame.
+            is_waiting = getattr(getattr(each, "client", None), "is_receiving", False)
+            if not is_waiting or now - _last_sent.setdefault(each, now) >= half_interval / 1000:
                 each.protocol._send_heartbeat()
+                _last_sent[each] = now
     server.loop.call_later(interval, send_heartbeats, server, interval)
 
 

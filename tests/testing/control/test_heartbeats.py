@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import select
 import struct
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+import kombu
 import pika
 import pytest
 
+from minibroker.testing import TestBroker
 from minibroker.testing.waiting.heartbeats import heartbeat_checks_suspended, send_heartbeats
 from minibroker.wire.amqp import spec
 
@@ -36,6 +39,7 @@ def test_heartbeats_are_sent_although_the_clock_is_stopped(target: Target) -> No
         target.server._call_in_loop(lambda server: send_heartbeats(server, 0.001))
         received = b""
         while len(received) < 3 * len(HEARTBEAT):
+            select.select([heartbeat_client.socket], [], [])
             received += heartbeat_client.socket.recv(len(HEARTBEAT))
         assert received == 3 * HEARTBEAT
         other.socket.setblocking(False)
@@ -93,3 +97,11 @@ def test_exempt_connection_survives_advancing_the_clock(target: Target) -> None:
     with pytest.raises(pika.exceptions.StreamLostError):
         client.process_data_events(20)
     assert not target.broker.vhosts["/"].connections
+
+
+@pytest.mark.integration
+def test_heartbeats_do_not_keep_a_blocking_read_from_timing_out():
+    with TestBroker() as broker, kombu.Connection(broker.url, heartbeat=60) as connection:
+        connection.connect()
+        with pytest.raises(TimeoutError):
+            connection.drain_events(timeout=0.25)
