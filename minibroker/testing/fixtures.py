@@ -28,6 +28,8 @@ Topology: TypeAlias = "Callable[[TestBroker], object]"
 STATES = pytest.StashKey["dict[tuple[Topology, str, bool, tuple[str, ...]], Snapshot]"]()
 SETTINGS = ("profile", "clock", "memory_limit", "blocked_timeout", "data", "strict", "plugins")
 CLOCKS = ("manual", "shared", "system")
+KIT_NAMES = frozenset({"AsyncBrokerTestCase", "BrokerTestCase", "TestBroker"})
+"""The names through which a module uses the test kit without its fixtures."""
 
 
 def clock_for(request: pytest.FixtureRequest) -> ManualClock:
@@ -198,6 +200,10 @@ class RedirectKeeper:
     def __init__(self, end_if_implied: Callable[[], None] | None) -> None:
         self._end = end_if_implied
 
+    def pytest_collectstart(self) -> None:
+        """Patch the sockets again, because a conftest.py may have applied eventlet or gevent."""
+        patch_sockets(self)
+
     def pytest_collectreport(self) -> None:
         """Patch the sockets again, because a module may have applied eventlet or gevent."""
         patch_sockets(self)
@@ -212,7 +218,16 @@ class RedirectKeeper:
 
 def _uses_kit(item: Any) -> bool:
     definitions = getattr(getattr(item, "_fixtureinfo", None), "name2fixturedefs", {})
-    return any(each[-1].func.__module__.startswith(__package__) for each in definitions.values())
+    functions = [getattr(item, "function", None), *(it[-1].func for it in definitions.values())]
+    modules = [getattr(each, "__globals__", {}) for each in functions]
+    return any(
+        each.get("__package__") == __package__
+        or any(
+            getattr(each.get(name), "__module__", "").startswith("minibroker.")
+            for name in KIT_NAMES
+        )
+        for each in modules
+    )
 
 
 def _shared(config: pytest.Config) -> SharedBroker:
@@ -242,6 +257,8 @@ def redirect_localhost(config: pytest.Config, is_implied: bool) -> None:
     real time. That ends after collection if the suite turns out to use the test kit.
     """
     shared, stack = _shared(config), ExitStack()
+    if shared.serves_localhost:
+        return
     shared.serves_localhost = True
     if is_implied:
         shared.settings = _settings(config, "system")

@@ -269,15 +269,26 @@ def pytest_sessionstart(session: pytest.Session) -> None:
     config = session.config
     if is_exploring(config):
         _start_exploring(config)
-    is_requested = _redirects_localhost(config)
-    if is_requested or is_exploring(config):
-        from .fixtures import redirect_localhost  # noqa: PLC0415 -- lazy import
-
-        redirect_localhost(config, is_implied=not is_requested)
+    if _redirects_localhost(config) or is_exploring(config):
+        _redirect_localhost(config)
     elif _uses_real_broker(config) and not hasattr(config, "workerinput"):
         from .real.pytest_option import connect_server  # noqa: PLC0415 -- lazy import
 
         connect_server(config)
+
+
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Start the redirect of an exploration early, because a conftest.py may connect."""
+    given = vars(early_config.known_args_namespace).items()
+    vars(early_config.option).update({k: v for k, v in given if k.startswith("minibroker_")})
+    if IS_SUPPORTED and is_exploring(early_config) and not early_config.getoption(REAL):
+        _redirect_localhost(early_config)
+
+
+def _redirect_localhost(config: pytest.Config) -> None:
+    from .fixtures import redirect_localhost  # noqa: PLC0415 -- lazy import
+
+    redirect_localhost(config, is_implied=not _redirects_localhost(config))
 
 
 def _redirects_localhost(config: pytest.Config) -> bool:

@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from .findings import Finding
+from .findings import GENERATED_NAME, Finding
 
 DEFAULT_NAME = "minibroker-baseline.json"
 
@@ -51,7 +51,8 @@ class Baseline:
         applies in the tests that it lists if its subject no longer occurs there.
         """
         same = [each for each in self.entries if each.cause == finding.cause]
-        renamed = (it for it in same if finding.test in it.tests and it.subject not in places)
+        named = (each for each in same if not each.subject.startswith(GENERATED_NAME))
+        renamed = (it for it in named if finding.test in it.tests and it.subject not in places)
         return next((it for it in same if it.subject == finding.subject), next(renamed, None))
 
     def fixed(self, records: Mapping[str, Mapping[str, Any]]) -> list[Accepted]:

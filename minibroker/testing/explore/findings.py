@@ -13,6 +13,7 @@ from .evidence import Cause, Run, Verdict, name_of
 from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
 
+GENERATED_NAME = "a generated name in"
 WIDTH = 100
 MAX_STEPS = 14
 """Maximum number of steps of a message in a report."""
@@ -59,7 +60,7 @@ def describe(run: Run, cause: Cause) -> Finding:
     site = cause.site or trial.application.origin_of(case.connection).site
     subject = trial.places.label(cause.subject)
     if subject == SERVER_NAMED or (subject.startswith(GENERATED) and subject != cause.subject):
-        subject = f"a generated name in {site or 'another process'}"
+        subject = f"{GENERATED_NAME} {site or 'another process'}"
     place = describe_queues(case.queues) or describe_exchange(case.exchange)
     fault = trial.point.describe(name_of(trial.target_message), place)
     is_note = cause.verdict is Verdict.NOTE

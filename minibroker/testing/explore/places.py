@@ -79,5 +79,5 @@ class Places:
         return "+".join(sorted(found))
 
     def labels(self) -> list[str]:
-        """Return the label of each queue and exchange."""
-        return [self.label(each) for each in self._places.values()]
+        """Return the label of each place."""
+        return list({self.label(each) for each in [*self._places.values(), *self._routes]})

@@ -167,18 +167,15 @@ class ExplorationPlugin:
         config, now = self._config, monotonic()
         if config.getoption("verbose") < 1 and now < self._last_progress + PROGRESS_INTERVAL:
             return
-        self._last_progress, line = (
-            now,
-            f"exploring {item.nodeid}: {text} ({now - self._start:.0f} s)",
-        )
+        self._last_progress = now
+        line = f"exploring {item.nodeid}: {text} ({now - self._start:.0f} s)"
         terminal = config.pluginmanager.get_plugin("terminalreporter")
         if hasattr(config, "workerinput"):  # pytest-xdist discards a worker's standard output
             sys.stderr.write(f"\n{line}")
         elif terminal is not None:
             terminal.ensure_newline()
-            terminal.write(
-                "\n" * bool(terminal._tw.width_of_current_line) + line + "\n", flush=True
-            )
+            start = "\n" if terminal._tw.width_of_current_line else ""
+            terminal.write(f"{start}{line}\n", flush=True)
 
     def _obstacle(self, runner: ItemRunner, first: Run) -> str:
         """Return why a passing test cannot be explored, or ""."""

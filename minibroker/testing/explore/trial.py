@@ -216,11 +216,12 @@ class Trial:
 
     def _on_declare(self, application: Application, case: Case) -> None:
         vhost = case.connection.vhost
-        if case.queues:
-            renamed = None if self.returning is None else self.returning.renamed_place()
-            self.places.of_queue(vhost.queues[case.queues[0]], renamed)
-        else:
+        if not case.queues:
             self.places.of("exchange", case.exchange)
+        elif (
+            queue := vhost.queues.get(case.queues[0])
+        ) is not None:  # direct reply-to has no queue
+            self.places.of_queue(queue, self.returning.renamed_place() if self.returning else None)
         if not case.passive and application.is_explored(case.connection):
             kind, name = ("queue", case.queues[0]) if case.queues else ("exchange", case.exchange)
             application.declared.add((vhost.name, kind, name))

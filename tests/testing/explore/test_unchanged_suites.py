@@ -93,9 +93,11 @@ def test_generated_names_are_matched_by_their_order(explore_suite, extra):
     explore_suite(tests, *arguments).stdout.fnmatch_lines(["*found 1 problem: no confirms"])
 
 
-def test_later_tests_find_the_broker_as_the_first_run_left_it(explore_suite):
+def test_later_tests_find_the_broker_as_the_first_run_left_it(explore_suite, project):
+    project.add_conftest("import library\nlibrary.connect().close()")
     tests = """
     def test_first():
+        library.connect().channel().queue_declare("amq.rabbitmq.reply-to", passive=True)
         library.send("orders", b"7")
 
     def test_second():
