@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
@@ -169,8 +170,14 @@ class SharedBroker:
 
     def close(self) -> None:
         """Close the broker, if it exists."""
-        while self._brokers:
-            self._brokers.pop().close()
+        # pytest has removed its handlers, so Python would print a line for each open connection.
+        logger, handler = logging.getLogger("minibroker.server"), logging.NullHandler()
+        logger.addHandler(handler)
+        try:
+            while self._brokers:
+                self._brokers.pop().close()
+        finally:
+            logger.removeHandler(handler)
 
     def check_markers(self, item: pytest.Item) -> None:
         """Report the settings of a `broker` marker that the test's broker does not have."""

@@ -8,15 +8,14 @@ from ...model.message import Message
 from ..formatting import pluralize, truncated_repr
 from .application import Lost
 from .ending import looping_message
-from .evidence import CallerError, Cause, Evidence, Verdict, name_of
+from .evidence import EARLY_ACK, CallerError, Cause, Evidence, Verdict, name_of
 
 COUNTING = "If the test counts the handler's calls, or scripts a mock for each, use skip=True"
 REORDERED = (
     "The fault has also changed the order of the messages for {!r}: if that is acceptable, do not "
     "assert their order"
 )
-NO_RECONNECT, RECONNECT_LOOP, DUPLICATE = "no reconnect", "reconnect loop", "not idempotent"
-STALLED = "stalled consumer"
+NO_RECONNECT, RECONNECT_LOOP, STALLED = "no reconnect", "reconnect loop", "stalled consumer"
 
 DID_NOT_WAIT = (
     "the test failed before the application had recovered, so it may not wait long enough"
@@ -53,10 +52,15 @@ def _no_reconnect(evidence: Evidence) -> Cause | None:
             "connecting, and connect and consume again in a loop. If a supervisor restarts its "
             "process, set supervised=True"
         )
+    elif origin in trial.reconnected:
+        text = (
+            f"{subject} connected again, but did not subscribe: declare its queues and consume on "
+            "each new connection"
+        )
     else:
         text = (
-            f"{subject} did not consume again: connect and consume in a loop until that succeeds, "
-            "or use a client that does, such as aio_pika.connect_robust. If it waits longer than "
+            f"{subject} did not connect again: check that it notices a lost connection, and "
+            "connects in a loop, as aio_pika.connect_robust does. If it waits longer than "
             f"{trial.options.reconnect_timeout:g} s, set reconnect_timeout"
         )
     return Cause(NO_RECONNECT, trial.places.of_queue(consumer.queue), text, site=origin.site)
@@ -183,7 +187,7 @@ def _no_confirms(evidence: Evidence) -> Cause | None:
     event = evidence.event
     if not evidence.is_unpublished or event.has_confirms or event.in_transaction:
         return None
-    if event.is_rpc and evidence.caller_error is not None:
+    if event.is_rpc and (evidence.caller_error is not None or evidence.has_timed_out):
         return None
     how = "enable publisher confirms, and publish again unless the broker confirms"
     if "task" in evidence.trial.target_message.headers:
@@ -214,8 +218,11 @@ def _temporary_queue(evidence: Evidence) -> Cause | None:
         place = trial.places.of_queue(queue)
         is_withheld = evidence.event.kind == "delivery" and evidence.place == place
         unsent = traffic.entered[place] - traffic.sent[place] - trial.end.backlog[place]
-        if evidence.is_unpublished:  # its input cannot be redelivered
-            unsent += (place in trial.inputs.values()) - (evidence.place == place)
+        unsent -= evidence.is_unpublished and evidence.place == place
+        # The messages that the client held cannot be redelivered.
+        unsent += any(
+            it == place for m, it in trial.inputs.items() if m is not trial.target_message
+        )
         has_lost = is_withheld or unsent > 0 or any(it[1] == place for it in traffic.missed)
         if has_lost and queue.deleted and not trial.options.excludes_queue(queue.name):
             text = (
@@ -253,18 +260,18 @@ def _ack_before(evidence: Evidence, name: str, place: str) -> Cause:
         f"{name} was acked before its work was done, so it was not redelivered: ack as the last "
         "step of the work, also if a thread or task does that work"
     )
-    return evidence.of_consumer("ack before the work", place, text)
+    return evidence.of_consumer(EARLY_ACK, place, text)
 
 
 def _discarded_work(evidence: Evidence) -> Cause | None:
     handoffs = evidence.trial.handoffs
-    if handoffs is None or not handoffs.discarded or evidence.may_be_duplicate(DUPLICATE):
+    if handoffs is None or not handoffs.discarded or not evidence.is_due_to_early_ack():
         return None
     return _ack_before(evidence, evidence.name, evidence.place)
 
 
 def _early_ack(evidence: Evidence) -> Cause | None:
-    if evidence.fault == "crash-after-ack" and not evidence.may_be_duplicate(DUPLICATE):
+    if evidence.is_due_to_early_ack():
         return _ack_before(evidence, evidence.name, evidence.place)
     if (source := evidence.settled_input) is not None:
         return _ack_before(evidence, f"a message from queue {source.place!r}", source.place)
@@ -336,7 +343,7 @@ def _duplicate(evidence: Evidence) -> Cause | None:
         f"{name_of(message)} was handled twice: make the handler idempotent, for example by "
         f"storing the IDs of handled messages together with their effects. {COUNTING}"
     )
-    return evidence.of_consumer(DUPLICATE, duplicates[message], text, message)
+    return evidence.of_consumer("not idempotent", duplicates[message], text, message)
 
 
 def _duplicate_publish(evidence: Evidence) -> Cause | None:
@@ -374,6 +381,16 @@ def _own_requeue(evidence: Evidence) -> Cause | None:
     return _undecided(REQUEUED) if len(requeued) > len(usual) else None
 
 
+def _unanswered_call(evidence: Evidence) -> Cause | None:
+    if not (evidence.event.is_rpc and evidence.has_timed_out):
+        return None
+    text = (
+        "an RPC call kept waiting after its request or its reply was lost: give the call a "
+        "timeout, and fail or repeat the pending calls when the connection is lost"
+    )
+    return Cause("unanswered call", evidence.place, text, site=evidence.trial.traffic.caller_site)
+
+
 def _hang(evidence: Evidence) -> Cause | None:
     text = "the test did not finish: the stacks show the call that still waits after the fault"
     return Cause("hang", evidence.place, text) if evidence.has_timed_out else None
@@ -386,6 +403,7 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _no_confirms,
     _reported_to_caller,
     _needed_restart_loss,
+    _unanswered_call,
     _temporary_queue,
     _rejected,
     _auto_ack,

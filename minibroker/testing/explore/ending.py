@@ -24,6 +24,7 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         pause: Sleeps, and lets the test's event loop run in the meantime.
     """
     was_behind = _is_behind(trial)
+    trial.end.was_unfinished = was_behind and _has_redelivery_left(trial)
     for broker in [each for each in trial.applications if not each.closed]:
         pause(0)
         broker.settler.catch_up()
@@ -58,6 +59,14 @@ def _extra_backlog(trial: Trial) -> set[str]:
     if trial.application is None or trial.reference is None:
         return set()
     return set(trial.application.backlog() - trial.reference.end.backlog)
+
+
+def _has_redelivery_left(trial: Trial) -> bool:
+    assert trial.application is not None
+    assert trial.returning is not None
+    with trial.application.broker._model.lock:
+        is_left = not _extra_backlog(trial).isdisjoint(trial.traffic.consumer_sites)
+        return is_left and trial.returning.is_any_away()
 
 
 def _is_working(trial: Trial) -> bool:

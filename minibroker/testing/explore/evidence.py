@@ -19,6 +19,8 @@ from .failures import Event, Point
 from .traffic import Input
 from .trial import Trial, Variant
 
+EARLY_ACK = "ack before the work"
+
 
 class Verdict(Enum):
     """The meaning of a failed run."""
@@ -78,7 +80,7 @@ def name_of(message: Message) -> str:
     headers = message.headers
     if "task" in headers and "argsrepr" in headers:
         return f"the task {headers['task']!s}{headers['argsrepr']!s:.60}"
-    return f"the message {truncated_repr(MessageView(message).body, 60)}"
+    return f"the message {truncated_repr(MessageView(message).body, 100)}"
 
 
 def _lines_of(error: BaseException | None) -> list[tuple[str, int]]:
@@ -155,9 +157,14 @@ class Evidence:
         again = self._rerun(Variant.SILENT_LOSS)
         return again.trial.target is not None and _lines_of(again.raised) != _lines_of(self.raised)
 
-    def may_be_duplicate(self, cause: str) -> bool:
-        """Return whether messages were repeated, and earlier runs have failed because of that."""
-        return bool(self.duplicates) and cause in self._known
+    def is_due_to_early_ack(self) -> bool:
+        """Return whether a crash fails the test because of an ack that had taken effect."""
+        if self.fault == "crash-before-ack":  # an earlier message may have lost its work
+            return self.point.number > 1 and EARLY_ACK in self._known
+        if self.fault != "crash-after-ack":
+            return False
+        # A crash also repeats the other messages that the consumer was working on.
+        return not self.duplicates or not self._rerun(Variant.LOST_ACK).failed
 
     def has_new_error(self, text: str) -> bool:
         """Return whether the broker sent an error with this text more often than usual."""

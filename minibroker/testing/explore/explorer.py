@@ -47,7 +47,9 @@ class Exploration:
     undecided: list[tuple[str, str]] = field(default_factory=list)
     """The skipped cases at which the test failed, each with the reason why that proves nothing."""
     open_cases: list[str] = field(default_factory=list)
-    """The cases that would have been explored, but are not known to pass."""
+    """The cases that are not known to pass, without those between the ends of similar points."""
+    unfinished: int = 0
+    """The explored points at which the test passed before a message was handled again."""
     places: list[str] = field(default_factory=list)
     findings: list[Finding] = field(default_factory=list)
     failed_runs: list[Run] = field(default_factory=list)
@@ -99,6 +101,7 @@ class Explorer:
             return Exploration(reruns=result.reruns, obstacle=NOT_REPEATABLE, detail=detail)
         groups = self._similar_points()
         if only is not None:
+            result.open_cases += (str(point) for group in groups for point in group)
             groups = [[point] for point in self._select(groups, only)]
         for number, group in enumerate(groups, 1):
             self._position = f"{number}/{len(groups)} "
@@ -138,10 +141,11 @@ class Explorer:
             for number, failure in enumerate(FAILURES):
                 if failure.kind != event.kind or not failure.applies(event):
                     continue
+                point = Point(failure, event.place, event.number, label)
                 if reason := self._why_omitted(event, failure):
                     self._result.skipped[reason] += 1
+                    self._result.open_cases.append(str(point))
                 else:
-                    point = Point(failure, event.place, event.number, label)
                     groups.setdefault((number, label), []).append(point)
         return [groups[key] for key in sorted(groups)]
 
@@ -206,7 +210,9 @@ class Explorer:
             self._result.skipped[SURVIVED_CRASH.format(survivor)] += 1
         else:
             self._result.explored += 1
-            self._result.open_cases.remove(str(point))
+            self._result.unfinished += trial.end.was_unfinished
+            if not trial.end.was_unfinished:
+                self._result.open_cases.remove(str(point))
 
     def _omit_after(self, point: Point, run: Run, cause: Cause) -> None:
         """Omit the points at which the test would wait out the same timeout again."""

@@ -154,18 +154,19 @@ FAILURES = (
         Fault._restart_with,
     ),
     Failure(
-        "crash-before-ack",
-        "ack",
-        "The consumer died just before it acked {message} from {place}, and was started again.",
-        lambda fault, _: fault.lose_ack().crash_consumer(),
-    ),
-    Failure(
         "crash-after-ack",
         "ack",
         "The consumer died just after it had acked {message} from {place}, and was started again.",
         lambda fault, _: fault.crash_consumer(),
     ),
+    Failure(
+        "crash-before-ack",
+        "ack",
+        "The consumer died just before it acked {message} from {place}, and was started again.",
+        lambda fault, _: fault.lose_ack().crash_consumer(),
+    ),
 )
+"""In the order of exploration. An earlier result can explain a later one, or replace it."""
 FAILURE_NAMES = tuple(dict.fromkeys(each.name for each in FAILURES))
 
 

@@ -13,7 +13,7 @@ from .evidence import Cause, Run, Verdict, name_of
 from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
 
-GENERATED_NAME = "a generated name in"
+GENERATED_NAME = "generated queue name in"
 WIDTH = 100
 MAX_STEPS = 14
 """Maximum number of steps of a message in a report."""

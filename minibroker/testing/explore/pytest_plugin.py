@@ -45,6 +45,10 @@ SKIPPED = f"its {MARKER} marker has skip=True"
 ON_REAL_BROKER = "a real broker has no faults"
 INTENDED = (OWN_FAULTS, SKIPPED, ON_REAL_BROKER)
 """The obstacles that do not fail a test with the marker."""
+AFTER_RERUNS = (
+    "Tests in this process were run several times. If this failure occurs only with exploration, "
+    f"it may depend on state that such a test changes: mark that test with {MARKER}(skip=True)."
+)
 PROGRESS_INTERVAL = 5.0
 """Seconds between lines about the progress, unless pytest is verbose."""
 REPEATED_OPTIONS = ("--minibroker-localhost", "--minibroker-clock", "--minibroker-profile")
@@ -82,6 +86,7 @@ class ExplorationPlugin:
         self._config = config
         self._runner: ItemRunner | None = None
         self._records: dict[str, dict[str, Any]] = {}
+        self._has_rerun = False
         self._confirmed: list[Finding] = []
         self._start = self._last_progress = monotonic()
         try:
@@ -112,10 +117,13 @@ class ExplorationPlugin:
         finally:
             self._runner = None
         if item.stash[IS_RERUN]:
+            self._has_rerun = True
             collect_garbage()
         if (failed := runner.finish(nextitem)) is not None and not reports[-1].failed:
             reports[-1] = failed
         for report in reports:
+            if report.failed and self._has_rerun and not hasattr(report, EXPLORATION):
+                report.sections.append(("fault exploration", AFTER_RERUNS))
             item.ihook.pytest_runtest_logreport(report=report)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
         return True

@@ -28,7 +28,7 @@ from . import ending, shared_state
 from .evidence import Run
 from .roles import Classifier
 from .trial import Trial
-from .watchdog import Watchdog
+from .watchdog import Watchdog, format_stacks
 
 SIDE_EFFECT_WARNINGS = (
     DeprecationWarning,
@@ -184,6 +184,8 @@ class ItemRunner:
         assert self._run is not None
         needs_time = error is not None and not isinstance(error, NotSettled)
         ending.finish(self._run.trial, needs_time, self._pause)
+        if any(each.error is None for each in self._run.trial.end.missing):
+            self._run.stacks = self._run.stacks or format_stacks()
         loop = self._classifier.test_loop
         if error is not None and self._watchdog is not None and loop and not loop.is_closed():
             _cancel_tasks_on_close(loop)

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from ...common.real_time import monotonic
+from ...model.connection import Connection
 from ...model.queues import Consumer
 from ..faults.reconnects import Watch
 from ..patches.origins import error_of_thread
@@ -38,6 +39,8 @@ class Returning:
         self._faults, self._places = application.broker.faults, application.places
         self.served: set[str] = set()
         """The places from which a new connection has received a message since the fault."""
+        self.dropped: set[Connection] = set()
+        """The connections that the fault closes."""
         self.has_test_ended = False
         self.watch = self._faults.reconnects.watch = Watch(
             lambda channel: application.is_explored(channel.connection),
@@ -84,7 +87,7 @@ class Returning:
 
     def is_any_away(self) -> bool:
         """Return whether the broker has disconnected a consumer that has not returned yet."""
-        return any(each.channel.connection._error for each in self._disconnected())
+        return any(each.channel.connection in self.dropped for each in self._disconnected())
 
     def renamed_place(self) -> str | None:
         """Return the place of a disconnected consumer's queue if its name is generated."""

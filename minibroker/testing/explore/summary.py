@@ -9,7 +9,7 @@ from textwrap import indent
 from typing import Any
 
 from ..formatting import pluralize
-from ..plugin_state import BASELINE, CASE, EXPLORATION, UPDATE_BASELINE, is_exploring
+from ..plugin_state import BASELINE, CASE, EXPLORATION, SHARED, UPDATE_BASELINE, is_exploring
 from .baseline import DEFAULT_NAME, Baseline
 from .explorer import Exploration
 from .findings import Finding, by_cause, format_report
@@ -23,10 +23,11 @@ RECONNECT_HINT = (
     "?reconnect_interval=0.01 in aio-pika's URL, the argument reconnect_interval of FastStream, "
     "interval_start for Kombu and Worker, or CONSUMER_RESTART_DELAY_SECS in dramatiq.worker"
 )
-NO_TESTS = (
-    ": no passing test used a test broker. If the tests connect to localhost:5672, add "
-    "--minibroker-localhost"
+UNFINISHED = (
+    "At {}, the test ended before the redelivery, so it could not notice a duplicate. Wait with "
+    "broker.settle(), or shorten the consumer's reconnect delay."
 )
+LOCALHOST_HINT = ". If the tests connect to localhost:5672, add --minibroker-localhost"
 
 
 def load_baseline(config: Any) -> Baseline:
@@ -52,7 +53,17 @@ def to_record(
     result: Exploration, patterns: dict[str, bool], command: Callable[[str], str]
 ) -> dict[str, Any]:
     """Return the data for the summary, in types that pytest-xdist can send."""
-    copied = "explored", "reruns", "open_cases", "places", "obstacle", "detail", "notice", "seconds"
+    copied = (
+        "explored",
+        "unfinished",
+        "reruns",
+        "open_cases",
+        "places",
+        "obstacle",
+        "detail",
+        "notice",
+        "seconds",
+    )
     return {
         **{name: getattr(result, name) for name in (*copied, "reconnect_seconds")},
         "findings": list(map(asdict, result.findings)),
@@ -93,7 +104,9 @@ def write_summary(terminal: Any, reports: Sequence[Any]) -> None:
         )
         terminal.line(f"{counts}, {skipped.total()} skipped: {results}", bold=True)
     else:
-        terminal.line(f"nothing was explored{'' if reports else NO_TESTS}", red=True, bold=True)
+        is_redirected = getattr(config.stash.get(SHARED, None), "serves_localhost", False)
+        reason = f": no passing test used a test broker{'' if is_redirected else LOCALHOST_HINT}"
+        terminal.line(f"nothing was explored{'' if reports else reason}", red=True, bold=True)
     for reason, count in skipped.most_common():
         terminal.line(f"  {count} skipped: {reason}")
         undecided = (pair for each in records for pair in each["undecided"])
@@ -134,10 +147,15 @@ def _write_list(terminal: Any, items: Sequence[str]) -> None:
 
 
 def _write_hints(terminal: Any, records: Sequence[Mapping[str, Any]]) -> None:
+    if unfinished := sum(each["unfinished"] for each in records):
+        terminal.line(UNFINISHED.format(pluralize(unfinished, "point")), yellow=True)
     waited = sum(each["reconnect_seconds"] for each in records)
     if waited > max(SLOW_RECONNECTS, sum(each["seconds"] for each in records) / 2):
         terminal.line(RECONNECT_HINT.format(waited))
-    patterns = [pair for each in records for pair in each["patterns"].items()]
+    config = terminal.config
+    is_partial = config.getoption("keyword") or config.getoption("file_or_dir")
+    is_checked = not (is_partial and config.getini("minibroker_explore_options"))
+    patterns = [pair for each in records for pair in each["patterns"].items() if is_checked]
     matched = {pattern for pattern, has_matched in patterns if has_matched}
     for pattern in sorted({pattern for pattern, _ in patterns} - matched):
         terminal.line(f"warning: {pattern} matched nothing in any test", yellow=True)

@@ -30,6 +30,8 @@ class Traffic:
         self._channels: dict[tuple[str, Message], Channel] = {}
         self.consumer_sites: dict[str, str] = {}
         """The places from which the application has received a message, with the code that did."""
+        self.caller_site = ""
+        """The code that has sent the latest RPC request."""
         self.requeued: dict[Message, str] = {}
         """The messages that the application has requeued itself, with their places."""
         self.repeated: dict[Message, str] = {}

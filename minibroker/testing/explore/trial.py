@@ -17,7 +17,7 @@ from ..faults.fault import Fault
 from ..faults.reconnects import is_temporary
 from ..faults.trigger import Filters, Trigger
 from ..kit_broker import TestBroker
-from ..patches.origins import HandedOffWork
+from ..patches.origins import HandedOffWork, Origin
 from ..watching import SentError
 from ..watching.messages import (
     DeadMessage,
@@ -42,6 +42,8 @@ class Variant(Enum):
     """The withheld message does not get the redelivered flag."""
     SILENT_LOSS = auto()
     """The discarded message is confirmed, so its publisher has nothing to report."""
+    LOST_ACK = auto()
+    """The ack before a crash does not take effect."""
 
 
 @dataclass(slots=True)
@@ -53,6 +55,8 @@ class EndState:
     backlog: Counter[str] = field(default_factory=Counter)
     was_behind: bool = False
     """Whether the application was still recovering or working when the test function ended."""
+    was_unfinished: bool = False
+    """Whether a message was still waiting to be handled again when the test function ended."""
     inspected: set[str] = field(default_factory=set)
     """The places that the test has queried through the kit."""
     errors: list[SentError] = field(default_factory=list)
@@ -117,6 +121,8 @@ class Trial:
         self.inputs: dict[Message, str] = {}
         """The deliveries that the client held at the fault, with their places."""
         self.handoffs: HandedOffWork | None = None
+        self.reconnected: set[Origin] = set()
+        """The origins of the connections that were opened after the fault."""
         self.losses = RestartLosses()
         self.returning: Returning | None = None
         self._earlier_errors: list[SentError] = []
@@ -150,6 +156,8 @@ class Trial:
                     fault.drop_message()
                 else:
                     self.point.failure.add_actions(fault, self._restart)
+                if self.variant is Variant.LOST_ACK:
+                    fault.lose_ack()
                 waiting = faults.at[fault.trigger.kind]
                 waiting.append(fault)
                 self._undo.append(lambda: waiting.remove(fault) if fault in waiting else None)
@@ -197,6 +205,8 @@ class Trial:
 
     def _on_event(self, application: Application, case: Case) -> None:
         is_elsewhere = application.vhost not in {None, case.connection.vhost.name}
+        if case.kind == "connect" and self.target is not None:
+            self.reconnected.add(application.origin_of(case.connection))
         if case.kind in {"connect", "requeue"}:
             return
         is_own = application.owns(case.connection)
@@ -209,6 +219,8 @@ class Trial:
         assert case.message is not None
         if reply_to := case.message.properties.reply_to:
             application.reply_addresses.add(reply_to)
+            if case.kind == "publish":
+                self.traffic.caller_site = application.origin_of(case.connection).site
         if self.application is None and self.is_active and is_own:
             self.application = application
         if self.application in {None, application}:
@@ -297,6 +309,8 @@ class Trial:
         target = self.target
         if self.returning is not None and target and case.connection is not target.connection:
             self.returning.served.add(place)
+        elif target and target.kind == "ack":  # the ack has made room for it
+            self.inputs[message] = place
         if (
             target
             and target.kind == "delivery"
@@ -318,6 +332,8 @@ class Trial:
         self.handoffs = None if owner is None else owner.handoffs
         end = self.reference.end
         self.returning = Returning(application, end.consumer_counts, end.backlog)
+        if self.point is not None and self.point.failure.disconnects and not self.variant:
+            self.returning.dropped.add(case.connection)
         application.broker.recorder.is_hidden = self._is_hidden
         application.broker.faults._restarts_consumers = self.options.supervised
 
@@ -344,6 +360,8 @@ class Trial:
         application, target = self.application, self.target
         assert application is not None
         with application.broker._model.lock:
+            if self.returning is not None:
+                self.returning.dropped.update(application.connections())
             is_clean = self.point is None or self.point.is_clean_restart
             self.losses = application.restart(self.publishes.cases, is_clean)
             self.publishes.lost.update(self.losses.messages)

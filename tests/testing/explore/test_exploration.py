@@ -303,6 +303,27 @@ class TestDiagnosis:
         result = explore(tests, "--minibroker-case=restart-before-delivery:orders:1")
         result.stdout.fnmatch_lines([summary])
 
+    def test_message_lost_with_its_queue_in_a_crash_is_no_early_ack(self, explore):
+        tests = """
+            def test_it(broker, broker_consumer, put):
+                def main():
+                    channel = broker.connect().channel()
+                    channel.declare_queue("orders", durable=True, auto_delete=True)
+                    channel.qos(1), channel.consume("orders")
+                    while entry := channel.connection.drain():
+                        done.append(entry)
+                        channel.ack(entry.tag)
+
+                done = []
+                broker_consumer(main)
+                with broker._model.lock:
+                    put(7), put(8)
+                broker.settle()
+                assert len(done) == 2
+        """
+        result = explore(tests, "--minibroker-case=crash-after-ack:orders:1")
+        result.stdout.fnmatch_lines(["fault exploration found 1 problem: temporary queue"])
+
     def test_changed_order_is_mentioned(self, explore):
         tests = """
             def test_it(broker):
@@ -588,6 +609,29 @@ class TestUndecided:
             """
         )
         result.stdout.fnmatch_lines(["*1 skipped: the test failed before the application had*"])
+
+    def test_pass_before_the_redelivery_is_reported(self, explore):
+        tests = """
+            def test_it(broker, broker_consumer, put):
+                def reconnect_late():
+                    with suppress(Exception):
+                        consume(broker, charges.append, stop=stop)
+                    is_away.set()
+                    test_is_over.wait()
+                    stop.wait(0.1)
+                    consume(broker, id, stop=stop)
+
+                charges, (is_away, test_is_over, stop) = [], (threading.Event() for _ in range(3))
+                broker_consumer(reconnect_late, stop=stop.set)
+                put(7)
+                queue = broker.vhosts["/"].queues["orders"]  # a query of the kit would wait
+                while queue.unacked:
+                    is_away.wait(0.001)
+                test_is_over.set()
+                assert charges == [7]
+        """
+        result = explore(tests, "--minibroker-case=lose-ack:orders:1")
+        result.stdout.fnmatch_lines(["At 1 point, the test ended before the redelivery*"])
 
 
 @pytest.mark.integration

@@ -59,6 +59,8 @@ def test_baseline_accepts_known_findings_and_reports_fixed_ones(explore, pyteste
     result.assert_outcomes(passed=1, failed=1)
     result.stdout.fnmatch_lines(["1. not idempotent (new)", "*1 problem found, 1 accepted"])
     result.stdout.no_fnmatch_line("fixed;*")  # the test for "b" has not run
+    unexplored = charges("a", is_fixed=True).replace('"restart"', '"lose"')
+    explore(unexplored).stdout.no_fnmatch_line("fixed;*")
     result = explore(charges("a", is_fixed=True))
     assert result.ret == 0
     result.stdout.fnmatch_lines(["fixed; remove from *", "  not idempotent (a)"], consecutive=True)

@@ -147,3 +147,36 @@ async def work(url, done):
             await order.ack()
 """
     explore(tests, "--minibroker-case=crash-after-ack:orders:1").stdout.fnmatch_lines([expected])
+
+
+def test_work_that_a_later_crash_ends_is_not_mistaken_for_a_duplicate(explore):
+    tests = """
+        import asyncio, aio_pika
+
+        async def work(url, done):
+            async def add(body):
+                await may_finish.wait()
+                done.add(body)
+
+            may_finish, tasks = asyncio.Event(), []
+            async with await aio_pika.connect(url) as connection:
+                channel = await connection.channel()
+                async for order in await channel.declare_queue("orders", durable=True):
+                    tasks.append(asyncio.create_task(add(order.body)))
+                    await order.ack()
+                    if order.body == b"8":
+                        may_finish.set()
+                        await asyncio.wait(tasks)
+                        done.add("all")
+
+        @pytest.mark.broker_explore(exclude_faults=["lose", "restart"])
+        def test_it(broker, broker_consumer, put):
+            done = set()
+            broker_consumer(work, broker.url, done)
+            put(b"7"), put(b"8")
+            broker.settle()
+            while "all" not in done and not broker.faults.happened:
+                broker.settle()
+            assert done == {b"7", b"8", "all"}
+    """
+    explore(tests).stdout.fnmatch_lines(["fault exploration found 1 problem: ack before the work"])

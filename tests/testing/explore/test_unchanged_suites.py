@@ -85,7 +85,7 @@ def test_generated_names_are_matched_by_their_order(explore_suite, extra):
     """
     result = explore_suite(tests, "--minibroker-explore", *extra)
     result.stdout.fnmatch_lines(
-        ["1. no confirms (a generated name in library.connect)", "*1 problem found*"]
+        ["1. no confirms (generated queue name in library.connect)", "*1 problem found*"]
     )
     result.stdout.no_fnmatch_line("*did not occur*")
     _, *arguments = shlex.split(re.search("Rerun: (.*)", result.stdout.str())[1])
