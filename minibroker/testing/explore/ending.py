@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from ...common.real_time import monotonic
 from ...model.message import Message
+from ...model.queues import BaseQueue
 from ..reports import has_pending_deadline
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from .application import Application
@@ -78,9 +79,17 @@ def _is_working(trial: Trial) -> bool:
 def _record_rejections(trial: Trial, application: Application) -> None:
     recorder = application.broker.recorder
     with application.broker._model.lock:
-        deaths = (it for vhost in application.vhosts() for it in recorder.dead_letters(vhost.name))
-        rejected = (each for each in deaths if each.reason == "rejected" and not each.by_worker)
-        trial.end.rejected = [each for each in rejected if not trial.is_duplicate(each)]
+        trial.end.rejected = [
+            each
+            for vhost in application.vhosts()
+            for each in recorder.dead_letters(vhost.name)
+            if each.reason == "rejected" and not (each.by_worker or trial.is_duplicate(each))
+            if not any(_is_for_retries(vhost.queues.get(name)) for name in each.to)
+        ]
+
+
+def _is_for_retries(queue: BaseQueue | None) -> bool:
+    return queue is not None and queue.settings.dead_letter_exchange is not None
 
 
 def _record_state(trial: Trial, application: Application) -> None:

@@ -173,7 +173,7 @@ class ExplorationPlugin:
 
     def _show_progress(self, item: pytest.Item, text: str) -> None:
         config, now = self._config, monotonic()
-        if config.getoption("verbose") < 1 and now < self._last_progress + PROGRESS_INTERVAL:
+        if config.option.verbose < 1 and now < self._last_progress + PROGRESS_INTERVAL:
             return
         self._last_progress = now
         line = f"exploring {item.nodeid}: {text} ({now - self._start:.0f} s)"
