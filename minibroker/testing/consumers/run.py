@@ -150,8 +150,11 @@ class ConsumerRun:
         future.add_done_callback(self._on_done)
 
     def _on_done(self, future: Any) -> None:
-        if _is_unretrieved(future) and not self.crashed:
-            # Other code may still retrieve the exception.
+        if not _is_unretrieved(future):
+            return
+        if self.crashed:
+            future.exception()  # asyncio would otherwise log the crash
+        else:  # other code may still retrieve the exception
             self._failed_tasks.append((future, self.consumer._is_disrupted))
 
     def collect_task_errors(self) -> None:

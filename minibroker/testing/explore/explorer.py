@@ -239,8 +239,8 @@ class Explorer:
             if (known.cause, known.subject) == (finding.cause, finding.subject):
                 known.other_cases.append(finding.case)
                 return ""
-        # A consumer that stays away, or fails again and again, is not a matter of chance.
-        is_certain = cause.name in {NO_RECONNECT, RECONNECT_LOOP}
+        # A consumer that has exited, or has failed again and again, is not a matter of chance.
+        is_certain = cause.name == RECONNECT_LOOP or any(it.error for it in run.trial.end.missing)
         is_known = is_certain or any(map(finding.has_same_cause, self._confirmed))
         if not (is_known or any(self._recurs(run, cause) for _ in range(CONFIRMATIONS))):
             return NOT_REPRODUCED
