@@ -31,6 +31,8 @@ MAX_HOLD = 0.25
 POLL_INTERVAL = 0.001
 PROCESS_MODULES = ("multiprocessing.", "concurrent.futures.process")
 """The modules whose threads pass work on without `ThreadPoolExecutor.submit`."""
+TEST_TOOLS = ("minibroker.testing", "pytest_")
+"""The test kit and pytest's plugins, some of which keep a thread for the whole session."""
 
 
 class Handoffs:
@@ -128,6 +130,6 @@ def _may_do_work(stack: list[Any]) -> bool:
     """Return whether a thread is in user code, other than in a callback for its own delivery."""
     if any(module_of(each).startswith(PROCESS_MODULES) for each in stack):
         return True
-    own = (each for each in stack if not module_of(each).startswith("minibroker.testing"))
+    own = (each for each in stack if not module_of(each).startswith(TEST_TOOLS))
     roles = [role for role in map(role_of, own) if role is not Role.RUNTIME]
     return Role.USER in roles and roles[-1] in APPLICATION_ROLES

@@ -130,6 +130,24 @@ def work(url, done):
     result.stdout.fnmatch_lines([expected])
 
 
+def test_thread_of_a_pytest_plugin_is_not_taken_for_the_consumers_work(explore, pytester):
+    pytester.syspathinsert()
+    pytester.makepyfile(pytest_reporter="def serve(stop): stop.wait()")
+    tests = f"""{PIKA}
+@pytest.fixture(autouse=True, scope="module")
+def reporter():
+    import pytest_reporter
+    stop = threading.Event()
+    threading.Thread(target=pytest_reporter.serve, args=[stop]).start()
+    yield
+    stop.set()
+
+def work(url, done):
+    serve(connect(url), lambda body, ack, _: (done.add(body), ack()))
+"""
+    explore(tests, "--minibroker-case=crash-after-ack:orders:1").stdout.fnmatch_lines([PASSES])
+
+
 @pytest.mark.sample("at once")
 @pytest.mark.parametrize(
     ("wait", "expected"), [("", EARLY), ("await", PASSES)], ids=["at once", "after it"]
