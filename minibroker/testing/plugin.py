@@ -8,6 +8,7 @@ no autouse fixture, and imports the rest of MiniBroker only when a fixture or an
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Generator
 from inspect import getattr_static
 from types import ModuleType
@@ -26,6 +27,7 @@ from .plugin_state import (
     IS_RERUN,
     IS_SUPPORTED,
     SHARED,
+    UNRELATED,
     UPDATE_BASELINE,
     is_exploring,
 )
@@ -278,10 +280,14 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
 
 def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Start the redirect of an exploration early, because a conftest.py may connect."""
+    """Prepare for exploration early, because a conftest.py may connect or start threads."""
+    if not IS_SUPPORTED:
+        return
+    children = getattr(sys.modules.get("multiprocessing"), "active_children", list)
+    early_config.stash[UNRELATED] = [*threading.enumerate(), *children()]
     given = vars(early_config.known_args_namespace).items()
     vars(early_config.option).update({k: v for k, v in given if k.startswith("minibroker_")})
-    if IS_SUPPORTED and is_exploring(early_config) and not early_config.getoption(REAL):
+    if is_exploring(early_config) and not early_config.getoption(REAL):
         _redirect_localhost(early_config)
 
 

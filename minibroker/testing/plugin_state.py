@@ -25,6 +25,8 @@ IS_RERUN: pytest.StashKey[bool] = _new_key()
 """Stores whether fault exploration is running a test again."""
 SHARED: pytest.StashKey[SharedBroker] = _new_key()
 """Stores the session-wide broker, once a fixture or an option has required it."""
+UNRELATED: pytest.StashKey[list[object]] = _new_key()
+"""Stores the threads and child processes that existed before pytest loaded the project's code."""
 
 
 def is_exploring(config: pytest.Config) -> bool:

@@ -210,9 +210,8 @@ class ConsumerThread:
         expected_errors: ErrorTypes = (),
     ) -> None:
         self.name = getattr(run, "__qualname__", None) or repr(run)
-        self._site = f"{getattr(run, '__module__', '')}.{getattr(run, '__qualname__', '')}".strip(
-            "."
-        )
+        names = getattr(run, "__module__", ""), getattr(run, "__qualname__", "")
+        self._site = ".".join(filter(None, names))
         self._test_thread = threading.current_thread()
         self.error: BaseException | None = None
         """The exception that the consumer raised, until `stop` or `join` re-raises it."""

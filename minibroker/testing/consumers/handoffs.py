@@ -45,8 +45,8 @@ class Handoffs:
         self._is_over = False
         self.discarded = 0
         """The number of held calls and tasks that the crash has kept from starting."""
-        self.survivor = ""
-        """A description of a thread or process that may have continued the work after the crash."""
+        self.survivors: dict[object, str] = {}
+        """The threads and processes that may have continued the work, each with a description."""
 
     def of_function(self, function: Function) -> Function:
         """Return a function that calls `function`, unless the run crashes first."""
@@ -109,21 +109,21 @@ class Handoffs:
         """Keep all work from starting, because the run has crashed."""
         with self._faults.lock:
             self._is_over, self.discarded = True, len(self._gates)
-            self.survivor = next(self._survivors(), "")
+            self.survivors = dict(self._survivors())
             self.release()
 
-    def _survivors(self) -> Iterator[str]:
+    def _survivors(self) -> Iterator[tuple[object, str]]:
         run, frames = self._run, current_frames()
         if not run.has_wrapped_ack:
-            yield "a client whose ack call the test kit cannot interrupt"
-        if (module := sys.modules.get("multiprocessing")) and module.active_children():
-            yield "a child process"
+            yield run.thread, "a client whose ack call the test kit cannot interrupt"
+        if module := sys.modules.get("multiprocessing"):
+            yield from ((each, "a child process") for each in module.active_children())
         unrelated = {run.thread, run.consumer._test_thread, *run.acking}
         for thread in threading.enumerate():
             is_foreign = owner_of_thread(thread) not in {None, run}
             stack = list(callers(frames.get(thread.ident or 0)))
             if not (thread in unrelated or is_foreign) and _may_do_work(stack):
-                yield "another thread"
+                yield thread, "another thread"
 
 
 def _may_do_work(stack: list[Any]) -> bool:

@@ -118,9 +118,8 @@ def is_decided(trial: Trial) -> bool:
     with trial.application.broker._model.lock:
         has_lasted = monotonic() - trial.target_time > Deadline(None).seconds
         message = looping_message(trial) if has_lasted else None
-        is_looping = message is not None and trial.traffic.repeated[message] in _extra_backlog(
-            trial
-        )
+        place = None if message is None else trial.traffic.repeated[message]
+        is_looping = place is not None and place in _extra_backlog(trial)
         return is_looping or trial.returning.has_given_up()
 
 

@@ -205,7 +205,8 @@ class Explorer:
         return reason == NOT_REPRODUCED
 
     def _on_pass(self, point: Point, trial: Trial) -> None:
-        survivor = "" if trial.handoffs is None else trial.handoffs.survivor
+        survivors = {} if trial.handoffs is None else trial.handoffs.survivors
+        survivor = next((text for it, text in survivors.items() if it not in trial.unrelated), "")
         if survivor and point.failure.name == "crash-after-ack":
             self._result.skipped[SURVIVED_CRASH.format(survivor)] += 1
         else:

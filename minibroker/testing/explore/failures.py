@@ -43,12 +43,8 @@ class Event:
     @classmethod
     def of(cls, application: Application, case: Case, place: str, number: int) -> Event:
         """Describe an event. `number` is 0 in a fixture."""
-        channel, entry, message, options = (
-            case.channel,
-            case.entry,
-            case.message,
-            application.options,
-        )
+        channel, entry, message = case.channel, case.entry, case.message
+        options = application.options
         assert channel is not None
         assert message is not None
         is_excluded = options.lists("exclude_connections", case.connection) or all(

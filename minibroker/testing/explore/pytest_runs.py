@@ -22,7 +22,7 @@ from ..consumers.run import cancel_other_tasks
 from ..kit_broker import TestBroker, creation_listeners
 from ..kit_vhost import TestVHost
 from ..patches.origins import Lifetime, classifying
-from ..plugin_state import CASE, IS_RERUN, SHARED
+from ..plugin_state import CASE, IS_RERUN, SHARED, UNRELATED
 from ..waiting.settling import NotSettled
 from . import ending, shared_state
 from .evidence import Run
@@ -90,6 +90,7 @@ class ItemRunner:
         item: Any = self.item
         is_rerun = item.stash[IS_RERUN] = self._usual_duration is not None
         run = self._run = Run(trial)
+        trial.unrelated = item.config.stash.get(UNRELATED, ())
         lifetime = Lifetime(is_rerun=is_rerun)
         with self._as_rerun(run) if is_rerun else nullcontext():
             with self._observing(trial, lifetime):

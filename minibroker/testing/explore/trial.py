@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -121,6 +121,8 @@ class Trial:
         self.inputs: dict[Message, str] = {}
         """The deliveries that the client held at the fault, with their places."""
         self.handoffs: HandedOffWork | None = None
+        self.unrelated: Container[object] = ()
+        """The threads and child processes that cannot belong to the application."""
         self.reconnected: set[Origin] = set()
         """The origins of the connections that were opened after the fault."""
         self.losses = RestartLosses()
@@ -230,10 +232,9 @@ class Trial:
         vhost = case.connection.vhost
         if not case.queues:
             self.places.of("exchange", case.exchange)
-        elif (
-            queue := vhost.queues.get(case.queues[0])
-        ) is not None:  # direct reply-to has no queue
-            self.places.of_queue(queue, self.returning.renamed_place() if self.returning else None)
+        elif case.queues[0] in vhost.queues:  # direct reply-to has no queue
+            renamed = self.returning.renamed_place() if self.returning else None
+            self.places.of_queue(vhost.queues[case.queues[0]], renamed)
         if not case.passive and application.is_explored(case.connection):
             kind, name = ("queue", case.queues[0]) if case.queues else ("exchange", case.exchange)
             application.declared.add((vhost.name, kind, name))

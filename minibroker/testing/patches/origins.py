@@ -39,7 +39,7 @@ class HandedOffWork(Protocol):
     """The work that a consumer passes to pools, threads and tasks; see `consumers.handoffs`."""
 
     discarded: int
-    survivor: str
+    survivors: dict[object, str]
 
     def of_function(self, function: Function) -> Function:
         """Return a function that calls `function`, unless the consumer crashes first."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import threading
+
 import pytest
 
 pytest_plugins = ["pytester"]
@@ -130,8 +132,10 @@ def work(url, done):
     result.stdout.fnmatch_lines([expected])
 
 
-def test_thread_of_a_pytest_plugin_is_not_taken_for_the_consumers_work(explore, pytester):
-    pytester.syspathinsert()
+def test_threads_of_plugins_and_of_pytests_caller_are_not_the_consumers(explore, pytester, request):
+    stop = threading.Event()
+    request.addfinalizer(stop.set)
+    threading.Thread(target=lambda: stop.wait(60)).start()
     pytester.makepyfile(pytest_reporter="def serve(stop): stop.wait()")
     tests = f"""{PIKA}
 @pytest.fixture(autouse=True, scope="module")
