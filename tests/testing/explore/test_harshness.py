@@ -197,7 +197,7 @@ def test_work_that_a_later_crash_ends_is_not_mistaken_for_a_duplicate(explore):
             broker_consumer(work, broker.url, done)
             put(b"7"), put(b"8")
             broker.settle()
-            while "all" not in done and not broker.faults.happened:
+            while "all" not in done:  # settle does not wait for the work after an ack
                 broker.settle()
             assert done == {b"7", b"8", "all"}
     """
