@@ -48,6 +48,7 @@ def test_every_bug_is_found_and_every_twin_passes(run_corpus, test, repeat):
     check(run_corpus(f"happy_paths.py::{test}"))
 
 
+@pytest.mark.full
 def test_exploration_works_with_xdist(run_corpus):
     result = run_corpus("happy_paths.py", "-n2", "-k", "tests_loop and (correct or idempotent)")
     check(result)

@@ -147,6 +147,7 @@ def test_connection_that_outlives_a_test_never_breaks_a_later_one(
     result.stdout.fnmatch_lines(["*test_last PASSED*", summary])
 
 
+@pytest.mark.full
 def test_global_connection_that_is_replaced_after_a_failure_can_be_explored(
     explore_suite, pytester
 ):
