@@ -10,7 +10,7 @@ pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
 
 PIKA = """
-import asyncio, multiprocessing.pool, queue, time
+import asyncio, queue, time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 import aio_pika, pika
@@ -31,15 +31,11 @@ def test_it(broker, broker_consumer, put):
     broker_consumer(work, broker.url, done)
     put(b"7")
     broker.settle()
-    while not done and any(each.name.startswith("pool") for each in threading.enumerate()):
+    for _ in range(200):
+        if done or not any(each.name.startswith("pool") for each in threading.enumerate()):
+            break
         time.sleep(0.001)
-        assert next(patience, False)
     assert done == {b"7"}
-
-@pytest.fixture(autouse=True)
-def reset_patience():
-    global patience
-    patience = iter([True] * 200)
 """
 RECONNECTS = {
     "only once": (
