@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from minibroker.cli.run import init_script, process_table
+from minibroker.cli.run import init_script
 from minibroker.cli.run.container_files import ContainerFiles
 from minibroker.cli.run.init_script import InitScript, busy_processes
-from minibroker.cli.run.process_table import Process, session_processes
 from minibroker.server.settings import OptionError
+from minibroker.testing.processes.table import Process, session_processes
 
 from ..support.waiting import wait_until
 from .test_run import posix, reserved_ports, run
@@ -192,11 +190,3 @@ def test_a_starting_server_and_a_parent_with_work_of_its_own_are_busy():
     assert busy_processes([server], is_broker_ready=False) == [server]
     for parent in (Process(2, 1, "R", "sh init.sh"), Process(2, 1, "S", "python3 init.py")):
         assert busy_processes([parent, server], is_broker_ready=True) == [parent]
-
-
-@pytest.mark.integration
-@pytest.mark.skipif(sys.platform != "linux" or not Path("/bin/ps").exists(), reason="needs both")
-@pytest.mark.parametrize("read", [process_table.from_proc, process_table.from_ps])
-def test_both_sources_list_the_processes_of_a_session(read):
-    with subprocess.Popen(["cat", "-"], stdin=subprocess.PIPE, start_new_session=True) as child:
-        wait_until(lambda: list(read(child.pid)) == [Process(child.pid, os.getpid(), "S", "cat -")])

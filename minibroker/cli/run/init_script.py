@@ -19,9 +19,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from ...server.settings import OptionError
+from ...testing.processes.group import guarding
+from ...testing.processes.table import Process, session_processes
 from ..rabbitmq_tools.launchers import SCRIPT
 from .container_files import ContainerFiles
-from .process_table import Process, session_processes
 
 POLL_INTERVAL = 0.05
 STABLE_POLLS = 4
@@ -106,7 +107,7 @@ class InitScript:
         return words
 
     @contextmanager
-    def running(self, environment: Mapping[str, str]) -> Iterator[None]:
+    def running(self, environment: Mapping[str, str], is_quiet: bool = False) -> Iterator[None]:
         """Start the script, and stop its processes when the context exits. Raises `OSError`."""
         self._process = subprocess.Popen(
             self._command,
@@ -114,7 +115,7 @@ class InitScript:
             cwd=self._directory,
             env=environment,
             stdin=subprocess.DEVNULL,
-            stdout=2,
+            stdout=subprocess.DEVNULL if is_quiet else 2,
             start_new_session=True,
         )
         with self._cleanup:
@@ -122,10 +123,7 @@ class InitScript:
                 self._cleanup.callback(self._process.kill)
             else:
                 self._cleanup.callback(self._stop, signal.SIGTERM, signal.SIGKILL)
-                # If this process is killed, the end of the pipe makes the guard stop the script.
-                command = ["/bin/sh", "-c", f"read _; kill -TERM -{self._process.pid} 2>/dev/null"]
-                guard = subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True)
-                self._cleanup.callback(self._cleanup.enter_context(guard).kill)
+                self._cleanup.enter_context(guarding(self._process.pid, "TERM"))
             yield
 
     def wait(self, is_broker_ready: Callable[[], bool], report: Callable[[str], None]) -> None:

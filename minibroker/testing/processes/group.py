@@ -1,0 +1,197 @@
+"""Starts a command, captures its output, and ends it together with the processes that it starts."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import TypeAlias
+
+from ...common.real_time import monotonic
+from ...common.safe_text import safe_message
+from .sockets import Ports, holders
+from .table import Process, descendants, process_tree
+
+CommandLine: TypeAlias = str | Sequence[str | os.PathLike[str]]
+STOP_TIMEOUT = 5.0
+"""Seconds between SIGTERM and SIGKILL, and for the processes to disappear after SIGKILL."""
+CAN_FIND_CHILDREN = sys.platform != "win32"
+POLL_INTERVAL = 0.02
+MAX_OUTPUT = 1 << 20
+"""The number of bytes at the end of a command's output that are read."""
+
+
+def describe_exit(status: int) -> str:
+    """Return a phrase such as "exited with status 1"."""
+    with suppress(ValueError):
+        return f"was ended by {signal.Signals(-status).name}"
+    return f"exited with status {status}"
+
+
+@contextmanager
+def guarding(group: int, signal_name: str) -> Iterator[None]:
+    """Send a signal to a process group if this process is killed within a `with` block."""
+    # The end of the pipe wakes the guard.
+    command = ["/bin/sh", "-c", f"read _; kill -{signal_name} -{group} 2>/dev/null"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, start_new_session=True) as guard:
+        try:
+            yield
+        finally:
+            guard.kill()
+
+
+class Command:
+    """A command that can be started several times, with the output of all of its runs.
+
+    Args:
+        line: A program with its arguments, or a string for the shell.
+        environment: All environment variables.
+        directory: The working directory.
+    """
+
+    def __init__(
+        self,
+        line: CommandLine,
+        environment: Mapping[str, str],
+        directory: str | os.PathLike[str] | None = None,
+    ) -> None:
+        self.line = line if isinstance(line, str) else [os.fspath(each) for each in line]
+        self.name = safe_message(line if isinstance(line, str) else shlex.join(self.line))
+        # SIGKILL would discard Python's buffered output.
+        self.environment = {"PYTHONUNBUFFERED": "1", **environment}
+        self.directory = directory
+        descriptor, name = tempfile.mkstemp(prefix="minibroker-", suffix=".log")
+        os.close(descriptor)
+        self.output_file = Path(name)
+        self._final_output: str | None = None
+
+    def size(self) -> int:
+        """Return the number of bytes in the output so far."""
+        return self.output_file.stat().st_size
+
+    def output(self, lines: int | None = None, start: int = 0) -> str:
+        """Return the last `lines` lines of the standard output and error after the byte `start`."""
+        if (text := self._final_output) is None:
+            with self.output_file.open("rb") as file:
+                file.seek(max(self.size() - MAX_OUTPUT, start))
+                text = file.read().decode(errors="replace")
+        rows = text.splitlines()
+        if lines is not None and len(rows) > lines:
+            rows = ["...", *rows[-lines:]]
+        return "\n".join(rows)
+
+    def close(self) -> None:
+        """Delete the output file. `output` keeps working, without its `start`."""
+        self._final_output = self.output()
+        with suppress(OSError):  # on Windows, a dying process may still have it open
+            self.output_file.unlink()
+
+    def __str__(self) -> str:
+        return f"`{self.name}`"
+
+
+class ProcessGroup:
+    """One run of a command, in a session of its own, or in a job object on Windows. Thread-safe.
+
+    Raises:
+        OSError: The command cannot be started.
+    """
+
+    def __init__(self, command: Command) -> None:
+        self.command = command
+        self._cleanup = ExitStack()
+        self._has_ended = False
+        """Whether all processes have exited, so that their IDs may belong to others."""
+        line, flags = command.line, 0
+        if sys.platform == "win32":  # pragma: no cover -- Windows
+            from .windows import START_FLAGS, Job  # noqa: PLC0415 -- Windows only
+
+            flags = START_FLAGS
+            if not isinstance(line, str):  # Windows would not find `npm.cmd` for `npm`
+                program = shutil.which(line[0], path=command.environment.get("PATH"))
+                line = [program or line[0], *line[1:]]
+        with command.output_file.open("ab") as output:
+            self.leader = subprocess.Popen(
+                line,
+                shell=isinstance(line, str),
+                cwd=command.directory,
+                env=command.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+                creationflags=flags,
+            )
+        try:
+            if sys.platform == "win32":  # pragma: no cover -- Windows
+                self._job = Job(self.leader)
+            else:
+                self._cleanup.enter_context(guarding(self.leader.pid, "KILL"))
+        except BaseException:
+            self.leader.kill()
+            self.leader.wait()
+            raise
+
+    def members(self, known: Iterable[Process] = ()) -> list[Process]:
+        """Return the live processes, including any in the sessions of `known` processes."""
+        if self._has_ended:
+            return []
+        if sys.platform == "win32":  # pragma: no cover -- Windows
+            return [Process(pid, 0, "R", "") for pid in self._job.pids()]
+        return process_tree({self.leader.pid, *(each.session for each in known)})
+
+    def holder_of(self, ports: Ports) -> int | None:
+        """Return the member that has opened a socket, and not a child that has inherited it."""
+        members = self.members()
+        found = holders([each.pid for each in members], ports)
+        return next((it.pid for it in members if it.pid in found and it.parent not in found), None)
+
+    def descendants_of(self, ancestors: set[int]) -> list[Process]:
+        """Return the descendants of some members. The list is empty on Windows."""
+        return descendants(ancestors, self.members())
+
+    def kill(self, members: Iterable[Process] | None = None) -> None:
+        """Send SIGKILL to some members, or to all, without waiting for their end."""
+        if sys.platform == "win32":  # pragma: no cover -- Windows
+            if members is None:
+                self._job.kill()
+        elif not self._has_ended:
+            if members is None:
+                # This ends the work at once, but keeps the parents by which members are found.
+                with suppress(OSError):
+                    os.killpg(self.leader.pid, signal.SIGSTOP)
+            _send(signal.SIGKILL, self.members() if members is None else members)
+
+    def stop(self, timeout: float = STOP_TIMEOUT) -> None:
+        """Send SIGTERM, and SIGKILL after `timeout` seconds. Block until all members have ended."""
+        members: list[Process] = []
+        try:
+            if timeout and sys.platform != "win32":
+                _send(signal.SIGTERM, members := self.members())
+                end = monotonic() + timeout
+                while (members := self.members(members)) and monotonic() < end:
+                    time.sleep(POLL_INTERVAL)
+        finally:
+            end = monotonic() + STOP_TIMEOUT
+            while (members := self.members(members)) and monotonic() < end:
+                self.kill()
+                self.kill(members)
+                time.sleep(POLL_INTERVAL)
+            with suppress(subprocess.TimeoutExpired):
+                self.leader.wait(STOP_TIMEOUT)
+            self._has_ended = True
+            self._cleanup.close()
+
+
+def _send(number: int, processes: Iterable[Process]) -> None:
+    for each in processes:
+        with suppress(OSError):  # it has exited, or was started with sudo
+            os.kill(each.pid, number)
