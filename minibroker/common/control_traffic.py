@@ -9,3 +9,8 @@ from functools import lru_cache
 def is_control_exchange(name: str) -> bool:
     """Return whether an exchange carries Celery's events, remote control commands or replies."""
     return name == "celeryev" or name.endswith(".pidbox")
+
+
+def is_control_queue(name: str) -> bool:
+    """Return whether a queue receives Celery's events, remote control commands or replies."""
+    return name.startswith("celeryev.") or name.endswith(".pidbox")

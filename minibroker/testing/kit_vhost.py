@@ -249,7 +249,9 @@ class VHostInspector(Assertions):
             A `Consumers` object for this virtual host, or for all of them on a `TestBroker`.
         """
         vhost = None if self is self._broker else self._vhost_name
-        return Consumers(VHostClients(self._broker._model, vhost), self._broker.faults)
+        return Consumers(
+            VHostClients(self._broker._model, vhost), self._broker.faults, lambda: self.url
+        )
 
     # -- between tests
 

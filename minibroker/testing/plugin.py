@@ -252,7 +252,7 @@ def _explored_reports(terminal: Any) -> list[Any]:
 def pytest_sessionfinish(session: pytest.Session) -> None:
     """Shorten the failures of explored tests, so that the terminal has one report per cause."""
     if explored := _explored_reports(session.config.pluginmanager.get_plugin("terminalreporter")):
-        from .explore.summary import shorten_failures  # noqa: PLC0415 -- lazy import
+        from .explore.pytest_summary import shorten_failures  # noqa: PLC0415 -- lazy import
 
         shorten_failures(session.config, explored)
 
@@ -261,7 +261,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
     """Summarize fault exploration."""
     explored = _explored_reports(terminalreporter)
     if explored or terminalreporter.config.pluginmanager.has_plugin(EXPLORATION):
-        from .explore.summary import write_summary  # noqa: PLC0415 -- lazy import
+        from .explore.pytest_summary import write_summary  # noqa: PLC0415 -- lazy import
 
         write_summary(terminalreporter, explored)
 

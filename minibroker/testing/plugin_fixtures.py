@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from .consumers import Consumers
     from .kit_broker import TestBroker
     from .kit_vhost import TestVHost
+    from .processes.supervised import ApplicationProcess
     from .real import RealBroker, RealClock
 
 REAL = "--minibroker-real"
@@ -199,3 +200,17 @@ def broker_consumer(request: pytest.FixtureRequest) -> Iterator[Consumers]:
     consumers = request.getfixturevalue(name).consumers()
     yield consumers
     consumers._close_in_teardown()
+
+
+@pytest.fixture
+def broker_process(
+    request: pytest.FixtureRequest, broker_consumer: Consumers
+) -> Iterator[Callable[..., ApplicationProcess]]:
+    """Run an application as a process until the test ends: `broker_process("node worker.js")`.
+
+    The call returns once the application is consuming. Its output is shown if the test fails. See
+    `minibroker.testing.Consumers.process`.
+    """
+    yield broker_consumer.process
+    for command in broker_consumer._commands():
+        request.node.add_report_section("teardown", f"output of {command} at", command.output())

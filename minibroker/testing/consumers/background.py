@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import traceback
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, Self, TypeAlias
 
@@ -17,6 +18,10 @@ from ..libraries import Role, callers, role_of
 from ..matching import require_list
 from ..patches.installer import release
 from ..patches.origins import KIT_THREAD
+from ..processes.addresses import Subscriptions, address_variables, subscriptions_of
+from ..processes.group import Command, CommandLine
+from ..processes.readiness import Readiness
+from ..processes.supervised import ApplicationProcess
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from ..waiting.threads import current_frames
 from .errors import is_connection_error
@@ -49,6 +54,10 @@ class Clients(Protocol):
 
     def close_connections(self, connections: Collection[Hashable]) -> None:
         """Close the given connections, as a broker does when it shuts down."""
+        ...
+
+    def subscriptions(self) -> Subscriptions:
+        """Return the ports and the consumed queues of each TCP connection."""
         ...
 
 
@@ -90,9 +99,13 @@ class VHostClients:
             error = ConnectionForced("the test stopped its consumer")
             self._model.close_connections(ending, error)
 
+    def subscriptions(self) -> Subscriptions:
+        """Return the ports and the consumed queues of each TCP connection, in any virtual host."""
+        return subscriptions_of(self._model)
+
 
 class Consumers:
-    """A context manager that runs consumers in background threads.
+    """A context manager that runs consumers in background threads or as processes.
 
     Get an instance from `broker.consumers()` or the `broker_consumer` fixture, and call it to start
     a consumer. On exit it stops all consumers and re-raises their exceptions, as an exception group
@@ -101,12 +114,16 @@ class Consumers:
     Args:
         clients: Access to the broker's client connections.
         faults: The broker's faults, if it has any.
+        url: Returns the broker's AMQP URL.
     """
 
-    def __init__(self, clients: Clients, faults: Faults | None = None) -> None:
+    def __init__(
+        self, clients: Clients, faults: Faults | None = None, url: Callable[[], str] = str
+    ) -> None:
         self._clients = clients
         self._faults = faults
-        self._running: list[ConsumerThread] = []
+        self._url = url
+        self._running: list[ConsumerThread | ApplicationProcess] = []
 
     def __call__(
         self,
@@ -165,6 +182,54 @@ class Consumers:
                 )
         started.claim_connections()
 
+    def process(
+        self,
+        command: CommandLine,
+        *,
+        env: Mapping[str, str] | None = None,
+        cwd: str | os.PathLike[str] | None = None,
+        consumes: Collection[str] | bool = True,
+        port: int | None = None,
+        timeout: float = 30.0,
+    ) -> ApplicationProcess:
+        """Start an application as a process, and return once it is consuming.
+
+        The variables `AMQP_URL`, `RABBITMQ_URL`, `RABBITMQ_HOST` and `RABBITMQ_PORT` contain the
+        broker's address. If the application exits with a status other than 0, the test fails.
+
+        Args:
+            command: A program with its arguments, or a string for the shell.
+            env: Environment variables in addition to those of this process.
+            cwd: The working directory.
+            consumes: The queues that it must consume from before this call returns. `True` waits
+                for a consumer on any queue, and `False` does not wait for one.
+            port: A TCP port that it must listen on before this call returns. It replaces
+                `consumes=True`.
+            timeout: Maximum time for the start, in seconds.
+
+        Returns:
+            A handle with `kill()`, `kill_children()`, `restart()`, `stop()` and `wait()` methods.
+
+        Raises:
+            OSError: The program cannot be started.
+            RuntimeError: The application exited, or was not ready in time.
+        """
+        queues = () if isinstance(consumes, bool) else require_list("consumes", consumes)
+        readiness = Readiness(queues, [port] if port else [], True, timeout)
+        variables = {**os.environ, **address_variables(self._url()), **(env or {})}
+        started = ApplicationProcess(
+            Command(command, variables, cwd),
+            readiness if consumes or port else None,
+            self._clients.subscriptions,
+            self._faults,
+        )
+        self._running.append(started)
+        started._start()
+        return started
+
+    def _commands(self) -> list[Command]:
+        return [each._command for each in self._running if isinstance(each, ApplicationProcess)]
+
     def _close_in_teardown(self) -> None:
         """Stop the consumers, and raise only exceptions that pytest's teardown can handle.
 
@@ -172,7 +237,7 @@ class Consumers:
         same broker to later tests.
         """
         __tracebackhide__ = True
-        ended_with = [each.error for each in self._running]
+        ended_with = [each.error for each in self._running if isinstance(each, ConsumerThread)]
         try:
             self.__exit__()
         except (SystemExit, KeyboardInterrupt, asyncio.CancelledError, BaseExceptionGroup) as error:
@@ -188,7 +253,8 @@ class Consumers:
         errors: list[BaseException] = []
         while self._running:
             try:
-                self._running.pop().stop()
+                last = self._running.pop()
+                last.stop() if isinstance(last, ConsumerThread) else last._close()
             except BaseException as error:  # noqa: BLE001 -- stop the rest, then re-raise
                 errors.append(error)
         if len(errors) == 1:

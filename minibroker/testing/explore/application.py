@@ -22,6 +22,7 @@ from .places import Kind, Places
 
 if TYPE_CHECKING:
     from ..kit_broker import TestBroker
+    from ..processes.supervised import ApplicationProcess
 
 SHUTDOWN = "broker forced connection closure with reason 'shutdown'"
 
@@ -113,6 +114,10 @@ class Application:
             return True
         return not threads or any(each.is_alive() for each in threads - {self.test_thread})
 
+    def processes(self) -> list[ApplicationProcess]:
+        """Return the commands that the test kit has started on this broker."""
+        return self.broker.faults.clients.processes.copy()
+
     # -- consumers
 
     def is_service(self, consumer: Consumer) -> bool:
@@ -153,8 +158,8 @@ class Application:
         return any(self.owns(each.channel.connection) for each in queue.consumers.all)
 
     def consumer_of(self, connection: Connection) -> object:
-        """Return the background consumer that opened a connection, or else the connection."""
-        return self.origin_of(connection).owner or connection
+        """Return the thread's run or the process that opened a connection, or the connection."""
+        return self.origin_of(connection).supervised or connection
 
     def deliveries_of(self, consumer: object) -> Iterator[Entry]:
         """Yield the unacked deliveries of a result of `consumer_of`."""

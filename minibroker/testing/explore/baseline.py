@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from .findings import GENERATED_NAME, Finding
+from .findings import COMMAND, GENERATED_NAME, Finding
 
 DEFAULT_NAME = "minibroker-baseline.json"
 
@@ -75,6 +75,8 @@ class Baseline:
         }
 
     def _exists(self, test: str) -> bool:
+        if test.startswith(COMMAND):
+            return True
         file, _, names = test.partition("::")
         name = re.escape(names.partition("[")[0].rpartition("::")[2])
         path = self._root / file
@@ -106,6 +108,18 @@ class Baseline:
         text = json.dumps({"findings": list(map(asdict, entries))}, indent=2, ensure_ascii=False)
         self.path.parent.mkdir(parents=True, exist_ok=True)
         self.path.write_text(f"{text}\n", encoding="utf-8", newline="\n")
+
+
+def open_baseline(path: str | Path | None, root: Path, may_create: bool, option: str) -> Baseline:
+    """Read a baseline, relative to `root`. The default one need not exist.
+
+    Raises:
+        ValueError: The file is invalid, or is missing. The message names `option` as the remedy.
+    """
+    found = root / (path or DEFAULT_NAME)
+    if path and not (found.exists() or may_create):
+        raise ValueError(f"the baseline {found} does not exist: create it with {option}")
+    return Baseline(found, root)
 
 
 def _is_open(case: str, record: Mapping[str, Any]) -> bool:

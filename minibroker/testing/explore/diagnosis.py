@@ -6,11 +6,12 @@ from collections.abc import Callable, Iterator
 
 from ...model.message import Message
 from ..formatting import pluralize, truncated_repr
+from ..processes.group import describe_exit
 from .application import Lost
 from .ending import looping_message
 from .evidence import EARLY_ACK, CallerError, Cause, Evidence, Verdict, name_of
+from .failures import CRASH_CHILDREN
 
-COUNTING = "If the test counts the handler's calls, or scripts a mock for each, use skip=True"
 REORDERED = (
     "The fault has also changed the order of the messages for {!r}: if that is acceptable, do not "
     "assert their order"
@@ -24,7 +25,7 @@ DELAYED = (
     "the application delayed a message after the fault, and the test did not advance the clock"
 )
 NOT_RESTARTABLE = "the consumer's function cannot be called a second time"
-NOT_SUPERVISED = "the consumer exited, and only one that broker_consumer runs can be started again"
+NOT_SUPERVISED = "the consumer exited, and only one that the test kit runs can be started again"
 REQUEUED = "a message was requeued correctly, which the test does not expect"
 
 
@@ -32,7 +33,43 @@ def _undecided(reason: str) -> Cause:
     return Cause("", "", reason, verdict=Verdict.UNDECIDED)
 
 
+def _supervised(evidence: Evidence) -> str:
+    how = "pass --supervised" if evidence.is_command else "set supervised=True"
+    return f"If a supervisor restarts its process, {how}"
+
+
+def _counting(evidence: Evidence) -> str:
+    advice = ". If the test counts the handler's calls, or scripts a mock for each, use skip=True"
+    return "" if evidence.is_command else advice
+
+
 # -- consumers that do not recover
+
+
+def _exited(evidence: Evidence) -> Cause | None:
+    """Report a process that has exited, or that does not consume again after a crash."""
+    trial, failure = evidence.trial, evidence.point.failure
+    absent = {
+        evidence.application.origin_of(each.channel.connection).process: each.queue
+        for each, _ in trial.end.missing
+    }
+    process = next(filter(None, [*trial.end.exited, *(absent if failure.is_crash else ())]), None)
+    if process is None:
+        return None
+    status = process._exit_status
+    result = "stopped consuming" if status is None else describe_exit(status)
+    supervised = _supervised(evidence)
+    name, advice = "exit", f"handle that failure. {supervised}"
+    if failure.name == CRASH_CHILDREN:
+        advice = f"replace a child process that has died. {supervised}"
+    elif failure.is_crash:
+        name, advice = "no restart", "check for a lock or PID file that it had no time to remove"
+        result = f"did not consume again after SIGKILL{f', and {result}' * (status is not None)}"
+    elif failure.disconnects:
+        name = NO_RECONNECT
+        advice = f"catch a lost connection, also while connecting, and connect again. {supervised}"
+    place = trial.places.of_queue(absent[process]) if process in absent else evidence.place
+    return Cause(name, place, f"{process} {result}: {advice}", site=process._origin.site)
 
 
 def _no_reconnect(evidence: Evidence) -> Cause | None:
@@ -49,8 +86,7 @@ def _no_reconnect(evidence: Evidence) -> Cause | None:
     if error is not None:
         text = (
             f"{subject} exited with {truncated_repr(error)}: catch that error, also while "
-            "connecting, and connect and consume again in a loop. If a supervisor restarts its "
-            "process, set supervised=True"
+            f"connecting, and connect and consume again in a loop. {_supervised(evidence)}"
         )
     elif origin in trial.reconnected:
         text = (
@@ -85,11 +121,13 @@ def _stalled(evidence: Evidence) -> Cause | None:
     for place, count in evidence.extra_backlog.items():
         if end.consumer_counts[place] and not usual.backlog[place]:
             is_requeued = place in evidence.trial.traffic.requeued.values()
+            advice = "its handler does not use a channel or connection from before the fault"
+            if evidence.fault == CRASH_CHILDREN:
+                advice = "it notices the death of a child process, and replaces that process"
             text = (
                 f"the consumer of queue {place!r} is connected, but has not finished "
                 f"{pluralize(count, 'message')} since the fault"
-                f"{', and keeps requeuing' * is_requeued}: check that its handler does not use a "
-                "channel or connection from before the fault"
+                f"{', and keeps requeuing' * is_requeued}: check that {advice}"
             )
             return evidence.of_consumer(STALLED, place, text)
     return None
@@ -190,7 +228,7 @@ def _no_confirms(evidence: Evidence) -> Cause | None:
     if event.is_rpc and (evidence.caller_error is not None or evidence.has_timed_out):
         return None
     how = "enable publisher confirms, and publish again unless the broker confirms"
-    if "task" in evidence.trial.target_message.headers:
+    if evidence.is_celery_task:
         how = "set broker_transport_options = {'confirm_publish': True}"
     text = f"{evidence.name} was lost, and its publisher could not notice that: {how}"
     return Cause("no confirms", evidence.place, text)
@@ -256,10 +294,10 @@ def _auto_ack(evidence: Evidence) -> Cause | None:
 
 
 def _ack_before(evidence: Evidence, name: str, place: str) -> Cause:
-    text = (
-        f"{name} was acked before its work was done, so it was not redelivered: ack as the last "
-        "step of the work, also if a thread or task does that work"
-    )
+    how = "ack as the last step of the work, also if a thread or task does that work"
+    if evidence.is_celery_task:
+        how = "set task_acks_late = True, and make the task idempotent"
+    text = f"{name} was acked before its work was done, so it was not redelivered: {how}"
     return evidence.of_consumer(EARLY_ACK, place, text)
 
 
@@ -278,6 +316,21 @@ def _early_ack(evidence: Evidence) -> Cause | None:
     return None
 
 
+def _lost_with_child(evidence: Evidence) -> Cause | None:
+    trial = evidence.trial
+    if evidence.fault != CRASH_CHILDREN or trial.has_extra_deliveries():
+        return None
+    if evidence.extra_backlog[evidence.place]:
+        return None
+    if evidence.is_due_to_early_ack():
+        return _ack_before(evidence, evidence.name, evidence.place)
+    how = "requeue or retry a job whose process has died"
+    if evidence.is_celery_task:
+        how = "set task_reject_on_worker_lost = True"
+    text = f"{evidence.name} was settled although its child process had died, and was lost: {how}"
+    return evidence.of_consumer("job lost with its process", evidence.place, text)
+
+
 def _ignored_nack(evidence: Evidence) -> Cause | None:
     if not evidence.is_unpublished or evidence.retried:
         return None
@@ -285,6 +338,12 @@ def _ignored_nack(evidence: Evidence) -> Cause | None:
         return _not_silent(
             evidence, "the test noticed the failed publish before the missing message"
         )
+    if evidence.is_command and not (evidence.trial.inputs or evidence.has_timed_out):
+        text = (
+            f"{evidence.name} was not confirmed, and was not published again: check in the test's "
+            "output that the application has reported the failure to its caller"
+        )
+        return _not_silent(evidence, "")._replace(name="failed publish", text=text)
     text = (
         f"{evidence.name} was not confirmed, and was not published again: wait for the confirm, "
         "and retry after a nack or a lost connection, or report the failure to the caller"
@@ -298,7 +357,8 @@ def _skipped_publish(evidence: Evidence) -> Cause | None:
     source, place = next(iter(evidence.retried.items()))
     text = (
         f"{name_of(source)} was redelivered, but its handler did not repeat the failed publish: "
-        f"publish the result again even for a known message, or use an outbox table. {COUNTING}"
+        f"publish the result again even for a known message, or use an outbox table"
+        f"{_counting(evidence)}"
     )
     return evidence.of_consumer("skipped redelivery", place, text, source)
 
@@ -341,7 +401,7 @@ def _duplicate(evidence: Evidence) -> Cause | None:
     message: Message = own if own in duplicates else next(iter(duplicates))
     text = (
         f"{name_of(message)} was handled twice: make the handler idempotent, for example by "
-        f"storing the IDs of handled messages together with their effects. {COUNTING}"
+        f"storing the IDs of handled messages together with their effects{_counting(evidence)}"
     )
     return evidence.of_consumer("not idempotent", duplicates[message], text, message)
 
@@ -392,12 +452,14 @@ def _unanswered_call(evidence: Evidence) -> Cause | None:
 
 
 def _hang(evidence: Evidence) -> Cause | None:
-    text = "the test did not finish: the stacks show the call that still waits after the fault"
+    stacks = ": the stacks show the call that still waits" * (not evidence.is_command)
+    text = f"the test did not finish{stacks} after the fault"
     return Cause("hang", evidence.place, text) if evidence.has_timed_out else None
 
 
 CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _not_found,
+    _exited,
     _no_reconnect,
     _reconnect_loop,
     _no_confirms,
@@ -405,6 +467,7 @@ CHECKS: tuple[Callable[[Evidence], Cause | None], ...] = (
     _needed_restart_loss,
     _unanswered_call,
     _temporary_queue,
+    _lost_with_child,
     _rejected,
     _auto_ack,
     _discarded_work,

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain, repeat
 
 from ...common.real_time import monotonic
 from ...model.message import Message
 from ...model.queues import BaseQueue
+from ..processes.supervised import ApplicationProcess
 from ..reports import has_pending_deadline
 from ..waiting.deadline import POLL_INTERVAL, Deadline
 from .application import Application
@@ -14,6 +16,9 @@ from .trial import Trial
 
 LOOP_REPEATS = 5
 """The number of times that a message must outlast its consumer's channel to show a loop."""
+OUTPUT_LINES = 20
+EXIT_TIMEOUT = 1.0
+"""Seconds for a disconnected process to exit. A publisher may reconnect only when it needs to."""
 
 
 def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> None:
@@ -38,7 +43,10 @@ def finish(trial: Trial, needs_time: bool, pause: Callable[[float], object]) -> 
         settler = application.broker.settler
         while not (trial.is_interrupted or looping_message(trial)) and settler.is_recovering():
             pause(POLL_INTERVAL)
-        deadline = Deadline(None if needs_time else 0)
+        deadline = Deadline(EXIT_TIMEOUT + trial.options.restart_downtime)
+        while not trial.is_interrupted and _may_exit(trial) and deadline.remaining:
+            pause(POLL_INTERVAL)
+        deadline = Deadline(None if needs_time and not _exited(trial) else 0)
         while not trial.is_interrupted and _is_working(trial) and deadline.remaining:
             pause(POLL_INTERVAL)
         trial.is_finishing = False
@@ -53,6 +61,23 @@ def _is_behind(trial: Trial) -> bool:
     broker = trial.application.broker
     with broker._model.lock:
         return trial.returning.is_any_away() or broker.settler.is_recovering() or _is_working(trial)
+
+
+def _may_exit(trial: Trial) -> bool:
+    """Return whether a process has lost a connection, and has neither exited nor reconnected."""
+    assert trial.application is not None
+    assert trial.returning is not None
+    with trial.application.broker._model.lock:
+        origins = set(map(trial.application.origin_of, trial.returning.dropped)) - trial.reconnected
+        return any(each.process and not each.process.has_ended for each in origins)
+
+
+def _exited(trial: Trial) -> list[ApplicationProcess]:
+    if trial.application is None or trial.reference is None or trial.target is None:
+        return []
+    usual = chain(trial.reference.end.exit_statuses, repeat(None))
+    pairs = zip(trial.application.processes(), usual, strict=False)
+    return [each for each, status in pairs if each._exit_status not in {None, status}]
 
 
 def _extra_backlog(trial: Trial) -> set[str]:
@@ -96,6 +121,9 @@ def _record_state(trial: Trial, application: Application) -> None:
     end, inspected = trial.end, application.broker.recorder.inspected
     end.consumer_counts, end.backlog = application.consumer_counts(), application.backlog()
     end.inspected = {trial.places.of_key(name) for _, name in inspected}
+    end.outputs = {it: it.output(OUTPUT_LINES, start) for it, start in trial.output_sizes.items()}
+    end.exit_statuses = [each._exit_status for each in application.processes()]
+    end.exited = _exited(trial)
     end.errors = trial.new_errors()
     end.has_delayed_message = any(map(has_pending_deadline, application.vhosts()))
     if trial.returning is not None:
@@ -120,7 +148,7 @@ def is_decided(trial: Trial) -> bool:
         message = looping_message(trial) if has_lasted else None
         place = None if message is None else trial.traffic.repeated[message]
         is_looping = place is not None and place in _extra_backlog(trial)
-        return is_looping or trial.returning.has_given_up()
+        return is_looping or trial.returning.has_given_up() or bool(_exited(trial))
 
 
 def interrupt(trial: Trial) -> None:

@@ -15,7 +15,7 @@ from ..libraries import Role, role_of
 from ..waiting.settling import NotSettled
 from ..watching.messages import MessageView
 from .application import Application
-from .failures import Event, Point
+from .failures import CRASH_CHILDREN, Event, Point
 from .traffic import Input
 from .trial import Trial, Variant
 
@@ -68,11 +68,13 @@ class Run:
     """The stacks at the moment when the run was interrupted, if it was."""
     has_timed_out: bool = False
     reports: list[Any] = field(default_factory=list)
+    is_command: bool = False
+    """Whether the test is another program, whose exceptions and stacks are unknown."""
 
     @property
     def failed(self) -> bool:
-        """Whether the test failed, or a consumer that should still be running is not."""
-        return bool(self.failures or self.trial.end.missing)
+        """Whether the test failed, or a consumer or process that should be running is not."""
+        return bool(self.failures or self.trial.end.missing or self.trial.end.exited)
 
 
 def name_of(message: Message) -> str:
@@ -111,7 +113,7 @@ class Evidence:
         self.fault, self.place = self.point.failure.name, self.point.place
         self.name = name_of(trial.target_message)
         self.raised, self.caller_error = run.raised, run.caller_error
-        self.has_timed_out = run.has_timed_out
+        self.has_timed_out, self.is_command = run.has_timed_out, run.is_command
         self._known, self._rerun = known, rerun
         self.extra_backlog: Counter[str] = trial.end.backlog - self.reference.end.backlog
 
@@ -145,6 +147,11 @@ class Evidence:
         is_more = traffic.repeats.total() > self.reference.traffic.repeats.total()
         return traffic.repeated if is_more and not is_timeout else {}
 
+    @property
+    def is_celery_task(self) -> bool:
+        """Whether the message of the fault follows Celery's protocol."""
+        return "task" in self.trial.target_message.headers
+
     def passes_without_flag(self) -> bool:
         """Return whether the test passes if the withheld message is not marked as redelivered."""
         again = self._rerun(Variant.WITHOUT_FLAG)
@@ -159,6 +166,8 @@ class Evidence:
 
     def is_due_to_early_ack(self) -> bool:
         """Return whether a crash fails the test because of an ack that had taken effect."""
+        if self.fault == CRASH_CHILDREN:
+            return EARLY_ACK in self._known
         if self.fault == "crash-before-ack":  # an earlier message may have lost its work
             return self.point.number > 1 and EARLY_ACK in self._known
         if self.fault != "crash-after-ack":

@@ -8,9 +8,10 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 
 from ...common.real_time import monotonic
+from ..processes.group import CAN_FIND_CHILDREN
 from .diagnosis import NO_RECONNECT, RECONNECT_LOOP, STALLED, diagnose
 from .evidence import Cause, Evidence, Run, Verdict
-from .failures import FAILURES, Event, Failure, Point
+from .failures import CRASH_CHILDREN, FAILURES, Event, Failure, Point
 from .findings import Finding, describe
 from .trial import Trial, Variant
 
@@ -19,17 +20,24 @@ CONFIRMATIONS = 2
 
 SIMILAR = "similar to an explored point"
 EXCLUDED = "excluded"
-IN_FIXTURE = "the event occurs in a fixture, and faults apply only in the test function"
+IN_FIXTURE = "the event occurs in a fixture or at start-up, and faults apply only during the test"
 OUTLIVES_TEST = (
     "the connection outlives the test, as in a global pool; if the application replaces it after a "
     "failure, set shared_connections=True"
 )
-CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed"
+CANNOT_CRASH = "only a consumer that broker_consumer runs can be crashed, or one of broker_process"
+NO_CHILDREN = "on Windows, child processes cannot be killed separately"
+IDLE_CHILDREN = (
+    "no message was redelivered after the child processes had been killed, so they may have been "
+    "idle: let the job take longer, such as 0.2 seconds"
+)
 SURVIVED_CRASH = "the crash could not end the work of {}"
 NOT_REACHED = "the event did not occur in the rerun"
 SAME_CAUSE = "a confirmed cause would fail the test in the same way"
 NOT_REPRODUCED = "the test failed once, but not again"
 BROKEN_BY_FAULT = "an earlier fault has left state behind that fails the test"
+OWN_FAULTS = "it injects faults of its own"
+ALL_SKIPPED = "all of its points were skipped"
 NOT_REPEATABLE = (
     "it fails when it runs a second time without a fault, so its fixtures or the application keep "
     "state between runs"
@@ -141,7 +149,7 @@ class Explorer:
             for number, failure in enumerate(FAILURES):
                 if failure.kind != event.kind or not failure.applies(event):
                     continue
-                point = Point(failure, event.place, event.number, label)
+                point = Point(failure, event.place, event.number, label, event.job_seconds or 0)
                 if reason := self._why_omitted(event, failure):
                     self._result.skipped[reason] += 1
                     self._result.open_cases.append(str(point))
@@ -156,6 +164,8 @@ class Explorer:
             return IN_FIXTURE
         if event.outlives_test:
             return OUTLIVES_TEST
+        if failure.name == CRASH_CHILDREN and not CAN_FIND_CHILDREN:
+            return NO_CHILDREN
         return CANNOT_CRASH if failure.is_crash and not event.can_crash else ""
 
     def _select(self, groups: list[list[Point]], case: str) -> list[Point]:
@@ -209,6 +219,8 @@ class Explorer:
         survivor = next((text for it, text in survivors.items() if it not in trial.unrelated), "")
         if survivor and point.failure.name == "crash-after-ack":
             self._result.skipped[SURVIVED_CRASH.format(survivor)] += 1
+        elif point.failure.name == CRASH_CHILDREN and not trial.has_extra_deliveries():
+            self._result.skipped[IDLE_CHILDREN] += 1
         else:
             self._result.explored += 1
             self._result.unfinished += trial.end.was_unfinished
@@ -241,7 +253,9 @@ class Explorer:
                 known.other_cases.append(finding.case)
                 return ""
         # A consumer that has exited, or has failed again and again, is not a matter of chance.
-        is_certain = cause.name == RECONNECT_LOOP or any(it.error for it in run.trial.end.missing)
+        end = run.trial.end
+        has_exited = bool(end.exited) or any(each.error for each in end.missing)
+        is_certain = cause.name == RECONNECT_LOOP or has_exited
         is_known = is_certain or any(map(finding.has_same_cause, self._confirmed))
         if not (is_known or any(self._recurs(run, cause) for _ in range(CONFIRMATIONS))):
             return NOT_REPRODUCED

@@ -11,7 +11,9 @@ from ..faults.fault import Fault
 
 if TYPE_CHECKING:
     from .application import Application
+    from .trial import Trial
 
+CRASH_CHILDREN = "crash-children"
 CLEAN_RESTART = " It closed the connections with 320, and then refused new ones for a while."
 ABRUPT_RESTART = " It dropped the connections, and then refused new ones for a while."
 
@@ -39,6 +41,8 @@ class Event:
     auto_ack: bool = False
     can_crash: bool = False
     """Whether the client is a consumer that the test kit can start again."""
+    job_seconds: float | None = None
+    """For a delivery to a process that has child processes, the time until its ack."""
 
     @classmethod
     def of(cls, application: Application, case: Case, place: str, number: int) -> Event:
@@ -63,7 +67,7 @@ class Event:
             has_confirms=channel._confirm_mode,
             in_transaction=channel._transaction is not None,
             auto_ack=entry is not None and channel._unacked.get(entry.tag) is not entry,
-            can_crash=application.origin_of(case.connection).owner is not None,
+            can_crash=application.origin_of(case.connection).supervised is not None,
         )
 
 
@@ -74,8 +78,7 @@ class Failure(NamedTuple):
     kind: Kind
     text: str
     """A sentence about the failure, with placeholders for the message and its place."""
-    add_actions: Callable[[Fault, Callable[[], None]], object]
-    """Adds the actions to a fault. The second argument restarts the broker."""
+    add_actions: Callable[[Fault, Trial, Point], object]
     applies: Callable[[Event], bool] = lambda _: True
 
     @property
@@ -99,67 +102,75 @@ FAILURES = (
         "lose-publish",
         "publish",
         "The connection dropped before the broker had stored {message} for {place}.",
-        lambda fault, _: fault.lose_publish(),
+        lambda fault, *_: fault.lose_publish(),
     ),
     Failure(
         "lose-confirm",
         "publish",
         "The connection dropped after the broker had stored {message} for {place}, but before "
         "its confirm.",
-        lambda fault, _: fault.abort(),
+        lambda fault, *_: fault.abort(),
         lambda event: event.has_confirms or event.in_transaction,
     ),
     Failure(
         "nack",
         "publish",
         "The broker nacked {message} for {place}.",
-        lambda fault, _: fault.nack(),
+        lambda fault, *_: fault.nack(),
         lambda event: event.has_confirms and not event.is_follow_up,
     ),
     Failure(
         "lose-delivery",
         "delivery",
         "The connection dropped while {message} was on its way from {place} to the consumer.",
-        lambda fault, _: fault.lose_delivery(),
+        lambda fault, *_: fault.lose_delivery(),
         lambda event: event.auto_ack,
     ),
     Failure(
         "lose-delivery",
         "get",
         "The connection dropped while {message} was on its way from {place} to the consumer.",
-        lambda fault, _: fault.abort(),
+        lambda fault, *_: fault.abort(),
         lambda event: event.auto_ack,
     ),
     Failure(
         "lose-ack",
         "ack",
         "The connection dropped before the broker had received the ack of {message} from {place}.",
-        lambda fault, _: fault.lose_ack().abort(),
+        lambda fault, *_: fault.lose_ack().abort(),
     ),
     Failure(
         "restart-after-publish",
         "publish",
         "The broker restarted after {message} had been published to {place}.",
-        Fault._restart_with,
+        lambda fault, trial, _: fault._restart_with(trial._restart),
         lambda event: event.stays_queued,
     ),
     Failure(
         "restart-before-delivery",
         "delivery",
         "The broker restarted before {message} from {place} had reached the consumer.",
-        Fault._restart_with,
+        lambda fault, trial, _: fault._restart_with(trial._restart),
     ),
     Failure(
         "crash-after-ack",
         "ack",
         "The consumer died just after it had acked {message} from {place}, and was started again.",
-        lambda fault, _: fault.crash_consumer(),
+        lambda fault, *_: fault.crash_consumer(),
     ),
     Failure(
         "crash-before-ack",
         "ack",
         "The consumer died just before it acked {message} from {place}, and was started again.",
-        lambda fault, _: fault.lose_ack().crash_consumer(),
+        lambda fault, *_: fault.lose_ack().crash_consumer(),
+    ),
+    Failure(
+        CRASH_CHILDREN,
+        "delivery",
+        "The consumer's child processes were killed while it had {message} from {place}.",
+        # Only the application knows when a child starts the job, but the ack shows when it ends.
+        lambda fault, _, point: fault._crash_children(point.job_seconds / 2),
+        lambda event: event.job_seconds is not None,
     ),
 )
 """In the order of exploration. An earlier result can explain a later one, or replace it."""
@@ -176,7 +187,8 @@ class Point(NamedTuple):
     place: str
     number: int
     label: str
-    """The form of `place` that is the same in every run of pytest."""
+    """The form of `place` that is the same in every exploration."""
+    job_seconds: float = 0.0
 
     @property
     def is_clean_restart(self) -> bool:

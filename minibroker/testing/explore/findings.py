@@ -14,6 +14,8 @@ from .places import GENERATED, SERVER_NAMED
 from .trial import Trial
 
 GENERATED_NAME = "generated queue name in"
+COMMAND = "$ "
+"""The start of the name of a test that is a whole command, and not one of pytest."""
 WIDTH = 100
 MAX_STEPS = 14
 """Maximum number of steps of a message in a report."""
@@ -33,7 +35,7 @@ class Finding:
     fault: str
     text: str
     details: list[str]
-    """The history of the messages, the failure of the test, and any stacks."""
+    """The history of the messages, the failure of the test, and any output and stacks."""
     other_cases: list[str] = field(default_factory=list)
     test: str = ""
     command: str = ""
@@ -77,6 +79,10 @@ def _details(run: Run, cause: Cause) -> Iterator[str]:
     if run.failures:
         yield "The test failed with:"
         yield from (indent(each, "  ") for each in run.failures)
+    for command, output in run.trial.end.outputs.items():
+        if output:
+            yield f"Output of {command} after the fault:"
+            yield indent(output, "  ")
     if run.stacks:
         yield "Stacks when the rerun was ended:"
         yield indent(run.stacks, "  ")
@@ -124,8 +130,9 @@ def format_report(title: str, group: list[Finding], max_tests: int | None = None
     ]
     if first.other_cases:
         lines.append(_paragraph(f"Same cause: {', '.join(first.other_cases)}"))
-    tests = list(dict.fromkeys(each.test for each in group))
-    lines += [f"Affects {pluralize(tests, 'test')}:", *(f"  {it}" for it in tests[:max_tests])]
+    tests = [it for it in dict.fromkeys(each.test for each in group) if not it.startswith(COMMAND)]
+    if tests:
+        lines += [f"Affects {pluralize(tests, 'test')}:", *(f"  {it}" for it in tests[:max_tests])]
     if max_tests is not None and len(tests) > max_tests:
         lines.append(f"  ... and {len(tests) - max_tests} more; -v lists all")
     body = indent("\n".join(lines), "   ")

@@ -16,7 +16,7 @@ from ..formatting import pluralize
 from ..plugin_fixtures import REAL
 from ..plugin_state import CASE, EXPLORATION, EXPLORE, IS_RERUN, UPDATE_BASELINE, is_exploring
 from .evidence import Run
-from .explorer import Exploration, Explorer
+from .explorer import ALL_SKIPPED, OWN_FAULTS, Exploration, Explorer
 from .findings import Finding, format_report
 from .options import Options, parse_settings
 from .pytest_runs import (
@@ -25,7 +25,8 @@ from .pytest_runs import (
     garbage_collection_disabled,
     is_unexpected_pass,
 )
-from .summary import headline, load_baseline, to_record
+from .pytest_summary import headline, load_baseline
+from .summary import to_record
 from .trial import Trial
 
 MARKER = "broker_explore"
@@ -34,13 +35,11 @@ SHARED_BROKER = (
     "its own TestBroker outlives the test, so a fault could break other tests: use the broker, "
     "broker_vhost or broker_server fixture"
 )
-OWN_FAULTS = "it injects faults of its own"
 NO_TRAFFIC = "the application did not publish or receive a message during the test function"
 ONLY_TEST_TRAFFIC = (
     "all of its messages went through connections that test code had opened: run consumers with "
     f"broker_consumer, or pass include_connections to the {MARKER} marker"
 )
-ALL_SKIPPED = "all of its points were skipped"
 SKIPPED = f"its {MARKER} marker has skip=True"
 ON_REAL_BROKER = "a real broker has no faults"
 INTENDED = (OWN_FAULTS, SKIPPED, ON_REAL_BROKER)

@@ -185,7 +185,8 @@ class ItemRunner:
         assert self._run is not None
         needs_time = error is not None and not isinstance(error, NotSettled)
         ending.finish(self._run.trial, needs_time, self._pause)
-        if any(each.error is None for each in self._run.trial.end.missing):
+        end = self._run.trial.end
+        if not end.outputs and any(each.error is None for each in end.missing):
             self._run.stacks = self._run.stacks or format_stacks()
         loop = self._classifier.test_loop
         if error is not None and self._watchdog is not None and loop and not loop.is_closed():

@@ -69,6 +69,8 @@ class Returning:
         if owner.has_ended if owner else self.has_test_ended and self._error_of(consumer):
             return True
         start = max(since, self._faults._downtime.last_refusal)
+        if process := self._application.origin_of(consumer.channel.connection).process:
+            start += process.start_up_seconds  # it may have to start again
         return monotonic() > start + self._application.options.reconnect_timeout
 
     def _error_of(self, consumer: Consumer) -> BaseException | None:

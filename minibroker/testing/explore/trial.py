@@ -18,6 +18,8 @@ from ..faults.reconnects import is_temporary
 from ..faults.trigger import Filters, Trigger
 from ..kit_broker import TestBroker
 from ..patches.origins import HandedOffWork, Origin
+from ..processes.group import Command
+from ..processes.supervised import ApplicationProcess
 from ..watching import SentError
 from ..watching.messages import (
     DeadMessage,
@@ -28,6 +30,7 @@ from ..watching.messages import (
 )
 from .application import Application, RestartLosses
 from .failures import Event, Point
+from .jobs import Jobs
 from .options import Options
 from .places import Places
 from .publishes import Publishes
@@ -53,6 +56,12 @@ class EndState:
     consumer_counts: Counter[str] = field(default_factory=Counter)
     missing: list[Missing] = field(default_factory=list)
     backlog: Counter[str] = field(default_factory=Counter)
+    outputs: dict[Command, str] = field(default_factory=dict)
+    """The end of each application's output since the fault."""
+    exit_statuses: list[int | None] = field(default_factory=list)
+    """For each application process, its status if it has exited by itself."""
+    exited: list[ApplicationProcess] = field(default_factory=list)
+    """The processes that have exited after the fault, and not as they do without it."""
     was_behind: bool = False
     """Whether the application was still recovering or working when the test function ended."""
     was_unfinished: bool = False
@@ -110,10 +119,13 @@ class Trial:
         self._counts: Counter[tuple[str, str]] = Counter()
         self.places: Places = Places(None if reference is None else reference.places)
         self.publishes, self.traffic = Publishes(self.places), Traffic()
+        self._jobs = Jobs()
         self.target: Case | None = None
         """The event at which the failure was injected."""
         self.target_event: Event | None = None
         self.target_time = 0.0
+        self.output_sizes: dict[Command, int] = {}
+        """The size of each application's output at the fault."""
         self.has_withheld_message = False
         """Whether the message of a delivery that the fault withheld has arrived since."""
         self.temporary_queues: list[BaseQueue] = []
@@ -157,7 +169,7 @@ class Trial:
                 if self.variant is Variant.SILENT_LOSS:
                     fault.drop_message()
                 else:
-                    self.point.failure.add_actions(fault, self._restart)
+                    self.point.failure.add_actions(fault, self, self.point)
                 if self.variant is Variant.LOST_ACK:
                     fault.lose_ack()
                 waiting = faults.at[fault.trigger.kind]
@@ -264,6 +276,7 @@ class Trial:
         if self.point is None:
             event.stays_queued = not all(map(application.consumes, queues))
             self.events.append(event)
+            self._jobs.add(case, event, application.origin_of(case.connection).process)
         elif self.target is None and self._is_target(event, self.point):
             self._on_target(application, case, event)
 
@@ -325,11 +338,12 @@ class Trial:
     def _on_target(self, application: Application, case: Case, event: Event) -> None:
         assert self.reference is not None
         self.target, self.target_event, self.target_time = case, event, monotonic()
+        self.output_sizes = {it._command: it._command.size() for it in application.processes()}
         consumed = (each.queue for each in application.consumers())
         self.temporary_queues = list(filter(is_temporary, consumed))
         held = application.deliveries_of(application.consumer_of(case.connection))
         self.inputs = {original_of(each): self.places.find(each.queue) for each in held}
-        owner = application.origin_of(case.connection).owner
+        owner = application.origin_of(case.connection).supervised
         self.handoffs = None if owner is None else owner.handoffs
         end = self.reference.end
         self.returning = Returning(application, end.consumer_counts, end.backlog)
@@ -345,6 +359,13 @@ class Trial:
         assert case is not None
         assert case.message is not None
         return case.message if case.entry is None else original_of(case.entry)
+
+    def has_extra_deliveries(self) -> bool:
+        """Return whether the fault's queue has had more deliveries than without the fault."""
+        assert self.reference is not None
+        assert self.point is not None
+        key = "delivery", self.point.place
+        return self._counts[key] > self.reference._counts[key]
 
     def is_duplicate(self, view: MessageView) -> bool:
         """Return whether a message is a copy that the fault explains, or its dead letter."""

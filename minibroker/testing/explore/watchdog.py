@@ -28,8 +28,33 @@ INTERRUPT_INTERVAL = 2.0
 MAX_FRAMES, MAX_STACKS = 4, 5
 
 
+class RerunLimit:
+    """The deadline of a rerun that starts now. `usual` is the duration of one without a fault."""
+
+    def __init__(self, run: Run, usual: float) -> None:
+        options = run.trial.options
+        recovery = options.reconnect_timeout + Deadline(None).seconds
+        self._seconds = options.rerun_timeout or recovery + SLOWDOWN * usual
+        self._run, self._start = run, monotonic()
+
+    def check(self) -> str:
+        """Return why the rerun must end now, or ""."""
+        trial = self._run.trial
+        if is_decided(trial):
+            return (
+                "" if is_debugged() else "the rerun was ended, because a consumer did not recover"
+            )
+        start = self._start
+        if trial.application is not None and not trial.options.rerun_timeout:
+            start = max(start, trial.application.broker.faults._downtime.last_refusal)
+        if monotonic() < start + self._seconds or trial.is_finishing or is_debugged():
+            return ""
+        self._run.has_timed_out = True
+        return f"the test did not finish within {self._seconds:.0f} seconds"
+
+
 class Watchdog:
-    """Watches one rerun. On Windows, it only ends the waits of the test kit.
+    """Interrupts a rerun in this process. On Windows, it only ends the waits of the test kit.
 
     Args:
         run: The rerun.
@@ -39,10 +64,7 @@ class Watchdog:
 
     def __init__(self, run: Run, usual: float, fail: Callable[[str], NoReturn]) -> None:
         self._run, self._fail = run, fail
-        options = run.trial.options
-        recovery = options.reconnect_timeout + Deadline(None).seconds
-        self._seconds = options.rerun_timeout or recovery + SLOWDOWN * usual
-        self._start = monotonic()
+        self._limit = RerunLimit(run, usual)
         self._reason = ""
         self._next_interrupt = inf
         self._is_interruptible = self._can_signal = False
@@ -90,7 +112,7 @@ class Watchdog:
 
     def _watch(self) -> None:
         while not self._done.wait(POLL_INTERVAL):
-            if not self._reason and (reason := self._check()):
+            if not self._reason and (reason := self._limit.check()):
                 self._reason, self._next_interrupt = reason, 0.0
                 self._run.stacks = format_stacks()
                 interrupt(self._run.trial)
@@ -98,21 +120,6 @@ class Watchdog:
             if is_due and sys.platform != "win32":
                 self._next_interrupt = monotonic() + INTERRUPT_INTERVAL
                 signal.setitimer(signal.ITIMER_REAL, 0.001)
-
-    def _check(self) -> str:
-        """Return why the rerun must end now, or ""."""
-        trial = self._run.trial
-        if is_decided(trial):
-            return (
-                "" if is_debugged() else "the rerun was ended, because a consumer did not recover"
-            )
-        start = self._start
-        if trial.application is not None and not trial.options.rerun_timeout:
-            start = max(start, trial.application.broker.faults._downtime.last_refusal)
-        if monotonic() < start + self._seconds or trial.is_finishing or is_debugged():
-            return ""
-        self._run.has_timed_out = True
-        return f"the test did not finish within {self._seconds:.0f} seconds"
 
 
 def format_stacks() -> str:

@@ -62,6 +62,8 @@ class Action:
     """Whether the action closes the client's channel or connection."""
     later: Callable[[Case], None] | None = None
     """A hook that runs without the broker's lock once the clients are idle; see `when_idle`."""
+    delay: float | None = None
+    """Seconds of real time after which `later` runs instead, even if the clients are busy."""
 
     @property
     def name(self) -> str:

@@ -276,11 +276,12 @@ class Fault:
         return self._add_action(action, CONNECTION_KINDS)
 
     def crash_consumer(self) -> Fault:
-        """Crash a consumer of `broker_consumer` in its ack call, and start it again.
+        """Crash a consumer of `broker_consumer` or `broker_process` at its ack, and restart it.
 
-        The ack takes effect, but the code after the call does not run. Add `lose_ack()` for a crash
-        just before the ack. The consumer's connections are dropped, and its function is ended by
-        a subclass of `SystemExit`, or cancelled if it is a coroutine. `stop` is not called.
+        The ack takes effect; add `lose_ack()` for a crash just before the ack. A process receives
+        SIGKILL, with all of its children. In a thread, the code after the ack call does not run:
+        the function is ended by a subclass of `SystemExit`, or cancelled if it is a coroutine, and
+        `stop` is not called.
 
         Returns:
             This fault.
@@ -307,6 +308,15 @@ class Fault:
             precondition="a consumer that broker_consumer or broker.consumers() runs",
         )
         return self._add_action(action, ("ack",))
+
+    def _crash_children(self, delay: float) -> Fault:
+        """Kill the child processes of a consumer, some seconds after a delivery to it."""
+
+        def later(case: Case) -> None:
+            if (process := self._faults._origins[case.connection].process) is not None:
+                process._kill_children()
+
+        return self._add_action(Action("crash_children()", later=later, delay=delay), ("delivery",))
 
     def block(self, duration: Duration) -> Fault:
         """Block all publishers for a time; see `Faults.block`.

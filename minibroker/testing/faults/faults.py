@@ -22,14 +22,14 @@ from ...model.users import Users
 from ..consumers.acks import patch_acks
 from ..matching import ANYTHING, matches
 from ..patches.client_sockets import ClientSocket
-from ..patches.origins import UNKNOWN, ConsumerCrashed, Origin, Owner
+from ..patches.origins import UNKNOWN, ConsumerCrashed, Origin, Supervised
 from ..watching.messages import original_of
 from .after_handler import AfterHandlerFaults
 from .case import CRASHED, KINDS, Case, Kind
 from .delays import DelayedConfirms, PublisherBlock
 from .downtime import Downtime
 from .fault import LOSE_PUBLISH, Fault, error_for_code
-from .faulty_socket import ClientSockets, Split, abort_connection, origin_of, socket_of
+from .faulty_socket import ClientSockets, Split, abort_connection, socket_of
 from .reconnects import Reconnects
 from .trigger import Filters, Trigger, UnusedFault, checked_kind, connection_matches, explain_unused
 from .when_idle import WhenIdleFaults
@@ -97,7 +97,7 @@ class Faults:
         self._when_idle = WhenIdleFaults(broker)
         self.reconnects = Reconnects()
         self._origins: WeakKeyDictionary[Connection, Origin] = WeakKeyDictionary()
-        """The origin of each connection that was opened in this process."""
+        """The origin of each connection."""
         self._client_sockets: WeakKeyDictionary[Connection, ClientSocket] = WeakKeyDictionary()
         self._watchers: list[Callable[[Case], None]] = []
         """Functions that receive every event before the triggers do."""
@@ -484,24 +484,22 @@ class Faults:
 
         Call with the broker's lock held.
         """
-        origin = origin_of(connection)
-        if origin is not None:
-            self._origins[connection] = origin
-            if (socket := socket_of(connection)) is not None and (client := socket.client):
-                self._client_sockets[connection] = client
-            if origin.must_exit and connection._is_local:
-                raise ConsumerCrashed
-            if origin.is_crashed:
-                raise ConnectionForced(CRASHED)
-            if connection._is_local and self._downtime.refuses(origin):
-                raise ConnectionForced("the broker is restarting")
-            if self._has_action("ack", "crash_consumer"):
-                patch_acks(self.broker)  # the client may be imported later than the fault
+        origin = self._origins[connection] = self.clients.origin_of(connection)
+        if (socket := socket_of(connection)) is not None and (client := socket.client):
+            self._client_sockets[connection] = client
+        if origin.must_exit and connection._is_local:
+            raise ConsumerCrashed
+        if origin.is_crashed:
+            raise ConnectionForced(CRASHED)
+        if connection._is_local and self._downtime.refuses(origin):
+            raise ConnectionForced("the broker is restarting")
+        if origin.owner is not None and self._has_action("ack", "crash_consumer"):
+            patch_acks(self.broker)  # the client may be imported later than the fault
         self._hit(Case("connect", connection)).finish()
 
-    def _owner_of(self, connection: Connection) -> Owner | None:
-        """Return the run of the background consumer that opened a connection, if any."""
-        return self._origins.get(connection, UNKNOWN).owner
+    def _owner_of(self, connection: Connection) -> Supervised | None:
+        """Return the background consumer or the process that opened a connection, if any."""
+        return self._origins.get(connection, UNKNOWN).supervised
 
     def _drop_connections(self, connections: Iterable[Connection], text: str) -> None:
         """Abort connections, and expect their consumers to return. Call with the lock held."""

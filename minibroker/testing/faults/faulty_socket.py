@@ -7,8 +7,9 @@ import random
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import count
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 from weakref import WeakSet
 
 from ...errors import AccessRefused, ConnectionForced
@@ -20,8 +21,12 @@ from ..patches.addresses import patch_sockets
 from ..patches.client_sockets import ClientSocket, unwatch_port, watch_port
 from ..patches.installer import release
 from ..patches.origins import UNKNOWN, Origin, current_origin
+from ..processes.sockets import Ports
 from ..watching.client_errors import ErrorLog
 from .case import DEFAULT_REPLY_TEXT
+
+if TYPE_CHECKING:
+    from ..processes.supervised import ApplicationProcess
 
 MAX_RANDOM_PIECE = 40
 """Maximum size of a piece, in bytes, when writes are split at random."""
@@ -205,6 +210,19 @@ class FaultySocket(_Socket):
         own, peer = self.protocol.peer.own_address, self.protocol.peer.address
         return self._clients.by_port.get(own[1], {}).get(peer[1]) if own and peer else None
 
+    @property
+    def origin(self) -> Origin:
+        """The party at the other end. The first access must not hold the broker's lock."""
+        return self._external_origin if (client := self.client) is None else client.origin
+
+    @cached_property
+    def _external_origin(self) -> Origin:
+        own, peer = self.protocol.peer.own_address, self.protocol.peer.address
+        for process in self._clients.processes.copy():
+            if own and peer and process._claims(Ports(peer[1], own[1])):
+                return process._origin
+        return self._clients.default_origin
+
     def connection_lost(self, exc: Exception | None) -> None:
         """Clean up, and forget the client, whose port another process may get."""
         own, peer = self.protocol.peer.own_address, self.protocol.peer.address
@@ -250,7 +268,7 @@ class FaultySocket(_Socket):
         """Process received bytes, unless the socket is half-open or the broker is restarting."""
         # A client in this process is refused when it connects.
         is_new = not self.protocol.peer.received and self.client is None
-        if is_new and self._clients.refuses(UNKNOWN):
+        if is_new and self._clients.refuses(self.origin):
             self.wire.abort()
         elif not self.half_open:
             super().buffer_updated(nbytes)
@@ -261,14 +279,6 @@ def socket_of(connection: Connection) -> FaultySocket | None:
     client = server_connection_of(connection)
     outlet = None if client is None else client.owner
     return outlet if isinstance(outlet, FaultySocket) else None
-
-
-def origin_of(connection: Connection) -> Origin | None:
-    """Return the origin of a connection that is being opened, unless it is in another process."""
-    socket = socket_of(connection)
-    if socket is None:
-        return current_origin() if connection._is_local else None
-    return None if (client := socket.client) is None else client.origin
 
 
 def abort_connection(connection: Connection, text: str = DEFAULT_REPLY_TEXT) -> None:
@@ -294,6 +304,17 @@ class ClientSockets:
         self._half_open: WeakSet[FaultySocket] = WeakSet()
         self.by_port: dict[int, dict[int, ClientSocket]] = {}
         """The clients in this process, by the server's port and by their own."""
+        self.processes: list[ApplicationProcess] = []
+        """The applications that the test kit has started in other processes."""
+        self.default_origin = UNKNOWN
+        """The origin of the connections that no thread and no item of `processes` accounts for."""
+
+    def origin_of(self, connection: Connection) -> Origin:
+        """Return the origin of a connection that is being opened."""
+        if (socket := socket_of(connection)) is not None:
+            return socket.origin
+        origin = current_origin() if connection._is_local else UNKNOWN
+        return self.default_origin if origin is UNKNOWN else origin
 
     def watch(self, ports: Iterable[int]) -> None:
         """Record this process's connections to these ports."""

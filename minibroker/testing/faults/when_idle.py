@@ -100,8 +100,10 @@ class WhenIdleFaults:
                 action.later(case)
 
     def _wait_for_clients(self, case: Case) -> None:
-        is_external = external_connections(self._broker._hosted)
-        deadline = Deadline(EXTERNAL_DELAY if is_external else MAX_DELAY)
+        delay = next((each.delay for each in case.actions if each.delay is not None), None)
+        if delay is None and external_connections(self._broker._hosted):
+            delay = EXTERNAL_DELAY
+        deadline = Deadline(MAX_DELAY if delay is None else delay)
         scope = Scope(
             Busy.THREADS | Busy.START_UP | Busy.HANDLERS | Busy.SOCKETS,
             counts=lambda _, entry: entry is not case.entry,
@@ -109,5 +111,5 @@ class WhenIdleFaults:
             idle_positions=self._unrelated,
         )
         while not self._is_closed and deadline.pause():
-            if not (is_external or self._broker._activity.is_busy(scope)):
+            if delay is None and not self._broker._activity.is_busy(scope):
                 return

@@ -16,10 +16,13 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial, wraps
 from types import FrameType
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ..libraries import APPLICATION_ROLES, Role, callers, module_of, role_of
 from .installer import Function, Patch, install, release, uvloop_class
+
+if TYPE_CHECKING:
+    from ..processes.supervised import ApplicationProcess
 
 KIT_THREAD = "minibroker-fault"
 """The name of the threads that apply faults."""
@@ -49,16 +52,13 @@ class HandedOffWork(Protocol):
         """Return a coroutine that awaits `work`, unless the consumer crashes first."""
 
 
-class Owner(Protocol):
-    """One run of a background consumer, to which its threads, tasks and connections belong."""
+class Supervised(Protocol):
+    """A consumer that the test kit has started, and can crash: a thread's run, or a process."""
 
-    crashed: bool
-    """Whether a fault has crashed the run, so that it must not connect again."""
-    is_forced_to_exit: bool
-    """Whether the run was stopped but did not exit, so that it must not connect anywhere."""
-    exit_error: BaseException | None
-    """The exception that has ended the run before it was stopped, if any."""
-    thread: threading.Thread
+    @property
+    def exit_error(self) -> BaseException | None:
+        """The exception that has ended the consumer before it was stopped, if any."""
+        ...
 
     @property
     def handoffs(self) -> HandedOffWork | None:
@@ -75,6 +75,22 @@ class Owner(Protocol):
         """Whether the consumer has exited and will not be started again."""
         ...
 
+    def on_acks(self, count: int) -> None:
+        """Record that the broker has processed this many acks from the consumer."""
+
+    def crash(self) -> None:
+        """End the consumer, and start it again. Does not block."""
+
+
+class Owner(Supervised, Protocol):
+    """One run of a background consumer, to which its threads, tasks and connections belong."""
+
+    crashed: bool
+    """Whether a fault has crashed the run, so that it must not connect again."""
+    is_forced_to_exit: bool
+    """Whether the run was stopped but did not exit, so that it must not connect anywhere."""
+    thread: threading.Thread
+
     @property
     def is_cancellable(self) -> bool:
         """Whether the run is a coroutine, which a crash cancels without `ConsumerCrashed`."""
@@ -85,12 +101,6 @@ class Owner(Protocol):
 
     def watch_future(self, future: Any) -> None:
         """Record the exception of a task or future, unless other code retrieves it."""
-
-    def on_acks(self, count: int) -> None:
-        """Record that the broker has processed this many acks from the run."""
-
-    def crash(self) -> None:
-        """End the run, and start the consumer again. Does not block."""
 
 
 @dataclass(slots=True, eq=False)
@@ -110,8 +120,14 @@ class Origin(NamedTuple):
     is_test: bool | None = None
     """Whether the test's own code is responsible. `None` unless a classifier has decided."""
     site: str = ""
-    """The name of the responsible function, with its module."""
+    """The name of the responsible function, with its module, or the command of `process`."""
     lifetime: Lifetime | None = None
+    process: ApplicationProcess | None = None
+
+    @property
+    def supervised(self) -> Supervised | None:
+        """The consumer that a fault can crash, if any."""
+        return self.owner or self.process
 
     @property
     def is_crashed(self) -> bool:

@@ -224,7 +224,7 @@ class RealBroker(Assertions):
 
     def consumers(self) -> Consumers:
         """Return a context manager that runs consumers in threads, as in `TestBroker`."""
-        return Consumers(self._proxy)
+        return Consumers(self._proxy, url=lambda: self.url)
 
     def empty(self, timeout: float | None = None) -> None:
         """Purge the queues that this test declared or consumed from, and clear the history.

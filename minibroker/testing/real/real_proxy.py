@@ -23,6 +23,7 @@ from ...recording.events import Event, ExchangeDeleted, QueueDeclared, QueueDele
 from ...wire.amqp import decode_method, spec
 from ...wire.amqp.constants import METHOD, PROTOCOL_HEADER
 from ...wire.amqp.frames import method_frame
+from ..processes.addresses import Subscriptions
 from ..waiting.pika_connections import wait_until_sent
 from .server import RealServer
 from .traffic import Traffic
@@ -52,6 +53,7 @@ class RealProxy(RecordingProxy):
         self._created: set[tuple[ResourceKind, str]] = set()
         self._clients: dict[int, asyncio.Task[None]] = {}
         """The task that serves each open connection, by connection number."""
+        self._client_ports: dict[int, int] = {}
         self._declare_lock = asyncio.Lock()
         """Held while a declaration is delayed for the existence check."""
         server.run(self.start())
@@ -78,6 +80,11 @@ class RealProxy(RecordingProxy):
         """Drop the given connections and wait until they are closed."""
         self._real.run(self._abort(connections))
 
+    def subscriptions(self) -> Subscriptions:
+        """Return the ports and the consumed queues of each connection."""
+        ports, queues = self._client_ports.copy(), self.traffic.consuming
+        return [(port, self.port, queues.get(number, ())) for number, port in ports.items()]
+
     def clean_up(self) -> None:
         """Close all connections and delete the queues and exchanges created through the proxy.
 
@@ -98,10 +105,11 @@ class RealProxy(RecordingProxy):
         task = asyncio.current_task()
         assert task is not None
         self._clients[number] = task
+        self._client_ports[number] = writer.get_extra_info("peername")[1]
         try:
             await super()._serve(number, client, writer)
         finally:
-            del self._clients[number]
+            del self._clients[number], self._client_ports[number]
 
     async def _before_declare(self, vhost: str, kind: ResourceKind, name: str) -> None:
         """Record whether the object about to be declared already exists on the real broker.

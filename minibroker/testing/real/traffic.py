@@ -79,8 +79,8 @@ class Traffic:
         self.dead_letters = DeadLetterTracker()
         self.queues: dict[str, QueueDeclared | None] = {}
         """The queues that clients declared, or only consumed from (then the value is `None`)."""
-        self.consuming: set[int] = set()
-        """The numbers of the connections that have started a consumer."""
+        self.consuming: dict[int, list[str]] = {}
+        """The queues on which each connection has started a consumer, by connection number."""
         self.changes = 0
         """A counter that is incremented for every event."""
         self.touched: Counter[str] = Counter()
@@ -150,7 +150,7 @@ class Traffic:
                 self.queues.pop(event.queue, None)
             case Consuming():
                 self.queues.setdefault(event.queue, None)
-                self.consuming.add(event.connection)
+                self.consuming.setdefault(event.connection, []).append(event.queue)
 
     def _close(self, event: Event) -> None:
         self._channels.pop((event.connection, event.channel), None)

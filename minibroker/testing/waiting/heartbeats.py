@@ -11,7 +11,9 @@ from contextlib import contextmanager
 from weakref import WeakKeyDictionary
 
 from ...common.real_time import monotonic
+from ...model.connection import Connection
 from ...server import HostedServer, Server
+from ..patches.origins import UNKNOWN
 from .unread_bytes import clients_of, is_half_open
 
 SERVER_REPLY_TIMEOUT = 5.0
@@ -39,12 +41,19 @@ def send_heartbeats(server: Server, interval: float = HEARTBEAT_INTERVAL) -> Non
             half_interval = each.protocol.heartbeats._half_interval
             if not half_interval or each.protocol.model is None:
                 continue
-            # py-amqp restarts the timeout of `drain_events` at every frame.
-            is_waiting = getattr(getattr(each, "client", None), "is_receiving", False)
+            is_waiting = _may_be_reading(each, each.protocol.model)
             if not is_waiting or now - _last_sent.setdefault(each, now) >= half_interval / 1000:
                 each.protocol._send_heartbeat()
                 _last_sent[each] = now
     server.loop.call_later(interval, send_heartbeats, server, interval)
+
+
+def _may_be_reading(socket: object, connection: Connection) -> bool:
+    """Return whether to spare a client: py-amqp restarts a read's timeout at every frame."""
+    if (client := getattr(socket, "client", None)) is not None:
+        return bool(client.is_receiving)
+    is_supervised = getattr(socket, "origin", UNKNOWN) is not UNKNOWN
+    return is_supervised or not any(each._unacked for each in connection.channels)
 
 
 def mark_clients_alive(server: HostedServer) -> None:

@@ -1,0 +1,79 @@
+"""Waits until an application that has just been started is ready for its test."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from functools import cache
+
+from ...common.control_traffic import is_control_queue
+from ...common.real_time import monotonic
+from .addresses import Subscriptions
+from .group import POLL_INTERVAL, ProcessGroup, describe_exit
+from .sockets import Ports
+
+CONSUMER_QUIET, PUBLISHER_QUIET = 0.1, 2.0
+"""Seconds in which an application may add a further consumer, and its first one."""
+SHOWN_LINES = 40
+
+
+class NotReady(RuntimeError):
+    """An application has exited or has timed out during its start."""
+
+
+@dataclass(slots=True)
+class Readiness:
+    """The condition under which an application is ready.
+
+    If it names a queue or a port, nothing else is required.
+    """
+
+    queues: Collection[str] = ()
+    """The queues that the application must consume from."""
+    ports: Collection[int] = ()
+    """The TCP ports that the application must listen on."""
+    must_consume: bool = False
+    """Whether it must have a consumer. Otherwise, an application that only connects is ready."""
+    timeout: float = 120.0
+
+    def wait(self, group: ProcessGroup, subscriptions: Callable[[], Subscriptions]) -> None:
+        """Block until an application is ready. Raises `NotReady`."""
+        holder_of = cache(group.holder_of)
+        start = changed_at = monotonic()
+        previous: list[set[str]] = []
+        while True:
+            status = group.leader.poll()
+            own = [set(queues) for *ends, queues in subscriptions() if holder_of(Ports(*ends))]
+            if own != previous:
+                previous, changed_at = own, monotonic()
+            if not (goal := self._unmet(group, own, monotonic() - changed_at)):
+                return
+            if status is not None:
+                hint = "" if status else "; it must stay in the foreground"
+                raise _not_ready(group, f"{describe_exit(status)}, and did not {goal}{hint}")
+            if monotonic() > start + self.timeout:
+                raise _not_ready(group, f"did not {goal} within {self.timeout:g} seconds")
+            time.sleep(POLL_INTERVAL)
+
+    def _unmet(self, group: ProcessGroup, connections: list[set[str]], quiet: float) -> str:
+        """Return the next step that the application must take, or ""."""
+        consumed = set[str]().union(*connections)
+        if self.queues or self.ports:
+            goals = [f"consume from queue {each!r}" for each in self.queues if each not in consumed]
+            closed = (each for each in self.ports if not group.holder_of(Ports(each)))
+            return " or ".join([*goals, *(f"listen on port {each}" for each in closed)])
+        if not connections:
+            return "connect to the broker"
+        if not all(map(is_control_queue, consumed)):
+            return "" if quiet >= CONSUMER_QUIET else "keep its consumers"
+        return "" if quiet >= PUBLISHER_QUIET and not self.must_consume else "start consuming"
+
+
+def with_output(text: str, output: str) -> str:
+    """Return a sentence about a command, followed by the command's output."""
+    return f"{text}. Its output:\n{output}" if output else f"{text}, and wrote no output"
+
+
+def _not_ready(group: ProcessGroup, text: str) -> NotReady:
+    return NotReady(with_output(f"{group.command} {text}", group.command.output(SHOWN_LINES)))
