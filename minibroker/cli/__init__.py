@@ -49,10 +49,16 @@ GROUPS = {
 """The sections of `minibroker --help`."""
 LATER_OPTIONS = {
     "minibroker serve": [{"--web-mqtt-port", "--web-mqtt-path"}],
-    "minibroker run": [{"--web-mqtt-port", "--web-mqtt-path", "--service"}],
+    "minibroker run": [
+        {"--web-mqtt-port", "--web-mqtt-path", "--service"},
+        {
+            "--app", "--wait-for", "--explore", "--explore-option", "--reset", "--supervised",
+            "--case", "--baseline", "--update-baseline",
+        },
+    ],
     "minibroker tail": [{"--hide-control", "--query", "--until"}],
     "minibroker peek": [{"--from", "--until"}],
-}
+}  # fmt: skip
 """The options that would have made a released abbreviation ambiguous, as one set for each release,
 oldest first. Such an abbreviation continues to mean the older option.
 """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import sys
+from typing import TextIO
 
 from ..common.safe_text import printable
 from ..common.unix_time import utc_datetime
@@ -35,9 +36,9 @@ class _JsonFormatter(logging.Formatter):
         return json.dumps(entry, ensure_ascii=False, default=repr)
 
 
-def set_up(level: str, log_format: str) -> None:
-    """Send log records of at least `level` to standard error, formatted as "text" or "json"."""
-    handler = logging.StreamHandler(sys.stderr)
+def set_up(level: str, log_format: str, stream: TextIO | None = None) -> None:
+    """Send log records of at least `level` to a stream or standard error, as "text" or "json"."""
+    handler = logging.StreamHandler(stream or sys.stderr)
     handler.setFormatter(_JsonFormatter() if log_format == "json" else _TextFormatter(TEXT_FORMAT))
     root = logging.getLogger()
     root.handlers[:] = [handler]

@@ -199,6 +199,9 @@ class BrokerProcess:
             signal.signal(number, lambda *_: os._exit(0))
         if SIGHUP is not None:
             signal.signal(SIGHUP, self._defer_reload)
+        return self._run_in(loop, previous)
+
+    def _run_in(self, loop: asyncio.AbstractEventLoop, previous: PreviousRun | None) -> int:
         with asyncio.Runner(loop_factory=lambda: loop) as runner, ExitStack() as stack:
             if self.values["ctl-dir"] is not None:
                 from .rabbitmq_tools.managed_node import ManagedNode  # noqa: PLC0415 -- optional
@@ -278,25 +281,28 @@ class BrokerProcess:
 
     async def _serve(self) -> None:
         """Open the listeners, announce readiness and wait for a stop signal."""
-        loop = asyncio.get_running_loop()
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self.stop_listening)
             if self._node is None:
                 await self.listen()
             else:
                 await stack.enter_async_context(self._node.running())
-            for number in STOP_SIGNALS:
-                on_signal(loop, number, partial(self._signalled, number))
-            if SIGHUP is not None:
-                on_signal(loop, SIGHUP, self._reload)
-            if self._reload_pending:
-                self._reload()
-            if self._parent is not None:
-                self._parent.watch(loop, self._parent_ended)
-            sys.setswitchinterval(SWITCH_INTERVAL)
-            self.write_ready_file()
-            self._announce()
+            self._on_ready()
             await self._stopping.wait()
+
+    def _on_ready(self) -> None:
+        loop = asyncio.get_running_loop()
+        for number in STOP_SIGNALS:
+            on_signal(loop, number, partial(self._signalled, number))
+        if SIGHUP is not None:
+            on_signal(loop, SIGHUP, self._reload)
+        if self._reload_pending:
+            self._reload()
+        if self._parent is not None:
+            self._parent.watch(loop, self._parent_ended)
+        sys.setswitchinterval(SWITCH_INTERVAL)
+        self.write_ready_file()
+        self._announce()
 
     async def listen(self) -> None:
         """Open all ports. Raises `OptionError`, after which `stop_listening` must be called."""

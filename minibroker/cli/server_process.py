@@ -8,6 +8,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
+from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -28,12 +30,8 @@ class StartupError(RuntimeError):
     """The broker exited before it accepted connections. The message is its log."""
 
 
-class ServerProcess:
-    """A broker process, with a private directory for the stand-ins of RabbitMQ's tools.
-
-    The process does not receive the terminal's signals, so that a test suite can still clean up
-    after Ctrl+C. It exits on `close`, and at the latest when this process exits.
-    """
+class ServerHost(ABC):
+    """Runs `minibroker serve`, with a private directory for the stand-ins of RabbitMQ's tools."""
 
     def __init__(self) -> None:
         """Install the tools. The broker starts with `start`."""
@@ -50,16 +48,72 @@ class ServerProcess:
             self.close()
             raise
 
+    @abstractmethod
     def start(
         self, options: Sequence[str], environment: Mapping[str, str], *, capture_log: bool = True
     ) -> None:
-        """Start `minibroker serve` with these options, without waiting for it.
+        """Start the broker with these options, without waiting for it.
 
         Unless `capture_log` is set, the broker logs to this process's standard error.
         """
+
+    @abstractmethod
+    def status(self) -> int | None:
+        """Return the broker's exit status, or `None` while it is running."""
+
+    @abstractmethod
+    def ensure_running(self) -> None:
+        """Start the broker again if `rabbitmqctl` has stopped it. Raises `StartupError`."""
+
+    @abstractmethod
+    def log(self) -> str:
+        """Return the log that has been captured so far."""
+
+    def wait_until_ready(self) -> dict[str, Any]:
+        """Return the content of the broker's ready file. Raises `StartupError`."""
+        while (ready := self.ready()) is None:
+            if self.status() is not None:
+                raise StartupError(self.log().strip())
+            time.sleep(POLL_INTERVAL)
+        return ready
+
+    def ready(self) -> dict[str, Any] | None:
+        """Return the content of the ready file, or `None` while the broker accepts no clients."""
+        # Windows denies access to the file while it is being renamed.
+        with suppress(FileNotFoundError, PermissionError):
+            return dict(json.loads(self._ready_file.read_bytes()))
+        return None
+
+    def with_tools(self, environment: Mapping[str, str]) -> dict[str, str]:
+        """Return a copy of `environment` in which the stand-ins are first on the `PATH`."""
+        path = os.pathsep.join([str(self.tools), environment.get("PATH") or os.defpath])
+        return {**environment, "PATH": path}
+
+    def close(self) -> None:
+        """Stop the broker, wait until it has exited, and remove the directory."""
+        self._cleanup.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+class ServerProcess(ServerHost):
+    """A broker in a child process.
+
+    The process does not receive the terminal's signals, so that a test suite can still clean up
+    after Ctrl+C. It exits on `close`, and at the latest when this process exits.
+    """
+
+    def start(
+        self, options: Sequence[str], environment: Mapping[str, str], *, capture_log: bool = True
+    ) -> None:
+        """Start `minibroker serve` with these options, without waiting for it."""
         self._environment = environment
         name = environment.get("RABBITMQ_NODENAME") or DEFAULT_NAME
-        self._node = NodeDirectory(str(self.tools), name)
+        self.node = NodeDirectory(str(self.tools), name)
         # -P: a module in the project's directory must not shadow one that the broker imports.
         command = [
             sys.executable, "-P", "-m", "minibroker", "serve", *options,
@@ -78,20 +132,9 @@ class ServerProcess:
             )
         self._cleanup.callback(self._stop)
 
-    def wait_until_ready(self) -> dict[str, Any]:
-        """Return the content of the broker's ready file. Raises `StartupError`."""
-        while (ready := self.ready()) is None:
-            with suppress(subprocess.TimeoutExpired):
-                self.process.wait(POLL_INTERVAL)
-                raise StartupError(self.log().strip())
-        return ready
-
-    def ready(self) -> dict[str, Any] | None:
-        """Return the content of the ready file, or `None` while the broker accepts no clients."""
-        # Windows denies access to the file while it is being renamed.
-        with suppress(FileNotFoundError, PermissionError):
-            return dict(json.loads(self._ready_file.read_bytes()))
-        return None
+    def status(self) -> int | None:
+        """Return the broker's exit status, or `None` while it is running."""
+        return self.process.poll()
 
     def ensure_running(self) -> None:
         """Start the broker again if `rabbitmqctl` has stopped it. Raises `StartupError`."""
@@ -106,22 +149,13 @@ class ServerProcess:
 
     def log(self) -> str:
         """Return the log that has been captured so far, including that of a detached restart."""
-        files = filter(Path.exists, (self._log_file, self._node.log))
+        files = filter(Path.exists, (self._log_file, self.node.log))
         return "".join(file.read_text(errors="replace") for file in files)
-
-    def with_tools(self, environment: Mapping[str, str]) -> dict[str, str]:
-        """Return a copy of `environment` in which the stand-ins are first on the `PATH`."""
-        path = os.pathsep.join([str(self.tools), environment.get("PATH") or os.defpath])
-        return {**environment, "PATH": path}
-
-    def close(self) -> None:
-        """Stop the broker, wait until it has exited, and remove the directory."""
-        self._cleanup.close()
 
     def _stop(self) -> None:
         try:
             with suppress(FileNotFoundError):
-                self._node.options.unlink()  # the broker need not save its state for a restart
+                self.node.options.unlink()  # the broker need not save its state for a restart
                 # `rabbitmq-server` may have replaced the process. On Windows, `terminate` kills.
                 if self.process.poll() is not None or os.name == "nt":
                     self._run_tool("rabbitmqctl", "stop", f"--timeout={STOP_TIMEOUT:.0f}")
@@ -131,9 +165,3 @@ class ServerProcess:
         finally:
             self.process.kill()
             self.process.wait()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()

@@ -43,6 +43,8 @@ class Endpoint:
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.settings = ServerSettings()
+        self.waiting_for_exit: list[int] = []
+        """The descriptors of the clients that wait until the node has exited."""
         self._perform = perform
         self._http = _HttpApi(running_broker)
         self._listener = DirectoryListener(directory, None, lambda: self._http)
@@ -66,7 +68,7 @@ class Endpoint:
             await self.loop.sock_sendall(sock, handshake.encode(await self._perform(request)))
             if request.get("until_exit"):
                 # The operating system closes this socket, when all ports and locks are free.
-                sock.detach()
+                self.waiting_for_exit.append(sock.detach())
 
     async def disconnect_http_clients(self) -> None:
         """End the HTTP requests in progress, because their broker is about to close."""

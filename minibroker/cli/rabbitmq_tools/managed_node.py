@@ -27,6 +27,7 @@ from ...shared.files import create_file
 from ...storage.journal.checkpoint import is_checkpoint
 from ...storage.segments.lock import DirectoryLock
 from ...storage.segments.segment import is_segment
+from ...testing.processes.addresses import subscriptions_of
 from ..listeners import Listeners
 from ..ports import Ports, ports_of, with_previous_ports
 from ..rabbitmq_conf.directory import Directory
@@ -76,6 +77,8 @@ class ManagedNode:
         self._plugins = NodePlugins(process, self._directory, self._ports, previous)
         process.listeners = Listeners(process.values)
         self._is_stop_requested = False
+        self.waiting_for_exit: list[int] = []
+        """The descriptors of the tools that wait until the node has exited."""
         self._busy = asyncio.Lock()
         self._has_implicit_guest = True
         self._operations: dict[str, Callable[[Request], Awaitable[object]]] = {
@@ -83,6 +86,7 @@ class ManagedNode:
             "change_plugins": self._change_plugins,
             "describe": self._describe,
             "find_file": self._find_file,
+            "list_subscriptions": self._list_subscriptions,
             "materialize_guest": self._materialize_guest,
             "reset": self._reset,
             "start_app": self._start_app,
@@ -133,6 +137,7 @@ class ManagedNode:
     async def running(self) -> AsyncIterator[None]:
         """Open the broker's ports, and accept the tools until the context exits."""
         self._endpoint = Endpoint(self._directory.path, self._perform, self._running_broker)
+        self.waiting_for_exit = self._endpoint.waiting_for_exit
         with reserving_automatic_ports():  # `start_app` must find them free after `stop_app`
             try:
                 await self._start()
@@ -218,6 +223,9 @@ class ManagedNode:
         for directory in filter(None, (self._process.values["config-directory"], Path.cwd())):
             path = Directory(directory).locate(path).as_posix()
         return path
+
+    async def _list_subscriptions(self, _: Request) -> object:
+        return subscriptions_of(self._process.broker._model)
 
     async def _materialize_guest(self, _: Request) -> None:
         """Make `guest` a regular user, which has no access to new vhosts and can be deleted."""

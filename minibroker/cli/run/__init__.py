@@ -3,28 +3,26 @@
 from __future__ import annotations
 
 import argparse
-import os
 import signal
 import sys
 from collections.abc import Mapping
-from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from ...server.settings import OptionError
+from ...testing.processes.readiness import NotReady
 from .. import serve
-from ..options import is_own_file
 from ..processes import SIGHUP
 from ..rabbitmq_tools.launchers import TOOLS, tool_command
 from ..server_process import ServerProcess, StartupError
-from .command import SIGNAL_STATUS, run_command
-from .container_files import ContainerFiles
-from .init_script import InitScript, scripts_in
-from .run_broker import RunBroker, report
+from . import applications
+from .command import SIGNAL_STATUS, CannotRun, run_command
+from .run_broker import report
+from .setup import running_broker
 
-CANNOT_START, NOT_EXECUTABLE, NOT_FOUND = 2, 126, 127
-"""Exit statuses. The last two are the shell's."""
+CANNOT_START = 2
+EXPLORE_OPTIONS = ("supervised", "reset", "explore_option", "baseline")
+"""The options that require `--explore`."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -38,8 +36,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.epilog = (
         "The options are those of `minibroker serve`. The broker's whole log is shown "
-        "only with --log-level. Exit status: that of the command, or 2 if the broker cannot start "
-        "or an --init script fails."
+        "only with --log-level. Exit status: that of the command, or 2 if the broker or an --app "
+        "cannot start, or a script fails. It is 1 if the command passes, but an --app fails or "
+        "--explore finds a problem."
     )
     parser.add_argument(
         "--init",
@@ -62,11 +61,79 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="NAME",
         help="the container's host name, which is replaced with localhost in the set-up scripts",
     )
+    _add_application_arguments(parser)
     serve.add_options(parser, without=("ready-file", "parent-pid", "ctl-dir"))
     parser.add_argument(
         "words", nargs=argparse.REMAINDER, metavar="COMMAND", help="the command and its arguments"
     )
     parser.set_defaults(run=partial(_run, parser))
+
+
+def _add_application_arguments(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("applications and fault exploration")
+    group.add_argument(
+        "--app",
+        action=applications.AddApplication,
+        default=[],
+        metavar="SHELL_COMMAND",
+        help="start an application before the command, wait until it is connected, and stop it "
+        "afterwards; its output is shown on a failure; repeatable",
+    )
+    group.add_argument(
+        "--wait-for",
+        action=applications.AddCondition,
+        metavar="QUEUE|:PORT",
+        help="instead, wait until the preceding --app consumes from this queue or listens on this "
+        "TCP port; repeatable",
+    )
+    group.add_argument(
+        "--explore",
+        action="store_true",
+        help="rerun the command with a crash, a lost connection, a nack or a broker restart at "
+        "each publish, delivery and ack of the applications, and explain the failures",
+    )
+    group.add_argument(
+        "--reset",
+        metavar="SHELL_COMMAND",
+        help="clear the applications' own state, such as a database, before each run",
+    )
+    group.add_argument(
+        "--supervised",
+        action="store_true",
+        help="start an application again if it exits, as systemd or Kubernetes would",
+    )
+    group.add_argument(
+        "--explore-option",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="an option of exploration, such as \"exclude_faults=['nack']\"; repeatable",
+    )
+    group.add_argument(
+        "--case", help="explore only this fault, such as lose-ack:orders:1, and show all output"
+    )
+    group.add_argument(
+        "--baseline",
+        metavar="FILE",
+        help="the file of accepted findings (default: minibroker-baseline.json)",
+    )
+    group.add_argument(
+        "--update-baseline", action="store_true", help="explore, and accept all findings"
+    )
+
+
+def _check_exploration(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    options.explore = options.explore or options.update_baseline or options.case is not None
+    if options.explore and not options.app:
+        parser.error(
+            "--explore requires --app, because only the application's connections get faults, and "
+            "a crash must be able to start it again: minibroker run --explore --app 'node "
+            "worker.js' -- npm test. If pytest runs the application in its own process, use pytest "
+            "--minibroker-explore"
+        )
+    for name in EXPLORE_OPTIONS:
+        if getattr(options, name) and not options.explore:
+            parser.error(f"--{name.replace('_', '-')} requires --explore")
 
 
 def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
@@ -75,14 +142,28 @@ def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
         parser.error("a command is required, as in: minibroker run -- pytest")
     if not all(options.init) or (options.service and not options.init):
         parser.error("a script is required, as in: --init init.sh")
+    _check_exploration(parser, options)
     # Until the command starts, these signals must unwind the stack as SIGINT does.
     for each in filter(None, (signal.SIGTERM, SIGHUP)):
         if each != SIGHUP or signal.getsignal(each) is not signal.SIG_IGN:
             signal.signal(each, lambda number, _: sys.exit(SIGNAL_STATUS + number))
+    return _run_and_report(vars(options), command)
+
+
+def _run_and_report(given: Mapping[str, Any], command: list[str]) -> int:
     try:
-        return _run_with_broker(vars(options), command)
+        if given["explore"]:
+            from .exploration import explore  # noqa: PLC0415 -- imports the test kit
+
+            return explore(given, command)
+        return _run_once(given, command)
     except OptionError as error:
         report(str(error))
+    except NotReady as error:
+        applications.report_with_output(str(error))
+    except CannotRun as error:
+        report(str(error))
+        return error.status
     except StartupError as error:
         print(str(error) or "minibroker run: the broker did not start", file=sys.stderr)
     except KeyboardInterrupt:
@@ -90,50 +171,11 @@ def _run(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
     return CANNOT_START
 
 
-def _run_with_broker(given: Mapping[str, Any], command: list[str]) -> int:
-    with ServerProcess() as server, ExitStack() as stack:
-        broker = RunBroker(server, given)
-        stack.callback(broker.report_problems)
-        if given["init"] or given["copy"]:
-            try:
-                _run_scripts(_prepare_scripts(broker, server.tools), broker, stack)
-            except OSError as error:
-                raise OptionError(f"the set-up failed: {error}") from None
-        broker.ensure_running()
+def _run_once(given: Mapping[str, Any], command: list[str]) -> int:
+    with ServerProcess() as server, running_broker(server, given) as environment:
         if command[0] in TOOLS:
             command = [*tool_command(server.tools, command[0]), *command[1:]]
-        try:
-            return run_command(command, broker.environment(os.environ))
-        except FileNotFoundError:
-            report(f"{command[0]}: command not found")
-            return NOT_FOUND
-        except OSError as error:
-            report(f"{command[0]}: {error.strerror or error}")
-            return NOT_EXECUTABLE
-
-
-def _prepare_scripts(broker: RunBroker, tools: Path) -> list[InitScript]:
-    """Create the container's files, and make the broker read them if a script may change them."""
-    given = broker.given
-    files = ContainerFiles(tools.with_name("container"), tools, given["copy"], given["service"])
-    config = given["config"] or os.environ.get("MINIBROKER_CONFIG")
-    is_toml = bool(config) and is_own_file(str(config))
-    private = files.populate(Path(config).expanduser() if config and not is_toml else None)
-    scripts = [InitScript(each, files) for each in scripts_in(given["init"])]
-    if given["copy"] or given["service"] or any(each.is_for_container for each in scripts):
-        given["config"] = config if is_toml else str(private)
-        names = [name for name in os.environ if name.startswith("RABBITMQ_")]
-        broker.inherited |= dict(
-            files.relocate(f"{name}={os.environ[name]}").split("=", 1) for name in names
-        )
-    return scripts
-
-
-def _run_scripts(scripts: list[InitScript], broker: RunBroker, stack: ExitStack) -> None:
-    """Run the scripts. Until one starts the server, they run without it, as a build step does."""
-    first = next((index for index, each in enumerate(scripts) if each.starts_server), 0)
-    for index, script in enumerate(scripts):
-        if index >= first and not script.starts_server:
-            broker.ensure_running()
-        stack.enter_context(script.running(broker.environment(broker.inherited)))
-        script.wait(broker.poll, report)
+        run = partial(run_command, command, environment)
+        if given["app"]:
+            return applications.run_beside(run, given, environment, server.node)
+        return run()

@@ -27,6 +27,22 @@ _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
 _SI_KERNEL = 0x80
 
 
+class CannotRun(Exception):
+    """A command cannot be started."""
+
+    def __init__(self, program: str, error: OSError) -> None:
+        is_missing = isinstance(error, FileNotFoundError)
+        reason = "command not found" if is_missing else error.strerror or error
+        super().__init__(f"{program}: {reason}")
+        self.status = 127 if is_missing else 126
+        """The exit status that a shell would report."""
+
+
+def shell_status(status: int) -> int:
+    """Convert an exit status of `subprocess` to the one that a shell reports."""
+    return status if status >= 0 else SIGNAL_STATUS - status
+
+
 def run_command(command: Sequence[str], environment: Mapping[str, str]) -> int:
     """Run a command to its end, and return its exit status as a shell reports it.
 
@@ -34,10 +50,12 @@ def run_command(command: Sequence[str], environment: Mapping[str, str]) -> int:
     cleanup.
 
     Raises:
-        OSError: The command cannot be started.
+        CannotRun: The command cannot be started.
     """
-    status = _run(command, environment)
-    return status if status >= 0 else SIGNAL_STATUS - status
+    try:
+        return shell_status(_run(command, environment))
+    except OSError as error:
+        raise CannotRun(command[0], error) from None
 
 
 if sys.platform == "win32":  # pragma: no cover -- Windows

@@ -15,7 +15,7 @@ from ...server.settings import OPTIONS, OptionError
 from ..listeners import HTTP_PORT_OFFSETS
 from ..options import collect
 from ..rabbitmq_tools.start_request import StartRequest
-from ..server_process import ServerProcess
+from ..server_process import ServerHost
 from .variables import broker_variables
 
 LOG_LINES = 20
@@ -27,8 +27,9 @@ _SETUP_PROBLEM = re.compile("TLS handshake failed|has no effect|listener is off|
 class RunBroker:
     """Starts the broker when it is first needed. Methods raise `OptionError` or `StartupError`."""
 
-    def __init__(self, server: ServerProcess, given: Mapping[str, Any]) -> None:
-        self._server = server
+    def __init__(self, server: ServerHost, given: Mapping[str, Any], is_repeat: bool) -> None:
+        self._server, self.is_repeat = server, is_repeat
+        """With `is_repeat`, an earlier run has shown the output of the start."""
         self.given = dict(given)
         """The command-line options, which may change until the start."""
         self.inherited = dict(os.environ)
@@ -54,12 +55,13 @@ class RunBroker:
         given, server = self.given, self._server
         values = collect(given, environment)
         is_quiet = not (given["log_level"] or environment.get("MINIBROKER_LOG_LEVEL"))
-        options = _serve_options({**given, "log_level": "warning"} if is_quiet else given)
+        options = serve_options({**given, "log_level": "warning"} if is_quiet else given)
         server.start(options, environment, capture_log=is_quiet)
         ready = server.wait_until_ready()
         self._values, self._startup_log = values, server.log()
-        print(self._startup_log, end="", file=sys.stderr, flush=True)
-        _check_http(values, ready)
+        if not self.is_repeat:
+            print(self._startup_log, end="", file=sys.stderr, flush=True)
+            _check_http(values, ready)
         self._request.finish()
 
     def environment(self, base: Mapping[str, str]) -> dict[str, str]:
@@ -70,10 +72,10 @@ class RunBroker:
 
     def report_problems(self) -> None:
         """Report a crash, or else each distinct warning about the set-up since the start."""
-        if self._values is None:
+        if self._values is None or self.is_repeat:
             return
         log = self._server.log()
-        if status := self._server.process.poll():  # `rabbitmqctl stop` exits with 0
+        if status := self._server.status():  # `rabbitmqctl stop` exits with 0
             report(f"the broker exited early, with status {status}")
             print(*log.splitlines(True)[-LOG_LINES:], sep="", file=sys.stderr)
             return
@@ -88,7 +90,7 @@ def report(text: str) -> None:
     print(f"minibroker run: {safe_message(text)}", file=sys.stderr, flush=True)
 
 
-def _serve_options(given: Mapping[str, Any]) -> list[str]:
+def serve_options(given: Mapping[str, Any]) -> list[str]:
     """Convert the parsed options back into arguments for `minibroker serve`."""
     words = [f"--config={given['config']}"] if given["config"] else []
     for option in OPTIONS:

@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import quote, urlsplit
 
 from ...model.users import GUEST
+from ...testing.processes.addresses import address_variables
 from ..accounts import accounts_of
 from ..remote.api import URL_VARIABLE
 
@@ -24,15 +25,9 @@ def broker_variables(values: Mapping[str, Any], ready: Mapping[str, Any]) -> dic
     """Return the environment variables that describe the running broker."""
     user, password, vhost = _login(values)
     credentials = f"://{quote(user, safe='')}:{quote(password, safe='')}@"
-    amqp = urlsplit(ready["url"])
-    # A URL without a path is the only form that all clients read as the virtual host `/`.
-    path = "" if vhost == "/" else f"/{quote(vhost, safe='')}"
-    url = ready["url"].replace("://", credentials, 1) + path
-    found = {
-        "AMQP_URL": url,
-        "RABBITMQ_URL": url,
-        "RABBITMQ_HOST": amqp.hostname,
-        "RABBITMQ_PORT": amqp.port,
+    url = f"{ready['url'].replace('://', credentials, 1)}/{quote(vhost, safe='')}"
+    found: dict[str, object] = {
+        **address_variables(url),
         "MINIBROKER_TEST_CONTROL_URL": ready["control"],
     }
     if ready["management"] is not None:

@@ -1,0 +1,108 @@
+"""`minibroker run --explore`: explores a test command, and prints the report."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from textwrap import indent
+from typing import Any
+
+from ...common.real_time import monotonic
+from ...common.safe_text import safe_message
+from ...server.settings import OptionError
+from ...testing.explore.baseline import Baseline, open_baseline
+from ...testing.explore.explorer import ALL_SKIPPED, OWN_FAULTS, Exploration, Explorer
+from ...testing.explore.findings import COMMAND
+from ...testing.explore.options import Options, parse_settings
+from ...testing.explore.summary import Summary, to_record
+from ...testing.explore.trial import Trial
+from ...testing.formatting import pluralize
+from .applications import show_output
+from .reruns import CommandRunner
+from .run_broker import report, serve_options
+
+UPDATE_BASELINE = "--update-baseline"
+NO_TRAFFIC = "no --app published or received a message during the test"
+SETTLE_CALL = "POST $MINIBROKER_TEST_CONTROL_URL/settle"
+RESET_HINT = "--reset COMMAND clears the applications' state before each run."
+
+
+def explore(given: Mapping[str, Any], line: Sequence[str]) -> int:
+    """Explore a test command, and return the exit status. Raises as `CommandRunner.run` does."""
+    try:
+        settings = parse_settings(given["explore_option"])
+        options = Options.parse({"supervised": given["supervised"]} | settings)
+    except (TypeError, ValueError) as error:
+        raise OptionError(f"--explore-option: {error}") from None
+    try:
+        baseline = open_baseline(
+            given["baseline"], Path(), given["update_baseline"], UPDATE_BASELINE
+        )
+    except ValueError as error:
+        raise OptionError(str(error)) from None
+    runner, start = CommandRunner(given, line), monotonic()
+
+    def show_progress(text: str) -> None:
+        report(f"exploring: {text} ({monotonic() - start:.0f} s)")
+
+    first = runner.run(Trial(options))
+    if first.failed:
+        show_output(first.reports)
+        report(f"nothing was explored, because {runner.failure} without a fault")
+        return runner.status
+    if first.trial.end.has_own_faults or first.trial.application is None:
+        result = Exploration(obstacle=OWN_FAULTS if first.trial.end.has_own_faults else NO_TRAFFIC)
+    else:
+        result = Explorer(first.trial, runner.run, [], show_progress).explore(given["case"])
+    if not (result.obstacle or result.explored):
+        result.obstacle = result.notice or ALL_SKIPPED
+    for run in result.failed_runs if given["case"] else ():
+        show_output(run.reports, None)
+    return _conclude(result, options, baseline, given, line)
+
+
+def _conclude(
+    result: Exploration,
+    options: Options,
+    baseline: Baseline,
+    given: Mapping[str, Any],
+    line: Sequence[str],
+) -> int:
+    """Apply the baseline, print the summary, and return the exit status."""
+    test, command = COMMAND + safe_message(shlex.join(line)), partial(_command_for, given, line)
+    for each in result.findings:
+        each.test, each.command = test, command(each.case)
+        is_known = not given["case"] and baseline.entry_of(each, result.places) is not None
+        each.is_accepted = not each.is_note and (is_known or given["update_baseline"])
+    records = {test: to_record(result, options.pattern_use(), command)}
+    summary = Summary(records, lambda text, **_: print(text), is_verbose=True)
+    sys.stderr.flush()
+    summary.write_counts(summary.write_findings(), "", f" in the test, because {result.obstacle}")
+    if result.detail:
+        print(indent(result.detail, "  "), RESET_HINT, sep="\n")
+    summary.write_warnings(SETTLE_CALL)
+    has_problems = any(each.is_problem for each in result.findings)
+    if given["update_baseline"]:
+        try:
+            baseline.update(records)
+        except OSError as error:
+            raise OptionError(f"cannot write the baseline {baseline.path}: {error}") from None
+        print(f"wrote {pluralize(baseline.entries, 'finding')} to {baseline.path}")
+    elif not given["case"]:
+        summary.write_fixed(baseline, UPDATE_BASELINE)
+    return int(has_problems or not result.explored)
+
+
+def _command_for(given: Mapping[str, Any], line: Sequence[str], case: str) -> str:
+    """Return the command that explores one case."""
+    words = ["minibroker", "run", *serve_options(given), "--case", case]
+    for name in ("init", "copy", "service", "reset", "explore_option"):
+        values = given[name] if isinstance(given[name], list) else filter(None, [given[name]])
+        words += (word for each in values for word in (f"--{name.replace('_', '-')}", each))
+    words += ["--supervised"] * given["supervised"]
+    for each in given["app"]:
+        words += ["--app", each.line, *(f"--wait-for={it}" for it in each.conditions)]
+    return shlex.join([*words, "--", *line])
