@@ -74,20 +74,18 @@ def _node(directory: Path) -> Sequence[str | Path]:
     return ["node", directory / "contract.js"]
 
 
-def _go(directory: Path) -> Sequence[str | Path]:
-    """Build the program offline against Debian's amqp091-go package."""
+def build_go(program: Path, files: Sequence[Path]) -> Path:
+    """Build a program offline against Debian's amqp091-go package."""
     sources = Path("/usr/share/gocode")
     if not (sources / "src/github.com/rabbitmq/amqp091-go").exists():
         missing("Debian's package golang-github-rabbitmq-amqp091-go-dev")
-    program = directory / "contract"
-    run(
-        [require_command("go"), "build", "-o", program, *sorted((HERE / "go").glob("*.go"))],
-        directory,
-        GO111MODULE="off",
-        GOPATH=str(sources),
-        GOFLAGS="",
-    )
-    return [program]
+    command = [require_command("go"), "build", "-o", program, *files]
+    run(command, program.parent, GO111MODULE="off", GOPATH=str(sources), GOFLAGS="")
+    return program
+
+
+def _go(directory: Path) -> Sequence[str | Path]:
+    return [build_go(directory / "contract", sorted((HERE / "go").glob("*.go")))]
 
 
 def _ruby(directory: Path) -> Sequence[str | Path]:
