@@ -57,3 +57,6 @@ def address_in_use() -> str:
         with pytest.raises(OSError) as caught:  # noqa: PT011 -- the text is the result
             other.bind(taken.getsockname())
         return f"Address already in use|{re.escape(caught.value.strerror)}"
+
+
+needs_socket_owners = skip_under_wine("Wine 8 does not report the process of a socket")

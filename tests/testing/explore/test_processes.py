@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from ...support.order_service import COMMAND
-from ...support.platforms import requires
+from ...support.platforms import needs_socket_owners, requires
 
 pytest_plugins = ["pytester"]
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, needs_socket_owners]
 
 TEST = """
     from pathlib import Path

@@ -9,12 +9,12 @@ import sys
 import pytest
 
 from ...support.order_service import COMMAND, charged
-from ...support.platforms import requires
+from ...support.platforms import needs_socket_owners, requires
 from ...support.ports import free_ports
 from ...support.waiting import TIMEOUT, wait_until
 
 pytest_plugins = ["pytester"]
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, needs_socket_owners]
 
 
 @pytest.fixture
