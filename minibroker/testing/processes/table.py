@@ -32,14 +32,15 @@ class Process(NamedTuple):
         return Path(self.command.partition(" ")[0]).name
 
 
-def session_processes(session: int) -> list[Process]:
-    """Return the live processes of a session, ordered by ID. The list is empty on Windows."""
-    return [each for each in _live_processes() if each.session == session]
+def session_processes(session: int | None) -> list[Process]:
+    """Return the live processes of a session, or all, ordered by ID. Empty on Windows."""
+    rows = from_proc(session) if sys.platform == "linux" else from_ps(session)
+    return sorted(each for each in rows if each.state != "Z")
 
 
 def process_tree(sessions: Collection[int]) -> list[Process]:
     """Return the live processes of some sessions, and their descendants in other sessions."""
-    table = _live_processes()
+    table = session_processes(None)
     members = [each for each in table if each.session in sessions]
     return members + descendants({each.pid for each in members}, table)
 
@@ -51,29 +52,32 @@ def descendants(ancestors: Collection[int], table: Iterable[Process]) -> list[Pr
     return children and children + descendants({each.pid for each in children}, others)
 
 
-def _live_processes() -> list[Process]:
-    rows = from_proc() if sys.platform == "linux" else from_ps()
-    return sorted(each for each in rows if each.state != "Z")
+def from_proc(session: int | None) -> Iterator[Process]:
+    """Yield processes on Linux, where a container may not have `ps`.
 
-
-def from_proc() -> Iterator[Process]:
-    """Yield all processes on Linux, where a container may not have `ps`."""
+    Without a session, the commands are omitted: reading that of a stuck process can block.
+    """
     for folder in Path("/proc").iterdir():
-        if folder.name.isdecimal():
-            with suppress(OSError, ValueError):  # the process has exited
-                fields = (folder / "stat").read_bytes().rpartition(b")")[2].split()
-                state, parent, _, session = fields[:4]
-                command = os.fsdecode((folder / "cmdline").read_bytes().replace(b"\0", b" "))
-                pid = int(folder.name)
-                yield Process(pid, int(parent), state.decode(), command.strip(), int(session))
+        with suppress(OSError, ValueError):  # it has exited, or is no process
+            pid = int(folder.name)
+            if session in {None, own := _session_of(pid)}:
+                state, parent, *_ = (folder / "stat").read_bytes().rpartition(b")")[2].split()
+                words = (folder / "cmdline").read_bytes() if session else b""
+                command = os.fsdecode(words.replace(b"\0", b" ")).strip()
+                yield Process(pid, int(parent), state.decode(), command, own)
 
 
-def from_ps() -> Iterator[Process]:
-    """Yield all processes as `ps` lists them. Raises `OSError`."""
-    if sys.platform == "win32":
+def from_ps(session: int | None) -> Iterator[Process]:
+    """Yield processes as `ps` lists them. Raises `OSError`."""
+    if os.name == "nt":
         return
     command = ["/bin/ps", "-A", "-ww", "-o", "pid=", "-o", "ppid=", "-o", "stat=", "-o", "args="]
     for line in subprocess.run(command, stdout=subprocess.PIPE, check=False).stdout.splitlines():
         pid, parent, state, *words = os.fsdecode(line).split()
-        with suppress(OSError):  # the process has exited
-            yield Process(int(pid), int(parent), state[0], " ".join(words), os.getsid(int(pid)))
+        with suppress(OSError):  # it has exited
+            if session in {None, own := _session_of(int(pid))}:
+                yield Process(int(pid), int(parent), state[0], " ".join(words), own)
+
+
+def _session_of(pid: int) -> int:
+    return 0 if sys.platform == "win32" else os.getsid(pid)

@@ -39,7 +39,7 @@ def python(program):
 
 
 def live_pids():
-    return {each.pid for each in table._live_processes()}
+    return {each.pid for each in table.session_processes(None)}
 
 
 @linux
@@ -47,7 +47,9 @@ def live_pids():
 def test_both_sources_list_a_process(read):
     require_command("ps")
     with subprocess.Popen(["cat", "-"], stdin=subprocess.PIPE, start_new_session=True) as child:
-        wait_until(lambda: table.Process(child.pid, os.getpid(), "S", "cat -", child.pid) in read())
+        expected = table.Process(child.pid, os.getpid(), "S", "cat -", child.pid)
+        wait_until(lambda: list(read(child.pid)) == [expected])
+        assert {child.pid, os.getpid()} <= {each.pid for each in read(None)}
 
 
 @linux
