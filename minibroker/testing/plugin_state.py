@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from .fixtures import SharedBroker
 
 EXPLORE, CASE = "--minibroker-explore", "--minibroker-case"
@@ -25,7 +27,7 @@ IS_RERUN: pytest.StashKey[bool] = _new_key()
 """Stores whether fault exploration is running a test again."""
 SHARED: pytest.StashKey[SharedBroker] = _new_key()
 """Stores the session-wide broker, once a fixture or an option has required it."""
-UNRELATED: pytest.StashKey[list[object]] = _new_key()
+UNRELATED: pytest.StashKey[Sequence[object]] = _new_key()
 """Stores the threads and child processes that existed before pytest loaded the project's code."""
 
 
